@@ -72,9 +72,8 @@ class HostActivity(_HostFields):
         """As it is sent."""
         turns = [(encode_key(key), *rest) for key, *rest in self.turns]
         methods = {name: tuple(stats) for name, stats in self.methods.items()}
-        return tuple(
-            {**self._asdict(), "turns": turns, "methods": methods, "steps": self.steps}.values()
-        )
+        fields = {**self._asdict(), "turns": turns, "methods": methods}
+        return *fields.values(), self.steps
 
     @classmethod
     def parse(cls, fields: Fields) -> Self:
@@ -82,14 +81,16 @@ class HostActivity(_HostFields):
         named = dict(zip(cls._fields, fields, strict=False))
         named["turns"] = tuple(RunningTurn(decode_key(key), *rest) for key, *rest in named["turns"])
         named["methods"] = {name: MethodStats(*each) for name, each in named["methods"].items()}
-        steps, *_ = fields[len(cls._fields) :] or (0,)
+        appended = fields[len(cls._fields) :]
+        steps = appended[0] if appended else 0  # hosts of earlier releases do not send it
         return cls(**named).with_steps(steps)
 
 
 def stall_alarms(name: str, hosts: Iterable[HostActivity]) -> Iterator[tuple[str, str]]:
     """The subject and the text of each alarm about stalled work of the actors called `name`."""
     hosts = list(hosts)
-    long = [t for host in hosts for t in host.turns if t.waiting and t.age_s >= STALL_S]
+    turns = (turn for host in hosts for turn in host.turns)
+    long = [turn for turn in turns if turn.waiting and turn.age_s >= STALL_S]
     if long:
         turn = max(long, key=lambda each: each.age_s)
         place = f", now at {turn.line}" if turn.line else ""

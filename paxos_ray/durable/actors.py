@@ -136,7 +136,9 @@ class Actors(Messages, Generic[T]):
         page = self.keys(prefix)
         while page:
             yield from page
-            page = self.keys(prefix, after=page[-1]) if len(page) == PAGE_KEYS else []
+            if len(page) != PAGE_KEYS:
+                return
+            page = self.keys(prefix, after=page[-1])
 
     def delete(
         self, key: ActorKey, *, force: bool = False, timeout_s: Duration | None = None
@@ -171,9 +173,11 @@ class Actors(Messages, Generic[T]):
         class nor a host, and runs none of its code."""
         found: Inspection = self._read("inspect", encode_key(key))
         running = running_turn(self._client, found["host"], key)
-        if found["state"] is None and not (found["timers"] or found["messages"] or running):
+        has_work = found["timers"] or found["messages"] or running
+        if found["state"] is None and not has_work:
             return None
-        return inspection_of(key, found, self._read("deployment", ["class", "layouts"]), running)
+        deployment = self._read("deployment", ["class", "layouts"])
+        return inspection_of(key, found, deployment, running)
 
     def inspect_items(
         self,
@@ -190,8 +194,10 @@ class Actors(Messages, Generic[T]):
 
         Values are as for `inspect`. If the actor changes meanwhile, they can be of different turns.
         Raises `InvalidArgument`, also if there is no such collection."""
-        page = after, integer("limit", limit, 1), flag("reverse", reverse)
-        return read_items(self._read, key, text("collection", collection), *page)
+        limit = integer("limit", limit, 1)
+        reverse = flag("reverse", reverse)
+        collection = text("collection", collection)
+        return read_items(self._read, key, collection, after, limit, reverse)
 
     @overload
     def run(self, key: ActorKey, id: str) -> Run[Any]: ...
@@ -212,11 +218,10 @@ class Actors(Messages, Generic[T]):
     ) -> list[RunStatus]:
         """One page of the runs in this state, in these, or in any; the latest first. It has the
         first `limit`, at most 1,000, that follow the run `after`, or its `number`."""
-        is_one = isinstance(state, str) or not isinstance(state, Iterable)
-        states = list(STATES if state is None else map(native, [state] if is_one else state))
-        if not all(each in STATES for each in states):
-            raise InvalidArgument(f"a run's state is one of {', '.join(STATES)}, not {state!r}")
-        before = maxsize if after is None else integer("after", getattr(after, "number", after), 1)
+        states = _checked_states(state)
+        before = maxsize
+        if after is not None:
+            before = integer("after", getattr(after, "number", after), 1)
         feature_level.require(self._client, Feature.WORKFLOWS)
         page = self._read("runs", states, before, integer("limit", limit, 1), timeout_s=timeout_s)
         return list(map(reports.status_of, page))
@@ -229,10 +234,9 @@ class Actors(Messages, Generic[T]):
         """The running turns and the figures of the methods, by the id of each host that answers
         within `timeout_s` seconds."""
         deadline = Deadline(seconds("timeout_s", timeout_s))
-        hosts = [
-            each.id for each in hosts_in(self._read("summary", timeout_s=timeout_s)) if each.node
-        ]
-        return ask_activity(self._client, hosts, None, deadline.timeout_s())
+        summary = self._read("summary", timeout_s=timeout_s)
+        started = [host.id for host in hosts_in(summary) if host.node]
+        return ask_activity(self._client, started, None, deadline.timeout_s())
 
     def scale(
         self, hosts: int, *, timeout_s: Duration | None = None, progress: bool | None = None
@@ -265,12 +269,11 @@ class Actors(Messages, Generic[T]):
         awaits_turns: bool = False,
     ) -> None:
         """For this package: wait until the store's summary `is_done`. If it `awaits_turns`, the
-        deadline is put off while hosts do. Raises `TimedOut`,
-        `IslandHeld`, and `InvalidClass` if a host of `version`, by default the current one, cannot
-        start."""
+        deadline is put off while hosts do. Raises `TimedOut`, `IslandHeld`, and `InvalidClass` if a
+        host of `version`, by default the current one, cannot start."""
         next_reminder = Deadline(0)
         next_check = Deadline(1)
-        running = 0
+        running = 0  # the turns and steps that leaving hosts wait for
         warning: Deadline | None = Deadline(_WARN_AFTER_S)
         with display(f"hosts of {self.name!r}", progress) as show:
             while True:
@@ -284,29 +287,39 @@ class Actors(Messages, Generic[T]):
                 hosts = status_of(self.name, summary).hosts
                 ready = sum(host.pid is not None and not host.outdated for host in hosts)
                 if next_check.expired:
-                    owners = [host.id for host in hosts_in(summary) if host.slots]
-                    seen = ask_activity(self._client, owners, None, _HOST_ANSWER_S).values()
-                    running = sum(host.running + host.steps for host in seen if host.is_leaving)
+                    running = self._count_awaited_work(summary)
                     next_check = Deadline(1)
                 state = f"{ready} of {summary['wanted']} are ready"
-                show(f"{state}, and {running:,} turns still run in others" if running else state)
-                if running and warning is not None and warning.expired:
-                    log.warning(_WAITING_WARNING, self.name, running)
-                    warning = None
-                if running and awaits_turns:
-                    deadline = Deadline(HOSTS_TIMEOUT_S)
-                if running and deadline.expired:
-                    raise TimedOut(
-                        f"the hosts of {self.name!r} change when their running turns have ended, "
-                        "or have reached drain_s. See activity(), and cancel those that hang"
-                    )
+                if running:
+                    show(f"{state}, and {running:,} turns still run in others")
+                    if warning is not None and warning.expired:
+                        log.warning(_WAITING_WARNING, self.name, running)
+                        warning = None
+                    if awaits_turns:
+                        deadline = Deadline(HOSTS_TIMEOUT_S)
+                else:
+                    show(state)
                 if deadline.expired:
-                    raise TimedOut(
-                        f"the hosts of {self.name!r} are still starting: {state}. Check that the "
-                        "cluster has free resources for their ray_options, or raise timeout_s if "
-                        "Ray is still installing their runtime_env"
-                    )
+                    raise self._hosts_timed_out(state, running)
                 time.sleep(_POLL_INTERVAL_S)
+
+    def _count_awaited_work(self, summary: Summary) -> int:
+        """The number of turns and steps that run in hosts which have slots to hand over."""
+        owners = [host.id for host in hosts_in(summary) if host.slots]
+        activities = ask_activity(self._client, owners, None, _HOST_ANSWER_S).values()
+        return sum(host.running + host.steps for host in activities if host.is_leaving)
+
+    def _hosts_timed_out(self, state: str, running: int) -> TimedOut:
+        if running:
+            return TimedOut(
+                f"the hosts of {self.name!r} change when their running turns have ended, "
+                "or have reached drain_s. See activity(), and cancel those that hang"
+            )
+        return TimedOut(
+            f"the hosts of {self.name!r} are still starting: {state}. Check that the "
+            "cluster has free resources for their ray_options, or raise timeout_s if "
+            "Ray is still installing their runtime_env"
+        )
 
     def _check_start(self, summary: Summary, version: int | None) -> None:
         """Raises `IslandHeld` or `InvalidClass` if no host of this version can start."""
@@ -314,8 +327,9 @@ class Actors(Messages, Generic[T]):
             raise island_held()
         failed = start_error_in(summary)
         if failed and failed.version == (version or summary["version"]):
-            is_current = failed.version == summary["version"]
-            why = failed.error + ("" if is_current else ". The earlier code goes on")
+            why = failed.error
+            if failed.version != summary["version"]:
+                why += ". The earlier code goes on"
             raise InvalidClass(f"a host of {self.name!r} cannot start: {why}")
 
     def _ask_host(self, key: ActorKey, method: str, timeout_s: Duration | None, *args: str) -> bool:
@@ -329,13 +343,30 @@ class Actors(Messages, Generic[T]):
         return decode_key(target), *self._unpack(DeadMail._make(content).payload)
 
 
+def _checked_states(state: object) -> list[Any]:
+    """The states that `Actors.runs` is asked for. Raises `InvalidArgument`."""
+    if state is None:
+        return list(STATES)
+    if isinstance(state, str) or not isinstance(state, Iterable):
+        states = [native(state)]
+    else:
+        states = list(map(native, state))
+    if not all(each in STATES for each in states):
+        raise InvalidArgument(f"a run's state is one of {', '.join(STATES)}, not {state!r}")
+    return states
+
+
 def ask_activity(
     client: Client, hosts: list[str], key: str | None, limit_s: float | None
 ) -> dict[str, HostActivity]:
     """The activity of those hosts that tell it in time; for one encoded `key`, or for all."""
+
+    def on_answer(answer: Future[Any], fields: Any, _error: Exception | None) -> None:
+        answer.set_result(fields)
+
     answers = {host: Future[Any]() for host in hosts}
     for host, answer in answers.items():
-        done = partial(lambda future, fields, _: future.set_result(fields), answer)
+        done = partial(on_answer, answer)
         shared_loop().call_soon_threadsafe(client.link.hosts.ask, host, "ping", (0.0, key), done)
     wait(answers.values(), limit_s)
     results = {host: answer.result() for host, answer in answers.items() if answer.done()}
@@ -344,8 +375,11 @@ def ask_activity(
 
 def running_turn(client: Client, host: str, key: ActorKey) -> RunningTurn | None:
     """The turn that an actor runs in this host; None also if there is no host, or no answer."""
-    seen = ask_activity(client, [host] if host else [], encode_key(key), _HOST_ANSWER_S)
-    return next((turn for activity in seen.values() for turn in activity.turns), None)
+    hosts = [host] if host else []
+    activity = ask_activity(client, hosts, encode_key(key), _HOST_ANSWER_S).get(host)
+    if activity is None or not activity.turns:
+        return None
+    return activity.turns[0]
 
 
 def check_hosts(hosts: object) -> int:

@@ -62,7 +62,7 @@ class ActorCaller:
     def of(cls, client: Client, name: str) -> ActorCaller:
         """The client's caller of these actors, created if necessary."""
         caller = client.callers.get(name)
-        if caller is None:
+        if caller is None:  # another thread may be creating one, too
             caller = client.callers.setdefault(name, cls(client.core, name))
         return caller  # type: ignore[return-value]
 
@@ -104,10 +104,11 @@ class ActorCaller:
             self._session = client.session
         was_busy = calls.busy
         queued = self._queued
-        for _ in range(len(queued)):
+        for _ in range(len(queued)):  # other threads may add calls meanwhile
             calls.add(queued.popleft())
         due = calls.flush(now) or now + CHECK_INTERVAL_S
-        if not (was_busy and calls.lacks_host):
+        still_lacks_host = was_busy and calls.lacks_host
+        if not still_lacks_host:
             self._hosted_at = now
         elif now - self._hosted_at >= SUPERVISE_INTERVAL_S:
             self._hosted_at = now
@@ -127,7 +128,10 @@ class ActorCaller:
 
     def _exchange(self, host: str, request: Request, done: Done) -> None:
         def answered(body: bytes, error: Exception | None) -> None:
-            done(HostResponse.parse(pickle.loads(body)) if error is None else None, error)
+            if error is None:
+                done(HostResponse.parse(pickle.loads(body)), None)
+            else:
+                done(None, error)
             if self._calls.has_work:
                 self._wake()
 
@@ -145,13 +149,15 @@ class ActorCaller:
             else:
                 response.set_result(result)
         elif reply.startswith(RUN_STARTED):
-            spawn(self._await_run(response, *pickle.loads(reply.removeprefix(RUN_STARTED))))
+            key, id = pickle.loads(reply.removeprefix(RUN_STARTED))
+            spawn(self._await_run(response, key, id))
         else:
             with AtHome(self._client):
                 deliver(response, decode_reply(reply))
 
     async def _await_run(self, response: Response[Any], key: str, id: str) -> None:
         try:
-            self._deliver(response, await reply_of(self._client, self._name, key, id))
+            reply = await reply_of(self._client, self._name, key, id)
+            self._deliver(response, reply)
         except Exception as error:  # noqa: BLE001 - the caller gets it
             response.set_error(error)

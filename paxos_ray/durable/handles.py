@@ -58,10 +58,14 @@ def about(client: Client, name: str, fresh: bool = False) -> About:
     caller = ActorCaller.of(client, name)
     if caller.about is None or fresh:
         read = _read_about(client, name)
-        if caller.about is not None and caller.about["id"] != read["id"] and not caller.busy:
+        is_other_group = caller.about is not None and caller.about["id"] != read["id"]
+        if is_other_group and not caller.busy:
             # The actors were retired, and the new ones do not know this caller.
-            caller = client.callers[name] = ActorCaller(client.core, name)
-        caller.about, client.recipients[name] = read, _recipient_of(read)
+            caller = ActorCaller(client.core, name)
+            client.callers[name] = caller
+        recipient = _recipient_of(read)
+        caller.about = read
+        client.recipients[name] = recipient
         caller.concurrent = _concurrent(read)
     return caller.about
 
@@ -74,7 +78,8 @@ def _read_about(client: Client, name: str) -> About:
 
 
 def _concurrent(about: About) -> frozenset[str]:
-    return frozenset(filter(about["methods"].get, about.get("concurrent") or ()))
+    is_query = about["methods"].get
+    return frozenset(filter(is_query, about.get("concurrent") or ()))
 
 
 def _recipient_of(about: About) -> Recipient:
@@ -143,17 +148,26 @@ class ActorMethod(ObjectMethod):
         context = current_context.get()
         payload, digest = self._start_arguments(args, kwargs)
         id = self._run_id or uuid4().hex
-        if self._run_id is None and isinstance(context, CallingContext):
+        if self._run_id is None and isinstance(context, CallingContext):  # its method may run again
             id = context.id_for((self, args, kwargs))
 
         def operation(is_committed: bool) -> Operation:
             arguments = self._actor, id, self._method, payload, digest, is_committed
             return self._object, "actors.start_run", arguments
 
-        message = Message(client.island, self._object, operation(True), 0, len(payload))
-        if not send_with_turn(client, message._replace(call=(self, (id, *args), kwargs))):
+        message = Message(
+            island=client.island,
+            store=self._object,
+            operation=operation(is_committed=True),
+            delay_ms=0,
+            size=len(payload),
+            call=(self, (id, *args), kwargs),
+        )
+        is_sent = send_with_turn(client, message)
+        if not is_sent:
             response = self._admit((self._object, self._method, (payload,)), self.patience_s)
-            call = Call(self._actor, self._method, b"", response, operation=operation(False))
+            start = operation(is_committed=False)
+            call = Call(self._actor, self._method, b"", response, operation=start)
             ActorCaller.of(client, self._object).add(call)
             response.result()
         return Run(client, self._object, decode_key(self._actor), id)
@@ -189,7 +203,9 @@ class ActorMethod(ObjectMethod):
 
     @property
     def _is_query(self) -> bool:
-        return self._description_field("methods").get(self._method, self._method[0] == "<") is True
+        methods = self._description_field("methods")
+        is_built_in = self._method[0] == "<"  # such as `protocol.DELETE`
+        return methods.get(self._method, is_built_in) is True
 
     @property
     def _reads(self) -> bool:
@@ -209,9 +225,8 @@ class ActorMethod(ObjectMethod):
         if self._run_id is not None:
             raise InvalidArgument("run_id is for start: write options(run_id=…).start(…).result()")
         is_replicated = in_replicated_method()
-        payload = pack_arguments(
-            None if is_replicated else self._client, self._method, args, kwargs
-        )
+        client = None if is_replicated else self._client
+        payload = pack_arguments(client, self._method, args, kwargs)
         # In a long pickle, the longer texts that `warn_of_nested` looks for are found faster.
         if not is_replicated and (len(payload) > _SHORT_PICKLE_BYTES or b"ray" in payload):
             self.references.warn_of_nested(self._method, payload, args, kwargs)
@@ -224,7 +239,7 @@ class ActorMethod(ObjectMethod):
         args: tuple[Any, ...],
         kwargs: dict[str, Any],
     ) -> Operation:
-        own = key.within(f"{len(self._actor)}:{self._actor}")
+        own = key.within(f"{len(self._actor)}:{self._actor}")  # each actor has its own keys
         return super()._with_key(own, operation, args, kwargs)
 
     def _send(self, operation: Operation, patience_s: float | None) -> Response[Any]:
@@ -234,7 +249,8 @@ class ActorMethod(ObjectMethod):
         refuse_nested_call(self._client.island)
         weight = CALL_BYTES + len(_payload_of(operation))
         flow_control = self._client.flow_control
-        if not flow_control.enter(weight):
+        has_entered = flow_control.enter(weight)
+        if not has_entered:
             await flow_control.wait_async(weight, self.patience_s)
         return self._add(operation, Response(weight))
 
@@ -244,8 +260,10 @@ class ActorMethod(ObjectMethod):
         flow_control = self._client.flow_control
         if self._method in STOPPING:  # the calls that it is to stop may take all capacity
             flow_control.force(weight)
-        elif not flow_control.enter(weight):
-            flow_control.wait(weight, patience_s)
+        else:
+            has_entered = flow_control.enter(weight)
+            if not has_entered:
+                flow_control.wait(weight, patience_s)
         return Response(weight)
 
     def _add(self, operation: Operation, response: Response[Any]) -> Response[Any]:
@@ -259,6 +277,7 @@ class ActorMethod(ObjectMethod):
                 caller.concurrent = _concurrent(_read_about(client, name))
         call.is_concurrent = self._method in (caller.concurrent or ()) and not call.keyed
         if isinstance(context, CallingContext):
+            # The hosts must know for which actor a turn waits, to find circles of calls.
             waits = not call.is_concurrent and self._method not in STOPPING
             target = ActorName(name, self._actor) if waits else None
             if current_step.get() and context.is_of(client.island, target) and self._is_query:
@@ -372,7 +391,8 @@ class ActorHandle(ClassHandle[T]):
         client = self._client
         is_replayed = in_replicated_method() or in_workflow()
         caller: Any = None if is_replayed else client.callers.get(self._name)
-        if caller is not None and caller.about is not None and name not in caller.about["methods"]:
+        cached = None if caller is None else caller.about
+        if cached is not None and name not in cached["methods"]:
             known = about(client, self._name, fresh=True)  # the actors may have new code
             if name not in known["methods"]:
                 methods = ", ".join(known["methods"])

@@ -127,10 +127,14 @@ class ActorInspection:
         while left:
             path, value = left.popleft()
             if isinstance(value, StoredCollection):
-                found[f"{path}#{value.number}" if path in found else path] = value
+                if path in found:  # two paths can read the same
+                    path = f"{path}#{value.number}"
+                found[path] = value
             elif id(value) not in seen:
                 seen.add(id(value))
-                left += ((f"{path}.{n}", v) for n, v in _parts(value) if type(v) not in ATOMS)
+                for name, part in _parts(value):
+                    if type(part) not in ATOMS:
+                        left.append((f"{path}.{name}", part))
         return found
 
 
@@ -147,49 +151,60 @@ def inspection_of(
 ) -> ActorInspection:
     """The inspection, from the store's answer to `inspect`, and the `class` and `layouts` of its
     deployment."""
-    name = deployment["class"]
     state = found["state"]
-    clock = found["clock"]
     attributes = None
     if state is not None:
-        sizes = found.get("collections")
-        actor = attributes = load_without_code(state, deployment, found["version"], sizes)
-        if isinstance(actor, StoredObject):
-            attributes = {**actor.fields, **({"<values>": actor.values} if actor.values else {})}
-        elif type(actor) is not dict:  # its class has a `__reduce__`
-            attributes = {"<values>": [actor]}
-    timers = tuple(
-        ActorTimer(
-            timer or None,
-            method,
-            time_of(due) if is_wall else None if clock is None else time_of(due + clock),
-            None if every is None else timedelta(milliseconds=every),
-        )
-        for timer, method, is_wall, due, every in map(ListedTimer._make, found["timers"])
-    )
-    messages = []
-    for fields, id in zip_longest(found["messages"], found.get("ids", ()), fillvalue=""):
-        method, attempts, payload = ListedMessage._make(fields)
-        args, kwargs = load_without_code(payload, deployment)
-        messages.append(WaitingMessage(method, args, kwargs, attempts, id))
+        actor = load_without_code(state, deployment, found["version"], found.get("collections"))
+        attributes = _attributes_of(actor)
+    timers = [_timer_of(ListedTimer._make(fields), found["clock"]) for fields in found["timers"]]
+    messages = _messages_in(found, deployment)
     # A timer without a method ends the pause after a failure, and has the error as its name.
     pauses = [timer for timer in timers if not timer.method]
     if pauses and messages and messages[0].attempts:
         messages[0] = replace(messages[0], error=pauses[-1].name, next_attempt=pauses[-1].due)
-    timers = tuple(timer for timer in timers if timer.method)
-    size = len(state or b"")
-    host = found["host"] or None
     return ActorInspection(
-        key,
-        name,
-        attributes,
-        size,
-        host,
-        timers,
-        tuple(messages),
-        running,
-        found.get("run") or None,
+        key=key,
+        class_name=deployment["class"],
+        attributes=attributes,
+        state_bytes=len(state or b""),
+        host=found["host"] or None,
+        timers=tuple(timer for timer in timers if timer.method),
+        messages=tuple(messages),
+        running=running,
+        run_id=found.get("run") or None,
     )
+
+
+def _attributes_of(actor: Any) -> dict[str, Any]:
+    if isinstance(actor, StoredObject):
+        attributes = dict(actor.fields)
+        if actor.values:
+            attributes["<values>"] = actor.values
+        return attributes
+    if type(actor) is dict:
+        return actor
+    return {"<values>": [actor]}  # its class has a `__reduce__`
+
+
+def _timer_of(timer: ListedTimer, clock: int | None) -> ActorTimer:
+    """`clock` is the wall time minus the log time, if the island knows that."""
+    due = None
+    if timer.is_wall_time:
+        due = time_of(timer.due_ms)
+    elif clock is not None:
+        due = time_of(timer.due_ms + clock)
+    every = None if timer.every_ms is None else timedelta(milliseconds=timer.every_ms)
+    return ActorTimer(timer.name or None, timer.method, due, every)
+
+
+def _messages_in(found: Inspection, deployment: Layouts) -> list[WaitingMessage]:
+    messages = []
+    ids = found.get("ids", ())  # an island before release 0.8 sends none
+    for fields, id in zip_longest(found["messages"], ids, fillvalue=""):
+        method, attempts, payload = ListedMessage._make(fields)
+        args, kwargs = load_without_code(payload, deployment)
+        messages.append(WaitingMessage(method, args, kwargs, attempts, id))
+    return messages
 
 
 def load_without_code(
@@ -202,7 +217,7 @@ def load_without_code(
     fields get the names that they had in this `version` of a deployment, by default its last.
     `sizes` are those of the collections."""
     if deployment is None:
-        return _Reader(packed, "", {}, {}).load()
+        return _Reader(packed, class_name="", layouts={}, sizes={}).load()
     *_, latest = (each for each in layouts_of(deployment) if not version or each.since <= version)
     return _Reader(packed, deployment["class"], latest.unpack(), sizes or {}).load()
 
@@ -235,7 +250,9 @@ class _StandIn(StoredObject, metaclass=_Name):
                 return _attribute(cls, member)  # type: ignore[no-any-return]
         if name == "_make_function":  # of cloudpickle
             return _Name("<function>", (_StandIn,), {})  # type: ignore[return-value]
-        if cls.module.startswith("paxos_ray") and args and repr(args[0]) == "home_client()":
+        is_ours = cls.module.startswith("paxos_ray")
+        is_handle = is_ours and args and repr(args[0]) == "home_client()"
+        if is_handle:
             if name == "ActorHandle":
                 _, group, key = args
                 args = group, decode_key(key)
@@ -263,7 +280,9 @@ class _StandIn(StoredObject, metaclass=_Name):
         elif type(state) is dict:
             self.fields.update(state)
         elif self.layout.form != "NamedTuple" and _is_state_with_slots(state):
-            self.fields.update({**(state[0] or {}), **state[1]})
+            attributes, slots = state
+            self.fields.update(attributes or {})
+            self.fields.update(slots)
         elif is_sequence and len(state) == len(names):
             self.fields.update(zip(names, state, strict=True))
         else:
@@ -290,8 +309,10 @@ def _attribute(owner: Any, name: str) -> Any:
 
 def _datetime(*args: Any) -> Any:
     """In place of `datetime`, which refuses a stand-in as its time zone."""
-    if isinstance(args[-1], StoredObject):
-        return _Name("datetime", (_StandIn,), {})(datetime(*args[:-1]).isoformat(), args[-1])
+    zone = args[-1]
+    if isinstance(zone, StoredObject):
+        stand_in = _Name("datetime", (_StandIn,), {})
+        return stand_in(datetime(*args[:-1]).isoformat(), zone)
     return datetime(*args)
 
 

@@ -129,14 +129,15 @@ class PendingCalls:
         self._registering = False
         self._new: deque[Call] = deque()  # until the caller is registered
         self._streams: dict[int, _Stream] = {}
-        self._unsent: dict[int, _Stream] = {}
+        self._unsent: dict[int, _Stream] = {}  # by slot, those with calls that no host has
         self._hosts: dict[str, _Host] = {}
         self._requests = 0
         self._timeout_s = REQUEST_TIMEOUT_S
         self._to_confirm: dict[_Stream, float] = {}  # and since when
-        self._routes = [""] * SLOTS
+        self._routes = [""] * SLOTS  # the id of each slot's host; empty if that is not known
         self._reading_routes = False
-        self._routes_read_at = self._next_routes_at = float("-inf")
+        self._routes_read_at = float("-inf")
+        self._next_routes_at = float("-inf")
         self._backoff = Backoff(*_ROUTES_BACKOFF_S)
         # Calls and messages take different ways. So one waits in `_held` while the actor has
         # unfinished ones of the other kind: `_open` counts calls upwards, and messages downwards.
@@ -163,20 +164,18 @@ class PendingCalls:
         """Make a call, or send a message, after all earlier ones to its actor."""
         key = _UNORDERED if call.is_concurrent else call.key
         count = self._open.get(key, 0)
-        if call.method == FORCE_DELETE and count > 0:
-            held = self._held.pop(call.key, ())
-            self._leave(sum(each.response.weight for each in held), len(held))
-            for each in held:
-                why = f"{each.method} was cancelled: its actor was deleted"
-                each.response.set_error(TurnCancelled(why))
-        overtakes = call.method in STOPPING and count > 0
-        if (
-            count
-            and not overtakes
-            and (key in self._held or (count > 0) != (call.operation is None))
-        ):
-            self._held.setdefault(call.key, deque()).append(call)
-        elif call.operation is not None:
+        has_open_calls = count > 0
+        has_open_messages = count < 0
+        if has_open_calls and call.method == FORCE_DELETE:
+            self._cancel_held(call.key)
+        # A call that stops other calls must not wait for their end.
+        overtakes = has_open_calls and call.method in STOPPING
+        if count and not overtakes:
+            is_other_kind_open = has_open_messages if call.operation is None else has_open_calls
+            if is_other_kind_open or key in self._held:
+                self._held.setdefault(call.key, deque()).append(call)
+                return
+        if call.operation is not None:
             self._open[call.key] = count - 1
             self._posting[call] = None
             self._island.write(call.operation, 0, partial(self._on_posted, call))
@@ -191,46 +190,57 @@ class PendingCalls:
         """Send what can be sent. Returns when to call it again, if that is soon."""
         self._now = now
         if self._new and not self._registering:
-            # Each attempt has a new id: one whose outcome is unknown may belong to a past session.
-            self._registering, caller = True, self._new_id()
-            registration = self._name, "actors.register", (caller,)
-            self._island.write(registration, 0, partial(self._on_registered, caller))
+            self._register()
         parts: dict[_Host, list[SlotCalls]] = {}
-        for stream in [stream for stream in self._unsent.values() if self._routes[stream.slot]]:
+        routed = [stream for stream in self._unsent.values() if self._routes[stream.slot]]
+        for stream in routed:
             part = self._take_part(stream)
             assert stream.host is not None
             parts.setdefault(stream.host, []).append(part)
         if self._to_confirm:
             self._add_confirmations(parts)
-        check_at = self._next_routes_at if self._unsent or self._new else float("inf")
+
+        read_routes_at = self._next_routes_at if self._unsent or self._new else float("inf")
         for host in list(self._hosts.values()):
-            if now - next(iter(host.requests.values()), now) > self._timeout_s:
+            oldest_request_at = next(iter(host.requests.values()), now)
+            if now - oldest_request_at > self._timeout_s:
                 self._timeout_s = min(2 * self._timeout_s, MAX_REQUEST_TIMEOUT_S)
                 self._give_up(host)
-                check_at = now
+                read_routes_at = now
             elif host.streams:
+                # A host can only reply in a response, so it needs an open request.
                 if host in parts or not host.requests:
                     self._send(host, parts.get(host, []))
-                pause_s = min(max((now - host.silent_since) / 2, MIN_SILENCE_S), MAX_SILENCE_S)
-                check_at = min(check_at, max(host.silent_since, self._routes_read_at) + pause_s)
-            elif host in parts:
+                # A silent host may have lost its slots. The longer it is silent, the less often
+                # that is checked.
+                silence_s = now - host.silent_since
+                pause_s = min(max(silence_s / 2, MIN_SILENCE_S), MAX_SILENCE_S)
+                last_news_at = max(host.silent_since, self._routes_read_at)
+                read_routes_at = min(read_routes_at, last_news_at + pause_s)
+            elif host in parts:  # there are only confirmations for it
                 self._send(host, parts[host])
-        if now >= check_at and not self._reading_routes:
+
+        if now >= read_routes_at and not self._reading_routes:
             self._reading_routes = True
             self._island.read((self._name, "actors.routes", ()), self._on_routes)
-        return self._next_routes_at if self._unsent and not self._reading_routes else None
+        if self._unsent and not self._reading_routes:
+            return self._next_routes_at
+        return None
 
     def session_ended(self) -> None:
         """The session has ended, and with it the replies. Later calls use a new caller id."""
         self._caller = None
         what = "the session has ended; the call was applied once or not at all"
-        self._fail(self._numbered(), OutcomeUnknown(what))
+        self._fail(self._take_numbered(), OutcomeUnknown(what))
 
     def end(self, error: Exception) -> None:
         """Fail all calls and messages with this error."""
         held = [call for calls in self._held.values() for call in calls]
-        calls = [*self._numbered(), *self._new, *self._posting, *held]
-        self._caller, self._new, self._posting = None, deque(), {}
+        numbered = self._take_numbered()
+        calls = [*numbered, *self._new, *self._posting, *held]
+        self._caller = None
+        self._new = deque()
+        self._posting = {}
         self._open = {}
         self._held = {}
         self._leave(sum(call.response.weight for call in calls), len(calls))
@@ -245,25 +255,48 @@ class PendingCalls:
 
     # -- sending ------------------------------------------------------------------------------
 
+    def _register(self) -> None:
+        self._registering = True
+        # Each attempt has a new id: one whose outcome is unknown may belong to a past session.
+        caller = self._new_id()
+        registration = self._name, "actors.register", (caller,)
+        self._island.write(registration, 0, partial(self._on_registered, caller))
+
+    def _cancel_held(self, key: str) -> None:
+        """Fail the calls and messages that wait here for an actor that is deleted by force."""
+        held = self._held.pop(key, ())
+        self._leave(sum(call.response.weight for call in held), len(held))
+        for call in held:
+            why = f"{call.method} was cancelled: its actor was deleted"
+            call.response.set_error(TurnCancelled(why))
+
     def _stream_of(self, key: str) -> _Stream:
         slot = slot_of(key)
         stream = self._streams.get(slot)
         if stream is None:
-            stream = self._streams[slot] = _Stream(slot)
+            stream = _Stream(slot)
+            self._streams[slot] = stream
         return stream
 
     def _number(self, call: Call) -> None:
+        """Give a call the next number of its slot: rule "numbered calls"."""
         stream = self._stream_of(call.key)
-        stream.calls[stream.mark + len(stream.calls) + 1] = call
+        number = stream.mark + len(stream.calls) + 1
+        stream.calls[number] = call
         self._unsent[stream.slot] = stream
 
     def _take_part(self, stream: _Stream) -> SlotCalls:
         """The calls of a stream that its host does not have yet."""
         id = self._routes[stream.slot]
-        host = stream.host = self._hosts.get(id) or self._hosts.setdefault(id, _Host(id))
+        host = self._hosts.get(id)
+        if host is None:
+            host = _Host(id)
+            self._hosts[id] = host
+        stream.host = host
         if not host.streams:
             host.silent_since = self._now
         host.streams[stream.slot] = self._unsent.pop(stream.slot)
+        # If another host had these calls and has not declined them, they may have killed it.
         lost_until = 0 if stream.last_host in (None, id) else stream.last_sent
         first = max(stream.sent, stream.mark) + 1
         stream.sent = stream.mark + len(stream.calls)
@@ -274,7 +307,7 @@ class PendingCalls:
             call = stream.calls[number]
             if number <= lost_until:
                 call.lost_hosts += 1
-            key = "" if call.answered else call.key
+            key = "" if call.answered else call.key  # see `WireCall`
             rows.append(
                 (number, key, call.method, call.payload, call.lost_hosts, call.keyed, call.origin)
             )
@@ -287,22 +320,27 @@ class PendingCalls:
             host = self._hosts.get(self._routes[stream.slot])
             if host is None:
                 self._confirm(stream)
-            elif (
-                host in parts
-                or (host.streams and not host.requests)
-                or self._now - since >= CONFIRM_DELAY_S
-            ):
-                part = SlotCalls(stream.slot, stream.mark, 0, self._confirm(stream))
+                continue
+            gets_request_anyway = host in parts or (host.streams and not host.requests)
+            if gets_request_anyway or self._now - since >= CONFIRM_DELAY_S:
+                part = SlotCalls(
+                    stream.slot, stream.mark, last_message=0, calls=self._confirm(stream)
+                )
                 parts.setdefault(host, []).append(part)
 
     def _confirm(self, stream: _Stream) -> list[WireCall]:
         """The stream's mark is about to be sent. Returns the large replies that it cannot cover."""
         stream.unconfirmed_bytes = 0
-        if self._to_confirm.pop(stream, None) is None:
+        if stream not in self._to_confirm:
             return []
+        del self._to_confirm[stream]
         numbers = stream.received
         stream.received = []
-        return [WireCall(n, "", "", b"", 0, None, None) for n in numbers if n > stream.mark]
+        return [
+            WireCall(number, key="", method="", payload=b"", lost_hosts=0, keyed=None, origin=None)
+            for number in numbers
+            if number > stream.mark
+        ]
 
     def _send(self, host: _Host, parts: list[SlotCalls]) -> None:
         assert self._caller is not None
@@ -339,7 +377,7 @@ class PendingCalls:
             refused = list(self._new)
             self._new = deque()
             self._fail(refused, error)
-        elif not isinstance(error, OutcomeUnknown):
+        elif not isinstance(error, OutcomeUnknown):  # after that one, `flush` registers again
             self.end(error)
 
     def _on_routes(self, routes: list[str], error: Exception | None) -> None:
@@ -366,18 +404,21 @@ class PendingCalls:
         if error is not None:
             self._give_up(host)
             return
-        if response.replies and 4 * took_s < self._timeout_s:
+        is_quick = 4 * took_s < self._timeout_s
+        if response.replies and is_quick:
             self._timeout_s = max(self._timeout_s / 2, REQUEST_TIMEOUT_S)
-        answered = [
-            (call, each.reply) for each in response.replies if (call := self._take_call(each))
-        ]
+        answered = []
+        for each in response.replies:
+            call = self._take_call(each)
+            if call is not None:
+                answered.append((call, each.reply))
         if answered:
             host.silent_since = self._now
             self._backoff.reset()
         for slot in response.moved:
             if slot in host.streams:
                 self._routes[slot] = ""
-                host.streams[slot].last_host = None
+                host.streams[slot].last_host = None  # it has declined the calls, so it is not lost
                 self._repeat(host.streams[slot])
         if response.serial != host.serial + 1:  # a response may have been lost
             for stream in list(host.streams.values()):
@@ -397,12 +438,14 @@ class PendingCalls:
             return None
         call.answered = True
         call.payload = b""
-        calls = stream.calls
         call.reply_bytes = len(reply.reply)
-        # The mark cannot pass an unanswered call, or the store would drop its reply.
+        # The mark cannot pass an unanswered call, or the store would drop its reply: rule
+        # "low-water mark".
+        calls = stream.calls
         while calls and calls[stream.mark + 1].answered:
             stream.mark += 1
-            stream.unconfirmed_bytes += calls.pop(stream.mark).reply_bytes
+            passed = calls.pop(stream.mark)
+            stream.unconfirmed_bytes += passed.reply_bytes
         if call.reply_bytes >= CONFIRM_BYTES:
             stream.received.append(reply.number)
         if stream.received or stream.unconfirmed_bytes >= CONFIRM_BYTES:
@@ -415,7 +458,7 @@ class PendingCalls:
 
     def _on_posted(self, call: Call, number: int, error: Exception | None) -> None:
         if call not in self._posting:
-            return
+            return  # `end` has failed it
         del self._posting[call]
         if error is None:
             stream = self._stream_of(call.key)
@@ -426,7 +469,7 @@ class PendingCalls:
         else:
             call.response.set_error(error)
 
-    def _numbered(self) -> list[Call]:
+    def _take_numbered(self) -> list[Call]:
         """Remove and return the unanswered calls of all streams, and forget all hosts."""
         calls = [call for stream in self._streams.values() for call in stream.calls.values()]
         # The next caller id numbers its calls from 1, but they must not overtake earlier messages.
@@ -451,7 +494,10 @@ class PendingCalls:
         for call in calls:
             weight += call.response.weight
             key = _UNORDERED if call.is_concurrent else call.key
-            count = self._open[key] - (1 if call.operation is None else -1)
+            if call.operation is None:
+                count = self._open[key] - 1
+            else:  # messages are counted downwards
+                count = self._open[key] + 1
             if count:
                 self._open[key] = count
                 continue

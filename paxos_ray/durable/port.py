@@ -21,9 +21,11 @@ _RETRY_DELAY_S = 0.1
 
 async def ask_island(client: Client, operation: Operation, is_query: bool = False) -> Any:
     """The result of an operation that can safely be repeated. Waits while the island is away."""
+    submit = client.read_async if is_query else client.write_async
     while True:
         with suppress(TimedOut, OutcomeUnknown, Overloaded):
-            return await (await (client.read_async if is_query else client.write_async)(operation))
+            response = await submit(operation)
+            return await response
         await asyncio.sleep(_RETRY_DELAY_S)
 
 
@@ -37,7 +39,9 @@ class ClientPort:
         after: Callable[[], None],
         lock: AbstractContextManager[Any] | None = None,
     ) -> None:
-        self._client, self._after, self._lock = client, after, lock or nullcontext()
+        self._client = client
+        self._after = after
+        self._lock = lock or nullcontext()
         self._pid = os.getpid()
 
     def write(self, operation: Operation, size: int, done: Done) -> None:
@@ -56,7 +60,9 @@ class ClientPort:
                 done(result, error)
             self._after()
 
-        if not self._client.submit(operation, _Callback(CALL_BYTES + size, answered), is_query):
+        response = _Callback(CALL_BYTES + size, answered)
+        is_accepted = self._client.submit(operation, response, is_query)
+        if not is_accepted:  # `done` must not be called before this has returned: see `IslandPort`
             shared_loop().call_soon(answered, None, self._client.closed_by)
 
 

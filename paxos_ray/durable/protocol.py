@@ -68,15 +68,14 @@ def _plain_calls(calls: list[WireCall]) -> list[Fields]:
 
 
 def _named_calls(rows: list[Fields]) -> list[WireCall]:
-    return [
-        call
-        if call.keyed is None and call.origin is None
-        else call._replace(
-            keyed=call.keyed and Keyed._make(call.keyed),
-            origin=call.origin and Origin._make(call.origin),
-        )
-        for call in named(WireCall, rows)
-    ]
+    calls = named(WireCall, rows)
+    for index, call in enumerate(calls):
+        if call.keyed is not None or call.origin is not None:
+            calls[index] = call._replace(
+                keyed=call.keyed and Keyed._make(call.keyed),
+                origin=call.origin and Origin._make(call.origin),
+            )
+    return calls
 
 
 class SlotCalls(NamedTuple):

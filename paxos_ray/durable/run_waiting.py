@@ -53,15 +53,19 @@ class _Listeners:
         self._task.cancel()
 
     async def _follow(self, client: Client, group: str, key: str) -> None:
-        check = group, "actors.deployment", (["class"],)
+        async def read_id() -> Any:
+            query = group, "actors.deployment", (["class"],)
+            deployment = await ask_island(client, query, is_query=True)
+            return deployment["id"]
+
         while True:
             with suppress(Exception):  # the listeners get a lasting error from their own reads
-                id = (await ask_island(client, check, is_query=True))["id"]
+                id = await read_id()
                 async with Watch(client, group, frozenset([key]), client.seen, None) as watch:
-                    self._notify(*self._by_topic)
+                    self._notify(*self._by_topic)  # runs may have changed before the watch began
                     while await self._pass_on(watch):
-                        if (await ask_island(client, check, is_query=True))["id"] != id:
-                            break
+                        if await read_id() != id:
+                            break  # the group was retired, and another one has its name
             self._notify(*self._by_topic)
             await asyncio.sleep(_RETRY_DELAY_S)
 
@@ -99,10 +103,12 @@ async def read_until(
     if name not in _listeners:
         _listeners[name] = _Listeners(*name)
     with _listeners[name].listening(topic) as changed:
-        while not is_enough(answer := await ask_island(client, query, is_query=True)):
+        while True:
+            answer = await ask_island(client, query, is_query=True)
+            if is_enough(answer):
+                return answer
             await changed.wait()
             changed.clear()
-    return answer
 
 
 async def reply_of(client: Client, group: str, key: str, id: str) -> bytes:
@@ -112,7 +118,8 @@ async def reply_of(client: Client, group: str, key: str, id: str) -> bytes:
         return RunRecord._make(fields).state in ENDED
 
     query = group, "actors.run", (key, id, True)
-    run = RunRecord._make(await read_until(client, query, RUN_ENDED, topic(key, id), has_ended))
+    answer = await read_until(client, query, RUN_ENDED, topic(key, id), has_ended)
+    run = RunRecord._make(answer)
     if run.state == CANCELLED:
         return encode_error(RunCancelled(f"the run {id!r} has no result: {run.note}"))
     return run.payload or encode_error(OperationFailed(f"the run {id!r} has failed: {run.note}"))

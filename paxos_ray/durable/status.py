@@ -9,6 +9,7 @@ from operator import add
 
 from paxos_ray.durable.activity import HostActivity, MethodStats, RunningTurn, stall_alarms
 from paxos_ray.machines.actors.answers import (
+    HostSummary,
     Summary,
     group_summary,
     hosts_in,
@@ -87,17 +88,7 @@ def status_of(
     name: str, summary: Summary, activity: Mapping[str, Fields] | None = None
 ) -> ActorsStatus:
     """The status, from the `summary` of a store and the plain `activity` of hosts."""
-    hosts = tuple(
-        HostStatus(
-            id,
-            node or None,
-            pid if node else None,
-            slots,
-            version != summary["version"] or id in summary.get("dismissed", ()),
-            HostActivity.parse(activity[id]) if activity and id in activity else None,
-        )
-        for id, version, node, pid, slots in hosts_in(summary)
-    )
+    hosts = tuple(_host_status(host, summary, activity or {}) for host in hosts_in(summary))
     failed = start_error_in(summary)
     return ActorsStatus(
         name=name,
@@ -119,6 +110,18 @@ def status_of(
     )
 
 
+def _host_status(host: HostSummary, summary: Summary, activity: Mapping[str, Fields]) -> HostStatus:
+    is_dismissed = host.id in summary.get("dismissed", ())
+    return HostStatus(
+        id=host.id,
+        node_id=host.node or None,
+        pid=host.pid if host.node else None,
+        slots=host.slots,
+        outdated=host.version != summary["version"] or is_dismissed,
+        activity=HostActivity.parse(activity[host.id]) if host.id in activity else None,
+    )
+
+
 def turns_in(hosts: Iterable[HostActivity]) -> list[RunningTurn]:
     """The turns that these hosts list: first those that others wait for, and the oldest first."""
     turns = (turn for host in hosts for turn in host.turns)
@@ -130,7 +133,8 @@ def methods_in(hosts: Iterable[HostActivity]) -> dict[str, MethodStats]:
     totals: dict[str, MethodStats] = {}
     for host in hosts:
         for method, stats in host.methods.items():
-            totals[method] = MethodStats._make(map(add, stats, totals.get(method, (0, 0, 0.0))))
+            total = totals.get(method, MethodStats(turns=0, errors=0, time_s=0.0))
+            totals[method] = MethodStats._make(map(add, stats, total))
     return dict(sorted(totals.items()))
 
 
@@ -164,11 +168,13 @@ def alarms_of(
         yield from _host_alarms(whose, name, group, is_starting)
         yield from _run_alarms(island, whose, name, group)
     if dead := summary["dead"]:
-        command = shlex.join(["messages", "dead", island, *(["--actors", name] if name else [])])
+        words = ["messages", "dead", island]
+        if name:
+            words += ["--actors", name]
+        noun, verb = ("message", "is") if dead == 1 else ("messages", "are")
         line = (
-            f"{dead:,} {'message' if dead == 1 else 'messages'} to {whose} "
-            f"{'is' if dead == 1 else 'are'} dead: see why with `paxos-ray {command}`, then revive "
-            "or drop each"
+            f"{dead:,} {noun} to {whose} {verb} dead: see why with "
+            f"`paxos-ray {shlex.join(words)}`, then revive or drop each"
         )
         yield f"dead messages to {whose}", line
     if fill_of(summary) >= share:
@@ -192,15 +198,17 @@ def describe_lost_environment(name: str, lost: list[str]) -> str:
 
 def _run_alarms(island: str, whose: str, name: str, summary: Summary) -> Iterator[Alarm]:
     for run in map(RunRecord._make, summary.get("stuck", ())):
-        state = "has failed"
-        remedy = "use `runs retry` or `runs delete`"
         if run.state == PAUSED:
             state = "is paused"
             remedy = "deploy code that fits, or use `runs cancel --force`"
+        else:
+            state = "has failed"
+            remedy = "use `runs retry` or `runs delete`"
         key = decode_key(run.key)
         count = summary["runs"][run.state]
         latest = f"It is the latest of {count:,} {run.state} runs. " if count > 1 else ""
-        why = last_exception(run.note).partition("\n")[0].rstrip(".")
+        first_line, _, _ = last_exception(run.note).partition("\n")
+        why = first_line.rstrip(".")
         line = (
             f"the run {run.id!r} of {name}[{key!r}].{run.method} {state}: {why:.500}. "
             f"{latest}See it with "
@@ -214,7 +222,8 @@ def _show_command(island: str, name: str, key: ActorKey, id: str) -> str:
     if any(word.startswith("-") for word in words):
         words.insert(0, "--")
     if not isinstance(key, str):
-        words[:0] = "--key-type", "integer" if isinstance(key, int) else "uuid"
+        key_type = "integer" if isinstance(key, int) else "uuid"
+        words = ["--key-type", key_type, *words]
     return shlex.join(["paxos-ray", "runs", "show", *words])
 
 

@@ -27,28 +27,42 @@ def read_items(
     actor = encode_key(key)
     deployment = ask("deployment", ["class", "layouts"])
     collections = inspection_of(key, ask("inspect", actor), deployment).collections
-    if (collection := collections.get(name)) is None:
+    collection = collections.get(name)
+    if collection is None:
         others = f", but {', '.join(list(collections)[:20])}" if collections else ""
         raise InvalidArgument(f"the actor {key!r} has no collection {name!r}{others}")
-    (start, end), found = _bounds(collection, after, reverse), dict[Any, Any]()
+    start, end = _bounds(collection, after, reverse)
+    found: dict[Any, Any] = {}
     while start < end and len(found) < limit:
         request = PageRequest(collection.number, start, end, reverse, limit * _GUESSED_ITEM_BYTES)
         page = ItemsPage.parse(ask("items", actor, tuple(request)))
         rows = sorted(zip(page.keys, page.items, strict=True), reverse=reverse)
         for encoded, item in rows[: limit - len(found)]:
             place: Any = decode_key(encoded)
-            place = place - collection.first if collection.kind == "list" else place
+            if collection.kind == "list":
+                place -= collection.first
             found[place] = load_without_code(item.packed, deployment, item.version)
-        start, end = (start, page.start) if reverse else (page.end, end)
+        if reverse:
+            end = page.start
+        else:
+            start = page.end
     return found
 
 
 def _bounds(collection: StoredCollection, after: ActorKey | None, reverse: bool) -> tuple[str, str]:
-    start, end = FIRST_ITEM, END if collection.length else FIRST_ITEM  # beyond are drafts
+    """The range of the encoded keys to read. It leaves out drafts, which belong to an empty
+    collection or lie beyond the end of a list."""
     if collection.kind == "list":
-        start, end = map(encode_key, (collection.first, collection.first + collection.length))
-        after = None if after is None else collection.first + integer("after", after, 0)
+        start = encode_key(collection.first)
+        end = encode_key(collection.first + collection.length)
+        if after is not None:
+            after = collection.first + integer("after", after, 0)
+    else:
+        start = FIRST_ITEM
+        end = END if collection.length else FIRST_ITEM
     if after is None:
         return start, end
     last = encode_key(after, "after")
-    return (start, min(end, last)) if reverse else (max(start, actor_items.after(last)), end)
+    if reverse:
+        return start, min(end, last)
+    return max(start, actor_items.after(last)), end

@@ -49,13 +49,12 @@ def pack_arguments(
     """The pickled arguments of a call of an actor on the island of `client`. Raises
     `InvalidArguments`, `TooLarge`."""
     try:
+        arguments = args, kwargs
         if not kwargs and ATOMS.issuperset(map(type, args)):
-            payload = pickle.dumps((args, kwargs), 5)
+            payload = pickle.dumps(arguments, 5)
         else:
             with AtHome(client):
-                payload = plain_pickle((args, kwargs)) or pack(
-                    (args, kwargs), known, reduce_converted
-                )
+                payload = plain_pickle(arguments) or pack(arguments, known, reduce_converted)
     except Exception as error:
         why = f"the arguments of {method} cannot be pickled: {format_error(error)}"
         raise InvalidArguments(why) from error

@@ -88,7 +88,8 @@ class Viewer:
     def keys(self, group: str, prefix: str, start: ActorKey | None, most: int) -> list[ActorKey]:
         """The first `most` keys from `start` on. With a prefix, only texts that begin with it."""
         low, high = bounds_of(prefix or None)
-        low = low if start is None else max(low, encode_key(start))
+        if start is not None:
+            low = max(low, encode_key(start))
         return list(map(decode_key, self.read(group, "actors.keys", low, high, most)))
 
     def exists(self, group: str, key: ActorKey) -> bool:
@@ -109,7 +110,8 @@ class Viewer:
 
     def runs(self, group: str, state: str, before: int, most: int) -> list[reports.RunStatus]:
         """See `Actors.runs`. An empty `state` is any, and `before` is 0 for the first page."""
-        page = self._ask(group, "runs", [state] if state else list(STATES), before or maxsize, most)
+        states = [state] if state else list(STATES)
+        page = self._ask(group, "runs", states, before or maxsize, most)
         return list(map(reports.status_of, page))
 
     def run(self, group: str, key: ActorKey, id: str) -> reports.RunStatus:
@@ -127,31 +129,33 @@ class Viewer:
         mails = (mail for page in pages for mail in page.messages.values())
         waiting = (mail for mail in mails if mail.method and mail.method not in FOR_RUNS)
         deployment = self._deployment(group)
-        return [
-            StoredMessage(
-                decode_key(mail.key),
-                mail.method,
-                *_arguments(mail.payload, deployment),
-                mail.attempts,
-            )
-            for mail in islice(waiting, most)
-        ]
+        messages = []
+        for mail in islice(waiting, most):
+            args, kwargs = _arguments(mail.payload, deployment)
+            key = decode_key(mail.key)
+            messages.append(StoredMessage(key, mail.method, args, kwargs, mail.attempts))
+        return messages
 
     def dead(self, group: str | None, after: int, most: int) -> list[StoredMessage]:
         """See `Messages.dead`. Without a group, the messages to objects."""
-        deployment = None if group is None else self._deployment(group)
-        store = (REGISTRY, "messages.dead") if group is None else (group, "actors.dead")
+        if group is None:
+            deployment = None
+            letters = self.read(REGISTRY, "messages.dead", most, after)
+        else:
+            deployment = self._deployment(group)
+            letters = self.read(group, "actors.dead", most, after)
         messages = []
-        for dead in map(ListedLetter._make, self.read(*store, most, after)):
-            if group is not None:
-                call = _arguments(DeadMail._make(dead.content).payload, deployment)
+        for dead in map(ListedLetter._make, letters):
+            target: ActorKey
+            if group is None:
+                args, kwargs = _arguments_of_operation(without_key(dead.content))
+                target = dead.target
             else:
-                _, _, arguments = operation = without_key(dead.content)
-                call = _arguments(arguments[0], None) if runs_code(operation) else (arguments, {})
-            target = dead.target if group is None else decode_key(dead.target)
+                args, kwargs = _arguments(DeadMail._make(dead.content).payload, deployment)
+                target = decode_key(dead.target)
             _, _, method = dead.method.rpartition(".")
             messages.append(
-                StoredMessage(target, method, *call, dead.attempts, dead.id, dead.error)
+                StoredMessage(target, method, args, kwargs, dead.attempts, dead.id, dead.error)
             )
         return messages
 
@@ -170,3 +174,11 @@ def _arguments(
         args, kwargs = load_without_code(payload, deployment)
         return args, kwargs
     return None, {}
+
+
+def _arguments_of_operation(operation: Operation) -> tuple[tuple[Any, ...] | None, dict[str, Any]]:
+    """The arguments of a message to an object. They are pickled if it runs a user's code."""
+    _, _, arguments = operation
+    if runs_code(operation):
+        return _arguments(arguments[0], None)
+    return arguments, {}
