@@ -116,12 +116,17 @@ def test_keys_keep_their_types_and_are_listed_in_order(
     carts: Actors[Cart], monkeypatch: pytest.MonkeyPatch
 ) -> None:
     keys = [-(2**63), -1, 1, 10, 2**64 - 1, "1", "a", "a\0", "ab", "b", "ü\ud800", uuid.UUID(int=1)]
-    assert carts and len(carts) == 0 and "a" not in carts
+    assert carts
+    assert len(carts) == 0
+    assert "a" not in carts
     for key in reversed(keys):
         assert carts[key].identity()[0] == key
     monkeypatch.setattr(actors_module, "PAGE_KEYS", 4)
     assert list(carts) == carts.keys() == keys
-    assert (len(carts), carts.count("a"), carts.count(""), carts.count("c")) == (12, 3, 6, 0)
+    assert len(carts) == 12
+    assert carts.count("a") == 3
+    assert carts.count("") == 6
+    assert carts.count("c") == 0
     assert carts.keys(after=10, limit=2) == [2**64 - 1, "1"]
     assert carts.keys("a", after="a") == ["a\0", "ab"]
     assert carts.keys("a", after="b") == []
@@ -147,8 +152,10 @@ def test_all_ways_to_call(carts: Actors[Cart]) -> None:
         return [await ann.add.remote(5), await (await ann.add_later.submit(6))]
 
     ann = carts["ann"]
-    assert [ann.add(1), ann.add_later(item=2, timeout_s=60)] == [1, 2]
-    assert [paxos_ray.typed(ann).add(3), ann.call(Cart.add_later, 4).result()] == [3, 4]
+    assert ann.add(1) == 1
+    assert ann.add_later(item=2, timeout_s=60) == 2
+    assert paxos_ray.typed(ann).add(3) == 3
+    assert ann.call(Cart.add_later, 4).result() == 4
     assert asyncio.run(awaiting()) == [5, 6]
     assert ann.wait(timeout_s=0) == 0
     assert ann.read() == [1, 2, 3, 4, 5, 6]
@@ -174,7 +181,8 @@ def test_a_query_accepts_only_the_consistency_that_it_has(carts: Actors[Cart]) -
 def test_pipelined_calls_and_queries_keep_their_order(carts: Actors[Cart]) -> None:
     calls = [(carts[n % 3].add.remote(n), carts[n % 3].read.remote()) for n in range(90)]
     for n, (added, read) in enumerate(calls):
-        assert (added.result(), read.result()) == (n // 3 + 1, list(range(n % 3, n + 1, 3)))
+        assert added.result() == n // 3 + 1
+        assert read.result() == list(range(n % 3, n + 1, 3))
 
 
 def test_values_and_handles_are_kept_and_returned(island: LocalIsland, carts: Actors[Cart]) -> None:
@@ -182,8 +190,10 @@ def test_values_and_handles_are_kept_and_returned(island: LocalIsland, carts: Ac
         carts["ann"].add(item)
     island.kill_hosts()
     article, friends, group, prices, same_island, _ = carts["ann"].read()
-    assert (article, friends) == (Article("rope"), {carts["bob"]})
-    assert [friends.pop().add(1), group["bob"].add(2)] == [1, 2]
+    assert article == Article("rope")
+    assert friends == {carts["bob"]}
+    assert friends.pop().add(1) == 1
+    assert group["bob"].add(2) == 2
     prices.put("rope", 3)
     assert same_island.map("prices").get("rope") == 3
 
@@ -212,7 +222,8 @@ def test_a_method_that_raises_changes_and_sends_nothing(
     with pytest.raises(paxos_ray.PaxosError, match="SystemExit"):
         carts["ann"].fail(SystemExit())
     island.advance(10)
-    assert (list(carts), carts["ann"].read()) == (["ann"], [1])
+    assert list(carts) == ["ann"]
+    assert carts["ann"].read() == [1]
 
 
 def test_calls_that_cannot_be_stored_are_undone(island: LocalIsland) -> None:
@@ -273,7 +284,8 @@ def test_an_actor_is_deleted_by_itself_or_by_others(carts: Actors[Cart]) -> None
     carts.delete("nobody")
     assert [response.result() for response in responses] == [1, 1, 1]
     assert list(carts) == []
-    assert carts["bob"].read() == [] and carts["ann"].identity() != first
+    assert carts["bob"].read() == []
+    assert carts["ann"].identity() != first
 
 
 def test_retired_actors_can_be_deployed_again(island: LocalIsland, carts: Actors[Cart]) -> None:
@@ -316,7 +328,8 @@ def test_a_call_whose_host_dies_runs_again_and_counts_once(
     until(lambda: len(outside.notes) == 2)
     outside.release("a")
     assert outside.notes == [held.result()] * 2
-    assert (behind.result(), carts["ann"].identity()) == (2, before)
+    assert behind.result() == 2
+    assert carts["ann"].identity() == before
     assert carts["ann"].hold("a") != held.result()
 
 
@@ -438,7 +451,8 @@ def test_an_evicted_actor_is_loaded_again(island: LocalIsland, limit: dict[str, 
     assert diary.shout("hello") == "hello"
     outside.wait("echo ended")
     outside.notes.clear()
-    assert (diary.write("b"), outside.notes) == (["a", "b"], ["pen"])
+    assert diary.write("b") == ["a", "b"]
+    assert outside.notes == ["pen"]
 
 
 def open_files() -> int:
@@ -457,7 +471,9 @@ def test_an_island_leaves_no_threads_or_loops_behind() -> None:
     threads, files = set(threading.enumerate()), open_files()
     with testing.island() as island:
         diary, carts = island.actors("diaries", Diary)["ann"], island.actors("carts", Cart)
-        assert [diary.shout("a"), diary.shout("b"), carts["bob"].add_later(1)] == ["a", "b", 1]
+        assert diary.shout("a") == "a"
+        assert diary.shout("b") == "b"
+        assert carts["bob"].add_later(1) == 1
         held = carts["ann"].hold_async.remote("a")
         outside.wait("a")
     with pytest.raises(paxos_ray.IslandShutDown):

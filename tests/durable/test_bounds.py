@@ -199,7 +199,8 @@ def test_accepted_messages_drain(island, target, own_limit):
     until(lambda: sum(h.methods.get("pass_on", [0])[0] for h in nodes.activity().values()) >= 300)
     outside.event("go").set()
     island.advance(600_000)
-    assert not nodes.dead() and nodes["sum"].add() + others["sum"].add() == 332
+    assert not nodes.dead()
+    assert nodes["sum"].add() + others["sum"].add() == 332
 
 
 @pytest.mark.parametrize("spare", [20_000, 0])

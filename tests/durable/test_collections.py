@@ -103,9 +103,11 @@ def test_a_turn_loads_and_stores_only_its_own_items(island, chat, traffic):
     traffic.written.clear()
     chat.do("self.lines.append(Line('a'))")
     chat.do("self.lines[-10:][-1].text += 'b'")
-    assert (traffic.read, traffic.written) == ([10], [1, 1])
+    assert traffic.read == [10]
+    assert traffic.written == [1, 1]
     assert chat.do("result = sum(1 for _ in self.lines)") == 10_001
-    assert (len(traffic.read) < 12, traffic.written) == (True, [1, 1])
+    assert len(traffic.read) < 12
+    assert traffic.written == [1, 1]
     island.kill_hosts()
     assert chat.ask("self.lines[-1].text") == "ab"
 
@@ -118,7 +120,8 @@ def test_deleting_loads_nothing_and_frees_the_items(island, chats, chat, traffic
     island.kill_hosts()
     assert chats.status().size_bytes > 400_000
     chat.do(code)
-    assert (traffic.read, 0 <= chats.status().size_bytes < 1_000) == ([], True)
+    assert 0 <= chats.status().size_bytes < 1_000
+    assert traffic.read == []
 
 
 def test_the_next_turn_does_not_wait_for_the_commit(island, chat):
@@ -270,7 +273,8 @@ def test_outside_an_actor_they_are_kept_in_memory():
     assert list(table) == [-5, "b/1", "b/2", "c", UUID(int=1)]
     assert list(table.scan("b/", reverse=True)) == ["b/2", "b/1"]
     assert list(table.scan(after="b/1", reverse=True)) == [-5]
-    assert (None in table, table.popitem()) == (False, (UUID(int=1), 0))
+    assert None not in table
+    assert table.popitem() == (UUID(int=1), 0)
     copy.deepcopy(table)["c"].append(5)
     assert pickle.loads(pickle.dumps(table)) == table == {-5: 3, "b/1": 2, "b/2": 1, "c": [4]}
     with pytest.raises(RuntimeError, match="changed size"):
@@ -298,7 +302,8 @@ def test_a_field_with_a_collection_is_added_and_removed(deploy, chats, chat):
     assert chat.ask("self.first.more") == []
     chat.do("self.first.more.extend(range(100))")
     deploy("text: str = ''")
-    assert (chat.ask("self.first.text"), chats.status().size_bytes < 1_000) == ("a", True)
+    assert chat.ask("self.first.text") == "a"
+    assert chats.status().size_bytes < 1_000
 
 
 def test_the_hooks_of_pickle_change_no_items(deploy):

@@ -111,8 +111,10 @@ def test_all_code_that_hosts_run_is_in_the_version(
     assert start(7)["a"].add(models().Line()) == 107
     carts = start(19)
     assert carts["a"].total() == carts["b"].add(models().Line()) == 119
-    assert start(19).status().version == 2 and not warnings(caplog)
-    assert start(7).status().version == 2 and "downgrade=True" in caplog.text
+    assert start(19).status().version == 2
+    assert not warnings(caplog)
+    assert start(7).status().version == 2
+    assert "downgrade=True" in caplog.text
     assert start(7, downgrade=True)["a"].total() == 107
     assert start(19).status().version == 3
 
@@ -171,7 +173,8 @@ def test_a_deployment_of_release_0_7_is_renewed_once(
     before = history()
     assert start(19)["a"].total() == 119
     assert start(19).status().version == 2
-    assert (history()["fingerprint"], history()["former"]) == (before["fingerprint"], {})
+    assert history()["fingerprint"] == before["fingerprint"]
+    assert history()["former"] == {}
 
 
 # -- one class for each name --------------------------------------------------------------------
@@ -220,9 +223,11 @@ def test_an_import_in_a_method_gives_the_class_of_the_state(
     carts["given"].set(own.PAID)
     carts["made"].pay()
     for _ in range(2):
-        assert carts["given"].check() and carts["made"].check()
+        assert carts["given"].check()
+        assert carts["made"].check()
         island.kill_hosts()
-    assert models().Status is own and not warnings(caplog)
+    assert models().Status is own
+    assert not warnings(caplog)
 
 
 def test_a_class_of_a_module_is_the_class_of_the_state(
@@ -364,7 +369,8 @@ def test_all_code_of_a_host_has_the_same_global_variables(
     island: LocalIsland, program: Program, head: str, body: str, caplog: pytest.LogCaptureFixture
 ) -> None:
     carts = deploy(island, program(models=SHARED, cart=CART.format(head, "", body)))
-    assert carts["a"].add(models().Line()) is True and not warnings(caplog)
+    assert carts["a"].add(models().Line()) is True
+    assert not warnings(caplog)
 
 
 def test_a_class_that_hosts_cannot_load_harms_no_other(
@@ -426,7 +432,8 @@ def test_a_second_copy_of_a_global_value_is_pointed_out(
     carts = deploy(island, program(models=SHARED, cart=CART.format(head, "", body)))
     carts["a"].total()
     (logged,) = warnings(caplog)
-    assert warning in logged and not carts.status().alarms
+    assert warning in logged
+    assert not carts.status().alarms
 
 
 def test_a_host_says_that_it_has_another_file_than_was_deployed(
@@ -434,7 +441,8 @@ def test_a_host_says_that_it_has_another_file_than_was_deployed(
 ) -> None:
     cart = CART.format(*CARTS["late import"])
     carts = deploy(island, program(models=PRICES.format(7), cart=cart))
-    assert carts["a"].total() == 107 and not carts.status().alarms
+    assert carts["a"].total() == 107
+    assert not carts.status().alarms
     program(models=PRICES.format(19))
     island.kill_hosts()
     carts["a"].total()

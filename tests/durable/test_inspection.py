@@ -82,7 +82,8 @@ def boxes(island: testing.LocalIsland) -> Any:
 
 
 def test_a_missing_actor_is_not_created(boxes: Any) -> None:
-    assert boxes.inspect("nobody") is None and "nobody" not in boxes
+    assert boxes.inspect("nobody") is None
+    assert "nobody" not in boxes
 
 
 @pytest.mark.parametrize(
@@ -95,7 +96,8 @@ def test_a_missing_actor_is_not_created(boxes: Any) -> None:
 def test_usual_values_are_themselves(boxes: Any, value: Any) -> None:
     boxes[1].put(value)
     found = boxes.inspect(1)
-    assert (found.class_name, found.attributes) == ("Box", {"value": value})
+    assert found.class_name == "Box"
+    assert found.attributes == {"value": value}
     assert found.host in [host.id for host in boxes.status().hosts]
 
 

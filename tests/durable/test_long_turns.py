@@ -103,7 +103,8 @@ def test_a_running_turn_is_seen_and_cancelled(island, jobs, method, monkeypatch)
     assert not list(activity.stall_alarms("jobs", [host_of(jobs)]))
     monkeypatch.setattr(activity, "STALL_S", 0)
     (_, alarm), *_ = activity.stall_alarms("jobs", [host_of(jobs)])
-    assert f"{method} of jobs[1]" in alarm and "test_long_turns.py:" in alarm
+    assert f"{method} of jobs[1]" in alarm
+    assert "test_long_turns.py:" in alarm
 
     assert jobs.cancel(1)
     with pytest.raises(TurnCancelled, match=method):
@@ -112,11 +113,16 @@ def test_a_running_turn_is_seen_and_cancelled(island, jobs, method, monkeypatch)
     outside.event("go").set()
     until(lambda: not host_of(jobs).abandoned)
     island.advance(0)
-    assert jobs[1].add(2) == [0, 1, 2] and list(jobs) == [1]
+    assert jobs[1].add(2) == [0, 1, 2]
+    assert list(jobs) == [1]
     assert ("cancelled" in outside.notes) == (method == "sleep")
     methods = host_of(jobs).methods
-    assert (methods[method].errors, methods["add"].turns, methods["add"].errors) == (1, 3, 0)
-    assert not jobs.cancel(1) and not jobs.cancel(2) and 2 not in jobs
+    assert methods[method].errors == 1
+    assert methods["add"].turns == 3
+    assert methods["add"].errors == 0
+    assert not jobs.cancel(1)
+    assert not jobs.cancel(2)
+    assert 2 not in jobs
 
 
 def test_a_cancel_passes_what_its_own_program_has_queued(island, jobs):
@@ -134,7 +140,9 @@ def test_a_turn_that_takes_too_long_is_cancelled(island):
         jobs[1].sleep()
     jobs[1].block.send()
     (dead,) = until(jobs.dead)
-    assert dead.attempts == 1 and "turn_timeout_s" in dead.error and 1 not in jobs
+    assert dead.attempts == 1
+    assert "turn_timeout_s" in dead.error
+    assert 1 not in jobs
 
 
 @pytest.mark.parametrize("options", [{"turn_timeout_s": 0}, {"drain_s": -1}, {"drain_s": "1"}])
@@ -153,7 +161,9 @@ def test_a_forced_deletion_drops_all_that_waits(island, jobs):
         with pytest.raises(TurnCancelled, match="deleted"):
             call.result(60)
     island.advance(1)
-    assert (jobs.inspect(1), jobs.waiting(), jobs.dead()) == (None, 0, [])
+    assert jobs.inspect(1) is None
+    assert jobs.waiting() == 0
+    assert jobs.dead() == []
 
 
 def test_a_query_that_does_not_wait_sees_the_last_commit(island, jobs):
@@ -162,7 +172,8 @@ def test_a_query_that_does_not_wait_sees_the_last_commit(island, jobs):
     jobs[1].add.send.remote(1)
     assert early.result(30) == jobs[1].peek(timeout_s=30) == [0]
     jobs["new"].block.remote()
-    assert jobs["new"].peek(timeout_s=30) == [] and "new" not in jobs
+    assert jobs["new"].peek(timeout_s=30) == []
+    assert "new" not in jobs
     outside.event("go").set()
     call.result()
     assert jobs[1].peek()[:3] == [0, "block", "late"]
@@ -175,16 +186,22 @@ def test_a_failing_message_speaks_at_once_and_can_be_dropped(island, jobs, caplo
     with pytest.warns(UnheardError, match="no stock"):
         island.advance(500)
     (logged,) = caplog.messages
-    assert "fail to jobs[1]" in logged and "Traceback" in logged
+    assert "fail to jobs[1]" in logged
+    assert "Traceback" in logged
     found = jobs.inspect(1)
     failing, second, _ = found.messages
-    assert "KeyError: 'no stock'" in failing.error and failing.next_attempt and not found.timers
+    assert "KeyError: 'no stock'" in failing.error
+    assert failing.next_attempt
+    assert not found.timers
     monkeypatch.setattr(activity, "STALL_S", 0)
     until(lambda: "fail to 1 has been failing" in host_of(jobs).stall)
 
-    assert jobs.drop_waiting(1, second.id) and jobs.drop_waiting(1, failing.id)
+    assert jobs.drop_waiting(1, second.id)
+    assert jobs.drop_waiting(1, failing.id)
     assert not jobs.drop_waiting(1, failing.id)
-    assert jobs[1].add(3) == [0, 2, 3] and not jobs.dead() and not host_of(jobs).failing
+    assert jobs[1].add(3) == [0, 2, 3]
+    assert not jobs.dead()
+    assert not host_of(jobs).failing
 
 
 @pytest.mark.parametrize(
@@ -195,7 +212,8 @@ def test_a_message_that_cannot_succeed_is_dead_at_once(island, jobs, how, error)
     with pytest.warns(UnheardError):
         island.advance(0)
     (dead,) = jobs.dead()
-    assert dead.attempts == 1 and error in dead.error
+    assert dead.attempts == 1
+    assert error in dead.error
 
 
 @pytest.mark.parametrize("method", ["keys", "status", "dead"])
@@ -214,10 +232,12 @@ def test_a_deployment_waits_for_a_long_turn_and_serves_calls(island, jobs, monke
         assert jobs[NEIGHBOUR].add("call", timeout_s=30) == ["call"]
         jobs[NEIGHBOUR].add.send("message")
         until(lambda: any(host.is_leaving and host.ready for host in jobs.activity().values()))
-        assert jobs.waiting() == 1 and not deploying.done()
+        assert jobs.waiting() == 1
+        assert not deploying.done()
         outside.event("go").set()
         deploying.result(60)
-    assert call.result() == ["call", "message", "asked"] and outside.notes == ["block"]
+    assert call.result() == ["call", "message", "asked"]
+    assert outside.notes == ["block"]
 
 
 def test_a_turn_beyond_the_limit_runs_again_in_the_next_host(island):
@@ -226,7 +246,8 @@ def test_a_turn_beyond_the_limit_runs_again_in_the_next_host(island):
     island.actors("jobs", Job, attempts=3)
     outside.event("go").set()
     call.result()
-    assert outside.notes == ["block"] * 2 and jobs[1].peek() == ["block", "late"]
+    assert outside.notes == ["block"] * 2
+    assert jobs[1].peek() == ["block", "late"]
 
 
 class Walker:
@@ -317,7 +338,8 @@ def test_a_concurrent_query_is_in_no_circle(island, relays):
     outside.wait("reading")
     (running,) = island._hosts._services.values()
     turn_id, targets = running.waits_for(encode_key(1))
-    assert turn_id and not targets
+    assert turn_id
+    assert not targets
 
 
 def test_a_handover_ends_under_steady_calls_of_other_actors(island, relays):
@@ -353,7 +375,8 @@ def test_turns_that_wait_to_run_alone_are_reported(island, jobs, monkeypatch):
         island.kill_hosts()
     monkeypatch.setattr(activity, "STALL_S", 0)
     until(lambda: any("one at a time" in host.stall for host in jobs.activity().values()))
-    assert jobs.cancel(2) and jobs.cancel(1)
+    assert jobs.cancel(2)
+    assert jobs.cancel(1)
     for call in calls:
         with pytest.raises(TurnCancelled):
             call.result(60)

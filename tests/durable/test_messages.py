@@ -122,7 +122,8 @@ def test_messages_arrive_once_and_in_order(island: LocalIsland, sender: str, rec
     assert read() == [*range(20), "keyed"]
     island.advance(1)
     assert read()[21:] == ["late", "later"]
-    assert island.messages.waiting() == 0 and island.messages.dead() == []
+    assert island.messages.waiting() == 0
+    assert island.messages.dead() == []
 
 
 @pytest.mark.parametrize("sender", KINDS)
@@ -209,17 +210,26 @@ def test_a_failing_message_is_tried_again_and_then_dead(
     workers["a"].add.send("behind")
     for ms, attempts in ((99, 1), (1, 2), (199, 2)):
         island.advance(ms)
-        assert (len(outside.notes), workers.waiting(), workers["a"].read()) == (attempts, 2, [])
+        assert len(outside.notes) == attempts
+        assert workers.waiting() == 2
+        assert workers["a"].read() == []
     island.advance(1)
     (dead,) = workers.dead()
-    assert (dead.target, dead.method, dead.args, dead.kwargs) == ("a", "work", (), {"item": "bad"})
-    assert dead.attempts == 3 and "ValueError: bad" in dead.error
-    assert (workers.waiting(), workers["a"].read()) == (0, ["behind"])
+    assert dead.target == "a"
+    assert dead.method == "work"
+    assert dead.args == ()
+    assert dead.kwargs == {"item": "bad"}
+    assert dead.attempts == 3
+    assert "ValueError: bad" in dead.error
+    assert workers.waiting() == 0
+    assert workers["a"].read() == ["behind"]
 
     outside.faults.clear()
-    assert [workers.revive(dead.id), workers.revive(dead.id)] == [1, 0]
+    assert workers.revive(dead.id) == 1
+    assert workers.revive(dead.id) == 0
     island.advance(0)
-    assert (workers.dead(), workers["a"].read()) == ([], ["behind", "bad"])
+    assert workers.dead() == []
+    assert workers["a"].read() == ["behind", "bad"]
     assert outside.notes == [(attempt, outside.notes[0][1]) for attempt in (1, 2, 3, 1)]
 
 
@@ -228,14 +238,19 @@ def test_a_failing_message_to_an_object_is_tried_again_and_then_dead(island: Loc
     inbox.add_after.send("first", "second")
     inbox.add.send("third")
     island.advance(1_000)
-    assert (inbox.add("first"), messages.waiting()) == (1, 2)
+    assert inbox.add("first") == 1
+    assert messages.waiting() == 2
     inbox.add_after.send("never", "dead")
     island.advance(timedelta(minutes=15))
     assert inbox.read() == ["first", "second", "third"]
     (dead,) = messages.dead()
-    assert (dead.target, dead.method, dead.args) == ("inbox", "add_after", ("never", "dead"))
+    assert dead.target == "inbox"
+    assert dead.method == "add_after"
+    assert dead.args == ("never", "dead")
     inbox.add("never")
-    assert (messages.revive(), inbox.read()[-1], messages.drop()) == (1, "dead", 0)
+    assert messages.revive() == 1
+    assert inbox.read()[-1] == "dead"
+    assert messages.drop() == 0
 
 
 @pytest.mark.filterwarnings("ignore::paxos_ray.testing.UnheardError")
@@ -267,7 +282,8 @@ def test_messages_and_timers_outlive_their_hosts(
     outside.faults.clear()
     island.kill_hosts()
     island.advance(1_000)
-    assert (workers["a"].read(), workers["b"].read()) == (["bad", "behind"], ["timer"])
+    assert workers["a"].read() == ["bad", "behind"]
+    assert workers["b"].read() == ["timer"]
 
 
 # -- idempotency keys -----------------------------------------------------------------------------
@@ -314,7 +330,8 @@ def test_timers_are_replaced_and_cancelled_by_name(
     island.advance(29)
     assert workers["a"].read() == ["ring"]
     island.advance(100)
-    assert (workers["a"].read(), workers.status().timers) == (["ring", "named"], 0)
+    assert workers["a"].read() == ["ring", "named"]
+    assert workers.status().timers == 0
 
 
 def test_a_timer_that_is_due_can_still_be_replaced(
@@ -338,7 +355,8 @@ def test_a_failing_timer_is_tried_again(island: LocalIsland, workers: Actors[Wor
     island.advance(10)
     outside.faults.clear()
     island.advance(1_000)
-    assert (workers["a"].read(), workers.status().timers) == (["bad"], 0)
+    assert workers["a"].read() == ["bad"]
+    assert workers.status().timers == 0
 
 
 def test_a_timer_repeats_until_its_actor_is_deleted(
@@ -351,7 +369,8 @@ def test_a_timer_repeats_until_its_actor_is_deleted(
     workers.delete("a")
     workers["b"].timer("delete")
     island.advance(100)
-    assert (list(workers), workers.status().timers) == ([], 0)
+    assert list(workers) == []
+    assert workers.status().timers == 0
 
 
 def test_timers_at_a_wall_time(island: LocalIsland, workers: Actors[Worker]) -> None:

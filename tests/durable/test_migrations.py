@@ -204,7 +204,8 @@ def test_a_correction_can_be_taken_back(deploy, accounts, caplog, release, downg
     deploy(2, "to_cents")
     deploy(2, "to_cents", body="account.balance = 0", correction=True)
     deploy(2, "to_cents", correction=True)  # as an old program would
-    assert "a later correction" in caplog.text and accounts["busy"].read() == 0
+    assert "a later correction" in caplog.text
+    assert accounts["busy"].read() == 0
     deploy(release, "to_cents", correction=True, downgrade=downgrade)
     assert accounts["idle"].read() == 500
 
@@ -238,7 +239,8 @@ def test_methods_with_the_same_code_are_two_migrations(deploy, accounts, caplog)
     deploy(3, migrate=[First.migrate, Second.migrate])
     caplog.clear()
     deploy(4, migrate=Second.migrate)
-    assert balances(accounts) == [500, 500] and not caplog.messages
+    assert balances(accounts) == [500, 500]
+    assert not caplog.messages
 
 
 def test_the_code_of_a_callable_object_is_its_own(deploy, accounts, monkeypatch):

@@ -82,7 +82,8 @@ def test_threads_with_the_context_are_part_of_the_turn(
         getattr(fan, method)(counter, True)
     getattr(fan, method)(counter, False)
     island.advance(1)
-    assert (counter.value(), fan.count()) == (100, rings)
+    assert counter.value() == 100
+    assert fan.count() == rings
 
 
 # -- generators -----------------------------------------------------------------------------------
@@ -160,7 +161,8 @@ def test_a_method_that_has_run_counts_as_handled(island: LocalIsland) -> None:
     actors = island.actors("yielding", Yielding, attempts=1)
     actors[1].consumed.send()
     actors[1].returning.send()
-    assert (actors[1].later("consumed"), actors.dead()) == (2, [])
+    assert actors[1].later("consumed") == 2
+    assert actors.dead() == []
 
 
 def test_a_replicated_generator_behind_a_decorator_is_not_handled(island: LocalIsland) -> None:

@@ -85,7 +85,8 @@ def test_a_deployment_warns_of_mutable_shared_values(island: LocalIsland, caplog
     island.actors("carts", Cart)
     default, attribute = caplog.messages
     assert "`notes` in `Cart.note` is a mutable dict" in default
-    assert "`Base.articles` is a mutable list" in attribute and "in __init__" in attribute
+    assert "`Base.articles` is a mutable list" in attribute
+    assert "in __init__" in attribute
 
 
 @pytest.mark.parametrize(
@@ -101,7 +102,9 @@ def test_a_call_that_changes_a_shared_value_is_reported(
         with suppress(KeyError):
             getattr(carts[key], method)()
     (warning,) = caplog.messages
-    assert "a call has changed" in warning and name in warning and "in __init__" in warning
+    assert "a call has changed" in warning
+    assert name in warning
+    assert "in __init__" in warning
     (alarm,) = carts.status().alarms
     assert alarm in warning
     assert island.actors("carts", Loads).status().alarms == ()
@@ -113,7 +116,8 @@ def test_an_island_of_an_earlier_level_gets_no_alarm(
     monkeypatch.setattr(Feature, "HOST_ALARMS", LEVEL + 1)
     carts = island.actors("carts", Cart)
     carts["ann"].add()
-    assert "a call has changed" in caplog.text and carts.status().alarms == ()
+    assert "a call has changed" in caplog.text
+    assert carts.status().alarms == ()
 
 
 class Color(Enum):
@@ -146,7 +150,8 @@ class Correct:
 
 def test_a_correct_class_gets_no_warning(reloading: LocalIsland, caplog: Log) -> None:
     actor = reloading.actors("correct", Correct)[1]
-    assert actor.work() and actor.work()
+    assert actor.work()
+    assert actor.work()
     assert caplog.messages == []
 
 
@@ -176,7 +181,8 @@ class Door:
 def test_storing_a_constant_whose_copy_differs_warns(island: LocalIsland, caplog: Log) -> None:
     door = island.actors("doors", Door, hosts=1)[1]
     equal, identical = caplog.messages
-    assert "`OPEN` is stored as a copy" in equal and "Enum" in equal
+    assert "`OPEN` is stored as a copy" in equal
+    assert "Enum" in equal
     assert "`NAME` is stored as a copy, so comparing with it by `is`" in identical
     caplog.clear()
     door.pick()

@@ -43,7 +43,9 @@ def status_with(*stores: Any) -> IslandStatus:
 
 def test_the_latest_state_counts_and_earlier_releases_report_none() -> None:
     status = status_with({"": {**BACKLOG, "dead": 1}}, {"": BACKLOG, "carts": SUMMARY}, None)
-    assert (status.waiting_messages, status.dead_messages, status.alarms) == (2, 0, ())
+    assert status.waiting_messages == 2
+    assert status.dead_messages == 0
+    assert status.alarms == ()
     assert "carts (Cart): actors 5, hosts 1, messages waiting 2, dead 0, timers 3" in notes(status)
     assert json.loads(json.dumps(status_json(status)))["actors"][0]["hosts"][0]["pid"] == 17
     assert status_with(None).actors == ()

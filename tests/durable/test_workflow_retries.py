@@ -50,7 +50,8 @@ def test_a_message_before_a_recorded_one_does_not_repeat_that(island, deploy, st
     orders = deploy(f"context().actors['c'].add.send('log'); {body}")
     run.signal("go")
     island.advance(0)
-    assert (orders["b"].read(), orders["c"].read()) == (["refund"], ["log"])
+    assert orders["b"].read() == ["refund"]
+    assert orders["c"].read() == ["log"]
 
 
 def test_signals_outlast_a_failure(deploy):
@@ -145,7 +146,8 @@ def test_another_lambda_or_an_inserted_step_pauses_a_run(island, deploy, start, 
     reaches(run := start(old + sleep), "waiting")
     deploy(new.format(old) + sleep)
     island.advance(9_000)
-    assert (run.status().state, outside.notes) == ("paused", ["pay"])
+    assert run.status().state == "paused"
+    assert outside.notes == ["pay"]
 
 
 @pytest.mark.parametrize("is_retried", [False, True])
@@ -216,7 +218,8 @@ def test_a_restart_repeats_only_its_step_and_none_of_its_calls(island, start):
     assert run.restart_step(run.steps()[0].id)
     outside.release("first")
     outside.release("other")
-    assert (run.result(SOON_S), island.counter("paid").value()) == ([2, "other"], 1)
+    assert run.result(SOON_S) == [2, "other"]
+    assert island.counter("paid").value() == 1
     assert [len(each.attempts) for each in run.steps()] == [2, 1]
     assert not run.restart_step("pay")
 
@@ -242,7 +245,8 @@ def test_a_run_that_a_late_patch_has_paused_names_the_patch(deploy, start):
     run.signal("go", 7)
     assert "patched('check') is False" in reaches(run, "paused").error
     deploy(body.format(f"context().patched('check') or context().run_id == {run.id!r}"))
-    assert (run.result(SOON_S), outside.notes) == (7, ["check"])
+    assert run.result(SOON_S) == 7
+    assert outside.notes == ["check"]
 
 
 @pytest.mark.parametrize(
@@ -276,7 +280,8 @@ def test_a_restart_has_no_pause_and_uses_up_no_attempt(island, start):
     assert outside.notes == [1, 2]
     island.kill_hosts()
     island.advance(150_000)
-    assert (run.status().state, outside.notes) == ("failed", [1, 2, 3, 4])
+    assert run.status().state == "failed"
+    assert outside.notes == [1, 2, 3, 4]
 
 
 @pytest.mark.parametrize("is_handed_over", [False, True])

@@ -63,7 +63,8 @@ def test_a_host_dies_at_a_named_step(island, start):
     body = "await step(note, 1); await step.options(key='pay')(note, 2); await step(note, 3)"
     with island.kill_at("pay") as kills:
         start(body)
-    assert (kills, outside.notes) == (["pay"], [1, 2, 2, 3])
+    assert kills == ["pay"]
+    assert outside.notes == [1, 2, 2, 3]
     with pytest.raises(AssertionError, match=r"at typo.*note, pay"), island.kill_at("typo"):
         start(body)
 
@@ -75,7 +76,8 @@ def test_a_host_dies_at_each_step(island, deploy):
     """)
     with island.kill_at() as kills:
         assert orders["a"].place(timeout_s=SOON_S) == 66
-    assert (len(kills), island.counter("sent").value()) == (13, 2)
+    assert len(kills) == 13
+    assert island.counter("sent").value() == 2
 
 
 @pytest.mark.parametrize(

@@ -101,7 +101,8 @@ def test_a_run_goes_on_at_the_step_where_it_stopped(island, start):
     island.kill_hosts()
     outside.release("second")
     assert run.result(SOON_S) == "second"
-    assert (len(outside.notes), island.counter("sent").value()) == (1, 1)
+    assert len(outside.notes) == 1
+    assert island.counter("sent").value() == 1
     assert island.actors("orders")["a"].read() == [True]
     output = [(each.value, each.is_reset) for each in run.follow(after=1)]
     assert output == [("second", False), (None, True), ("second", False)]
@@ -135,7 +136,8 @@ def test_an_id_names_one_run_until_it_expires(island, deploy):
     with pytest.raises(paxos_ray.UnknownRun):
         orders.run("a", "one").result(SOON_S)
     orders.delete("a")
-    assert (outside.notes, orders.status().size_bytes) == ([1], 0)
+    assert orders.status().size_bytes == 0
+    assert outside.notes == [1]
 
 
 APPROVAL = """
@@ -159,8 +161,10 @@ def test_a_signal_races_with_a_timeout(island, deploy):
     with pytest.raises(paxos_ray.TimedOut, match="waits for the signal"):
         first.result(0)
     island.advance(1)
-    assert (first.result(SOON_S), second.result(SOON_S)) == ("late", "early")
-    assert (orders.status().timers, orders.waiting()) == (0, 0)
+    assert first.result(SOON_S) == "late"
+    assert second.result(SOON_S) == "early"
+    assert orders.status().timers == 0
+    assert orders.waiting() == 0
 
 
 def test_a_signal_passes_the_calls_that_wait(deploy):
@@ -185,7 +189,8 @@ def test_attempts_have_durable_pauses_and_a_retry_repeats_only_the_failure(islan
         run.result(SOON_S)
     outside.faults.clear()
     run.retry()
-    assert (run.result(SOON_S), outside.notes) == ("b", ["a", "b", "b", "b"])
+    assert run.result(SOON_S) == "b"
+    assert outside.notes == ["a", "b", "b", "b"]
 
 
 def test_a_saga_that_has_compensated_does_not_go_on(start):
@@ -210,7 +215,8 @@ def test_a_mended_last_line_repeats_nothing(island, deploy, start):
     deploy("await step(note, 1); count(); count()")
     run.retry()
     run.result(SOON_S)
-    assert (outside.notes, island.counter("sent").value()) == ([1], 2)
+    assert island.counter("sent").value() == 2
+    assert outside.notes == [1]
 
 
 def test_a_cancelled_run_stops_its_steps_and_compensates(start):
@@ -225,7 +231,8 @@ def test_a_cancelled_run_stops_its_steps_and_compensates(start):
     with pytest.raises(paxos_ray.RunCancelled):
         run.result(SOON_S)
     outside.wait("work ended")
-    assert (outside.notes, run.cancel()) == (["undo"], False)
+    assert run.cancel() is False
+    assert outside.notes == ["undo"]
 
 
 def test_a_run_that_is_dropped_from_memory_has_no_effects(island, start):
@@ -239,7 +246,8 @@ def test_a_run_that_is_dropped_from_memory_has_no_effects(island, start):
     island.kill_hosts()
     until(lambda: outside.notes == [True])
     island.actors("orders").delete("a", force=True)
-    assert (run.status().state, island.counter("sent").value()) == ("cancelled", 0)
+    assert run.status().state == "cancelled"
+    assert island.counter("sent").value() == 0
     assert outside.notes == [True]
 
 
@@ -255,7 +263,8 @@ def test_a_run_that_does_not_fit_is_paused_until_code_does(island, deploy, start
     reaches(new := orders["a"].place.start(), "waiting")
     island.kill_hosts()
     new.signal("go", 8)
-    assert (new.result(SOON_S), outside.notes) == (8, [1, "migrated", 2])
+    assert new.result(SOON_S) == 8
+    assert outside.notes == [1, "migrated", 2]
 
 
 def test_a_deployment_repeats_no_step(deploy, start):
@@ -264,7 +273,8 @@ def test_a_deployment_repeats_no_step(deploy, start):
     with pytest.raises(paxos_ray.TimedOut):
         deploy("await step(hold, 'a'); return await step(note, 'new')", timeout_s=0.5)
     outside.release("a")
-    assert (run.result(SOON_S), outside.notes) == ("new", ["new"])
+    assert run.result(SOON_S) == "new"
+    assert outside.notes == ["new"]
     assert [len(each.attempts) for each in run.steps()] == [1, 1]
 
 
@@ -297,7 +307,8 @@ def test_races_semaphores_and_groups_are_replayed_alike(island, start):
     order = next(run.follow()).value
     island.kill_hosts()
     run.signal("go")
-    assert (run.result(SOON_S), sorted(outside.notes)) == (order, list(range(40)))
+    assert run.result(SOON_S) == order
+    assert sorted(outside.notes) == list(range(40))
 
 
 def test_the_calls_of_a_step_count_once(island, start):
@@ -316,7 +327,8 @@ def test_the_calls_of_a_step_count_once(island, start):
     island.kill_hosts()
     outside.release("work")
     assert run.result(SOON_S) == ([], 5, 6)
-    assert (island.counter("sent").value(), island.queue("jobs").size()) == (3, 1)
+    assert island.counter("sent").value() == 3
+    assert island.queue("jobs").size() == 1
     assert island.actors("orders")["b"].read() == [1]
 
 
@@ -363,7 +375,8 @@ def test_bad_input_is_refused(deploy, monkeypatch):
             begin(1, 2)
     with pytest.raises(paxos_ray.UnknownRun):
         orders.run("a", "none").signal("go")
-    assert (orders.runs(), len(orders)) == ([], 0)
+    assert orders.runs() == []
+    assert len(orders) == 0
     monkeypatch.setattr("paxos_ray.durable.runtime.activations.MAX_JOURNAL_BYTES", 10_000)
     with pytest.raises(paxos_ray.TooLarge, match="journal"):
         orders["a"].place(timeout_s=SOON_S)

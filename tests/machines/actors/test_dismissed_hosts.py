@@ -28,7 +28,8 @@ def test_dismissed_hosts_serve_until_their_successors_have_joined(store: Store) 
     assert not store.ask("summary")["settled"]
     store.join("h-4")
     assert store.hosts() == {"h-3": (1, 64), "h-4": (1, 64)}
-    assert store.ask("summary")["settled"] and not store.ask("summary")["dismissed"]
+    assert store.ask("summary")["settled"]
+    assert not store.ask("summary")["dismissed"]
 
 
 def test_only_one_outdated_host_is_evicted_at_a_time(store: Store) -> None:

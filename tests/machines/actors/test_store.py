@@ -43,7 +43,8 @@ def test_slots_are_spread_evenly_and_few_are_moved(store: Store) -> None:
             store.join(host)
         store.move_slots()
         loads = [slots for _, slots in store.hosts().values()]
-        assert (len(loads), sum(loads)) == (wanted, SLOTS)
+        assert len(loads) == wanted
+        assert sum(loads) == SLOTS
         assert max(loads) - min(loads) <= 1
         assert store.ask("summary")["settled"]
         moved = sum(old != new for old, new in zip(before, store.ask("routes"), strict=True))
@@ -85,7 +86,8 @@ def test_a_version_whose_first_host_cannot_start_is_taken_back(store: Store) -> 
     store.deploy(2, replaces=1)
     store.change("remove", "h-3", "no module numpy")
     summary = store.ask("summary")
-    assert (summary["version"], summary["error"]) == (1, (2, "no module numpy"))
+    assert summary["version"] == 1
+    assert summary["error"] == (2, "no module numpy")
     assert store.hosts() == before
     assert store.deploy(2, replaces=1) == 3
 
@@ -268,7 +270,8 @@ def test_messages_are_fetched_in_pages(store: Store) -> None:
         store.post(LARGE)
     for after, numbers, last in ((0, [1, 2], None), (2, [3], 3), (3, [], 3)):
         messages, found_last = store.fetch("mail", SLOT, after)
-        assert ([message[0] for message in messages], found_last) == (numbers, last)
+        assert [message[0] for message in messages] == numbers
+        assert found_last == last
 
 
 def test_replies_are_fetched_in_pages_until_they_are_confirmed(store: Store) -> None:
@@ -277,7 +280,9 @@ def test_replies_are_fetched_in_pages_until_they_are_confirmed(store: Store) -> 
         store.commit(number, replies=[("c", 0, (number,), (LARGE,))])
     for after, numbers, complete in ((0, [(1,), (2,)], False), (2, [(3,)], True)):
         mark, commits, is_complete = store.fetch("replies", "c", SLOT, after)
-        assert (mark, [commit[0] for commit in commits], is_complete) == (0, numbers, complete)
+        assert mark == 0
+        assert [commit[0] for commit in commits] == numbers
+        assert is_complete == complete
     store.commit(4, replies=[("c", 3, (4,), (b"four",))])
     assert store.fetch("replies", "c", SLOT, 0) == (3, [((4,), (b"four",))], True)
 
@@ -297,12 +302,14 @@ def test_keys_are_listed_in_order_and_counted(store: Store) -> None:
     assert store.ask("keys", "", None, 4) == keys[:4]
     assert store.ask("keys", "sann", "sano", 10) == keys[3:5]
     store.commit(2, states=[("sann", b"", 1, b"")])
-    assert (store.ask("count", "", None), store.ask("count", "s", "t")) == (5, 2)
+    assert store.ask("count", "", None) == 5
+    assert store.ask("count", "s", "t") == 2
 
 
 def test_an_actor_is_inspected(full: Store) -> None:
     found = full.ask("inspect", KEY)
-    assert (found["state"], found["version"]) == (b"state", 1)
+    assert found["state"] == b"state"
+    assert found["version"] == 1
     assert [timer[0] for timer in found["timers"]] == ["", "often", "idle", "noon"]
     assert found["messages"][:2] == [("add", 1, b"failed"), ("add", 0, b"waiting")]
     assert full.ask("inspect", "sbob")["state"] is None
