@@ -254,7 +254,11 @@ def draw(seed: int, random: Random) -> Drawn:
     seeds have each form and each trait."""
     form = FORMS[seed % len(FORMS)] if seed < len(TRAITS) else random.choice(FORMS)
     traits = [TRAITS[seed % len(TRAITS)], *random.sample(TRAITS, random.randint(0, 4))]
-    parts, methods, bases, inits, forwards = [_HEAD], {}, list[str](), [], []
+    parts = [_HEAD]
+    methods = {}
+    bases: list[str] = []
+    inits = []
+    forwards = []
     for index, trait in enumerate(traits):
         place = random.choice(("base", "mixin", "part"))
         parent = bases.pop() if bases and place == "base" else ""
@@ -307,7 +311,9 @@ def _compare(random: Random, drawn: Drawn, cls: type, warnings: list[str]) -> No
         actors = island.actors("drawn", cls, hosts=random.randint(1, 2))
         plain = [cls(), cls()]
         for _ in range(CALLS):
-            key, n, chance = random.randrange(2), random.randint(1, 9), random.random()
+            key = random.randrange(2)
+            n = random.randint(1, 9)
+            chance = random.random()
             if chance < 0.02:
                 island.kill_hosts()
             elif chance < 0.25:
@@ -316,7 +322,8 @@ def _compare(random: Random, drawn: Drawn, cls: type, warnings: list[str]) -> No
             method = random.choice(list(drawn.methods))
             if drawn.warning and not reloads:
                 actors[key].use()
-            got, expected = getattr(actors[key], method)(n), getattr(plain[key], method)(n)
+            got = getattr(actors[key], method)(n)
+            expected = getattr(plain[key], method)(n)
             if cause := drawn.methods[method]:
                 assert any(cause in warning for warning in warnings), f"no warning of {cause}"
             else:

@@ -93,7 +93,8 @@ def draw_step(random, templates):
     def index():
         return random.randint(-12, 12)
 
-    n, size = random.randrange(50), random.choice((0, 0, 0, 6_000, 6_000, 60_000))
+    n = random.randrange(50)
+    size = random.choice((0, 0, 0, 6_000, 6_000, 60_000))
     start, stop = (random.choice(("", index())) for _ in range(2))
     return random.choice(templates).format(
         i=index(),
@@ -117,7 +118,9 @@ def release_of(number):
 
 class Model:
     def __init__(self):
-        self.a, self.inner, self.d = [], [[]], {}
+        self.a = []
+        self.inner = [[]]
+        self.d = {}
 
 
 class InProcess:
@@ -143,7 +146,9 @@ class OnRay:
     """A stored island, which is replaced by one from its backup."""
 
     def __init__(self, name, directory):
-        self._name, self._directory, self._backups = name, directory, 0
+        self._name = name
+        self._directory = directory
+        self._backups = 0
         self.island = paxos_ray.launch(name, storage=directory / "0", progress=False)
 
     def kill(self):
@@ -164,8 +169,11 @@ class OnRay:
 
 class Comparison:
     def __init__(self, seed, world):
-        self._random, self._world = Random(seed), world
-        self._code, self._model, self._release = release_of(0), Model(), 0
+        self._random = Random(seed)
+        self._world = world
+        self._code = release_of(0)
+        self._model = Model()
+        self._release = 0
         self._cache_bytes = self._random.choice((1, 200_000, 256 << 20))
         self._deploy()
 
@@ -194,7 +202,8 @@ class Comparison:
             return None
 
     def _call(self):
-        random, calls = self._random, []
+        random = self._random
+        calls = []
         for _ in range(random.randint(1, 8)):
             steps = [draw_step(random, READS + WRITES) for _ in range(random.randint(1, 4))]
             steps += ["1 / 0"] * (random.random() < 0.15)
@@ -209,7 +218,8 @@ class Comparison:
 
     def _deploy(self):
         self._release += 1
-        module, migrate = release_of(self._release), {}
+        module = release_of(self._release)
+        migrate = {}
         if self._release > 1 and self._random.random() < 0.5:
             migrate[f"mark_{self._release}"] = module.mark_all
             self._code.mark_all(self._model)
@@ -218,7 +228,8 @@ class Comparison:
 
     def _delete(self):
         self._check_everything()
-        books, self._model = self._world.island.actors("books"), Model()
+        books = self._world.island.actors("books")
+        self._model = Model()
         books.delete("one")
         assert books.status().size_bytes == 0
 

@@ -71,8 +71,11 @@ class Entry:
 
 class Run:
     def __init__(self, island, seed):
-        self.island, self.random = island, Random(seed)
-        self.releases, self.functions, self.ledger = [Release(0)], {}, {}
+        self.island = island
+        self.random = Random(seed)
+        self.releases = [Release(0)]
+        self.functions = {}
+        self.ledger = {}
         self.current = self.releases[0]
         self.accounts = self.deploy(self.current)
 
@@ -106,7 +109,8 @@ class Run:
         """Change the last migration, which also mends it."""
         if self.current.migrations:
             function = self.functions[self.current.migrations[-1]]
-            function.wording, function.fails = function.wording + 1, False
+            function.wording += 1
+            function.fails = False
             release = replace(self.current, passed=1)
             if not function.has_failed:
                 with pytest.raises(paxos_ray.MigrationChanged):

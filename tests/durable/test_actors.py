@@ -39,7 +39,8 @@ class Article:
 
 class Cart:
     def __init__(self, *items: Any) -> None:
-        self.items, self.created = list(items), (time.time(), uuid.uuid4())
+        self.items = list(items)
+        self.created = (time.time(), uuid.uuid4())
 
     def add(self, item: Any) -> int:
         self.items.append(item)
@@ -322,7 +323,8 @@ def test_a_call_whose_host_dies_runs_again_and_counts_once(
     island: LocalIsland, carts: Actors[Cart]
 ) -> None:
     before = carts["ann"].identity()
-    held, behind = carts["ann"].hold.remote("a"), carts["ann"].add.remote("b")
+    held = carts["ann"].hold.remote("a")
+    behind = carts["ann"].add.remote("b")
     outside.wait("a")
     island.kill_hosts()
     until(lambda: len(outside.notes) == 2)
@@ -370,7 +372,8 @@ def test_scaling_loses_no_call(island: LocalIsland, carts: Actors[Cart]) -> None
 
 @pytest.mark.parametrize("method", ["ask", "ask_async"])
 def test_a_circle_of_calls_is_named(island: LocalIsland, carts: Actors[Cart], method: str) -> None:
-    bob, ask = island.actors("others", Cart)["bob"], getattr(carts["ann"], method)
+    bob = island.actors("others", Cart)["bob"]
+    ask = getattr(carts["ann"], method)
     assert ask(bob, carts[3]) == 3
     with pytest.raises(paxos_ray.CircularCall) as raised:
         ask(bob, carts["ann"], timeout_s=outside.LIMIT_S)
@@ -384,7 +387,8 @@ def test_a_circle_of_calls_is_named(island: LocalIsland, carts: Actors[Cart], me
 
 class Pen:
     def __init__(self, lines: list[str]) -> None:
-        self.lines, self.lock = lines, threading.Lock()
+        self.lines = lines
+        self.lock = threading.Lock()
 
 
 class Diary:
@@ -405,7 +409,8 @@ class Diary:
             finally:
                 world().event("echo ended").set()
 
-        questions, answers = asyncio.Queue(), asyncio.Queue()
+        questions = asyncio.Queue()
+        answers = asyncio.Queue()
         return questions, answers, asyncio.create_task(serve())
 
     def write(self, line: str) -> list[str]:
@@ -460,7 +465,8 @@ def open_files() -> int:
 
 
 def test_actors_without_transient_values_share_event_loops(island: LocalIsland) -> None:
-    diaries, before = island.actors("diaries", Diary), open_files()
+    diaries = island.actors("diaries", Diary)
+    before = open_files()
     for key in range(50):
         diaries[key].idle()
     assert open_files() - before < 50
@@ -468,9 +474,11 @@ def test_actors_without_transient_values_share_event_loops(island: LocalIsland) 
 
 def test_an_island_leaves_no_threads_or_loops_behind() -> None:
     testing.island().shutdown()  # starts the thread that all clients share
-    threads, files = set(threading.enumerate()), open_files()
+    threads = set(threading.enumerate())
+    files = open_files()
     with testing.island() as island:
-        diary, carts = island.actors("diaries", Diary)["ann"], island.actors("carts", Cart)
+        diary = island.actors("diaries", Diary)["ann"]
+        carts = island.actors("carts", Cart)
         assert diary.shout("a") == "a"
         assert diary.shout("b") == "b"
         assert carts["bob"].add_later(1) == 1
@@ -524,13 +532,15 @@ class Tally(dict[str, int]):
 
 class Custom:
     async def __init__(self) -> None:
-        self.x, self.lock = 0, threading.Lock()
+        self.x = 0
+        self.lock = threading.Lock()
 
     def __getstate__(self) -> dict[str, int]:
         return {"stored": self.x}
 
     def __setstate__(self, state: dict[str, int]) -> None:
-        self.x, self.lock = state["stored"], threading.Lock()
+        self.x = state["stored"]
+        self.lock = threading.Lock()
 
     def move(self) -> int:
         with self.lock:
@@ -559,7 +569,8 @@ def test_only_so_many_actors_keep_an_event_loop(
     island: LocalIsland, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     monkeypatch.setattr("paxos_ray.durable.runtime.runner.MAX_KEPT_LOOPS", 2)
-    diaries, before = island.actors("diaries", Diary), open_files()
+    diaries = island.actors("diaries", Diary)
+    before = open_files()
     for word in ("first", "second"):
         assert {diaries[key].shout(word) for key in range(40)} == {word}
     until(lambda: open_files() - before < 30)

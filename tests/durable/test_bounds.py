@@ -129,10 +129,13 @@ def test_calls_pass_messages_that_take_all_threads(few_threads, island, nodes, m
 
 
 def test_large_results_arrive_in_bounded_responses(island, nodes, monkeypatch):
-    respond, waiting, sent = host.Host._respond, [], []
+    respond = host.Host._respond
+    waiting = []
+    sent = []
 
     def noting(self, caller):
-        waiting.append(before := caller.reply_bytes)
+        before = caller.reply_bytes
+        waiting.append(before)
         respond(self, caller)
         sent.append(before - caller.reply_bytes)
 
@@ -157,10 +160,14 @@ def test_actors_that_wait_for_a_thread_do_not_overrun_the_cache(few_threads, isl
         nodes[key].grow(250_000)
         nodes[key].later("block")
     island.kill_hosts()
-    set_state, sizes = ActorCache.set_state, []
-    monkeypatch.setattr(
-        ActorCache, "set_state", lambda *a: set_state(*a) or sizes.append(a[0]._bytes)
-    )
+    set_state = ActorCache.set_state
+    sizes = []
+
+    def noting(cache, *arguments):
+        set_state(cache, *arguments)
+        sizes.append(cache._bytes)
+
+    monkeypatch.setattr(ActorCache, "set_state", noting)
     island._server.advance(1, lambda: None)
     until(lambda: [each.running for each in nodes.activity().values()] == [8])
     for _ in range(30):  # each is a further read of the host
@@ -237,7 +244,9 @@ def test_waiting_coroutines_take_no_files(nodes):
 
 
 def test_a_caller_gets_an_answer_from_a_host_that_is_always_late():
-    events, now, response = [], 0, Response()
+    events = []
+    now = 0
+    response = Response()
     answer = HostResponse(1, [CallReply(slot_of("sa"), 1, NO_RESULT)], [], False)
     island = SimpleNamespace(
         write=lambda _, size, done: events.append((now, done, None)),

@@ -74,7 +74,9 @@ def chat(chats):
 @pytest.fixture
 def traffic(monkeypatch):
     """The number of items in each page that the store sends, and in each row that it gets."""
-    seen, page, apply = SimpleNamespace(read=[], written=[]), ActorItems.page, ActorItems.apply
+    seen = SimpleNamespace(read=[], written=[])
+    page = ActorItems.page
+    apply = ActorItems.apply
 
     def counted_page(*args):
         seen.read.append(len(page(*args).keys))

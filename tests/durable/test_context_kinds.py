@@ -47,7 +47,8 @@ class Durable:
 
 
 def test_each_method_has_its_kind(island: LocalIsland) -> None:
-    replicated, actor = island.deploy("replicated", Replicated), island.actors("all", Durable)[1]
+    replicated = island.deploy("replicated", Replicated)
+    actor = island.actors("all", Durable)[1]
     assert accepted_kinds() == []
     assert replicated.change() == replicated.read() == ["Context"]
     assert actor.change() == ["ActorContext"]

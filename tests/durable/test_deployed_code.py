@@ -219,7 +219,8 @@ def test_an_import_in_a_method_gives_the_class_of_the_state(
     caplog: pytest.LogCaptureFixture,
 ) -> None:
     module = program(models=STATUS, cart=ORDER.format(top, late, late, status=status))
-    carts, own = deploy(island, module), models().Status
+    carts = deploy(island, module)
+    own = models().Status
     carts["given"].set(own.PAID)
     carts["made"].pay()
     for _ in range(2):

@@ -96,7 +96,8 @@ def host_of(jobs):
 
 @pytest.mark.parametrize("method", ["block", "sleep"])
 def test_a_running_turn_is_seen_and_cancelled(island, jobs, method, monkeypatch):
-    call, behind = begin(getattr(jobs[1], method)), jobs[1].add.remote(1)
+    call = begin(getattr(jobs[1], method))
+    behind = jobs[1].add.remote(1)
     until(
         lambda: (turn := jobs.inspect(1).running) and turn.waiting and f"in {method}" in turn.line
     )
@@ -168,7 +169,9 @@ def test_a_forced_deletion_drops_all_that_waits(island, jobs):
 
 def test_a_query_that_does_not_wait_sees_the_last_commit(island, jobs):
     island.kill_hosts()
-    call, early = jobs[1].block.remote(), jobs[1].peek.remote()  # both wait for the state
+    # Both calls wait for the state.
+    call = jobs[1].block.remote()
+    early = jobs[1].peek.remote()
     jobs[1].add.send.remote(1)
     assert early.result(30) == jobs[1].peek(timeout_s=30) == [0]
     jobs["new"].block.remote()

@@ -108,9 +108,11 @@ KINDS = ["durable", "replicated"]
 def test_messages_arrive_once_and_in_order(island: LocalIsland, sender: str, receiver: str) -> None:
     tell = Inbox().tell if sender == "program" else make(island, sender, "sender").tell
     if receiver == "standard":
-        target, method = island.list("target"), "append"
+        target = island.list("target")
+        method = "append"
     else:
-        target, method = make(island, receiver, "target"), "add"
+        target = make(island, receiver, "target")
+        method = "add"
     read = target.items if receiver == "standard" else target.read
     tell(target, method, "late", "later", delay_ms=timedelta(seconds=1))
     tell(target, method, *range(20))
@@ -234,7 +236,8 @@ def test_a_failing_message_is_tried_again_and_then_dead(
 
 
 def test_a_failing_message_to_an_object_is_tried_again_and_then_dead(island: LocalIsland) -> None:
-    inbox, messages = island.deploy("inbox", Inbox), island.messages
+    inbox = island.deploy("inbox", Inbox)
+    messages = island.messages
     inbox.add_after.send("first", "second")
     inbox.add.send("third")
     island.advance(1_000)
@@ -374,7 +377,8 @@ def test_a_timer_repeats_until_its_actor_is_deleted(
 
 
 def test_timers_at_a_wall_time(island: LocalIsland, workers: Actors[Worker]) -> None:
-    now, hour = datetime.now(UTC), timedelta(hours=1)
+    now = datetime.now(UTC)
+    hour = timedelta(hours=1)
     workers["a"].timer("at", now - hour, "add", "past")
     workers["a"].timer("at", now + hour / 10, "add", "again", every_ms=hour / 20)
     island.advance(hour / 11)
@@ -407,8 +411,10 @@ def test_bad_timers_are_refused(workers: Actors[Worker], monkeypatch: pytest.Mon
 def test_a_restored_replica_sends_the_same_messages(
     island: LocalIsland, workers: Actors[Worker], monkeypatch: pytest.MonkeyPatch, large: bool
 ) -> None:
-    server, entries = island._server, []
-    sender, inbox = island.deploy("sender", Inbox), island.deploy("inbox", Inbox)
+    server = island._server
+    entries = []
+    sender = island.deploy("sender", Inbox)
+    inbox = island.deploy("inbox", Inbox)
     if large:  # its calls are repeated from a journal, after a failure and in a snapshot
         sender.add(bytes(2 * checkpoints.SMALL_BYTES))
     words = {"sets", "have", "no", "fixed", "order"}
@@ -425,10 +431,16 @@ def test_a_restored_replica_sends_the_same_messages(
     inbox.add_after.send(words, "retried")
     with server._lock:
         assert bool(server._replica.deployed("sender").checkpoints.journal) == large
-        twin, apply = Replica(), server._apply
+        twin = Replica()
+        apply = server._apply
         twin.restore(pickle.loads(pickle.dumps(server._replica.snapshot())))
         assert twin.digests() == server._replica.digests()
-        monkeypatch.setattr(server, "_apply", lambda entry: entries.append(entry) or apply(entry))
+
+        def note_and_apply(entry: Any) -> Any:
+            entries.append(entry)
+            return apply(entry)
+
+        monkeypatch.setattr(server, "_apply", note_and_apply)
     inbox.add(words)
     send()
     island.advance(200)

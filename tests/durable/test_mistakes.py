@@ -63,7 +63,8 @@ class Fan:
 
 
 def test_a_thread_without_the_context_cannot_send(island: LocalIsland) -> None:
-    fan, counter = island.actors("fans", Fan)[1], island.counter("sent")
+    fan = island.actors("fans", Fan)[1]
+    counter = island.counter("sent")
     with pytest.raises(NoContext, match=r"not part of a turn.*to_thread.*copy_context"):
         fan.send_without_context(counter)
     with pytest.raises(NoContext, match="copy_context"):
@@ -77,7 +78,8 @@ def test_a_thread_without_the_context_cannot_send(island: LocalIsland) -> None:
 def test_threads_with_the_context_are_part_of_the_turn(
     island: LocalIsland, method: str, rings: int
 ) -> None:
-    fan, counter = island.actors("fans", Fan)[1], island.counter("sent")
+    fan = island.actors("fans", Fan)[1]
+    counter = island.counter("sent")
     with pytest.raises(ValueError):  # noqa: PT011 - it has no text
         getattr(fan, method)(counter, True)
     getattr(fan, method)(counter, False)
@@ -246,7 +248,8 @@ def test_code_that_the_sender_has_not_seen_gets_its_messages(
 def test_old_and_new_code_get_messages_while_hosts_are_replaced(
     island: LocalIsland, monkeypatch: pytest.MonkeyPatch
 ) -> None:
-    box, tell = island.actors("box", Box)[1], island.actors("senders", Sender)[1].tell
+    box = island.actors("box", Box)[1]
+    tell = island.actors("senders", Sender)[1].tell
     monkeypatch.setattr(island._hosts, "_serve", lambda *_: asyncio.sleep(0))  # no host starts
     with pytest.raises(paxos_ray.TimedOut):
         island.actors("box", NewBox, timeout_s=0.01)
@@ -283,7 +286,8 @@ def test_the_shapes_of_replaced_code_refuse_nothing(
 def test_correct_messages_cost_no_reads(
     island: LocalIsland, monkeypatch: pytest.MonkeyPatch
 ) -> None:
-    actor, box = island.actors("actors", Box)[1], island.deploy("box", Box)
+    actor = island.actors("actors", Box)[1]
+    box = island.deploy("box", Box)
     box.put.send(1)
     monkeypatch.setattr(island._client, "read", None)
     actor.put.send(1)

@@ -19,7 +19,8 @@ from paxos_ray.durable.protocol import (
 )
 from paxos_ray.machines.actors.store import ActorStore
 
-KEYED, ORIGIN = Keyed("order 7", 60_000, b"digest"), Origin("carts", "sbob", "turn")
+KEYED = Keyed("order 7", 60_000, b"digest")
+ORIGIN = Origin("carts", "sbob", "turn")
 CALLS = [
     WireCall(4, "sann", "add", b"arguments", 1, None, None),
     WireCall(5, "sann", "add", b"", 0, KEYED, ORIGIN),

@@ -132,7 +132,8 @@ class Line(pydantic.BaseModel):
         return 1
 
 
-MISSING, CACHE = object(), dict[int, int]()
+MISSING = object()
+CACHE = dict[int, int]()
 
 
 @dataclass
@@ -162,7 +163,9 @@ class State:
     pass
 
 
-OPEN, STATES, NAME = State(), [State()], "a name"
+OPEN = State()
+STATES = [State()]
+NAME = "a name"
 
 
 class Door:
@@ -196,7 +199,8 @@ def double(number: int) -> int:
 
 class Machine:
     def __init__(self) -> None:
-        self.rule, self.step = double, self.idle
+        self.rule = double
+        self.step = self.idle
         self.scaled = [lambda n, factor=factor: n * factor for factor in (3, 4)]
 
     def idle(self) -> str:
@@ -262,7 +266,8 @@ class Made:
 class Viewed:
     def __init__(self) -> None:
         self.items: dict[int, Any] = {}
-        self.names, self.proxy = self.items.keys(), MappingProxyType(self.items)
+        self.names = self.items.keys()
+        self.proxy = MappingProxyType(self.items)
 
     def add(self, value: Any) -> int:
         self.items[len(self.items)] = value
@@ -285,7 +290,10 @@ class Scratch:
 
 class Report:
     def __init__(self) -> None:
-        self.day, self.scratch, self.a, self.b = date(2030, 1, 1), Scratch(), "ab", "ab"
+        self.day = date(2030, 1, 1)
+        self.scratch = Scratch()
+        self.a = "ab"
+        self.b = "ab"
 
     def __del__(self) -> None:
         world().notes.append("report")

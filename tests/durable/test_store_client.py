@@ -31,6 +31,7 @@ def test_a_small_commit_waits_briefly_while_turns_are_ready(
     store.flush(0, 0)
     writes.pop()(([0], [], {}), None)
 
-    store.batch(Slot(1, 1, 0, 0, {})).size = store.unsent_bytes = size
+    store.batch(Slot(1, 1, 0, 0, {})).size = size
+    store.unsent_bytes = size
     store.flush(after_s, backlog_s)
     assert bool(writes) == is_sent

@@ -57,7 +57,8 @@ def test_a_message_before_a_recorded_one_does_not_repeat_that(island, deploy, st
 def test_signals_outlast_a_failure(deploy):
     body = "return [6 // {} for _ in range(3) if (n := await context().receive('n'))]"
     orders = deploy("if x: return await step(hold, x)\n" + body.format("0"))
-    _, run = orders["a"].place.start("first"), orders["a"].place.start()
+    orders["a"].place.start("first")
+    run = orders["a"].place.start()
     for number in (1, 2, 3):
         run.signal("n", number)
     outside.release("first")
@@ -142,8 +143,10 @@ def test_a_step_cannot_emit_into_a_full_island(island, start):
     "new", ["await step(lambda: str('pay'))", "await step(lambda: note('other'))", "{0}; {0}"]
 )
 def test_another_lambda_or_an_inserted_step_pauses_a_run(island, deploy, start, new):
-    old, sleep = "await step(lambda: note('pay'))", "; await asyncio.sleep(9)"
-    reaches(run := start(old + sleep), "waiting")
+    old = "await step(lambda: note('pay'))"
+    sleep = "; await asyncio.sleep(9)"
+    run = start(old + sleep)
+    reaches(run, "waiting")
     deploy(new.format(old) + sleep)
     island.advance(9_000)
     assert run.status().state == "paused"
@@ -240,7 +243,8 @@ def test_a_step_that_blocks_a_deployment_is_restarted_with_the_new_code(island, 
 
 def test_a_run_that_a_late_patch_has_paused_names_the_patch(deploy, start):
     body = "if {}: await step(note, 'check')\nreturn await context().receive('go')"
-    reaches(run := start(body.format(True)), "waiting")
+    run = start(body.format(True))
+    reaches(run, "waiting")
     deploy(body.format("context().patched('check')"))
     run.signal("go", 7)
     assert "patched('check') is False" in reaches(run, "paused").error
@@ -259,7 +263,8 @@ def test_a_run_that_a_late_patch_has_paused_names_the_patch(deploy, start):
 )
 def test_a_late_patch_is_named_whatever_it_has_changed(deploy, start, change):
     body = change + "\nawait context().receive('first')\nawait context().receive('second')"
-    reaches(run := start(body.format(True)), "waiting")
+    run = start(body.format(True))
+    reaches(run, "waiting")
     run.signal("first")
     until(lambda: "second" in run.status().waits_for)
     deploy(body.format("context().patched('late')"))

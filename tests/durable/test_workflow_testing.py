@@ -12,7 +12,8 @@ from tests.durable import outside, test_workflows
 from tests.support.soon import SOON_S
 
 pytestmark = test_workflows.pytestmark
-deploy, start = test_workflows.deploy, test_workflows.start
+deploy = test_workflows.deploy
+start = test_workflows.start
 
 IMPORTS = "import datetime, logging, random, time, uuid; from tests.durable import outside\n"
 

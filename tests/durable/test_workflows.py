@@ -169,7 +169,8 @@ def test_a_signal_races_with_a_timeout(island, deploy):
 
 def test_a_signal_passes_the_calls_that_wait(deploy):
     order = deploy(APPROVAL)["a"]
-    run, call = order.place.start(), order.add.remote(1)
+    run = order.place.start()
+    call = order.add.remote(1)
     run.signal("approval", 5)
     assert asyncio.run(asyncio.wait_for(run, SOON_S)) == 5
     call.result(SOON_S)
@@ -260,7 +261,8 @@ def test_a_run_that_does_not_fit_is_paused_until_code_does(island, deploy, start
     body = "await step(note, 1 + context().patched('two')); return await context().receive('go')"
     orders = deploy(body, migrates=True)
     assert run.result(SOON_S) == 7
-    reaches(new := orders["a"].place.start(), "waiting")
+    new = orders["a"].place.start()
+    reaches(new, "waiting")
     island.kill_hosts()
     new.signal("go", 8)
     assert new.result(SOON_S) == 8
@@ -383,7 +385,8 @@ def test_bad_input_is_refused(deploy, monkeypatch):
 
 
 def test_steps_that_await_share_a_thread(deploy):
-    before, orders = threading.active_count(), deploy("await step(hang, x)")
+    before = threading.active_count()
+    orders = deploy("await step(hang, x)")
     for key in map(str, range(300)):
         orders[key].place.send.remote(key)
     for key in map(str, range(300)):

@@ -37,7 +37,8 @@ def full(store: Store) -> Store:
 def test_slots_are_spread_evenly_and_few_are_moved(store: Store) -> None:
     store.start()
     for wanted in (2, 3, 4, 7, 5, 1):
-        before, count = store.ask("routes"), len(store.hosts())
+        before = store.ask("routes")
+        count = len(store.hosts())
         store.change("scale", wanted)
         for host in list(store.hosts())[count:]:
             store.join(host)
@@ -331,7 +332,8 @@ def test_a_restored_store_goes_on_alike(full: Store) -> None:
 
 def test_a_snapshot_is_not_changed_by_later_entries(full: Store) -> None:
     replica = full.shop.replica
-    snapshot, before = replica.snapshot(), replica.digest()
+    snapshot = replica.snapshot()
+    before = replica.digest()
     full.wait(200)
     full.commit(2, states=[(KEY, b"new", 1, b"")], starts=[("c", 4)], handled=[(3, DEAD, "")])
     full.join("h-3")
