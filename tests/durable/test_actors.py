@@ -121,7 +121,8 @@ def test_keys_keep_their_types_and_are_listed_in_order(
     assert len(carts) == 0
     assert "a" not in carts
     for key in reversed(keys):
-        assert carts[key].identity()[0] == key
+        own_key, _ = carts[key].identity()
+        assert own_key == key
     monkeypatch.setattr(actors_module, "PAGE_KEYS", 4)
     assert list(carts) == carts.keys() == keys
     assert len(carts) == 12

@@ -247,7 +247,8 @@ def test_a_caller_gets_an_answer_from_a_host_that_is_always_late():
     events = []
     now = 0
     response = Response()
-    answer = HostResponse(1, [CallReply(slot_of("sa"), 1, NO_RESULT)], [], False)
+    reply = CallReply(slot=slot_of("sa"), number=1, reply=NO_RESULT)
+    answer = HostResponse(serial=1, replies=[reply], moved=[], session_has_ended=False)
     island = SimpleNamespace(
         write=lambda _, size, done: events.append((now, done, None)),
         read=lambda _, done: events.append((now, done, ["host"] * SLOTS)),

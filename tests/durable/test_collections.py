@@ -166,7 +166,7 @@ def test_a_query_that_is_overtaken_sees_one_state(chat):
     outside.release("turn")
     change.result(SOON_S)
     outside.release("query")
-    assert query.result(SOON_S) == (1, None, 1)
+    assert query.result(SOON_S) == (1, None, 1), "both the list and the dict have the new value"
 
 
 def test_they_leave_an_actor_as_plain_values(island, chat):

@@ -128,7 +128,8 @@ def test_nothing_is_imported_or_called_and_no_key_is_shown() -> None:
 
 def test_timers_and_messages(boxes: Any) -> None:
     boxes[4].remind()
-    assert boxes.inspect(4).timers == (paxos_ray.ActorTimer("noon", "fill", NOON, None),)
+    timer = paxos_ray.ActorTimer(name="noon", method="fill", due=NOON, every=None)
+    assert boxes.inspect(4).timers == (timer,)
     boxes[5].put.options(delay_ms=timedelta(days=1)).send(1)
     boxes[5].fail.send(value=Price(1))
     found = boxes.inspect(5)

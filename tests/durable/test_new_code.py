@@ -155,11 +155,11 @@ def test_classes_and_their_module_can_be_renamed(island: LocalIsland, program: P
     cart.set_later(old.Size.SMALL)
     island.actors("carts", program(source.format("Basket"), "store").Basket)
     island.advance(10)
-    assert cart.check() == ("Basket", True, True)
+    assert cart.check() == ("Basket", True, True), "the state and the timer have the new Size"
     moved = program(source.format("Basket"), "market")
     island.actors("carts", moved.Basket)
     cart.keep(moved.Size.SMALL)
-    assert cart.check() == ("Basket", True, True)
+    assert cart.check() == ("Basket", True, True), "the state and the argument have the new Size"
 
 
 def test_fields_and_members_are_matched_by_name(island: LocalIsland, program: Program) -> None:

@@ -214,6 +214,7 @@ def test_stored_functions_are_the_deployed_ones(
     reloading: LocalIsland, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     actor = reloading.actors("machines", Machine)[1]
+    # Both stored functions are the deployed ones; then come the results of `step` and a lambda.
     assert actor.check() == actor.check() == (True, True, "old", 4)
     code = Machine.idle.__code__
     monkeypatch.setattr(Machine.idle, "__code__", code.replace(co_consts=(None, "new")))
@@ -312,7 +313,8 @@ def test_del_does_not_run_for_copies(island: LocalIsland, caplog: Log) -> None:
     reports[1].read()
     gc.collect()
     assert outside.notes == []
-    assert ["`Report.__del__`" in caplog.text, "`Scratch.__del__`" in caplog.text] == [True] * 2
+    assert "`Report.__del__`" in caplog.text
+    assert "`Scratch.__del__`" in caplog.text
     reports.delete(1)
     gc.collect()
     assert sorted(outside.notes) == ["report", "scratch"]

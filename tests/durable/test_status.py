@@ -70,7 +70,7 @@ def test_each_problem_has_one_alarm(name: str, change: Any, says: str, metric: s
     (alarm,) = status_with({name: {**healthy, **change}}).alarms
     assert says in alarm
     before, after = (
-        {sample[0]: sample[2] for sample in _store_readings(name, summary)}
+        {reading: value for reading, _, value in _store_readings(name, summary)}
         for summary in (healthy, {**healthy, **change})
     )
     assert metric is None or after[metric] > before[metric]

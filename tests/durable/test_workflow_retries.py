@@ -40,7 +40,7 @@ def test_a_step_can_do_without_keys(start, has_keys, calls):
     outside.faults.add("pay")
     work = "lambda: (context().island.counter('sent').increment(), note('pay'))"
     run = start(f"return await step.options(idempotency_keys=x)({work})", has_keys)
-    assert retried(run) == (calls, "pay")
+    assert retried(run) == (calls, "pay"), "the value of the counter, and the note"
 
 
 def test_a_message_before_a_recorded_one_does_not_repeat_that(island, deploy, start):

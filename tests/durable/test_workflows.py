@@ -328,7 +328,7 @@ def test_the_calls_of_a_step_count_once(island, start):
     outside.wait("work")
     island.kill_hosts()
     outside.release("work")
-    assert run.result(SOON_S) == ([], 5, 6)
+    assert run.result(SOON_S) == ([], 5, 6), "the results of the three steps"
     assert island.counter("sent").value() == 3
     assert island.queue("jobs").size() == 1
     assert island.actors("orders")["b"].read() == [1]

@@ -2,7 +2,7 @@
 
 from __future__ import annotations
 
-from typing import Any
+from typing import Any, NamedTuple
 
 from paxos_ray.machines import LEVEL, encode_pass, encode_raise, value_of
 from paxos_ray.machines.actors.keys import SLOTS, slot_of
@@ -14,6 +14,13 @@ KEY = "sann"
 SLOT = slot_of(KEY)
 ROWS = ("states", "replies", "handled", "timers", "messages", "starts", "results")
 WALL_MS = 1_900_000_000_000
+
+
+class Host(NamedTuple):
+    """The `version` of a host's code, and the number of its `slots`."""
+
+    version: int
+    slots: int
 
 
 class Store:
@@ -40,20 +47,22 @@ class Store:
         deployment = {"class": "Cart", "methods": {"add": ""}, "max_waiting": max_waiting}
         return self.change("deploy", "h", replaces, deployment, hosts)
 
-    def hosts(self) -> dict[str, tuple[int, int]]:
-        """The version of each host, and the number of its slots."""
-        return {id: (version, slots) for id, version, _, _, slots in self.ask("summary")["hosts"]}
+    def hosts(self) -> dict[str, Host]:
+        """The hosts by their ids."""
+        rows = self.ask("summary")["hosts"]
+        return {id: Host(version, slots) for id, version, _, _, slots in rows}
 
     def join(self, host: str) -> None:
         """Start a host, and let all hosts release and claim slots as they should."""
-        assert self.change("join", host, self.hosts()[host][0], "node", 1)
+        assert self.change("join", host, self.hosts()[host].version, "node", 1)
         self.move_slots()
 
     def move_slots(self) -> None:
         """Let all hosts release and claim slots as they should."""
         views = {host: self.fetch("view", host)[0] for host in self.hosts()}
         for host, rows in views.items():
-            self.change("release", host, [row[0] for row in rows if row[1] != host])
+            leaving = [slot for slot, assigned, *_ in rows if assigned != host]
+            self.change("release", host, leaving)
         for host in self.hosts():
             free = [slot for slot, owner in enumerate(self.ask("routes")) if not owner]
             self.change("claim", host, free)
@@ -64,14 +73,15 @@ class Store:
         for host in self.hosts():
             self.join(host)
         self.change("register", "c")
-        assert sum(slots for _, slots in self.hosts().values()) == SLOTS
+        assert sum(host.slots for host in self.hosts().values()) == SLOTS
         return self
 
     def commit(self, number: int, **rows: list[tuple[Any, ...]]) -> bool:
         """Commit these rows as the owner of `SLOT`. Returns whether that is accepted."""
         host, epoch = self.fetch("epoch", SLOT)
         lists = [[(SLOT, *row) for row in rows.get(kind, ())] for kind in ROWS]
-        return self.change("commit", host, [(SLOT, epoch, number)], *lists)[0] == [SLOT]
+        accepted, *_ = self.change("commit", host, [(SLOT, epoch, number)], *lists)
+        return accepted == [SLOT]
 
     def post(self, payload: bytes = b"x", delay_ms: int = 0) -> int:
         """Send the actor `KEY` a message."""

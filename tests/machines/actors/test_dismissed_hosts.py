@@ -5,7 +5,7 @@ from __future__ import annotations
 import pytest
 
 from paxos_ray.machines import Replica
-from tests.machines.actors.group import Store
+from tests.machines.actors.group import Host, Store
 from tests.machines.classes.test_deployed_object import Shop
 from tests.machines.conftest import ScriptedLog
 
@@ -18,16 +18,22 @@ def store() -> Store:
 def test_dismissed_hosts_serve_until_their_successors_have_joined(store: Store) -> None:
     for _ in range(2):
         store.change("dismiss", ["h-1", "h-2", "unknown"])
-    assert store.hosts() == {"h-1": (1, 64), "h-2": (1, 64), "h-3": (1, 0)}
+    assert store.hosts() == {
+        "h-1": Host(version=1, slots=64),
+        "h-2": Host(version=1, slots=64),
+        "h-3": Host(version=1, slots=0),
+    }
     copy = Replica()
     copy.restore(store.shop.replica.snapshot())
     assert copy.query("carts", "actors.summary", ()) == store.ask("summary")
     store.change("join", "h-3", 1, "node", 1)
-    assert store.hosts()["h-2"] == (1, 64), "it keeps its slots until it releases them"
+    assert store.hosts()["h-2"] == Host(version=1, slots=64), (
+        "it keeps its slots until it releases them"
+    )
     store.move_slots()
     assert not store.ask("summary")["settled"]
     store.join("h-4")
-    assert store.hosts() == {"h-3": (1, 64), "h-4": (1, 64)}
+    assert store.hosts() == {"h-3": Host(version=1, slots=64), "h-4": Host(version=1, slots=64)}
     assert store.ask("summary")["settled"]
     assert not store.ask("summary")["dismissed"]
 
@@ -40,10 +46,14 @@ def test_only_one_outdated_host_is_evicted_at_a_time(store: Store) -> None:
         store.change("evict", "h-3", old)
     store.change("make_room", "h-3")
     store.move_slots()
-    assert store.hosts() == {"h-1": (1, 128), "h-3": (1, 0), "h-4": (1, 0)}
+    assert store.hosts() == {
+        "h-1": Host(version=1, slots=128),
+        "h-3": Host(version=1, slots=0),
+        "h-4": Host(version=1, slots=0),
+    }
     store.change("evict", "h-3", "h-1")
     store.move_slots()
-    assert store.hosts()["h-1"] == (1, 128)
+    assert store.hosts()["h-1"] == Host(version=1, slots=128)
 
 
 def test_the_only_host_with_new_code_keeps_its_slots_when_it_is_dismissed(store: Store) -> None:

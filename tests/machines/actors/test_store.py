@@ -14,7 +14,7 @@ from paxos_ray.machines.actors.store import LOAD_BYTES, ActorStore
 from paxos_ray.machines.errors import AlreadyDeployed, TooManyMessages, UnknownObject
 from paxos_ray.machines.operations import encode_clock, encode_close
 from paxos_ray.machines.standard.backlog import MAX_WAITING_BYTES
-from tests.machines.actors.group import KEY, NAME, ROWS, SLOT, WALL_MS, Store
+from tests.machines.actors.group import KEY, NAME, ROWS, SLOT, WALL_MS, Host, Store
 from tests.machines.classes.test_deployed_object import Shop
 from tests.machines.conftest import ScriptedLog
 
@@ -43,7 +43,7 @@ def test_slots_are_spread_evenly_and_few_are_moved(store: Store) -> None:
         for host in list(store.hosts())[count:]:
             store.join(host)
         store.move_slots()
-        loads = [slots for _, slots in store.hosts().values()]
+        loads = [host.slots for host in store.hosts().values()]
         assert len(loads) == wanted
         assert sum(loads) == SLOTS
         assert max(loads) - min(loads) <= 1
@@ -56,7 +56,7 @@ def test_slots_are_spread_evenly_and_few_are_moved(store: Store) -> None:
 def test_a_dead_host_is_replaced_and_the_others_serve_meanwhile(store: Store) -> None:
     store.start(2).change("remove", "h-1")
     store.move_slots()
-    assert store.hosts() == {"h-2": (1, SLOTS), "h-3": (1, 0)}
+    assert store.hosts() == {"h-2": Host(version=1, slots=SLOTS), "h-3": Host(version=1, slots=0)}
     assert store.fetch("view", "h-1") is None
     assert not store.change("join", "h-1", 1, "node", 1)
     assert store.change("claim", "h-1", [SLOT]) == []
@@ -65,7 +65,7 @@ def test_a_dead_host_is_replaced_and_the_others_serve_meanwhile(store: Store) ->
 def test_new_code_replaces_the_hosts_one_by_one(store: Store) -> None:
     store.start(3).deploy(3, replaces=1)
     for replaced, host in enumerate(("h-4", "h-5", "h-6")):
-        versions = [version for version, _ in store.hosts().values()]
+        versions = [each.version for each in store.hosts().values()]
         assert versions == [1] * (3 - replaced) + [2] * (replaced + 1)
         assert not store.ask("summary")["settled"]
         store.join(host)
@@ -79,7 +79,7 @@ def test_a_slot_does_not_go_back_to_older_code(store: Store) -> None:
     store.change("remove", "h-3")
     store.move_slots()
     assert store.ask("routes").count("") == SLOTS // 2
-    assert store.hosts()["h-1"] == (1, SLOTS // 2)
+    assert store.hosts()["h-1"] == Host(version=1, slots=SLOTS // 2)
 
 
 def test_a_version_whose_first_host_cannot_start_is_taken_back(store: Store) -> None:
@@ -88,7 +88,7 @@ def test_a_version_whose_first_host_cannot_start_is_taken_back(store: Store) -> 
     store.change("remove", "h-3", "no module numpy")
     summary = store.ask("summary")
     assert summary["version"] == 1
-    assert summary["error"] == (2, "no module numpy")
+    assert summary["error"] == (2, "no module numpy"), "the version that failed, and its error"
     assert store.hosts() == before
     assert store.deploy(2, replaces=1) == 3
 
@@ -107,13 +107,12 @@ def test_an_outdated_host_makes_room_for_its_successor(store: Store) -> None:
     for _ in range(2):  # asking again does not take the other one, too
         store.change("make_room", "h-3")
         store.move_slots()
-        assert {host: slots for host, (_, slots) in store.hosts().items() if slots} == {
-            "h-2": SLOTS
-        }
+        loads = {id: host.slots for id, host in store.hosts().items() if host.slots}
+        assert loads == {"h-2": SLOTS}
     store.join("h-3")
     store.change("make_room", "h-4")
     store.move_slots()
-    assert store.hosts() == {"h-3": (2, SLOTS), "h-4": (2, 0)}
+    assert store.hosts() == {"h-3": Host(version=2, slots=SLOTS), "h-4": Host(version=2, slots=0)}
 
 
 def test_a_host_that_makes_room_stays_if_its_successor_cannot_start(store: Store) -> None:
@@ -121,7 +120,7 @@ def test_a_host_that_makes_room_stays_if_its_successor_cannot_start(store: Store
     store.change("make_room", "h-2")
     store.change("remove", "h-2", "no module numpy")
     store.move_slots()
-    assert store.hosts() == {"h-1": (1, SLOTS)}
+    assert store.hosts() == {"h-1": Host(version=1, slots=SLOTS)}
     assert store.ask("summary")["settled"]
 
 
@@ -193,8 +192,10 @@ def test_a_malformed_commit_changes_nothing(full: Store, rows: dict[str, Any]) -
 
 def test_a_commit_of_a_slot_that_does_not_exist_is_refused(full: Store) -> None:
     slots = [(-1, 1, 1), (SLOTS, 1, 1)]
-    assert full.change("commit", "h-1", slots, [(-1, KEY, b"new", 1, b"")], *[[]] * 6)[0] == []
-    assert full.fetch("state", KEY)[0] == b"state"
+    accepted, *_ = full.change("commit", "h-1", slots, [(-1, KEY, b"new", 1, b"")], *[[]] * 6)
+    assert accepted == []
+    state, *_ = full.fetch("state", KEY)
+    assert state == b"state"
 
 
 @pytest.mark.parametrize(
@@ -219,7 +220,8 @@ def test_delayed_and_dead_messages_count_for_the_limit(store: Store) -> None:
     store.commit(1, handled=[(1, DEAD, "an error")])
     with pytest.raises(TooManyMessages, match="of which 1 are dead"):
         store.post()
-    assert store.fetch("view", "h-1")[1] == {NAME: 1}
+    _, full_stores = store.fetch("view", "h-1")
+    assert full_stores == {NAME: 1}
     assert store.change("drop") == 1
     assert store.post() == 2
     assert store.change("deliver", KEY, "add", b"", 0, 0) == 3  # it was committed
@@ -236,10 +238,12 @@ def test_the_bytes_of_messages_are_limited(store: Store) -> None:
 def test_a_revived_message_keeps_its_id_and_begins_anew(store: Store) -> None:
     store.start().post(b"rope")
     ((_, *message),), _ = store.fetch("mail", SLOT, 0)
+    _, _, message_id, *_ = message
     store.commit(1, handled=[(1, DEAD, "an error")])
-    assert store.ask("dead", 10) == [(1, KEY, "add", 1, "an error", (message[2], b"rope"))]
+    # A row has the letter's id, the key, the method, the attempts, the error and the content.
+    assert store.ask("dead", 10) == [(1, KEY, "add", 1, "an error", (message_id, b"rope"))]
     assert [store.change("revive", id) for id in (7, 1, 1)] == [0, 1, 0]
-    assert store.fetch("mail", SLOT, 0) == ([(2, *message)], 2)
+    assert store.fetch("mail", SLOT, 0) == ([(2, *message)], 2), "only its number is new"
     assert store.ask("backlog") == {"waiting": 1, "dead": 0, "bytes": 4, "max_waiting": 1_000}
 
 
@@ -250,7 +254,8 @@ def test_a_repeating_timer_has_one_message_at_a_time(store: Store) -> None:
     assert store.ask("backlog")["waiting"] == 1
     store.commit(2, handled=[(1, HANDLED, "")])
     store.wait(10)
-    assert store.fetch("mail", SLOT, 0)[1] == 2
+    _, last_number = store.fetch("mail", SLOT, 0)
+    assert last_number == 2
 
 
 # -- reading ------------------------------------------------------------------------------------
@@ -271,7 +276,7 @@ def test_messages_are_fetched_in_pages(store: Store) -> None:
         store.post(LARGE)
     for after, numbers, last in ((0, [1, 2], None), (2, [3], 3), (3, [], 3)):
         messages, found_last = store.fetch("mail", SLOT, after)
-        assert [message[0] for message in messages] == numbers
+        assert [number for number, *_ in messages] == numbers
         assert found_last == last
 
 
@@ -282,9 +287,10 @@ def test_replies_are_fetched_in_pages_until_they_are_confirmed(store: Store) -> 
     for after, numbers, complete in ((0, [(1,), (2,)], False), (2, [(3,)], True)):
         mark, commits, is_complete = store.fetch("replies", "c", SLOT, after)
         assert mark == 0
-        assert [commit[0] for commit in commits] == numbers
+        assert [call_numbers for call_numbers, _ in commits] == numbers
         assert is_complete == complete
     store.commit(4, replies=[("c", 3, (4,), (b"four",))])
+    # The mark has risen to 3, only the reply to call 4 is left, and the page is the last.
     assert store.fetch("replies", "c", SLOT, 0) == (3, [((4,), (b"four",))], True)
 
 
@@ -294,7 +300,7 @@ def test_nothing_of_a_caller_is_left_after_its_session(full: Store) -> None:
     assert machine is not None
     callers = machine._callers
     assert not (callers._sessions or callers._marks or callers._replies)
-    assert machine._hosts.slots[SLOT].starts == {("", 3): 1}
+    assert machine._hosts.slots[SLOT].starts == {("", 3): 1}, "only the start of message 3 counts"
 
 
 def test_keys_are_listed_in_order_and_counted(store: Store) -> None:
@@ -311,7 +317,8 @@ def test_an_actor_is_inspected(full: Store) -> None:
     found = full.ask("inspect", KEY)
     assert found["state"] == b"state"
     assert found["version"] == 1
-    assert [timer[0] for timer in found["timers"]] == ["", "often", "idle", "noon"]
+    assert [name for name, *_ in found["timers"]] == ["", "often", "idle", "noon"]
+    # A row has the method, the number of failed attempts and the payload.
     assert found["messages"][:2] == [("add", 1, b"failed"), ("add", 0, b"waiting")]
     assert full.ask("inspect", "sbob")["state"] is None
 
