@@ -14,6 +14,8 @@ from typing import Any
 import pytest
 
 import paxos_ray
+from paxos_ray.durable.code.deployment import describe_code
+from paxos_ray.durable.states import state_pickling
 from paxos_ray.machines.pickling.fingerprint import fingerprint
 from paxos_ray.machines.pickling.structural_digest import structural_digest
 from paxos_ray.released_names import NAMES
@@ -24,6 +26,7 @@ pytestmark = pytest.mark.slow
 
 WHEELS = sorted(Path(__file__).parent.glob("*/*.whl"))
 (BEFORE_THE_MOVE,) = Path(__file__).with_name("0.5.0").glob("*.whl")
+(BEFORE_THE_MOVE_OF_DURABLE,) = Path(__file__).with_name("0.9.0").glob("*.whl")
 
 each_release = pytest.mark.parametrize("wheel", WHEELS, ids=lambda path: path.parent.name)
 
@@ -68,6 +71,16 @@ def define():
     unbound = None
 
 Ledger = define()
+"""
+
+USER_WORKFLOW = """
+from paxos_ray import ActorContext, Run, RunContext, StepContext, context, step, workflow
+
+class Job:
+    @workflow
+    async def work(self):
+        await step(lambda: context(StepContext).call_id)
+        return context(RunContext).run_id, ActorContext, Run
 """
 
 
@@ -134,6 +147,22 @@ def test_a_class_has_the_fingerprint_that_it_had() -> None:
     source = f"{USER_CLASS}\nfrom paxos_ray.machines.fingerprint import fingerprint"
     before = evaluate(BEFORE_THE_MOVE, source, "fingerprint(Ledger)")
     assert fingerprint(run_here(USER_CLASS)["Ledger"]) == before
+
+
+@pytest.mark.parametrize("name", ["stored_code", "_NoFinalizer"])
+def test_hosts_of_both_releases_find_the_private_names_in_items_and_replies(name: str) -> None:
+    released = f"from paxos_ray.durable.host.state_pickling import {name}"
+    present = getattr(state_pickling, name)
+    assert evaluate(BEFORE_THE_MOVE_OF_DURABLE, released, name) is present
+    assert evaluate(BEFORE_THE_MOVE_OF_DURABLE, released, f"argument is {name}", present)
+
+
+def test_a_workflow_has_the_fingerprint_that_it_had() -> None:
+    """Otherwise deploying an unchanged class would replace its hosts."""
+    fingerprint_of_job = "describe_code(Job, (), {})['fingerprint']"
+    source = f"{USER_WORKFLOW}\nfrom paxos_ray.durable.deployment import describe_code"
+    before = evaluate(BEFORE_THE_MOVE_OF_DURABLE, source, fingerprint_of_job)
+    assert describe_code(run_here(USER_WORKFLOW)["Job"], (), {})["fingerprint"] == before
 
 
 def test_tracebacks_show_the_names_that_programs_import() -> None:
