@@ -110,7 +110,7 @@ def test_the_architecture_names_functions_in_their_files() -> None:
 
 def test_contributing_lists_every_use_of_rays_private_parts() -> None:
     rows = table(PAGES["CONTRIBUTING.md"], "Ray's private parts")
-    deployment = (PACKAGE / "durable" / "code_reader.py").read_text()
+    deployment = (PACKAGE / "durable" / "code" / "code_reader.py").read_text()
     attributes = re.findall(r'(?:attr|get)\((?:\w+, )?"(_\w*[a-z]|__ray\w+)"', deployment)
     source = (PACKAGE / "transport" / "ray_internals.py").read_text()
     defined = re.findall(r"^(?:async )?def ([a-z]\w+)|^([A-Z][A-Z_]+)\b.* = ", source, re.MULTILINE)
