@@ -241,6 +241,14 @@ def test_a_step_that_blocks_a_deployment_is_restarted_with_the_new_code(island, 
     assert run.result(SOON_S) == "new"
 
 
+def test_a_paused_run_says_which_running_step_the_code_lacks(deploy, start):
+    run = start("await step(hang, 'old')", drain_s=0.1)
+    outside.wait("old")
+    deploy("await context().receive('go')")
+    error = reaches(run, "paused").error
+    assert error == "the journal has the step hang, but the code waits for the signal 'go'"
+
+
 def test_a_run_that_a_late_patch_has_paused_names_the_patch(deploy, start):
     body = "if {}: await step(note, 'check')\nreturn await context().receive('go')"
     run = start(body.format(True))

@@ -419,7 +419,7 @@ class Execution:
         for key, lost in history.unfinished.items():
             identity, _, occurrence = key.rpartition(":")
             if self._occurrences[identity] < int(occurrence):
-                raise self._misfit(key)
+                raise self._missing_step(key)
             if key in self._steps:
                 self._steps[key].note_losses(lost)
 
