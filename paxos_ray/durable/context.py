@@ -83,7 +83,10 @@ class ActorContext(CallingContext):
 
     A thread gets the context from `asyncio.to_thread(work)`, or from
     `pool.submit(contextvars.copy_context().run, work)` with a new copy for each task. The method
-    must wait for the thread."""
+    must wait for the thread.
+
+    Each call, message and run begins with no other context variables set, and with the default
+    precision of decimals. A step begins with those of its workflow's method."""
 
     __slots__ = (
         *("_bytes", "_calls", "_full_store", "_group", "_ids", "_invocation", "_lock", "_now"),

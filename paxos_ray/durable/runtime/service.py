@@ -10,6 +10,7 @@ import time
 from collections.abc import Callable, Mapping
 from concurrent.futures import Future
 from contextlib import suppress
+from contextvars import Context
 from typing import Any, Final, NamedTuple
 
 from paxos_ray.client.client import Client
@@ -17,7 +18,7 @@ from paxos_ray.client.event_loop import Waker, shared_loop
 from paxos_ray.client.flow_control import in_event_loop
 from paxos_ray.durable.deployment_fields import Deployed, HostSettings
 from paxos_ray.durable.host.host import Host
-from paxos_ray.durable.host.slots import ActiveRun, Actor, HostedCode, Turn
+from paxos_ray.durable.host.slots import ActiveRun, Actor, HostedCode, Outcome, Turn
 from paxos_ray.durable.port import ClientPort, ask_island
 from paxos_ray.durable.protocol import ActorName, Awaited, HostResponse, Request
 from paxos_ray.durable.runtime.activations import Activations
@@ -103,7 +104,7 @@ class HostService:
         self._activations = activations(self._runner, settings.cache_bytes)
         turns = self.host.turns
         self._step_workers = Workers(turns.runs.steps, self._lock, self._run_step, self._wake)
-        self._workers = Workers(turns, self._lock, self._activations.run, self._wake)
+        self._workers = Workers(turns, self._lock, self._run_turn, self._wake)
         self._has_joined = False
 
     async def run(self, node: str, pid: int) -> None:
@@ -177,6 +178,10 @@ class HostService:
             interrupt_turn=self._runner.interrupt,
             interrupt_step=self._steps.interrupt,
         )
+
+    def _run_turn(self, turn: Turn) -> Outcome:
+        # The thread's own context would pass the variables of one actor on to the next.
+        return Context().run(self._activations.run, turn)
 
     def _run_step(self, attempt: Attempt) -> Entry | None:
         return self._steps.run(attempt)

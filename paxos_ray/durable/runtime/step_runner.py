@@ -4,6 +4,7 @@ event loop if it returns something to await. Nothing that a step raises leaves t
 from __future__ import annotations
 
 import asyncio
+import decimal
 import inspect
 import threading
 from collections.abc import Callable
@@ -85,6 +86,8 @@ class StepRunner:
         current_step.set(attempt.context)
         current_execution.set(None)
         current_collections.set(self._no_collections)
+        # Programs change this one in place, and a replay would miss such a change by a step.
+        decimal.setcontext(decimal.getcontext().copy())
 
     async def _await(self, attempt: Attempt, awaitable: Any) -> None:
         task = asyncio.current_task()
