@@ -333,3 +333,33 @@ def test_a_name_of_several_running_steps_restarts_none(start):
         outside.release(name)
     run.result(SOON_S)
     assert [len(each.attempts) for each in run.steps()] == [1, 1]
+
+
+@pytest.mark.parametrize(
+    "loop",
+    [
+        "while not task.done(): await asyncio.sleep(0)",
+        "while not task.done(): await asyncio.wait([task], timeout=0)",
+    ],
+)
+def test_a_method_that_polls_fails_and_can_be_mended(deploy, start, monkeypatch, loop):
+    monkeypatch.setattr("paxos_ray.durable.workflows.loop.MAX_CALLBACKS", 1_000)
+    body = "await step(note, 'first'); task = asyncio.create_task(step(note, 'second'))\n"
+    run = start(body + loop)
+    with pytest.raises(paxos_ray.NestedCall, match=r"asyncio.sleep\(0\)"):
+        run.result(SOON_S)
+    deploy(body + "return await task")
+    assert retried(run) == "second"
+    assert outside.notes == ["first", "second"]
+
+
+def test_new_code_that_polls_pauses_a_run(deploy, start, monkeypatch):
+    monkeypatch.setattr("paxos_ray.durable.workflows.loop.MAX_CALLBACKS", 1_000)
+    body = "return await context().receive('go')"
+    run = start(body)
+    reaches(run, "waiting")
+    deploy("while True: await asyncio.sleep(0)")
+    run.signal("go", 7)
+    assert "asyncio.sleep(0)" in reaches(run, "paused").error
+    deploy(f"await asyncio.sleep(0); {body}")
+    assert run.result(SOON_S) == 7

@@ -22,7 +22,7 @@ from paxos_ray.durable.runtime.misuse import encode_raised, for_user
 from paxos_ray.durable.runtime.storing import CACHE_SHARE, Instance
 from paxos_ray.durable.workflow_contexts import RunContext
 from paxos_ray.durable.workflows import journal
-from paxos_ray.durable.workflows.execution import Effects, Execution, Misfit
+from paxos_ray.durable.workflows.execution import POLLING, Effects, Execution, Misfit
 from paxos_ray.durable.workflows.journal import MAX_JOURNAL_BYTES, Entry, History
 from paxos_ray.machines.actors.run_rows import CANCELLED, COMPLETED, FAILED, RUNNING, WAITING
 from paxos_ray.machines.classes.results import failure_of, raised
@@ -212,6 +212,8 @@ class Activations:
                 f"the journal and the output of the run exceed {MAX_JOURNAL_BYTES >> 20} MiB. Let "
                 "steps return keys of a large_map, or let the method start another run and return"
             )
+        if execution.loop.is_spinning:
+            raise NestedCall(POLLING)
         waits_for = execution.waits_for
         if not waits_for:
             raise NestedCall(

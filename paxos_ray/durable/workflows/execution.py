@@ -34,6 +34,12 @@ log = logging.getLogger("paxos_ray")
 MAX_OPEN_STEPS: Final = 100_000
 """The most steps that one run waits for at once."""
 
+POLLING: Final = (
+    "a workflow does not come to rest, as in a loop around asyncio.sleep(0). Steps, timers and "
+    "signals arrive only while all its tasks wait, so await the task itself, or sleep for longer"
+)
+"""The error for a method whose loop `is_spinning`."""
+
 current_execution: ContextVar[Execution | None] = ContextVar("paxos_ray run", default=None)
 
 
@@ -146,7 +152,7 @@ class Execution:
             self._take_mail(mail, now_ms)  # first, so that a retry has it if an event fails the run
             mail = None
         for _ in range(len(events)):
-            if self.has_ended or self._effects.size >= BATCH_BYTES:
+            if self.has_ended or self.loop.is_spinning or self._effects.size >= BATCH_BYTES:
                 break
             self._take_event(events.popleft(), now_ms)
         if mail is not None and not self.has_ended:
@@ -390,6 +396,8 @@ class Execution:
                 self._sent = []
                 recorded_since = Counter()
             self._apply(entry)
+            if self.loop.is_spinning and not self.has_ended:
+                raise self._misfit(POLLING)
             if entry.sent:
                 recorded_since.update(entry.sent)
         expected = history.sent - replayed_before

@@ -17,6 +17,11 @@ from typing import Any, Final, NamedTuple, NoReturn
 
 from paxos_ray.machines.classes.running_method import not_a_step, workflow_threads
 
+MAX_CALLBACKS: Final = 5_000_000
+"""A method that needs this many callbacks in response to one entry is taken to be polling. It is
+a count, not a time, so that a replay comes to the same verdict. A run with the most steps that a
+journal can hold stays below it."""
+
 _NEVER_S: Final = 1e11  # the year 5138
 _UNWIND_ROUNDS: Final = 100
 _AS_COMPLETED: Final = {"as_completed": "fs", "_AsCompletedIterator.__init__": "aws"}
@@ -51,6 +56,8 @@ class RunLoop(_Loop):  # type: ignore[misc]
 
     def __init__(self, seed: int, report: Callable[[dict[str, Any]], None]) -> None:
         self.now_ms = 0
+        self.is_spinning = False
+        """Whether its tasks have exceeded `MAX_CALLBACKS`. Only `unwind` runs them again."""
         self.call_exception_handler = report
         self._ready: deque[asyncio.Handle] = deque()
         self._timers: list[Timer] = []
@@ -59,8 +66,13 @@ class RunLoop(_Loop):  # type: ignore[misc]
         self._made_ahead: dict[Any, asyncio.Task[Any]] = {}
         self._generators: list[Any] = []  # kept, so that the garbage collector finishes none
 
-    def run(self, most: int = -1) -> None:
-        """Run callbacks until there are none, or this many."""
+    def run(self) -> None:
+        """Run callbacks until there are none, or until it `is_spinning`."""
+        if not self.is_spinning:
+            self._run(MAX_CALLBACKS)
+            self.is_spinning = bool(self._ready)
+
+    def _run(self, most: int) -> None:
         hooks = sys.get_asyncgen_hooks()
         outer = asyncio._get_running_loop()
         sys.set_asyncgen_hooks(self._keep_generator, None)
@@ -108,7 +120,7 @@ class RunLoop(_Loop):  # type: ignore[misc]
                 self._generators = []
                 for generator in generators:
                     self.create_task(generator.aclose())
-            self.run(_UNWIND_ROUNDS * len(self._tasks))
+            self._run(_UNWIND_ROUNDS * len(self._tasks))
         _stubborn.append(self)
 
     def _keep_generator(self, generator: AsyncGenerator[Any, Any]) -> None:
