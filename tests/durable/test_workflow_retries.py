@@ -7,6 +7,7 @@ from __future__ import annotations
 import pytest
 
 import paxos_ray
+from paxos_ray.durable.runtime import limits
 from paxos_ray.durable.workflows import reports
 from paxos_ray.machines.level import LEVEL, Feature
 from paxos_ray.machines.replica import idempotency
@@ -363,3 +364,27 @@ def test_new_code_that_polls_pauses_a_run(deploy, start, monkeypatch):
     assert "asyncio.sleep(0)" in reaches(run, "paused").error
     deploy(f"await asyncio.sleep(0); {body}")
     assert run.result(SOON_S) == 7
+
+
+def test_a_run_stores_more_changes_than_a_turn_may(island, deploy, monkeypatch):
+    """All its changes come with its last turn, so it cannot spread them over several."""
+    monkeypatch.setattr(limits, "CHANGE_BYTES", 100_000)
+    orders = deploy("""
+        if x == "fill":
+            self.results = paxos_ray.DurableDict({"kept": b"1", "removed": b"2", 0: b"replaced"})
+            self.log.append("first")
+        elif x == "change":
+            del self.results["removed"]
+            self.log.append("second")
+            for number in range(30):
+                self.results[number] = await step(bytes, 100_000)
+        else:
+            return {key: len(value) for key, value in self.results.items()}
+    """)
+    orders["a"].place("fill")
+    log_number = orders.inspect("a").collections["log"].number
+    orders["a"].place("change")
+    assert orders.inspect("a").collections["log"].number == log_number, "it was not rewritten"
+    island.kill_hosts()
+    assert orders["a"].place("read") == {"kept": 1, **dict.fromkeys(range(30), 100_000)}
+    assert orders["a"].read() == ["first", "second"]

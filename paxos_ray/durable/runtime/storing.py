@@ -14,7 +14,7 @@ from paxos_ray.durable.collections.owner import ActorCollections
 from paxos_ray.durable.collections.table import ItemChanges
 from paxos_ray.durable.context import ActorContext
 from paxos_ray.durable.deployment_fields import Deployed
-from paxos_ray.durable.host.slots import Outcome, Turn
+from paxos_ray.durable.host.slots import Outcome, Turn, TurnKind
 from paxos_ray.durable.runtime import limits
 from paxos_ray.durable.states.actor_class import ActorClass
 from paxos_ray.durable.states.item_pickling import ItemPickler
@@ -120,11 +120,14 @@ class StateWriter:
             size = limits.bytes_in_place(changes) if changes else 0
             if size <= limits.CHANGE_BYTES:
                 return self._write(turn, instance, context, reply, state, changes)
-            changed = [each.collection for each in changes if instance.collections.keeps(each)]
+            in_place = (each for each in changes if limits.bytes_in_place([each]))  # no appends
+            changed = [each.collection for each in in_place if instance.collections.keeps(each)]
             is_conversion = not instance.is_stored or instance.collections.have_outdated_items
-            if not (is_conversion and changed):
+            # Users cannot spread a conversion, or the changes of a run, over several turns.
+            is_indivisible = is_conversion or turn.kind is TurnKind.ACTIVATION
+            if not (is_indivisible and changed):
                 raise limits.too_many_changes(size)
-        for number in changed:  # users cannot spread a conversion over several turns
+        for number in changed:  # a new collection can be sent ahead in drafts
             instance.collections.rewrite(number)
         return self.outcome(turn, instance, context, reply, before=None)
 
