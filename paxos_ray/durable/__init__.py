@@ -3,6 +3,4 @@
 `pending_calls` is the caller's side of the protocol, and `host` the host's. Both are pure, so the
 simulator runs them, too. In real processes, `caller` and `runtime` drive them. The island's side is
 `machines.actors`. Nothing here knows Ray: `hosting` makes Ray actors of hosts.
-
-`docs/architecture.md` lists the subpackages in the order in which they may import each other.
 """

@@ -1,9 +1,10 @@
 """The store of a group of durable actors: their states as bytes, and all that hosts must not lose.
 
-It runs none of their code. Hosts do, and commit the outcomes; docs/hosts.md has the rules. This
-module has the states, and the methods for turns and messages; `HostMethods` and `RunMethods` have
-the others. The parts are `ActorHosts`, `ActorMail`, `ActorItems`, `ActorRuns`, `ActorCallers` and
-`Backlog`. Arguments and answers are plain values, whose fields are named in `rows` and `answers`.
+It runs none of their code. Hosts do, and commit the outcomes; `durable.host.host` has the rules.
+This module has the states, and the methods for turns and messages; `HostMethods` and `RunMethods`
+have the others. The parts are `ActorHosts`, `ActorMail`, `ActorItems`, `ActorRuns`, `ActorCallers`
+and `Backlog`. Arguments and answers are plain values, whose fields are named in `rows` and
+`answers`.
 """
 
 from __future__ import annotations
