@@ -38,7 +38,7 @@ from paxos_ray.machines.classes.running_method import (
     refuse_nested_call,
 )
 from paxos_ray.machines.context import current_context
-from paxos_ray.machines.errors import InvalidArguments, UnknownMethod, format_error
+from paxos_ray.machines.errors import InvalidArguments, UnknownMethod, UnknownObject, format_error
 from paxos_ray.machines.level import FIRST, Feature
 from paxos_ray.machines.operations import KEYED, Operation, with_key
 from paxos_ray.machines.values.checks import Duration
@@ -386,6 +386,12 @@ class ActorHandle(ClassHandle[T]):
 
     def _identifiers(self) -> tuple[object, ...]:
         return self._name, self._key
+
+    def _read_class_name(self) -> str:
+        try:
+            return about(self._client, self._name)["class"]
+        except UnknownObject:  # a message may be sent before its group is deployed
+            return ""
 
     def _method(self, name: str) -> ActorMethod:
         client = self._client

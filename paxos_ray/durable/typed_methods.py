@@ -75,11 +75,14 @@ def typed_method(handle: object, method: object, /) -> Any:
     """Return a method of the handle of a durable actor or a deployed object, with its types.
     `typed_method(order, Order.place)` is `order.place`, but type checkers know the arguments and
     results of a call, `remote`, `submit`, `send` and `start`, also after `options`. They do not
-    know that only a workflow has `start`. The method is looked up by its `__name__`, so it must
-    not be an alias. Raises `InvalidArgument`, `UnknownMethod`."""
+    know that only a workflow has `start`. Raises `InvalidArgument` as `call` does, and
+    `UnknownMethod`.
+
+    Inside a method of a replicated class, it goes by the function's `__name__`, as timers do there.
+    So write `order.place` there if `place` is an alias, or its decorator lacks `wraps`."""
     name = getattr(method, "__name__", None)
     if not isinstance(handle, ClassHandle) or type(name) is not str:
         raise InvalidArgument(
             f"typed_method takes a handle and a method of its class, not {handle!r} and {method!r}"
         )
-    return handle._method(name)  # noqa: SLF001 - of this package
+    return handle._method_for(method)  # noqa: SLF001 - of this package

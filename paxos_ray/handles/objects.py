@@ -13,6 +13,7 @@ from paxos_ray.client.interfaces import ArgumentFailed
 from paxos_ray.client.response import Response
 from paxos_ray.handles.idempotency import IdempotencyKey
 from paxos_ray.handles.identified import Identified
+from paxos_ray.handles.method_names import name_of
 from paxos_ray.handles.methods import Method
 from paxos_ray.handles.recipients import Recipient, check_message
 from paxos_ray.handles.upgrade_rules import UpgradeRules, record_of
@@ -192,16 +193,22 @@ class ClassHandle(Identified, Generic[T]):
     def call(self, /, *args: Any, **kwargs: Any) -> Response[Any]:
         """Like `remote` of the method, but with types: `handle.call(Inventory.reserve, "sku", 2)`
         is a `Response` of the type that `Inventory.reserve` returns. Raises the errors of `remote`,
-        and `InvalidArgument` if `method` is not a method. It is looked up by its `__name__`, so it
-        must not be an alias."""
+        and `InvalidArgument` if `method` is not a method, or is an alias that could mean two
+        different methods of the class."""
         method, *rest = args or (kwargs.pop("method", None),)
-        name = getattr(method, "__name__", None)
-        if type(name) is not str:
+        if type(getattr(method, "__name__", None)) is not str:
             raise InvalidArgument(
                 f"call takes a method of the class, such as {self._class_name}.method, and its "
                 f"arguments, not {method!r}"
             )
-        return self._method(name).remote(*rest, **kwargs)
+        return self._method_for(method).remote(*rest, **kwargs)
+
+    def _method_for(self, function: object) -> ObjectMethod:
+        return self._method(name_of(function, self._read_class_name))
+
+    def _read_class_name(self) -> str:
+        """The name of the deployed class, for which the island may have to be asked."""
+        return self._class_name
 
     def _method(self, name: str) -> ObjectMethod:
         raise NotImplementedError

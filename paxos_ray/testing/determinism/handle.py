@@ -11,6 +11,7 @@ from typing import Any, Concatenate, Generic, ParamSpec, Self, TypeVar, overload
 from paxos_ray.client.ready_response import Answer
 from paxos_ray.core.errors import InvalidArgument
 from paxos_ray.handles.idempotency import IdempotencyKey
+from paxos_ray.handles.method_names import name_of
 from paxos_ray.machines import Event, Operation, value_of
 from paxos_ray.machines.classes.call_digest import signatures_of
 from paxos_ray.machines.classes.decorators import (
@@ -149,7 +150,8 @@ class Twice(Generic[T]):
     def call(self, /, *args: Any, **kwargs: Any) -> Answer[Any]:
         """Call a method that is given as a function of the class, like `Handle.call`."""
         method, *rest = args or (kwargs.pop("method"),)
-        return self._method(method.__name__).remote(*rest, **kwargs)
+        name = name_of(method, lambda: self._cls.__qualname__)
+        return self._method(name).remote(*rest, **kwargs)
 
     def client(self, lifetime_ms: Duration = FOREVER_MS) -> Twice[T]:
         """The same object for another client, which has its own session. The session ends if it is

@@ -1,0 +1,78 @@
+"""Finds the name under which a class has a function, such as `preview` for `Job.preview`.
+
+A function's `__name__` can be that of another method: after a decorator without `functools.wraps`,
+or for an alias. A handle does not have its class, and a function does not know it. So the classes
+of this process are searched, once for each function.
+"""
+
+from __future__ import annotations
+
+from collections.abc import Callable
+from functools import lru_cache
+from inspect import getattr_static
+from types import FunctionType, MethodType
+from typing import Any
+
+from paxos_ray.machines.classes.running_method import in_replicated_method
+from paxos_ray.wire.errors import InvalidArgument
+
+_ADVICE = "call the method on the handle, or through paxos_ray.typed"
+
+
+def name_of(method: Any, class_name: Callable[[], str]) -> str:
+    """The name by which to call `method`, which has a `__name__`. `class_name` returns the name of
+    the deployed class, and is only called for an alias. Raises `InvalidArgument`."""
+    function = method.__func__ if type(method) is MethodType else method
+    # Each citizen has other classes in its process, so a replicated method must not search them.
+    if type(function) is not FunctionType or in_replicated_method():
+        return str(method.__name__)
+    names = _public_names(function)
+    if len(names) == 1:
+        return names[0]
+    if names:
+        return _choose_alias(function, class_name())
+    scope, _, _ = function.__qualname__.rpartition(".")
+    if not scope or scope.endswith("<locals>"):
+        raise InvalidArgument(f"{function.__qualname__} is no public method of a class: {_ADVICE}")
+    return function.__name__  # it was written in a class: it is private, or a pickled copy
+
+
+@lru_cache(maxsize=1024)
+def _public_names(function: FunctionType) -> tuple[str, ...]:
+    """The public names under which any class has the function, with its own name first."""
+    names = {
+        name
+        for cls in _all_classes()
+        for name, member in vars(cls).copy().items()  # other threads may change the class
+        if member is function and not name.startswith("_")
+    }
+    return tuple(sorted(names, key=lambda name: (name != function.__name__, name)))
+
+
+@lru_cache(maxsize=1024)
+def _choose_alias(function: FunctionType, class_name: str) -> str:
+    """One of the function's names, if it makes no difference in the class of this name."""
+    names = _public_names(function)
+    chosen = names[0]
+    for cls in _all_classes():
+        if cls.__qualname__ != class_name:
+            continue
+        members = {name: member for name in names if (member := getattr_static(cls, name, None))}
+        if len(set(map(id, members.values()))) > 1:
+            raise InvalidArgument(
+                f"{function.__qualname__} can mean {' or '.join(members)}, which are different "
+                f"methods of {class_name}: {_ADVICE}"
+            )
+        chosen = next(iter(members), chosen)
+    return chosen
+
+
+def _all_classes() -> list[type]:
+    classes: list[type] = [object]
+    seen = set()  # of ids, since a metaclass can make its classes unhashable
+    for cls in classes:
+        for subclass in type.__subclasses__(cls):
+            if id(subclass) not in seen:
+                seen.add(id(subclass))
+                classes.append(subclass)
+    return classes
