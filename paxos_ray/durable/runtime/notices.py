@@ -49,6 +49,8 @@ class Notices:
 
     def message_failed(self, turn: Turn, kind: type, error: str) -> None:
         """Report the first failure of a message. Of many alike, only a few are logged."""
+        if self._client.closed:  # the host has ended, so this attempt does not count
+            return
         text = f"the message {turn.method} to {self._name}[{decode_key(turn.actor.key)!r}] failed"
         unheard = self._client.link.hosts.unheard_errors
         if unheard is not None:

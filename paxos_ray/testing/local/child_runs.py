@@ -14,15 +14,15 @@ from paxos_ray.machines.actors.keys import encode_key
 from paxos_ray.machines.actors.run_rows import topic
 
 
-def wait_for_runs(client: Client, attempts: Sequence[Attempt]) -> bool:
+def wait_for_runs(client: Client, attempts: Sequence[Attempt], hosts: Sequence[Client]) -> bool:
     """Whether each of these attempts waits for actors that runs occupy, and no result is on its
-    way to the hosts' `client`."""
+    way to one of the clients of the `hosts`."""
     targets = _targets(attempts)
     if not all(targets):
         return False
     actors = {actor for each in targets for actor in each}
     for group in {group for group, _ in actors}:
-        awaited = awaited_topics(client, group)
+        awaited = {each for host in hosts for each in awaited_topics(host, group)}
         for run in _open_runs(client, group):
             actors.discard(ActorName(group, encode_key(run.key)))
             awaited.discard(topic(encode_key(run.key), run.id))

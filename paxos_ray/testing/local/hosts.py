@@ -37,7 +37,8 @@ _SETTLE_INTERVAL_S = 0.0005
 
 
 class LocalHosts:
-    """The `Hosts` of a local island, and their supervisor. `new_client` makes a client of it."""
+    """The `Hosts` of a local island, and their supervisor. `new_client` makes a client of it:
+    each host has its own, as a process has."""
 
     environments = None
 
@@ -82,10 +83,10 @@ class LocalHosts:
 
     def kill(self) -> None:
         """End all hosts, as if their processes had died."""
-        killed = set(self._services.copy())
-        for id, task in self._tasks.copy().items():
-            if id in killed:
-                shared_loop().call_soon_threadsafe(task.cancel)
+        services = self._services.copy()
+        for service in services.values():
+            shared_loop().call_soon_threadsafe(service.kill)
+        killed = set(services)
         self._wait(
             lambda: killed.isdisjoint(h[0] for g in self._groups().values() for h in g["hosts"])
         )
@@ -122,7 +123,8 @@ class LocalHosts:
         if (steps := self._steps_if_idle()) is None:
             return False
         if awaited := [each for each in steps if each.method not in hanging or not each.context]:
-            if not wait_for_runs(client, awaited) or steps != self._steps_if_idle():
+            hosts = [service.client for service in self._services.copy().values()]
+            if not wait_for_runs(client, awaited, hosts) or steps != self._steps_if_idle():
                 return False
         return top == self._server.top
 
@@ -170,13 +172,14 @@ class LocalHosts:
 
     async def _serve(self, client: Client, name: str, id: str) -> None:
         from paxos_ray.durable.port import ask_island
-        from paxos_ray.testing.local.service import LocalService
+        from paxos_ray.testing.local.service import LocalService, disconnect
 
         error = None
+        own = self._new_client()
         with suppress(PaxosError):  # the actors were retired, or the island was shut down
             try:
                 deployment = self._server.query(name, "actors.deployment", [])
-                service = LocalService(client, name, id, deployment, self.plan)
+                service = LocalService(own, name, id, deployment, self.plan)
                 service.full, self._services[id] = partial(self._full, service), service
                 await service.run(CITIZEN, os.getpid())
             except InvalidClass as refused:
@@ -184,6 +187,7 @@ class LocalHosts:
             except asyncio.CancelledError:
                 pass
             finally:
+                disconnect(own)
                 self._services.pop(id, None)
                 for done in [done for done, host in self._held.items() if host == id]:
                     self._respond(done, None, ProcessEnded("the host has ended"))

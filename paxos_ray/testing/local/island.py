@@ -112,7 +112,8 @@ class LocalIsland(IslandActors):
 
     def kill_hosts(self) -> None:
         """End all hosts of durable actors, as if their processes had died. New ones load the actors
-        from their stored states."""
+        from their stored states. The old hosts' locks and permits stay taken until their sessions
+        expire, after `session_ms` of log time."""
         self._hosts.kill()
 
     def end_session(self) -> None:

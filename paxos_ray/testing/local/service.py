@@ -18,10 +18,17 @@ from paxos_ray.durable.workflows.steps import Attempt
 from paxos_ray.machines.standard.backlog import OVER_QUOTA
 from paxos_ray.testing.local.plan import Plan
 from paxos_ray.testing.local.replays import LocalActivations
+from paxos_ray.wire.errors import IslandShutDown
+
+
+def disconnect(client: Client) -> None:
+    """Cut off the methods that still run in a host that has ended. Its session is not renewed any
+    more, so it keeps its locks until it expires."""
+    client.close(IslandShutDown("this host of the test island has ended"))
 
 
 class LocalService(HostService):
-    """Create it in the task that runs it."""
+    """Create it in the task that runs it, with a client of its own."""
 
     def __init__(
         self, client: Client, name: str, id: str, deployment: Deployed, plan: Plan
@@ -31,6 +38,19 @@ class LocalService(HostService):
         self._plan, self._task, self._is_killed = plan, asyncio.current_task(), False
         self.deadlines: dict[Attempt, int] = {}
         """When the `timeout_s` of each step under way ends, by the island's clock."""
+
+    @property
+    def client(self) -> Client:
+        """The client of the host and of its actors."""
+        return self._client
+
+    def kill(self) -> None:
+        """End the host as if its process had died. Call it in the event loop."""
+        assert self._task is not None
+        if not self._client.closed:
+            self._has_joined = False  # or callers could get the errors of the closed client
+            self._task.cancel()
+            disconnect(self._client)  # before any `finally` block can release a lock
 
     def steps_if_idle(self, slots: Mapping[int, int], now_ms: int) -> list[Attempt] | None:
         """The steps under way, if it has nothing else to do, and has seen the messages of these
@@ -69,7 +89,6 @@ class LocalService(HostService):
     def _dies_at(self, attempt: Attempt) -> bool:
         with self._lock:
             if not (self._is_killed or attempt.is_over) and self._plan.take_kill(attempt):
-                assert self._task is not None
                 self._is_killed = True
-                self._loop.call_soon_threadsafe(self._task.cancel)
+                self._loop.call_soon_threadsafe(self.kill)
             return self._is_killed
