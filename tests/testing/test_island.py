@@ -326,3 +326,17 @@ def test_an_error_that_nobody_gets_is_a_warning(island: testing.LocalIsland) -> 
     with pytest.warns(testing.UnheardError, match="nobody says goodbye") as warned:
         island.end_session()
     assert [each.filename for each in warned] == [__file__]
+
+
+def test_a_session_is_kept_while_its_client_waits_to_hear_of_it(
+    island: testing.LocalIsland, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    open_session = island._server.open
+
+    def open_and_advance() -> bytes:
+        answer = open_session()
+        island.advance(3_600_000)
+        return answer
+
+    monkeypatch.setattr(island._server, "open", open_and_advance)
+    assert island.another_client().counter("visits").increment(1) == 1

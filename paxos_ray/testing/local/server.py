@@ -65,6 +65,7 @@ class LocalServer:
         self.id = os.urandom(8).hex()
         self.running = True
         self.clients: list[Client] = []
+        self._unused_sessions: set[Position] = set()  # their clients may not know them yet
         self.has_quorum = True
         """Whether writes and linearizable reads are answered."""
         self.loses_answer = False
@@ -116,7 +117,8 @@ class LocalServer:
             stop_ms = settle()
 
     def _live_sessions(self) -> set[Position]:
-        return {session.name for client in self.clients if (session := client.session) is not None}
+        known = {session.name for client in self.clients if (session := client.session) is not None}
+        return known | self._unused_sessions
 
     def _next_due(self, stop_ms: int | None) -> int | None:
         """As `Replica.due`, without the ends of the sessions that will be renewed."""
@@ -159,7 +161,9 @@ class LocalServer:
     def open(self) -> bytes:
         """Open a session."""
         self._check_quorum()
-        answer = self.append(encode_open(self._session_ms))
+        with self._lock:
+            answer = self.append(encode_open(self._session_ms))
+            self._unused_sessions.add(answer.position)
         return seal(
             SessionOpened(answer.position, self._session_ms, answer.level), version=reply_version()
         )
@@ -172,10 +176,12 @@ class LocalServer:
                 self.append(encode_clock(self._began_ms, os.urandom(SEED_BYTES)))
             answer = self.append(body)
             batch = decode(body)
-            if self.loses_answer and isinstance(batch, Batch) and batch.operations:
-                self.loses_answer = False
-                self.close_session(batch.session)
-                raise ConnectionLost
+            if isinstance(batch, Batch):
+                self._unused_sessions.discard(batch.session)
+                if self.loses_answer and batch.operations:
+                    self.loses_answer = False
+                    self.close_session(batch.session)
+                    raise ConnectionLost
             return seal(answer, version=reply_version())
 
     def read(self, queries: bytes) -> bytes:
