@@ -28,7 +28,7 @@ RANKS = {layer: rank for rank, layer in enumerate(LAYERS)}
 PUBLIC = {"paxos_ray", "paxos_ray.chaos", "paxos_ray.simulation", "paxos_ray.system"}
 # The live page also shows what programs have no use for.
 PUBLIC |= {"paxos_ray.durable.viewer", "paxos_ray.island.samples"}
-# Sizes are written as in alarms.
+# Sizes are written as in alarms, and control characters as in logs.
 PUBLIC |= {"paxos_ray.machines.values.reprs"}
 
 # The subpackages of a layer, from the lowest up. One may import those before it.

@@ -23,6 +23,7 @@ from paxos_ray.machines.classes.call_records import CallRecord
 from paxos_ray.machines.classes.deployed_object import DeployedObject
 from paxos_ray.machines.classes.services import ObjectServices
 from paxos_ray.machines.replica.registry import DEPLOYED
+from paxos_ray.machines.values.reprs import escaped_lines
 from paxos_ray.wire.reports import Digests
 
 log = logging.getLogger("paxos_ray")
@@ -97,7 +98,9 @@ class Maintenance:
         """Make the checkpoint that is still missing, if the object was moved."""
         self._renewing.discard(id(deployed))
         if error is not None:
-            log.warning("%r stays in the citizen's process: %s", deployed.name, error)
+            log.warning(
+                "%r stays in the citizen's process: %s", deployed.name, escaped_lines(str(error))
+            )
             deployed.pin()
         elif deployed.process is not None:
             self.renew(deployed)
@@ -115,7 +118,7 @@ class Maintenance:
         if deployed.checkpoints.journal is not journal:
             return
         if isinstance(result, Exception):
-            log.error("no new checkpoint: %s", result)
+            log.error("no new checkpoint: %s", escaped_lines(str(result)))
             deployed.checkpoints.postpone()
             return
         deployed.checkpoints.write_earlier(result, journal[length:])
@@ -136,7 +139,7 @@ class Maintenance:
 
         def done(result: tuple[DigestMaker, Digests] | Exception) -> None:
             if isinstance(result, Exception):
-                log.warning("no digests as of %s: %s", position, result)
+                log.warning("no digests as of %s: %s", position, escaped_lines(str(result)))
                 future.set_result(None)
                 return
             maker, digests = result

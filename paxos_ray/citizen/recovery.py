@@ -15,6 +15,7 @@ from paxos_ray.citizen.snapshots.chunks import SnapshotReader
 from paxos_ray.citizen.state import CitizenState
 from paxos_ray.core import Entry, Position
 from paxos_ray.machines import ClassNeeded, InvalidSnapshot
+from paxos_ray.machines.values.reprs import escaped_lines
 from paxos_ray.wire.errors import InvalidArgument, StorageError
 from paxos_ray.wire.reports import Holdings, InitialState
 from paxos_ray.wire.signing import recovery_count, root_of
@@ -120,7 +121,7 @@ def _restore(state: CitizenState, initial: InitialState) -> None:
         if not state.identity.accepts_loss:
             how_to_accept = "pass accept_loss=True (--accept-loss)"
             raise StorageError("the log", explain_difference(difference, how_to_accept))
-        log.warning("%s", difference)
+        log.warning("%s", escaped_lines(str(difference)))
     if replica.applied < initial.upto:
         raise LookupError(
             f"the entries of the survivors end at {replica.applied}, not at {initial.upto}"

@@ -37,8 +37,9 @@ from paxos_ray.cli.commands import (
 from paxos_ray.cli.demo import command as demo
 from paxos_ray.cli.exit_codes import CommandError, Exit, exit_codes
 from paxos_ray.cli.options import TakesNumbers
-from paxos_ray.cli.output.render import escaped, say
+from paxos_ray.cli.output.render import say
 from paxos_ray.cli.signals import clean_exit
+from paxos_ray.machines.values.reprs import escaped
 
 TRACEBACK = "PAXOS_RAY_TRACEBACK"
 """The environment variable that adds a traceback to unexpected errors and those of methods."""

@@ -7,7 +7,7 @@ import sys
 import typer
 
 from paxos_ray.cli.exit_codes import CommandError, Exit
-from paxos_ray.cli.output.render import escaped
+from paxos_ray.machines.values.reprs import escaped
 
 
 def can_ask() -> bool:

@@ -18,6 +18,7 @@ from paxos_ray.machines.errors import NotHeld, format_error
 from paxos_ray.machines.level import FIRST, Feature
 from paxos_ray.machines.values.argument_kinds import V
 from paxos_ray.machines.values.checks import Duration, milliseconds
+from paxos_ray.machines.values.reprs import escaped
 from paxos_ray.retry import Backoff
 
 log = logging.getLogger("paxos_ray")
@@ -79,7 +80,9 @@ class TakeRequest(RequestSpec[Taken[V]]):
             reason = reason_of(error)
         with suppress(NotHeld):  # its lease has ended
             yield from ask(self.handle.bury, answer[1], reason)
-            log.warning("%r: item %d is dead, see `dead` and `revive`: %s", self.handle, id, reason)
+            log.warning(
+                "%r: item %d is dead, see `dead` and `revive`: %s", self.handle, id, escaped(reason)
+            )
         return None
 
     def value(self, answer: tuple[Any, ...], payload: Any) -> Taken[V]:

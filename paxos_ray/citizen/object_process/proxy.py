@@ -28,6 +28,7 @@ from paxos_ray.machines.context import Reading
 from paxos_ray.machines.errors import CannotSnapshot, OperationFailed, describe
 from paxos_ray.machines.replica.long_answers import LongAnswer, too_large
 from paxos_ray.machines.replies import ERROR, Reply, Status
+from paxos_ray.machines.values.reprs import escaped_lines
 from paxos_ray.system import anonymous_file
 
 log = logging.getLogger("paxos_ray")
@@ -155,7 +156,11 @@ def start_process(name: str, snapshot: dict[str, Any]) -> ProcessProxy | None:
     except CannotSnapshot:
         raise
     except Exception as error:  # noqa: BLE001 - the system may lack anything that this needs
-        log.warning("%r stays in the citizen's process, though it is large: %s", name, error)
+        log.warning(
+            "%r stays in the citizen's process, though it is large: %s",
+            name,
+            escaped_lines(str(error)),
+        )
         return None
     proxy.take_over()
     return proxy

@@ -19,6 +19,7 @@ from paxos_ray.citizen.maintenance import new_replica
 from paxos_ray.citizen.snapshots.chunks import SnapshotReader
 from paxos_ray.core import Entry, Position
 from paxos_ray.machines import Replica
+from paxos_ray.machines.values.reprs import escaped
 from paxos_ray.serving.applied_log import AppliedLog
 from paxos_ray.storage.disk import CheckpointWriter
 from paxos_ray.wire.reports import InstallProgress
@@ -102,7 +103,7 @@ class SnapshotInstaller:
         except Exception as error:  # noqa: BLE001 - invalid input can raise nearly anything
             self._failures += 1
             self._last_error = f"{type(error).__name__}: {error}".partition("\n")[0]
-            log.warning("a snapshot could not be installed: %s", self._last_error)
+            log.warning("a snapshot could not be installed: %s", escaped(self._last_error))
         finally:
             self._reader, self.copied, self._activity = None, None, ""
 

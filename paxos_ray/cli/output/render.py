@@ -27,16 +27,14 @@ from rich.table import Table
 from rich.text import Text
 
 from paxos_ray import Position
+from paxos_ray.machines.values.reprs import CONTROLS_ABOVE_SPACE, escaped
 
 if TYPE_CHECKING:
     from paxos_ray import Government
 
 MINUTE_S = 60.0
 _UNLIMITED_WIDTH = 1 << 30  # columns
-_RAW_IN_JSON = r"\x7f-\x9f\u2028-\u202e\u2066-\u2069\ud800-\udfff"
-_CONTROL = re.compile(rf"[\x00-\x1f{_RAW_IN_JSON}]")
-"""Characters that break a line, command a terminal, reorder text, or cannot be encoded."""
-_CONTROL_IN_JSON = re.compile(f"[{_RAW_IN_JSON}]")
+_CONTROL_IN_JSON = re.compile(f"[{CONTROLS_ABOVE_SPACE}]")  # JSON escapes the others itself
 
 
 _output: TextIO | None = None  # standard output, while that is redirected
@@ -89,11 +87,6 @@ err = _Console(stderr=True)
 def beginning(text: str, length: int) -> str:
     """The first `length` characters of the text on a terminal, and all of it in a file."""
     return text[:length] if out.file.isatty() else text
-
-
-def escaped(text: str, keep: str = "") -> str:
-    """The text with its control characters written as in Python, except those in `keep`."""
-    return _CONTROL.sub(lambda found: found[0] if found[0] in keep else repr(found[0])[1:-1], text)
 
 
 def say(message: str, style: str = "") -> None:

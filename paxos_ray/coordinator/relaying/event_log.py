@@ -13,6 +13,7 @@ from ray.exceptions import RayError
 
 from paxos_ray.coordinator.relaying.members import Member
 from paxos_ray.coordinator.relaying.scheduling import ChangeCounter
+from paxos_ray.machines.values.reprs import escaped
 from paxos_ray.retry import spawn
 from paxos_ray.wire.errors import PaxosError
 from paxos_ray.wire.events import (
@@ -87,7 +88,7 @@ class EventLog:
             self._publish(event)
 
     def _publish(self, event: IslandEvent) -> None:
-        log.log(_LEVELS[event.severity], "island %s: %s", self._island, event.text)
+        log.log(_LEVELS[event.severity], "island %s: %s", self._island, escaped(event.text))
         text, title, detail = map(_shortened, (event.text, event.title, event.detail))
         self.merge([replace(event, text=text, title=title, detail=detail)])
 

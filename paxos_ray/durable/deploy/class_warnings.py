@@ -14,6 +14,7 @@ from paxos_ray.durable.code.ray_handles import HANDLE_ADVICE
 from paxos_ray.durable.code.shared_values import mutable_value_warnings
 from paxos_ray.durable.deployment_fields import Code
 from paxos_ray.durable.states.state_pickling import finalizer_warning, has_finalizer
+from paxos_ray.machines.values.reprs import escaped
 
 log = logging.getLogger("paxos_ray")
 
@@ -22,7 +23,7 @@ def warn_of_class(name: str, cls: type, code: Code, variables: Collection[str]) 
     """Log the warnings for deploying this class as the actors called `name`, whose hosts get these
     environment `variables` from a `runtime_env`."""
     for text in dict.fromkeys(_warnings(cls, code, variables)):
-        log.warning("the actors %r: %s", name, text)
+        log.warning("the actors %r: %s", name, escaped(text))
 
 
 def _warnings(cls: type, code: Code, variables: Collection[str]) -> Iterator[str]:

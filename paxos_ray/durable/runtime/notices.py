@@ -11,6 +11,7 @@ from paxos_ray.client.client import Client
 from paxos_ray.durable.host.slots import Turn
 from paxos_ray.machines.actors.keys import decode_key
 from paxos_ray.machines.level import Feature
+from paxos_ray.machines.values.reprs import escaped, escaped_lines
 from paxos_ray.retry import Deadline
 
 log = logging.getLogger("paxos_ray")
@@ -45,7 +46,7 @@ class Notices:
         first = self._logged.setdefault(text, mine)
         if first is mine:
             with suppress(Exception):  # users can add filters and handlers
-                log.warning("the actors %r: %s", self._name, text)
+                log.warning("the actors %r: %s", self._name, escaped(text))
 
     def message_failed(self, turn: Turn, kind: type, error: str) -> None:
         """Report the first failure of a message. Of many alike, only a few are logged."""
@@ -61,7 +62,7 @@ class Notices:
         if (turn.method, kind) not in self._failures:
             self._failures.add((turn.method, kind))
             with suppress(Exception):  # users can add filters and handlers
-                log.warning("%s: %s", text, error)
+                log.warning("%s", escaped_lines(f"{text}: {error}"))
 
     def alarm(self, text: str) -> None:
         """Warn, and wait until the island's status has the text. It never raises."""

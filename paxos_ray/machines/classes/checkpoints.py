@@ -39,6 +39,7 @@ from paxos_ray.machines.level import LEVEL, Feature
 from paxos_ray.machines.pickling.by_value import Catalogue, pack, unpack
 from paxos_ray.machines.pickling.changed_classes import unpack_arguments
 from paxos_ray.machines.pickling.structural_digest import structural_digest
+from paxos_ray.machines.values.reprs import escaped_lines
 
 log = logging.getLogger("paxos_ray")
 
@@ -106,7 +107,7 @@ class Checkpoints:
         try:
             self.write(pack_state())
         except CannotSnapshot as error:
-            log.error("no new checkpoint of %r can be made: %s", name, error)
+            log.error("no new checkpoint of %r can be made: %s", name, escaped_lines(str(error)))
             self.postpone()
 
     def postpone(self) -> None:

@@ -27,6 +27,7 @@ from paxos_ray.machines.pickling.exceptions import pack_raised, raised_here, red
 from paxos_ray.machines.pickling.result_size import result_size
 from paxos_ray.machines.pickling.structural_digest import structural_digest
 from paxos_ray.machines.replies import ERROR, RAISED, RESULT, Reply
+from paxos_ray.machines.values.reprs import escaped_lines
 from paxos_ray.machines.values.scalar_types import ATOMS
 from paxos_ray.machines.values.sizes import check_answer
 
@@ -41,6 +42,7 @@ unreported_errors: ContextVar[list[str] | None] = ContextVar("unreported_errors"
 
 def report_error(text: str) -> None:
     """Report the error of a timer or a hook."""
+    text = escaped_lines(text)
     errors = unreported_errors.get()
     if errors is None:
         log.warning(text)

@@ -18,6 +18,21 @@ _FRAMES = re.compile(r"\A.*^  File [^\n]*\n( [^\n]*\n)*", re.DOTALL | re.MULTILI
 """All of a traceback before its last exception."""
 _GROUP_MARGINS = re.compile(r"^ +(\| ?|\+-.*\n?)", re.MULTILINE)
 
+CONTROLS_ABOVE_SPACE = r"\x7f-\x9f\u2028-\u202e\u2066-\u2069\ud800-\udfff"
+_CONTROL = re.compile(rf"[\x00-\x1f{CONTROLS_ABOVE_SPACE}]")
+"""Characters that break a line, command a terminal, reorder text, or cannot be encoded."""
+
+
+def escaped(text: str, keep: str = "") -> str:
+    """The text with its control characters written as in Python, except those in `keep`."""
+    return _CONTROL.sub(lambda found: found[0] if found[0] in keep else repr(found[0])[1:-1], text)
+
+
+def escaped_lines(text: str) -> str:
+    """Like `escaped`, for a traceback in a log. Its line breaks stay, but the lines after the first
+    are indented, so that none can pass for another record."""
+    return escaped(text, keep="\n").replace("\n", "\n    ")
+
 
 def byte_size(size: int) -> str:
     """A number of bytes for people, such as `1.5 GB`."""

@@ -4,7 +4,7 @@ from __future__ import annotations
 
 from paxos_ray import LogEntry, LogOperation, Position
 from paxos_ray.cli.commands.log import _as_text
-from paxos_ray.cli.output.render import escaped
+from paxos_ray.machines.values.reprs import escaped
 
 
 def entry(*operations: LogOperation) -> LogEntry:
