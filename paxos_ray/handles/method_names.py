@@ -71,7 +71,8 @@ def _all_classes() -> list[type]:
     classes: list[type] = [object]
     seen = set()  # of ids, since a metaclass can make its classes unhashable
     for cls in classes:
-        for subclass in type.__subclasses__(cls):
+        subclasses: list[type] = type.__subclasses__(cls)
+        for subclass in subclasses:
             if id(subclass) not in seen:
                 seen.add(id(subclass))
                 classes.append(subclass)
