@@ -63,6 +63,7 @@ from paxos_ray.cli.output.render import (
 )
 from paxos_ray.cli.output.status_table import activity_json, actors_json, actors_table
 from paxos_ray.cli.signals import until_pipe_closes
+from paxos_ray.cli.ui.texts import key_text
 
 if TYPE_CHECKING:
     from paxos_ray import Actors
@@ -198,7 +199,7 @@ def items(
             left -= len(page)
             for last, value in page.items():
                 fields = {**key_json(last), **value_json(value)}
-                print_row(*([to_json(fields)] if as_json else [last, repr(value)]))
+                print_row(*([to_json(fields)] if as_json else [key_text(last), repr(value)]))
 
 
 def activity(

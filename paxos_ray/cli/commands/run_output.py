@@ -47,7 +47,8 @@ def remark(run: RunStatus) -> str:
 
 def status_row(run: RunStatus) -> list[object]:
     """The fields of a run in a list."""
-    return [run.number, run.key, run.id, run.method, run.state, moment(run.created), remark(run)]
+    key = texts.key_text(run.key)
+    return [run.number, key, run.id, run.method, run.state, moment(run.created), remark(run)]
 
 
 def status_json(run: RunStatus) -> dict[str, Any]:

@@ -5,6 +5,7 @@ from __future__ import annotations
 from uuid import UUID
 
 from paxos_ray.cli.ui.sheets import Cell, link
+from paxos_ray.cli.ui.texts import key_text
 
 ActorKey = str | int | UUID
 
@@ -14,7 +15,7 @@ TYPE_NAMES = {kind: name for name, kind in _KEY_TYPES.items()}
 
 def actor_link(group: str, key: ActorKey) -> Cell:
     """A cell that leads to the sheet of an actor."""
-    return link(str(key), object=group, key=key_parameter(key))
+    return link(key_text(key), object=group, key=key_parameter(key))
 
 
 def run_link(group: str, key: ActorKey, id: str) -> Cell:

@@ -100,7 +100,7 @@ def actor_sheet(request: Request, parameter: str) -> Sheet:
         run = run_link(request.name, found.key, found.run_id)
         note = "Calls and messages wait for its end. The state is that from before it began."
         tables.insert(0, Table("Occupied by a run", ["Run"], [[run]], "", note))
-    return Sheet(texts.plain(str(found.key)), "durable actor", facts, tables)
+    return Sheet(texts.plain(texts.key_text(found.key)), "durable actor", facts, tables)
 
 
 def collection_sheet(request: Request, parameter: str, name: str) -> Sheet:
@@ -120,7 +120,8 @@ def collection_sheet(request: Request, parameter: str, name: str) -> Sheet:
         next=texts.to_parameter(key_parameter(shown[-1])) if len(items) > PAGE_ROWS else None,
     )
     facts = {"Items": f"{found.length:,}", "Size": texts.count(found.size_bytes, "byte")}
-    return Sheet(texts.plain(f"{key}: {name}"), f"durable {found.kind}", facts, [table])
+    title = texts.plain(f"{texts.key_text(key)}: {name}")
+    return Sheet(title, f"durable {found.kind}", facts, [table])
 
 
 def messages_sheet(viewer: Viewer, dead_after: int) -> Sheet:

@@ -6,6 +6,7 @@ from __future__ import annotations
 import re
 from collections.abc import Iterable, Iterator, Mapping, Sequence
 from typing import Any
+from uuid import UUID
 
 import paxos_ray
 from paxos_ray.cli.exact import LARGE_BITS
@@ -24,6 +25,14 @@ _BRACKETS: dict[type, Sequence[str]] = {
 
 _HIDDEN = re.compile("[\0-\x1f\x7f-\x9f\u202a-\u202e\u2066-\u2069\ud800-\udfff]")
 """Control characters, those that reorder text, and lone surrogates."""
+
+_LIKE_ANOTHER_KEY = re.compile(r"-?[0-9]+|[0-9a-f]{8}(-[0-9a-f]{4}){3}-[0-9a-f]{12}|['\"].*")
+
+
+def key_text(key: str | int | UUID) -> str:
+    """The key of an actor or an item. A text is quoted if it would look like an integer, a UUID or
+    a quoted text."""
+    return repr(key) if isinstance(key, str) and _LIKE_ANOTHER_KEY.fullmatch(key) else str(key)
 
 
 def plain(text: str, length: int = CELL_LENGTH) -> str:

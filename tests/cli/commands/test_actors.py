@@ -224,3 +224,17 @@ def test_the_items_of_a_collection_are_listed(shop: Any, program: Any) -> None:
     ran = program("actors", "items", *words, "days", "--reverse", "--after", "7", "--count", "1")
     assert ran.out == "6\tLine(article='rope', count=6)\n"
     assert "but days" in program("actors", "items", *words, "weeks").err
+
+
+class Index:
+    def __init__(self) -> None:
+        self.pages = paxos_ray.DurableDict({-17: 1, "-17": 2, "rope": 3})
+
+    def open(self) -> None:
+        pass
+
+
+def test_item_keys_of_different_types_are_listed_differently(shop: Any, program: Any) -> None:
+    shop.actors("indexes", Index)["ann"].open()
+    ran = program("actors", "items", "shop", "indexes", "ann", "pages")
+    assert ran.out == "-17\t1\n'-17'\t2\nrope\t3\n"

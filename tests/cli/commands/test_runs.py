@@ -268,3 +268,11 @@ def test_a_step_that_hangs_is_restarted(refunds: Any, command: Any) -> None:
     assert command("restart-step", "ann", run.id, id).code == 0
     assert run.result(SOON_S).count == 1
     assert "it was restarted" in command("show", "ann", run.id).out
+
+
+def test_keys_of_different_types_are_listed_differently(refunds: Any, command: Any) -> None:
+    id = UUID(int=10)
+    for key in ("ann", 17, "17", "'17'", id, str(id)):
+        refunds[key].grant(1)
+    keys = [line.split("\t")[1] for line in reversed(command("ls").out.splitlines())]
+    assert keys == ["ann", "17", "'17'", "\"'17'\"", str(id), f"'{id}'"]

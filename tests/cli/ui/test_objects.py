@@ -177,12 +177,12 @@ def test_actors_and_their_messages_are_shown_without_running_their_code(
     carts["7"].refuse.send(parcel=Parcel(5))
     shop.advance(0)
     monkeypatch.setattr(Parcel, "is_watched", True)
-    assert page.rows("carts", "Actors", search="7") == [["7", "integer"], ["7", "text"]]
+    assert page.rows("carts", "Actors", search="7") == [["7", "integer"], ["'7'", "text"]]
     assert page.rows("carts", "Dead messages") == [
         ["1", "7", "refuse(Parcel(weight=4))", "2", "ValueError: too heavy"]
     ]
     waiting = ["refuse(parcel=Parcel(weight=5))", "1"]
-    assert page.rows("carts", "Waiting messages") == [["7", *waiting]]
+    assert page.rows("carts", "Waiting messages") == [["'7'", *waiting]]
     (row,) = page.rows("carts", "Waiting messages", key="text:7")
     assert row[:3] == [*waiting, "ValueError: too heavy"]
     key = page.sheet("carts")["Actors"]["rows"][-1][0]["link"]["key"]

@@ -9,6 +9,7 @@ from hypothesis import given
 from hypothesis import strategies as st
 
 from paxos_ray.cli.ui import texts
+from paxos_ray.cli.ui.actor_links import actor_link
 
 ANY_TEXT = st.text(st.sampled_from("%0d8a\\\n\u202e\ud800\udc00א😀"))
 ATOMS = st.none() | st.integers() | st.floats() | st.binary() | ANY_TEXT | st.dates()
@@ -45,3 +46,8 @@ def test_huge_and_endless_values_are_cut_off() -> None:
 
 def test_characters_that_would_hide_or_reorder_text_are_escaped() -> None:
     assert texts.plain("<b>שלום\n\u202e\ud800") == "<b>שלום\\n\\u202e\\ud800"
+
+
+def test_links_to_actors_differ_by_the_type_of_the_key() -> None:
+    links: list[Any] = [actor_link("carts", key) for key in (17, "17", "ann")]
+    assert [link["text"] for link in links] == ["17", "'17'", "ann"]
