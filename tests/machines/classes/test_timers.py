@@ -105,7 +105,7 @@ def test_a_timer_whose_method_raises_is_not_repeated(
         passes(shop, 20)
     assert shop.ask("read") == [], "its changes are undone"
     (logged,) = [record.message for record in caplog.records]
-    assert "Reminders.tell" in logged and logged.endswith("\nValueError: it cannot be done")
+    assert "Reminders.tell" in logged and logged.endswith("\n    ValueError: it cannot be done")
 
 
 @pytest.mark.parametrize(
