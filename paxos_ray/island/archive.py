@@ -1,32 +1,23 @@
-"""An island's archive from a client's side: lists it, parses its options, checks it before a
-launch, and flushes it at a shutdown."""
+"""An island's archive from a client's side: lists it, parses its options, and checks it before a
+launch."""
 
 from __future__ import annotations
 
 import contextlib
-import time
 import uuid
-from collections.abc import Callable
 from datetime import UTC, datetime, timedelta
-from typing import Any
 
-from paxos_ray.client.interfaces import CallFailed, Link
 from paxos_ray.core.position import Position
 from paxos_ray.island.checks import failing_nodes
 from paxos_ray.machines.values.checks import native, seconds
-from paxos_ray.retry import Deadline
 from paxos_ray.storage import archive
 from paxos_ray.storage.archive import ArchivedSpan
 from paxos_ray.storage.locations import check_atomic_writes, delete, read_bytes, url_of, write_bytes
-from paxos_ray.storage.paths import PathName, is_same, is_url
-from paxos_ray.wire.errors import InvalidArgument, StorageError, TimedOut
-from paxos_ray.wire.reports import Progress
+from paxos_ray.storage.paths import PathName, is_same
+from paxos_ray.wire.errors import InvalidArgument, StorageError
 from paxos_ray.wire.settings import Settings
 from paxos_ray.wire.signing import root_of
 from paxos_ray.wire.urls import redact_url
-
-_RETRY_DELAY_S = 0.1
-_CLOSE_TIMEOUT_S = 5.0
 
 _MAX_CLOCK_SKEW = timedelta(minutes=1)
 """The largest expected difference between the clocks of two nodes."""
@@ -123,68 +114,3 @@ def _try_on_node(test: str) -> str | None:
     with contextlib.suppress(StorageError):  # an archive works without deleting, with an alarm
         delete([own_file])
     return None
-
-
-def flush_archive(
-    link: Link, poll: Callable[[], Progress], deadline: Deadline
-) -> Callable[[], None]:
-    """Have the leader, which knows every acknowledged write, write the rest of the log to the
-    archive. Returns a function that does so again, for the time when nobody can write to the island
-    any more; it raises `StorageError` unless the archive is complete. `poll` returns the island's
-    current progress. Raises `StorageError`, `TimedOut`."""
-    limit_s = deadline.left_s()
-    progress = poll()
-    _close_parts(link, progress, deadline)
-    while True:
-        leader_id = None if progress.government is None else progress.government.leader
-        leader = None if leader_id is None else link.citizen(leader_id)
-        if leader is not None and _flush(leader, deadline):
-            break
-        if deadline.expired:
-            raise TimedOut("the leader has not written the rest of the log to the archive")
-        time.sleep(_RETRY_DELAY_S)  # there may be another leader soon
-        progress = poll()
-    with contextlib.suppress(CallFailed):
-        if leader.lacking_values.remote(1).get(deadline.left_s(at_least=0.1))[1]:
-            for other in filter(None, map(link.citizen, progress.living)):  # they may have them
-                _flush(other, deadline)
-
-    def final_flush() -> None:
-        try:
-            if _flush(leader, Deadline(limit_s)):  # checkpoints may have used up `deadline`
-                return
-            why = f"the leader has died, or has not written them within {limit_s:.0f} s"
-        except StorageError as error:
-            why = error.why
-        # The others save all that they can, but may not know of the leader's last commit.
-        others_deadline = Deadline(limit_s)
-        for id in progress.living:
-            if id != leader_id and (other := link.citizen(id)) is not None:
-                with contextlib.suppress(StorageError):
-                    _flush(other, others_deadline)
-        raise StorageError(
-            str(progress.settings.archive),
-            f"the island has ended, but its last writes may be missing in this archive: {why}",
-        )
-
-    return final_flush
-
-
-def _close_parts(link: Link, progress: Progress, deadline: Deadline) -> None:
-    """Have the citizen that writes an archive at a URL close its file, since the loss of a last
-    part cannot be noticed. If that fails, the parts stay, and are read as after a crash."""
-    if progress.government is not None and is_url(progress.settings.archive or ""):
-        citizen = link.citizen(archive.archiving_citizen(progress.government))
-        if citizen is not None:
-            with contextlib.suppress(StorageError):
-                _flush(citizen, Deadline(min(_CLOSE_TIMEOUT_S, deadline.left_s() / 4)))
-
-
-def _flush(citizen: Any, deadline: Deadline) -> bool:
-    """Have this citizen archive all entries that it has applied. Returns False if it does not
-    answer."""
-    try:
-        citizen.archive.remote().get(deadline.left_s(at_least=0.1))
-    except CallFailed:
-        return False
-    return True

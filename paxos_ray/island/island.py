@@ -25,13 +25,13 @@ from paxos_ray.machines.values.checks import Duration, flag, integer, native, te
 from paxos_ray.released_names import keep_names
 from paxos_ray.retry import Deadline
 from paxos_ray.transport.ray_calls import unknown
+from paxos_ray.transport.ray_internals import actor_id
 from paxos_ray.transport.registry import client
 from paxos_ray.wire.errors import (
     IslandReplaced,
     IslandShutDown,
     NotAdmitted,
     NotEnoughCitizens,
-    StorageError,
     TimedOut,
     shut_down_error,
 )
@@ -317,37 +317,52 @@ class Island(IslandActors):
         The citizens of a stored island first write their final state, for as long as that takes:
         `timeout_s` begins again whenever they have written more. `progress` is as for `scale`.
 
-        If the island has an archive, the rest of the log is written there first. If that fails, the
-        island keeps running, and the error is raised: `StorageError` or `TimedOut`. With
-        `archive=False`, that step is skipped. Entries that arrive meanwhile are archived at the
-        end, within another `timeout_s`. If that fails, the island ends, and a `StorageError` says
-        so. If the coordinator does not answer, the island ends with only a warning in the log.
+        If the island has an archive, the rest of the log is written there first. Entries that
+        arrive meanwhile are archived at the end. Each of these steps has its own `timeout_s`. If
+        one fails, the island keeps running, and a `StorageError` or `TimedOut` says what the
+        archive may lack. After a failure of the second step, its clients must `attach` again. Call
+        `shutdown` again when the fault is mended, or with `archive=False` to give up those writes.
+
+        If none of its processes answers, the island may have an archive, so `TimedOut` is raised,
+        too, unless this process has launched it without one. Without the island's secret, the
+        archive cannot be completed: the island ends with only a warning in the log.
 
         A second call does nothing, even if a new island has the name by then. Raises `TimedOut`,
         `RayNotInitialised`, `InvalidArgument`."""
-        from paxos_ray.island.archive import flush_archive
+        from paxos_ray.island.archive_flush import ArchiveFlush, without_archive
         from paxos_ray.island.shutdown import kill_actors, save_all
 
         client, limit_s, archive = self._client, seconds_of(timeout_s), flag("archive", archive)
         deadline = Deadline(limit_s)
         current: Progress | None = None
         final_flush: Callable[[], None] | None = None
-        # Any program on the Ray cluster can end the island's actors, also without its secret.
-        with contextlib.suppress(IslandShutDown):
-            try:
-                client.check()
-                current = self._control.progress(deadline)
-            except (NotAdmitted, TimedOut) as error:
-                if archive:
-                    log.warning(
-                        "if island %s has an archive, its last writes may be missing there: %s",
-                        self.name,
-                        error,
-                    )
-        if archive and current is not None and current.settings.archive is not None:
-            final_flush = flush_archive(
-                client.link, lambda: self._control.progress(deadline), deadline
-            )
+        may_have_archive = True
+        has_ended = False
+        try:
+            client.check()
+            current = self._control.progress(deadline)
+            may_have_archive = current.settings.archive is not None
+        except IslandReplaced:
+            may_have_archive = False
+        except IslandShutDown:  # or it has only lost its coordinator
+            has_ended = True
+        except TimedOut:
+            may_have_archive = actor_id(client.coordinator) not in without_archive
+        except NotAdmitted as error:  # any program on the cluster can end the island's actors
+            may_have_archive = False
+            if archive:
+                log.warning(
+                    "if island %s has an archive, its last writes may be missing there: %s",
+                    self.name,
+                    error,
+                )
+        if archive and may_have_archive:
+            flush = ArchiveFlush(self.name, client.coordinator.credentials, limit_s)
+            needs_flush = flush.url is not None if flush.has_answers else not has_ended
+            if needs_flush:
+                flush.first()
+                final_flush = flush.final
+                deadline = Deadline(limit_s)
         if current is not None and current.settings.storage is not None:
             with contextlib.suppress(IslandShutDown, NotAdmitted, TimedOut):
                 event = event_now("shutdown", "info", "The island is being shut down on request.")
@@ -355,12 +370,7 @@ class Island(IslandActors):
                 client.release(_RELEASE_TIMEOUT_S)
                 save_all(client.link, current, deadline, progress)
         if not isinstance(client.closed_by, IslandReplaced):
-            left_s = deadline.left_s(at_least=1.0)
-            try:
-                kill_actors(self.name, client.coordinator, left_s, final_flush)
-            except StorageError:  # the island has ended nevertheless
-                client.close(shut_down_error(self.name))
-                raise
+            kill_actors(self.name, client.coordinator, deadline.left_s(at_least=1.0), final_flush)
             client.close(shut_down_error(self.name))
 
     def singleton(

@@ -20,6 +20,7 @@ from paxos_ray.coordinator.membership.joining import FOUNDER
 from paxos_ray.core.position import Position
 from paxos_ray.island import checks, restoring
 from paxos_ray.island.archive import check_archive
+from paxos_ray.island.archive_flush import without_archive
 from paxos_ray.island.control import RETRY_DELAY_S, Control, with_grace
 from paxos_ray.island.events import tell_citizens
 from paxos_ray.island.island import Island, attach
@@ -38,6 +39,7 @@ from paxos_ray.island.shutdown import kill_actors
 from paxos_ray.retry import Deadline
 from paxos_ray.storage.inventory import RestartPlan
 from paxos_ray.transport.ray_calls import names
+from paxos_ray.transport.ray_internals import actor_id
 from paxos_ray.transport.registry import client as get_client
 from paxos_ray.transport.registry import connect
 from paxos_ray.wire import legacy_texts
@@ -247,6 +249,8 @@ class Launcher:
             with contextlib.suppress(Exception):
                 kill_actors(self.name, client.coordinator, _CLEANUP_TIMEOUT_S)
             raise
+        if self.settings.archive is None:
+            without_archive.add(actor_id(client.coordinator))
         return Island(self.name, client)
 
 

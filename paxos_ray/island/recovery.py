@@ -195,7 +195,7 @@ def recover_with_credentials(
     if plan.lives and COORDINATOR not in names(name):
         # An earlier recovery was interrupted just before it launched the coordinator.
         with marker(name):
-            _start_coordinator(name, credentials, plan.republic, survivors)
+            start_coordinator(name, credentials, plan.republic, survivors)
     else:
         _check_allowed(plan, accept_loss)
         with marker(name):
@@ -204,7 +204,7 @@ def recover_with_credentials(
             try:
                 _check_allowed(plan, accept_loss)
             except RecoveryRefused:  # a citizen has come back
-                _start_coordinator(name, credentials, plan.republic, survivors)
+                start_coordinator(name, credentials, plan.republic, survivors)
                 raise
             plan = _relaunch(name, credentials, survivors, silent, accept_loss, deadline)
     control = Control(connect(name, credentials))
@@ -240,7 +240,7 @@ def _relaunch(
         pass_values(name, first, [members[id] for id in retired])
         events = tell_citizens([members[id] for id in retired], ())
         tell_citizens([first], [*events, _recovered(plan, events)])
-    _start_coordinator(name, credentials, republic, retired)
+    start_coordinator(name, credentials, republic, retired)
     for id in silent:
         with contextlib.suppress(Exception):
             ray.kill(members[id].handle)
@@ -266,7 +266,7 @@ def _survey(
 ) -> tuple[Prospect, dict[str, Holdings], list[str]]:
     """The prospect, the holdings of each survivor, and the ids of the silent citizens."""
     members = {member.id: member for member in find(name, credentials)}
-    answers, silent = _ask_holdings(members, {}, limit_s)
+    answers, silent = ask_holdings(members, {}, limit_s)
     survivors = of_latest_island(answers)
     if not members:
         raise unknown(name)
@@ -280,7 +280,7 @@ def _survey(
     return plan, survivors, silent
 
 
-def _ask_holdings(
+def ask_holdings(
     members: dict[str, Member], retiring: dict[str, str], limit_s: float
 ) -> tuple[dict[str, Holdings], list[str]]:
     """Ask these citizens for their holdings. Return the answers by id, and the ids of the citizens
@@ -320,7 +320,7 @@ def _retire(members: dict[str, Member], before: dict[str, Holdings]) -> dict[str
     `TimedOut` if one does not answer any more."""
     republics = {id: holdings.identity.republic for id, holdings in before.items()}
     left = {id: members[id] for id in before if id in members}
-    retired, _ = _ask_holdings(left, republics, ANSWER_TIMEOUT_S)
+    retired, _ = ask_holdings(left, republics, ANSWER_TIMEOUT_S)
     lost = [id for id in before if id not in retired]
     if lost:
         raise TimedOut(f"these survivors have stopped answering: {', '.join(lost)}; try again")
@@ -425,7 +425,7 @@ def _next_target(survivors: dict[str, Holdings]) -> TargetSize:
     return last.next(last.citizens, last.autoscale)
 
 
-def _start_coordinator(
+def start_coordinator(
     name: str, credentials: Credentials, republic: str, survivors: dict[str, Holdings]
 ) -> None:
     """Launch a coordinator for the island with the cluster id `republic`."""

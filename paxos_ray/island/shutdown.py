@@ -23,7 +23,7 @@ from paxos_ray.transport.lookup import STRANGER, root_at, roots_of
 from paxos_ray.transport.peer import Peer
 from paxos_ray.transport.ray_calls import call_ray, find_named, names
 from paxos_ray.transport.ray_internals import actor_id
-from paxos_ray.wire.errors import NotAdmitted, StorageError, TimedOut
+from paxos_ray.wire.errors import NotAdmitted, TimedOut
 from paxos_ray.wire.reports import Holdings, Progress
 from paxos_ray.wire.settings import CITIZEN, COORDINATOR, DEPUTY, RECOVERY, STARTER
 from paxos_ray.wire.signing import Credentials
@@ -146,23 +146,21 @@ def kill_actors(
     """Kill all actors of the island to which this `coordinator` belongs, and wait until Ray has
     released their names. Returns at once if there are none, even if another island has the name
     `island` now. When nobody can write any more, `final_flush` is called, and only then the
-    citizens are killed. Its `StorageError` is raised after that. Raises `TimedOut`,
+    citizens are killed. If it raises, they are left alive. Raises `TimedOut`,
     `RayNotInitialised`."""
     deadline = Deadline(timeout_s)
     killed: set[str] = set()  # by their ids
-    flush_error: StorageError | None = None
     while listed := names(island):
         actors = {name: actor for name in listed if (actor := find_named(name, island)) is not None}
         own, unknown = _find_own_actors(island, coordinator, actors, killed)
+        if COORDINATOR in own:  # it may be a successor of the one that the caller knows
+            coordinator = Peer(actors[COORDINATOR], coordinator.credentials)
         if final_flush is not None:
             relays = {COORDINATOR, DEPUTY} & {*own, *unknown}
             if relays:
                 own = [name for name in own if name in relays]
             else:
-                try:
-                    final_flush()
-                except StorageError as error:
-                    flush_error = error
+                final_flush()
                 final_flush, deadline = None, Deadline(timeout_s)
         # The coordinator comes first, since it would replace the others.
         for name in sorted(own, key=lambda name: (name != COORDINATOR, name != DEPUTY)):
@@ -175,14 +173,10 @@ def kill_actors(
         if not left:
             break
         if deadline.expired:
-            raise TimedOut(
-                f"island {island!r}: these actors are still running: {left}"
-            ) from flush_error
+            raise TimedOut(f"island {island!r}: these actors are still running: {left}")
         # These create other actors, which the next round must find.
         await_exit([actors[name] for name in own if name.startswith((COORDINATOR, STARTER))])
         time.sleep(_POLL_INTERVAL_S)
-    if flush_error is not None:
-        raise flush_error
 
 
 def _find_own_actors(

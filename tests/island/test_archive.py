@@ -2,10 +2,12 @@
 
 from __future__ import annotations
 
+import contextlib
 import os
 import shutil
 import signal
 import time
+from collections.abc import Callable, Iterator
 from datetime import datetime
 from pathlib import Path
 from typing import Any
@@ -17,9 +19,12 @@ import paxos_ray
 from paxos_ray import InvalidArgument, Island, StorageError, archived, launch, restore
 from paxos_ray.island import archive, shutdown
 from paxos_ray.storage.archive import archiving_citizen
-from paxos_ray.wire.settings import CITIZEN, Settings, namespace
+from paxos_ray.transport.killed_actors import await_exit
+from paxos_ray.transport.ray_calls import named, names
+from paxos_ray.wire.settings import CITIZEN, COORDINATOR, DEPUTY, Settings, namespace
 from tests.machines.users import Inventory
-from tests.support.soon import await_status
+from tests.support.soon import SOON_S, await_status, until
+from tests.support.suspend import suspend
 
 pytestmark = [
     pytest.mark.slow,
@@ -102,37 +107,130 @@ def test_an_archive_that_cannot_be_written_is_no_secret(name: str, tmp_path: Pat
     assert restore(name, folder, 1).counter("visits").value() == 3
 
 
-def test_a_shutdown_raises_if_the_leader_dies_before_the_final_flush(
-    name: str, tmp_path: Path, monkeypatch: pytest.MonkeyPatch
+@pytest.fixture
+def freeze() -> Iterator[Callable[..., None]]:
+    """Suspends processes, at most until the end of the test."""
+    frozen: list[int] = []
+
+    def freeze(*pids: int) -> None:
+        frozen.extend(pids)
+        for pid in pids:
+            suspend(pid)
+
+    yield freeze
+    for pid in frozen:
+        with contextlib.suppress(ProcessLookupError):
+            os.kill(pid, signal.SIGCONT)
+
+
+def before_the_kill(monkeypatch: pytest.MonkeyPatch, action: Callable[[], None]) -> None:
+    """Have the next shutdown call `action` after its first flush."""
+
+    def kill_actors(*arguments: Any) -> None:
+        monkeypatch.undo()
+        action()
+        shutdown.kill_actors(*arguments)
+
+    monkeypatch.setattr(shutdown, "kill_actors", kill_actors)
+
+
+@pytest.mark.parametrize("frozen", ["coordinator", "leader"])
+def test_a_shutdown_completes_the_archive_although_a_process_is_frozen(
+    name: str, tmp_path: Path, freeze: Callable[..., None], frozen: str
+) -> None:
+    island = launch(name, archive=tmp_path)
+    await_archive(island)
+    status = island.status()
+    if frozen == "coordinator":  # so that only the shutdown can archive the write
+        freeze(next(c.pid for c in status.citizens if c.archive_lag_s is not None))
+    island.counter("visits").increment(11)
+    freeze(status.coordinator_pid if frozen == "coordinator" else status.leader_pid)
+    island.shutdown(5 if frozen == "coordinator" else SOON_S)
+    assert name not in paxos_ray.islands()
+    assert restore(name, tmp_path, 1).counter("visits").value() == 11
+
+
+def test_a_shutdown_checks_the_archive_of_an_island_that_has_lost_its_coordinator(
+    name: str, tmp_path: Path
+) -> None:
+    folder = tmp_path / "archive"
+    island = launch(name, 1, archive=folder)
+    await_archive(island)
+    folder.rename(tmp_path / "away")
+    folder.write_text("in the way")
+    island.counter("visits").increment(11)
+    ray.kill(named(COORDINATOR, name))
+    until(lambda: COORDINATOR not in names(name))
+    with pytest.raises(StorageError, match="archive=False"):
+        island.shutdown()
+    folder.unlink()
+    (tmp_path / "away").rename(folder)
+    island.shutdown()
+    assert restore(name, folder, 1).counter("visits").value() == 11
+
+
+@pytest.mark.parametrize("gives_up", [False, True])
+def test_an_island_that_does_not_answer_is_ended_only_without_its_archive(
+    name: str, tmp_path: Path, freeze: Callable[..., None], gives_up: bool
+) -> None:
+    island = launch(name, 1, archive=tmp_path)
+    island.counter("visits").increment(11)
+    status = island.status()
+    freeze(status.coordinator_pid, status.leader_pid)
+    with pytest.raises(paxos_ray.TimedOut, match=r"may lack .* no citizen answers.*archive=False"):
+        island.shutdown(1)
+    if gives_up:
+        island.shutdown(1, archive=False)
+        assert name not in paxos_ray.islands()
+    else:
+        os.kill(status.coordinator_pid, signal.SIGCONT)
+        os.kill(status.leader_pid, signal.SIGCONT)
+        island.shutdown()
+        assert restore(name, tmp_path, 1).counter("visits").value() == 11
+
+
+@pytest.mark.parametrize("is_killed", [False, True], ids=["frozen", "killed"])
+def test_an_island_goes_on_if_its_leader_fails_before_the_final_flush(
+    name: str,
+    tmp_path: Path,
+    monkeypatch: pytest.MonkeyPatch,
+    freeze: Callable[..., None],
+    is_killed: bool,
 ) -> None:
     island = launch(name, archive=tmp_path)
     leader_pid = island.status().leader_pid
 
-    def write_and_kill_leader(*arguments: Any) -> None:
-        monkeypatch.undo()
-        island.counter("visits").increment(1)
-        island.counter("visits").increment(1)  # so the others know that the first is committed
-        os.kill(leader_pid, signal.SIGKILL)
-        shutdown.kill_actors(*arguments)
+    def write_and_fail() -> None:
+        island.counter("visits").increment(11)
+        for relay in {COORDINATOR, DEPUTY} & {*names(name)}:  # they would hold an election
+            ray.kill(actor := named(relay, name))
+            await_exit([actor])
+        freeze(leader_pid)
+        if is_killed:
+            os.kill(leader_pid, signal.SIGKILL)
 
-    monkeypatch.setattr(shutdown, "kill_actors", write_and_kill_leader)
-    with pytest.raises(StorageError, match="has ended, but its last writes may be missing"):
-        island.shutdown()
+    before_the_kill(monkeypatch, write_and_fail)
+    with pytest.raises(StorageError, match=r"writes after \d+/\d+: the leader \w+ does not answer"):
+        island.shutdown(3)
+    assert paxos_ray.attach(name).counter("visits").value(timeout_s=SOON_S) == 11
+    island.shutdown()
     assert name not in paxos_ray.islands()
-    island.shutdown()
-    assert restore(name, tmp_path, 1).counter("visits").value() >= 1
+    assert restore(name, tmp_path, 1).counter("visits").value() == 11
 
 
-def test_a_shutdown_without_the_coordinator_warns_of_the_archive(
-    name: str, tmp_path: Path, monkeypatch: pytest.MonkeyPatch, caplog: pytest.LogCaptureFixture
+def test_the_final_flush_has_the_writes_of_a_leader_that_was_elected_meanwhile(
+    name: str, tmp_path: Path, monkeypatch: pytest.MonkeyPatch, freeze: Callable[..., None]
 ) -> None:
-    def time_out(*_: object) -> None:
-        raise paxos_ray.TimedOut("the coordinator does not answer")
+    island = launch(name, archive=tmp_path)
+    leader_pid = island.status().leader_pid
 
-    island = launch(name, 1, archive=tmp_path)
-    monkeypatch.setattr(type(island._control), "progress", time_out)
+    def write_to_another_leader() -> None:
+        freeze(leader_pid)
+        island.counter("visits").increment(11, timeout_s=SOON_S)
+
+    before_the_kill(monkeypatch, write_to_another_leader)
     island.shutdown()
-    assert "last writes may be missing" in caplog.text
+    assert restore(name, tmp_path, 1).counter("visits").value() == 11
 
 
 def test_a_node_that_can_only_read_the_archive_is_named(

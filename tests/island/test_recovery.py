@@ -257,7 +257,7 @@ def test_an_interrupted_recovery_can_be_repeated(
     def end(*_: Any) -> None:
         raise KeyboardInterrupt
 
-    for step in ("_retire", "copy_state", "_start_coordinator"):
+    for step in ("_retire", "copy_state", "start_coordinator"):
         with monkeypatch.context() as patch:
             patch.setattr(f"paxos_ray.island.recovery.{step}", end)
             with pytest.raises(KeyboardInterrupt):

@@ -13,10 +13,9 @@ import pytest
 import ray
 from ray.exceptions import ActorDiedError
 
-from paxos_ray import TimedOut, retry
+from paxos_ray import StorageError, TimedOut, retry
 from paxos_ray.client.interfaces import NoAnswer
 from paxos_ray.island import shutdown as ending
-from paxos_ray.island.archive import flush_archive
 from paxos_ray.island.shutdown import kill_actors
 from paxos_ray.machines import LEVEL
 from paxos_ray.transport.peer import Peer
@@ -247,24 +246,13 @@ def test_a_shutdown_waits_for_the_final_state_while_it_is_being_written(
     assert shown[-1].startswith(f"{hangs_at} MB")
 
 
-def test_the_final_flush_has_time_although_the_checkpoints_have_used_it_up() -> None:
-    limits_s: list[float] = []
+def test_a_failed_final_flush_leaves_the_citizens_alive(cluster: Cluster) -> None:
+    def fail() -> None:
+        raise StorageError("/archive", "it is full")
 
-    def method(get: Callable[[float], Any]) -> Any:
-        return SimpleNamespace(remote=lambda *_: SimpleNamespace(get=get))
-
-    leader = SimpleNamespace(
-        archive=method(limits_s.append), lacking_values=method(lambda _: (0, 0))
-    )
-    link: Any = SimpleNamespace(citizen=lambda _: leader)
-    progress: Any = SimpleNamespace(
-        government=SimpleNamespace(leader="a"), settings=SimpleNamespace(archive="/archive")
-    )
-    deadline = retry.Deadline(30)
-    final_flush = flush_archive(link, lambda: progress, deadline)
-    deadline.postpone(-30)
-    final_flush()
-    assert limits_s[-1] > 20
+    with pytest.raises(StorageError):
+        kill_actors("rome", cluster.launch("first"), 10.0, fail)
+    assert [each.name for each in cluster.of("first")] == [f"{CITIZEN}first0", f"{CITIZEN}first1"]
 
 
 def test_a_slow_final_flush_leaves_time_to_kill_the_citizens(

@@ -1,0 +1,185 @@
+"""Completes the archive of an island that is being shut down. Only the citizens are asked, because
+the coordinator may hang, and is killed before the final flush."""
+
+from __future__ import annotations
+
+import contextlib
+import time
+from typing import Any
+
+from paxos_ray.client.interfaces import CallFailed
+from paxos_ray.coordinator.relaying.members import find
+from paxos_ray.core.government import Government
+from paxos_ray.core.position import Position
+from paxos_ray.island.recovery import ask_holdings, marker, start_coordinator
+from paxos_ray.island.recovery_plan import of_latest_island
+from paxos_ray.retry import Deadline
+from paxos_ray.storage.archive import archiving_citizen
+from paxos_ray.storage.paths import is_url
+from paxos_ray.wire.errors import NotAdmitted, RecoveryRefused, StorageError, TimedOut
+from paxos_ray.wire.reports import Holdings
+from paxos_ray.wire.signing import Credentials, root_of
+
+_ANSWER_TIMEOUT_S = 2.0  # doubled for each further attempt
+_RETRY_DELAY_S = 0.1
+_CLOSE_TIMEOUT_S = 5.0
+
+_ADVICE = (
+    "The island was not ended: shut it down again when that is mended, or give up these writes "
+    "with archive=False (--no-archive)"
+)
+
+without_archive: set[str] = set()
+"""The actor ids of the coordinators whose islands this process has launched without an archive.
+Only of these is that known when no process answers."""
+
+
+class ArchiveFlush:
+    """Has the citizens of the island `name` write the rest of the log to its archive. Each of the
+    two flushes may take `limit_s` seconds."""
+
+    def __init__(self, name: str, credentials: Credentials, limit_s: float) -> None:
+        self._name = name
+        self._credentials = credentials
+        self._limit_s = limit_s
+        self._citizens: dict[str, Any] = {}  # those that have answered the last survey, by id
+        self._silent: list[str] = []  # the ids of the others that may be alive
+        self._holdings: dict[str, Holdings] = {}  # from the last survey that had any answer
+        self._survey(_ANSWER_TIMEOUT_S)
+
+    @property
+    def has_answers(self) -> bool:
+        """Whether any citizen of the island has answered."""
+        return bool(self._holdings)
+
+    @property
+    def url(self) -> str | None:
+        """The island's archive; None if it has none, or no citizen has answered."""
+        return next((held.settings.archive for held in self._holdings.values()), None)
+
+    def first(self) -> None:
+        """Flush while the island still runs. Raises `StorageError`, `TimedOut`."""
+        deadline = Deadline(self._limit_s)
+        self._close_parts(deadline)
+        try:
+            self._flush(deadline)
+        except StorageError as error:
+            why = f"{error.why}. So the archive may lack the last writes. {_ADVICE}"
+            raise StorageError(error.path, why) from None
+        except TimedOut as error:
+            raise TimedOut(f"island {self._name!r}: {error}. {_ADVICE}") from None
+
+    def final(self) -> None:
+        """Flush after the coordinator and its deputy were killed, so that nobody can write any
+        more. Raises `StorageError` unless the archive is complete. The island then gets a new
+        coordinator, since its citizens may have the only copies of the missing writes."""
+        try:
+            self._survey(_ANSWER_TIMEOUT_S)
+            self._flush(Deadline(self._limit_s))
+            return
+        except StorageError as error:
+            why = f"{error.why}. So the archive may lack the last writes"
+        except TimedOut as error:
+            why = str(error)
+        if not self._has_citizens:
+            raise StorageError(str(self.url), f"{why}. The island has ended")
+        republic = next(iter(self._holdings.values())).identity.republic
+        # Either error means that a recovery gives it a coordinator.
+        with contextlib.suppress(RecoveryRefused, ValueError), marker(self._name):
+            start_coordinator(
+                self._name, self._credentials.under(republic), republic, self._holdings
+            )
+        raise StorageError(str(self.url), f"{why}. {_ADVICE}. Its clients must attach again")
+
+    @property
+    def _has_citizens(self) -> bool:
+        return bool(self._citizens or self._silent)
+
+    @property
+    def _government(self) -> Government | None:
+        known = (held.government for held in self._holdings.values() if held.government)
+        return max(known, key=lambda government: government.position, default=None)
+
+    def _survey(self, limit_s: float) -> None:
+        """Ask the citizens for their holdings. Those of another island of this name are ignored."""
+        members = {member.id: member for member in find(self._name, self._credentials)}
+        try:
+            answers, self._silent = ask_holdings(members, {}, limit_s)
+        except NotAdmitted:
+            answers, self._silent = {}, []
+        own = {
+            id: held
+            for id, held in of_latest_island(answers).items()
+            if self._credentials.root in ("", root_of(held.identity.republic))
+        }
+        self._citizens = {id: members[id].citizen for id in own}
+        self._holdings = own or self._holdings
+
+    def _doubt(self) -> str | None:
+        """Why the citizens that answer may not have applied every acknowledged write; None if one
+        of them has. Only the leader is sure to know of the last commit."""
+        government = self._government
+        if not self._citizens or government is None:
+            return "no citizen answers"
+        if government.leader not in self._citizens:
+            return f"the leader {government.leader} does not answer"
+        silent_voters = [id for id in government.parliament if id in self._silent]
+        if 2 * len(silent_voters) > len(government.parliament):  # they may have another leader
+            return f"the voters {', '.join(silent_voters)} do not answer"
+        return None
+
+    def _flush(self, deadline: Deadline) -> None:
+        """Archive all that can be saved, beginning with the last survey. Raises `StorageError`, and
+        `TimedOut` if acknowledged writes may be missing."""
+        answer_s = _ANSWER_TIMEOUT_S
+        while True:
+            if self.has_answers and self.url is None:  # the first survey had no answer
+                return
+            doubt = self._doubt()
+            is_last = deadline.expired or not self._has_citizens
+            position = self._write_rest(deadline) if doubt is None or is_last else None
+            if doubt is None and position is not None:
+                return
+            if is_last:
+                missing = "the last writes" if position is None else f"the writes after {position}"
+                why = doubt or f"they were not written within {self._limit_s:g} s"
+                raise TimedOut(f"the archive may lack {missing}: {why}")
+            time.sleep(_RETRY_DELAY_S)  # there may be another leader soon
+            answer_s *= 2
+            self._survey(deadline.left_s(at_least=_ANSWER_TIMEOUT_S, at_most=answer_s))
+
+    def _write_rest(self, deadline: Deadline) -> Position | None:
+        """Have the most advanced citizen archive its log. Returns the end of the archive; None if
+        there is no answer."""
+        if not self._citizens:
+            return None
+        leader = None if self._government is None else self._government.leader
+        id = max(self._citizens, key=lambda id: (self._holdings[id].applied, id == leader))
+        position = _archive(self._citizens[id], deadline)
+        with contextlib.suppress(CallFailed):
+            lacking = self._citizens[id].lacking_values.remote(1)
+            if lacking.get(deadline.left_s(at_least=0.1))[1]:
+                for other in self._citizens.values():  # they may have these large values
+                    _archive(other, deadline)
+        return position
+
+    def _close_parts(self, deadline: Deadline) -> None:
+        """Have the citizen that writes an archive at a URL close its file, since the loss of a last
+        part cannot be noticed. If that fails, the parts stay, and are read as after a crash."""
+        government = self._government
+        if government is not None and is_url(self.url or ""):
+            citizen = self._citizens.get(archiving_citizen(government))
+            if citizen is not None:
+                with contextlib.suppress(StorageError):
+                    _archive(citizen, Deadline(min(_CLOSE_TIMEOUT_S, deadline.left_s() / 4)))
+
+
+def _archive(citizen: Any, deadline: Deadline) -> Position | None:
+    """Have this citizen archive all entries that it has applied. Returns the last one's position;
+    None if it does not answer."""
+    try:
+        limit_s = deadline.left_s(at_least=_ANSWER_TIMEOUT_S)
+        position: Position | None = citizen.archive.remote().get(limit_s)
+    except CallFailed:
+        return None
+    return position
