@@ -30,6 +30,7 @@ from paxos_ray.island.recovery import first_identity, launch_first, marker
 from paxos_ray.island.restart import (
     await_files,
     for_next_launch,
+    is_left_by_crash,
     killed_on_error,
     start_error,
     started,
@@ -164,6 +165,7 @@ class Launcher:
             with marker(name):
                 stored = await_files(name, settings, credentials, self.allow_shared, self.deadline)
                 if stored is not None:
+                    _check_no_citizens(name, stored)
                     seats = len(stored.government.parliament)
                     checks.check_shrinking(name, self.target.citizens, seats, settings)
                     check_archive(settings, stored.republic)
@@ -283,15 +285,17 @@ def _name_taken(name: str, reason: str) -> NameTaken:
 # -- an existing island ----------------------------------------------------------------------
 
 
-def _check_no_citizens(name: str) -> None:
+def _check_no_citizens(name: str, stored: RestartPlan | None = None) -> None:
     """Raise `NameTaken` if an island of this name has citizens, unless it is just being shut down.
-    They can be recovered, but would be killed together with a new island."""
+    They can be recovered, but would be killed together with a new island. The actors that a
+    crash of the `stored` island has left do not count."""
     shutdown_over = Deadline(_SHUTDOWN_S)
     while True:
         actors = names(name)
         if COORDINATOR in actors:
             raise _name_taken(name, "runs on this cluster already")
-        if not any(actor.startswith(CITIZEN) for actor in actors):
+        ids = [actor.removeprefix(CITIZEN) for actor in actors if actor.startswith(CITIZEN)]
+        if all(stored is not None and is_left_by_crash(name, id, stored) for id in ids):
             return
         if shutdown_over.expired:
             raise without_coordinator(name)

@@ -33,7 +33,9 @@ from paxos_ray.storage.archive_writer import folder_to_continue
 from paxos_ray.storage.file import USED, citizen_id_of, decode_options
 from paxos_ray.storage.inventory import RestartPlan, StoredCitizen, plan_restart
 from paxos_ray.storage.listing import fault
-from paxos_ray.transport.ray_calls import actors_of, names
+from paxos_ray.transport.killed_actors import has_had_process
+from paxos_ray.transport.lookup import roots_of
+from paxos_ray.transport.ray_calls import actors_of, find_named, names
 from paxos_ray.wire.errors import (
     IslandError,
     MissingFiles,
@@ -45,7 +47,7 @@ from paxos_ray.wire.errors import (
 )
 from paxos_ray.wire.events import DAMAGE, counted, event_now
 from paxos_ray.wire.settings import CITIZEN, Settings, TargetSize
-from paxos_ray.wire.signing import Credentials
+from paxos_ray.wire.signing import NO_SECRET, Credentials
 
 log = logging.getLogger("paxos_ray")
 
@@ -61,6 +63,19 @@ def list_unused_files(name: str, settings: Settings, shared: bool) -> list[Store
     if any(file.used for file in files) and actors_of(name, CITIZEN):
         raise without_coordinator(name)
     return files
+
+
+def is_left_by_crash(name: str, id: str, plan: RestartPlan) -> bool:
+    """Whether the citizen `id`, which Ray lists, is a remnant that the restart by this `plan` can
+    ignore. Otherwise it may hold the data of another island of this name."""
+    actor = find_named(CITIZEN + id, name)
+    if actor is None:
+        return True
+    is_name_needed = any(file.id == id for file in plan.returning)
+    if is_name_needed or roots_of({id: actor}, NO_SECRET):  # a refusal is an answer, too
+        return False
+    # Ray may not have noticed yet that its node is lost, or its creator has died before it started.
+    return id in plan.government.citizens or not has_had_process(actor)
 
 
 def without_coordinator(name: str) -> NameTaken:

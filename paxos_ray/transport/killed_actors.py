@@ -38,6 +38,17 @@ def await_exit(actors: Collection[Any]) -> None:
         call_ray(each.result)
 
 
+def has_had_process(actor: Any) -> bool:
+    """Whether Ray has ever given this actor a process; False if Ray does not say."""
+    if ray_client.is_connected():
+        return False
+    record = asyncio.run_coroutine_threadsafe(actor_record(actor), shared_loop())
+    try:
+        return call_ray(record.result).address is not None
+    except (RayError, KeyError):  # Ray may have dropped its record
+        return False
+
+
 async def _await_exit(actor: Any) -> None:
     with contextlib.suppress(TimeoutError, RayError, KeyError):  # Ray may have dropped its record
         async with asyncio.timeout(EXIT_TIMEOUT_S):

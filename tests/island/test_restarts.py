@@ -5,6 +5,7 @@ from __future__ import annotations
 import logging
 import os
 import shutil
+import signal
 import subprocess
 import sys
 from pathlib import Path
@@ -27,12 +28,14 @@ from paxos_ray import (
     restore,
     stored_islands,
 )
+from paxos_ray.citizen.endpoints import CONCURRENCY_GROUPS, CitizenEndpoints
 from paxos_ray.coordinator.relaying import members
 from paxos_ray.core.position import Position
 from paxos_ray.machines import LEVEL, encode_raise, encode_runs
 from paxos_ray.storage.backup import save
 from paxos_ray.storage.file import CitizenFile
-from paxos_ray.transport.ray_calls import names
+from paxos_ray.transport.killed_actors import await_exit
+from paxos_ray.transport.ray_calls import as_remote, named, names
 from paxos_ray.wire.codec import seal
 from paxos_ray.wire.settings import CITIZEN, COORDINATOR, DEPUTY, namespace
 from tests.island.test_stored import files, is_free
@@ -40,6 +43,7 @@ from tests.machines.conftest import ScriptedLog
 from tests.machines.users import Inventory
 from tests.support.crash import crash
 from tests.support.soon import SOON_S, await_status, is_whole, until
+from tests.support.suspend import suspend
 
 pytestmark = [
     pytest.mark.slow,
@@ -168,6 +172,53 @@ def test_citizens_without_a_coordinator_are_pointed_out(name: str, tmp_path: Pat
         launch(name, 1, storage=tmp_path)
     recover(name)
     assert attach(name).counter("visits").value() == 5
+
+
+@pytest.mark.parametrize("other", ["in memory", "stored", "frozen"])
+def test_a_restart_spares_another_island_that_has_lost_its_coordinator(
+    name: str, tmp_path: Path, monkeypatch: pytest.MonkeyPatch, other: str
+) -> None:
+    monkeypatch.setattr("paxos_ray.island.launcher._SHUTDOWN_S", 0.2)
+    if other == "stored":
+        launch(name, 1, storage=tmp_path / "first").shutdown()
+    else:  # a restored citizen has another id than a founder, so their names do not collide
+        original = launch(name, 1)
+        original.backup(tmp_path / "backup")
+        original.shutdown()
+        restore(name, tmp_path / "backup", 1, storage=tmp_path / "first").shutdown()
+    island = launch(name, 1, storage=tmp_path / "second" if other == "stored" else None)
+    island.counter("visits").increment(5)
+    pid = island.status().leader_pid
+    ray.kill(coordinator := named(COORDINATOR, name))
+    await_exit([coordinator])
+    until(lambda: COORDINATOR not in names(name))
+    if other == "frozen":
+        suspend(pid)
+    try:
+        with pytest.raises(NameTaken, match="paxos-ray recover"):
+            launch(name, 1, storage=tmp_path / "first")
+    finally:
+        os.kill(pid, signal.SIGCONT)
+    recover(name)
+    assert attach(name).counter("visits").value() == 5
+
+
+class Unborn(CitizenEndpoints):
+    """A citizen that gets no process."""
+
+    def __init__(self) -> None:
+        pass
+
+
+def test_a_citizen_that_was_never_started_does_not_prevent_a_restart(
+    name: str, tmp_path: Path
+) -> None:
+    """A coordinator that is killed can leave one."""
+    launch(name, 1, storage=tmp_path).counter("visits").increment(5)
+    crash(name)
+    options = {"name": CITIZEN + "unborn", "namespace": namespace(name), "lifetime": "detached"}
+    as_remote(Unborn, CONCURRENCY_GROUPS).options(resources={"missing": 1}, **options).remote()
+    assert launch(name, 1, storage=tmp_path).counter("visits").value() == 5
 
 
 def test_two_clusters_do_not_share_a_directory(name: str, tmp_path: Path, monkeypatch) -> None:
