@@ -199,6 +199,7 @@ if TYPE_CHECKING:  # the names that `_WHERE` lists, for type checkers
     from paxos_ray.wire.errors import SecretNeeded as SecretNeeded
     from paxos_ray.wire.errors import SharedDisk as SharedDisk
     from paxos_ray.wire.errors import SharedNodes as SharedNodes
+    from paxos_ray.wire.errors import ShortRetention as ShortRetention
     from paxos_ray.wire.errors import StorageError as StorageError
     from paxos_ray.wire.errors import Superseded as Superseded
     from paxos_ray.wire.errors import TimedOut as TimedOut
@@ -288,9 +289,8 @@ _WHERE = {
         "IslandError IslandReplaced IslandShutDown MissingFiles NameTaken NoQuorum NotAdmitted "
         "NotDeterministic NotEnoughCitizens NotStored OutcomeUnknown Overloaded PaxosError "
         "ProcessForked RayNotInitialised RecoveryRefused SecretNeeded SharedDisk SharedNodes "
-        "StorageError Superseded TimedOut TimersPending UnknownIsland UpgradeNeeded ValueLost "
-        "ValuesMissing "
-        "WrongSecret WrongVersion"
+        "ShortRetention StorageError Superseded TimedOut TimersPending UnknownIsland "
+        "UpgradeNeeded ValueLost ValuesMissing WrongSecret WrongVersion"
     ),
     "wire.reports": "Divergence",
     "wire.settings": "Autoscale Limits",

@@ -5,6 +5,7 @@ from __future__ import annotations
 
 import contextlib
 import uuid
+import warnings
 from datetime import UTC, datetime, timedelta
 
 from paxos_ray.core.position import Position
@@ -14,10 +15,12 @@ from paxos_ray.storage import archive
 from paxos_ray.storage.archive import ArchivedSpan
 from paxos_ray.storage.locations import check_atomic_writes, delete, read_bytes, url_of, write_bytes
 from paxos_ray.storage.paths import PathName, is_same
-from paxos_ray.wire.errors import InvalidArgument, StorageError
+from paxos_ray.wire.errors import InvalidArgument, ShortRetention, StorageError
 from paxos_ray.wire.settings import Settings
 from paxos_ray.wire.signing import root_of
 from paxos_ray.wire.urls import redact_url
+
+_DAY_S = 86_400
 
 _MAX_CLOCK_SKEW = timedelta(minutes=1)
 """The largest expected difference between the clocks of two nodes."""
@@ -32,11 +35,23 @@ def archived(url: PathName) -> tuple[ArchivedSpan, ...]:
     return tuple(archive.spans(url_of(url, "an archive")))
 
 
-def parse_retention(keep: object) -> float:
-    """The retention period `keep` in seconds. Raises `InvalidArgument`."""
-    keep_s = keep.total_seconds() if isinstance(keep, timedelta) else seconds("keep", keep)
+def parse_retention(keep: object, has_archive: bool) -> float:
+    """The retention period `keep` in seconds. Raises `InvalidArgument`. Warns the caller of
+    `launch` if a number may have been meant as days."""
+    keep_s = seconds("keep", keep)
     if not 60 <= keep_s <= 1e10:
-        raise InvalidArgument(f"keep must be a timedelta of at least a minute, not {keep!r}")
+        raise InvalidArgument(
+            f"keep must be at least a minute, not {keep!r}: a bare number means seconds, so pass a "
+            "timedelta, such as timedelta(days=30)"
+        )
+    if has_archive and not isinstance(keep, timedelta) and keep_s < _DAY_S:
+        warnings.warn(
+            f"keep={keep_s:g} means seconds, so the archive deletes all moments that are older "
+            f"than {keep_s:g} s: pass timedelta(days={keep_s:g}) if you meant days, or else "
+            f"timedelta(seconds={keep_s:g})",
+            ShortRetention,
+            stacklevel=3,
+        )
     return keep_s
 
 

@@ -100,7 +100,8 @@ def launch(
     - `archive`: the path or the URL of a folder, which needs `pip install 'paxos-ray[archive]'`.
       The island's log and state are written there continuously, so that `restore` can bring back
       any moment, also on another cluster.
-    - `keep`: how long each moment stays in the archive: a `timedelta`, or a number of seconds.
+    - `keep`: how long each moment stays in the archive, such as `timedelta(days=30)`. A bare number
+      means seconds, and warns with `ShortRetention` if it is less than a day.
     - `from_backup`: the path or the URL of a backup, or of an archive: the new island begins with
       its state. See `restore`.
     - `at`: the moment of that archive to bring back.
@@ -144,7 +145,7 @@ def launch(
         storage=checks.directory_of(storage, name, "storage"),
         storage_sync=storage_sync,
         archive=checks.archive_of(archive),
-        keep_s=parse_retention(keep),
+        keep_s=parse_retention(keep, has_archive=archive is not None),
         island=name,
     )
     moment = parse_moment(at)

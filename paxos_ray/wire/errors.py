@@ -210,6 +210,11 @@ class NotStored(UserWarning):
     requested storage or archive."""
 
 
+class ShortRetention(UserWarning):
+    """`keep` is a bare number of seconds below a day, and may have been meant as days, which are
+    the unit of `--keep`. Pass a `timedelta` instead."""
+
+
 class NotDeterministic(UserWarning):
     """A method of a class that is being deployed uses a clock, random numbers or a remote call, so
     the citizens' states may diverge. The message names each method and line.
