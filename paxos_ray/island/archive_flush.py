@@ -4,6 +4,7 @@ the coordinator may hang, and is killed before the final flush."""
 from __future__ import annotations
 
 import contextlib
+import logging
 import time
 from typing import Any
 
@@ -16,9 +17,19 @@ from paxos_ray.island.recovery_plan import of_latest_island
 from paxos_ray.retry import Deadline
 from paxos_ray.storage.archive import archiving_citizen
 from paxos_ray.storage.paths import is_url
-from paxos_ray.wire.errors import NotAdmitted, RecoveryRefused, StorageError, TimedOut
-from paxos_ray.wire.reports import Holdings
+from paxos_ray.transport.peer import Peer
+from paxos_ray.transport.ray_internals import actor_id
+from paxos_ray.wire.errors import (
+    IslandReplaced,
+    NotAdmitted,
+    RecoveryRefused,
+    StorageError,
+    TimedOut,
+)
+from paxos_ray.wire.reports import Holdings, Progress
 from paxos_ray.wire.signing import Credentials, root_of
+
+log = logging.getLogger("paxos_ray")
 
 _ANSWER_TIMEOUT_S = 2.0  # doubled for each further attempt
 _RETRY_DELAY_S = 0.1
@@ -29,9 +40,32 @@ _ADVICE = (
     "with archive=False (--no-archive)"
 )
 
-without_archive: set[str] = set()
-"""The actor ids of the coordinators whose islands this process has launched without an archive.
+with_archive: set[str] = set()
+"""The actor ids of the coordinators whose islands this process has launched with an archive.
 Only of these is that known when no process answers."""
+
+
+def needed_flush(
+    name: str, coordinator: Peer, progress: Progress | None, error: Exception | None, limit_s: float
+) -> ArchiveFlush | None:
+    """The flush that the shutdown of an island needs, if any. Its coordinator has either answered
+    with its `progress`, or the request has raised this `error`."""
+    if isinstance(error, IslandReplaced) or (progress and progress.settings.archive is None):
+        return None
+    if not isinstance(error, NotAdmitted):
+        flush = ArchiveFlush(name, coordinator.credentials, limit_s)
+        if flush.has_answers:
+            return None if flush.url is None else flush
+        is_silent = isinstance(error, TimedOut)
+        if progress is not None or (is_silent and actor_id(coordinator) in with_archive):
+            return flush
+        if not is_silent:  # the island has ended
+            return None
+    # Refusing would keep programs from ending a hung island that has no archive.
+    log.warning(
+        "if island %s has an archive, its last writes may be missing there: %s", name, error
+    )
+    return None
 
 
 class ArchiveFlush:

@@ -25,7 +25,6 @@ from paxos_ray.machines.values.checks import Duration, flag, integer, native, te
 from paxos_ray.released_names import keep_names
 from paxos_ray.retry import Deadline
 from paxos_ray.transport.ray_calls import unknown
-from paxos_ray.transport.ray_internals import actor_id
 from paxos_ray.transport.registry import client
 from paxos_ray.wire.errors import (
     IslandReplaced,
@@ -323,46 +322,34 @@ class Island(IslandActors):
         archive may lack. After a failure of the second step, its clients must `attach` again. Call
         `shutdown` again when the fault is mended, or with `archive=False` to give up those writes.
 
-        If none of its processes answers, the island may have an archive, so `TimedOut` is raised,
-        too, unless this process has launched it without one. Without the island's secret, the
-        archive cannot be completed: the island ends with only a warning in the log.
+        If none of its processes answers, only the process that has launched the island knows
+        whether it has an archive. Any other one ends the island with only a warning in the log, and
+        so does one that lacks the island's secret.
 
         A second call does nothing, even if a new island has the name by then. Raises `TimedOut`,
         `RayNotInitialised`, `InvalidArgument`."""
-        from paxos_ray.island.archive_flush import ArchiveFlush, without_archive
+        from paxos_ray.island.archive_flush import needed_flush
         from paxos_ray.island.shutdown import kill_actors, save_all
 
         client, limit_s, archive = self._client, seconds_of(timeout_s), flag("archive", archive)
         deadline = Deadline(limit_s)
         current: Progress | None = None
-        final_flush: Callable[[], None] | None = None
-        may_have_archive = True
-        has_ended = False
+        error: Exception | None = None
         try:
             client.check()
             current = self._control.progress(deadline)
-            may_have_archive = current.settings.archive is not None
-        except IslandReplaced:
-            may_have_archive = False
-        except IslandShutDown:  # or it has only lost its coordinator
-            has_ended = True
-        except TimedOut:
-            may_have_archive = actor_id(client.coordinator) not in without_archive
-        except NotAdmitted as error:  # any program on the cluster can end the island's actors
-            may_have_archive = False
-            if archive:
-                log.warning(
-                    "if island %s has an archive, its last writes may be missing there: %s",
-                    self.name,
-                    error,
-                )
-        if archive and may_have_archive:
-            flush = ArchiveFlush(self.name, client.coordinator.credentials, limit_s)
-            needs_flush = flush.url is not None if flush.has_answers else not has_ended
-            if needs_flush:
-                flush.first()
-                final_flush = flush.final
-                deadline = Deadline(limit_s)
+        except (IslandShutDown, NotAdmitted, TimedOut) as raised:
+            error = raised  # any program on the cluster can end the island's actors nevertheless
+        final_flush: Callable[[], None] | None = None
+        flush = (
+            needed_flush(self.name, client.coordinator, current, error, limit_s)
+            if archive
+            else None
+        )
+        if flush is not None:
+            flush.first()
+            final_flush = flush.final
+            deadline = Deadline(limit_s)
         if current is not None and current.settings.storage is not None:
             with contextlib.suppress(IslandShutDown, NotAdmitted, TimedOut):
                 event = event_now("shutdown", "info", "The island is being shut down on request.")

@@ -20,7 +20,7 @@ from paxos_ray.coordinator.membership.joining import FOUNDER
 from paxos_ray.core.position import Position
 from paxos_ray.island import checks, restoring
 from paxos_ray.island.archive import check_archive
-from paxos_ray.island.archive_flush import without_archive
+from paxos_ray.island.archive_flush import with_archive
 from paxos_ray.island.control import RETRY_DELAY_S, Control, with_grace
 from paxos_ray.island.events import tell_citizens
 from paxos_ray.island.island import Island, attach
@@ -251,8 +251,8 @@ class Launcher:
             with contextlib.suppress(Exception):
                 kill_actors(self.name, client.coordinator, _CLEANUP_TIMEOUT_S)
             raise
-        if self.settings.archive is None:
-            without_archive.add(actor_id(client.coordinator))
+        if self.settings.archive is not None:
+            with_archive.add(actor_id(client.coordinator))
         return Island(self.name, client)
 
 

@@ -189,6 +189,17 @@ def test_an_island_that_does_not_answer_is_ended_only_without_its_archive(
         assert restore(name, tmp_path, 1).counter("visits").value() == 11
 
 
+def test_a_hung_island_is_ended_by_a_program_that_knows_of_no_archive(
+    name: str, freeze: Callable[..., None], caplog: pytest.LogCaptureFixture
+) -> None:
+    island = launch(name, 1)
+    status = island.status()
+    freeze(status.coordinator_pid, status.leader_pid)
+    island.shutdown(1)
+    assert name not in paxos_ray.islands()
+    assert "last writes may be missing" in caplog.text
+
+
 @pytest.mark.parametrize("is_killed", [False, True], ids=["frozen", "killed"])
 def test_an_island_goes_on_if_its_leader_fails_before_the_final_flush(
     name: str,

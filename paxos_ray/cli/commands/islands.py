@@ -276,8 +276,7 @@ def shutdown(
         bool,
         typer.Option(
             "--archive/--no-archive",
-            help="Write the rest of the log to the archive first, if the island has one. An island "
-            "that does not answer is only ended with --no-archive.",
+            help="Write the rest of the log to the archive first, if the island has one.",
         ),
     ] = True,
     address: Address = None,
