@@ -66,7 +66,3 @@ def test_the_runs_go_on_and_repeat_nothing(stored: Path, name: str, tmp_path: Pa
     assert island.counter("a counter").value() == 3, "a step has added 2, and a message 1"
     assert island.counter("children").value() == 4
     assert jobs["other"].note("last") == 5, "after the first note, two steps and one message"
-    with shop_module(stored.parent, "jobs") as shop:
-        version = jobs.status().version
-        island.actors("jobs", shop.Job, hosts=1)
-    assert jobs.status().version == version, "the unchanged class is recognised"

@@ -83,6 +83,8 @@ class Job:
         return context(RunContext).run_id, ActorContext, Run
 """
 
+STORED_JOBS = (BEFORE_THE_MOVE_OF_DURABLE.parent / "classes" / "jobs.py").read_text()
+
 
 def evaluate(wheel: Path, source: str, expression: str, argument: Any = None) -> Any:
     """The value of an expression in a process of an earlier release, which runs `source` first."""
@@ -157,12 +159,13 @@ def test_hosts_of_both_releases_find_the_private_names_in_items_and_replies(name
     assert evaluate(BEFORE_THE_MOVE_OF_DURABLE, released, f"argument is {name}", present)
 
 
-def test_a_workflow_has_the_fingerprint_that_it_had() -> None:
+@pytest.mark.parametrize("workflow", [USER_WORKFLOW, STORED_JOBS], ids=["contexts", "jobs"])
+def test_a_workflow_has_the_fingerprint_that_it_had(workflow: str) -> None:
     """Otherwise deploying an unchanged class would replace its hosts."""
     fingerprint_of_job = "describe_code(Job, (), {})['fingerprint']"
-    source = f"{USER_WORKFLOW}\nfrom paxos_ray.durable.deployment import describe_code"
+    source = f"{workflow}\nfrom paxos_ray.durable.deployment import describe_code"
     before = evaluate(BEFORE_THE_MOVE_OF_DURABLE, source, fingerprint_of_job)
-    assert describe_code(run_here(USER_WORKFLOW)["Job"], (), {})["fingerprint"] == before
+    assert describe_code(run_here(workflow)["Job"], (), {})["fingerprint"] == before
 
 
 def test_tracebacks_show_the_names_that_programs_import() -> None:
