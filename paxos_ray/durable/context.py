@@ -65,6 +65,9 @@ class ActorGroup(Protocol):
     def full(self) -> Mapping[str, int]:
         """See `Host.full`."""
 
+    def level(self) -> int:
+        """The island's feature level, as far as the host knows it."""
+
     def now_ms(self) -> int:
         """See `Hosts.now_ms`."""
 

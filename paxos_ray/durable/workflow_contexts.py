@@ -110,7 +110,12 @@ class RunContext(ActorContext):
         if method == "actors.deliver":
             _, method, *_ = arguments
         outgoing = Outgoing(message.operation, message.delay_ms, message.size)
-        self._execution.send(f"{target}.{unqualified(method)}:{digest_of(message.call)}", outgoing)
+        digest = digest_of(message.call, self._execution.version)
+        self._execution.send(f"{target}.{unqualified(method)}:{digest}", outgoing)
+
+    def id_for(self, call: Call) -> str:
+        """See `ActorContext.id_for`."""
+        return self._new_id(digest_of(call, self._execution.version))
 
 
 class StepContext(ActorContext):

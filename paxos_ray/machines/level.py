@@ -20,6 +20,7 @@ that needs the new level is refused at its caller, with `UpgradeNeeded`.
 | 11 | 0.8.0 | objects remember their upgrades; hosts can raise alarms, and be dismissed; messages to retired objects die at once; failing timers do not fill a store; a restored island can hold its hosts, timers and messages |
 | 12 | 0.9.0 | durable actors have collections and workflows; an island can have a quota; `context` takes a kind |
 | 13 | 0.9.0 | deleting a run returns the length of its journal; hosts can restart steps |
+| 14 | 0.10.0 | runs have journals of version 2; they keep late outcomes and unread signals, can continue as new, and can be retried from a step |
 """  # noqa: E501 - a table
 
 from __future__ import annotations
@@ -29,7 +30,7 @@ from typing import Final, final
 FIRST: Final = 1
 """The level of an island that was never raised, and of a citizen that reports no level."""
 
-LEVEL: Final = 13
+LEVEL: Final = 14
 """The highest level that this release knows."""
 
 
@@ -146,6 +147,10 @@ class Feature:
     """`delete_run` returns which run it has removed, and the length of its journal."""
     RESTARTED_STEPS: Final = 13
     """Hosts can restart a step."""
+
+    JOURNALS_2: Final = 14
+    """Hosts begin journals of version 2. The store keeps the late outcomes and the unread signals
+    of a run, lets it continue as new, and retries it from a step."""
 
 
 # Earlier releases have these names here.

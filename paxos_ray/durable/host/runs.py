@@ -45,6 +45,7 @@ from paxos_ray.machines.actors.run_rows import (
     SIGNAL_RUN,
     RunPage,
 )
+from paxos_ray.machines.level import FIRST
 
 _HANDLED = Outcome(NO_RESULT)
 _UNUSED = Outcome(NO_RESULT, "its run has ended", retry=False)  # see `ActorRuns.before_attempt`
@@ -73,6 +74,8 @@ class Runs:
     ) -> None:
         self._turns = turns
         self._store = store
+        self.level = FIRST
+        """The island's feature level, as far as the host knows it."""
         self.steps = StepQueue(turns.advance, turns.handovers, interrupt_step)
 
     def look_up(self, turn: Turn) -> None:

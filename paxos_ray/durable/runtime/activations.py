@@ -28,6 +28,7 @@ from paxos_ray.machines.actors.run_rows import CANCELLED, COMPLETED, FAILED, RUN
 from paxos_ray.machines.classes.results import failure_of, raised
 from paxos_ray.machines.context import current_context
 from paxos_ray.machines.errors import NestedCall, TooLarge, format_error
+from paxos_ray.machines.level import Feature
 
 RUN_BYTES: Final = 12_000
 """The memory of a run that waits. Its journal counts, too: the method may have kept all results."""
@@ -149,11 +150,14 @@ class Activations:
         state, as each replay will."""
         if outcome.error is not None or outcome.state == b"":
             return outcome
-        start = Entry(journal.START, self._new_seed(), turn.payload)
-        entry = Entry(journal.RETRY) if turn.is_retry else start
+        entry = Entry(journal.RETRY) if turn.is_retry else self._start_entry(turn.payload)
         packed = entry._replace(time_ms=self._runner.now_ms()).pack()
         update = RunUpdate(RUNNING, entries=[packed])
         return outcome._replace(reply=encode_run_id(turn.actor.key, turn.run_id), run=update)
+
+    def _start_entry(self, arguments: bytes) -> Entry:
+        version = journal.VERSION if self._runner.level() >= Feature.JOURNALS_2 else 1
+        return Entry(journal.START, journal.seed_for(version, self._new_seed()), arguments)
 
     def _migrate(self, turn: Turn) -> Outcome:
         """A migration must not be part of each replay, so its result is stored first."""

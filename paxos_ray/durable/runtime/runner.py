@@ -116,6 +116,10 @@ class Runner:
         """See `ActorGroup.full`."""
         return self._full()
 
+    def level(self) -> int:
+        """See `ActorGroup.level`."""
+        return self._client.level
+
     def pack_arguments(self, method: str, args: tuple[Any, ...]) -> bytes:
         """See `ActorGroup.pack_arguments`."""
         return pack_arguments(self._client, method, args, {})

@@ -214,6 +214,7 @@ class HostService:
     def _flush(self) -> None:
         if self._has_joined:
             with self._lock:
+                self.host.turns.runs.level = self._client.level
                 self.host.flush(time.monotonic())
                 self._wake_workers()
 

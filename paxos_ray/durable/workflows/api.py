@@ -104,7 +104,7 @@ class StepCaller:
         target = target_of(function)
         # Journals have this name and this digest: rule "step identity".
         name = (options.key or target.name)[:_MAX_NAME_LENGTH]
-        digest = digest_of(options.key or (function, args, kwargs))
+        digest = digest_of(options.key or (function, args, kwargs), execution.version)
         identity = f"{name}:{digest}"
         if name != target.name:
             target = target._replace(name=name)

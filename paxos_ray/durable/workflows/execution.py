@@ -80,7 +80,12 @@ class Execution:
         self._workflow = workflow
         self._start = start
         self.seed = start.name
-        self.loop = RunLoop(int(self.seed[:12], 16), self._report)
+        version, random_hex = journal.parse_seed(self.seed)
+        if version > journal.VERSION:
+            raise Misfit("it was begun by a later release of paxos_ray than that of its host")
+        self.version = version
+        """That of its journal: see `journal.VERSION`."""
+        self.loop = RunLoop(int(random_hex[:12], 16), self._report)
         self.main: asyncio.Task[Any] | None = None
         self.is_replaying = False
         self.is_closed = False

@@ -10,6 +10,10 @@ from typing import Final, NamedTuple, Self
 MAX_JOURNAL_BYTES: Final = 256 << 20
 """The limit for the journal and the output of a run together."""
 
+VERSION: Final = 2
+"""That of new journals. Whatever changes the digest of a step, or the order in which a method sees
+things, needs another version: a run keeps the rules with which it began."""
+
 BEGIN: Final = "begin"
 RESULT: Final = "result"
 ERROR: Final = "error"
@@ -146,6 +150,18 @@ class History:
         self.entries = [entry for entry in self.entries if not is_dropped(entry)]
         self.unfinished = {}
         self._last_errors = set()
+
+
+def seed_for(version: int, random_hex: str) -> str:
+    """The seed of a new run, which also states the version of its journal. A host of release 0.9.0
+    cannot read it as a number, so it pauses a run whose rules it does not know."""
+    return random_hex if version == 1 else f"{version}-{random_hex}"
+
+
+def parse_seed(seed: str) -> tuple[int, str]:
+    """The inverse of `seed_for`."""
+    version, _, random_hex = seed.rpartition("-")
+    return int(version or 1), random_hex
 
 
 def name_in(key: str) -> str:

@@ -48,8 +48,9 @@ def target_of(function: Callable[..., Any]) -> Target:
     return Target(name, is_remote=is_run, is_repeatable=is_wait, blocks=blocks)
 
 
-def digest_of(value: Any) -> str:
-    """A digest of the plain values within a value. Of any other, only the type counts."""
+def digest_of(value: Any, version: int = 1) -> str:
+    """A digest of the plain values within a value, for a journal of this `version`. Of any other,
+    only the type counts."""
     return blake2b(_encode(value, {}), digest_size=8).hexdigest()
 
 

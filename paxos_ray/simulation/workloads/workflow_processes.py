@@ -24,6 +24,7 @@ from paxos_ray.durable.workflows.steps import Attempt, error_entry
 from paxos_ray.machines.actors.items import ItemsPage, PageRequest
 from paxos_ray.machines.actors.run_rows import COMPLETED, FAILED, PAUSED
 from paxos_ray.machines.errors import InvalidArguments
+from paxos_ray.machines.level import LEVEL
 from paxos_ray.machines.pickling.exceptions import raised_here
 from paxos_ray.machines.standard.backlog import MAX_WAITING
 from paxos_ray.simulation.workloads.actor_collections import new_collections
@@ -113,6 +114,9 @@ class _Runner:
     def full(self) -> Mapping[str, int]:
         return {}
 
+    def level(self) -> int:
+        return LEVEL
+
     def warn(self, text: str) -> None:
         raise AssertionError(f"no simulated method gives a reason to warn: {text}")
 
@@ -179,6 +183,7 @@ class WorkflowHost(HostProcess):
     ) -> None:
         super().__init__(island, id, version, settings, batch_bytes)
         runner = _Runner(island, code, version)
+        self.host.turns.runs.level = LEVEL
         self._steps = self.host.turns.runs.steps
         self._activations = _Activations(island, runner, settings.cache_bytes)
 
