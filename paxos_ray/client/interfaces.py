@@ -159,9 +159,12 @@ class Hosts(Protocol):
     def knows_actor(self, handle: Any) -> bool:
         """Whether the Ray actor of this handle is, or was, one of the hosts' cluster."""
 
-    def cancel_task(self, awaitable: Any) -> None:
-        """Cancel the task of an ObjectRef that a step has returned; ignore anything else. Call it
-        in the event loop of the step."""
+    def is_task(self, awaitable: Any) -> bool:
+        """Whether what a step has returned is an ObjectRef."""
+
+    def cancel_task(self, reference: Any, force: bool) -> None:
+        """Cancel the task of an ObjectRef. Ray cannot interrupt a system call, so only `force` is
+        sure to end it."""
 
     def now_ms(self) -> int:
         """The wall clock of hosts, in milliseconds since 1970."""

@@ -45,6 +45,8 @@ class ActorCaller:
         """The description of the actors' class, once it is known."""
         self.concurrent: frozenset[str] | None = None
         """The methods that have `query(waits=False)`, once they are known."""
+        self.workflows: frozenset[str] = frozenset()
+        """Likewise, the workflows."""
         self._client = client
         self._name = name
         self._loop = shared_loop()

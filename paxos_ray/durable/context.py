@@ -114,7 +114,7 @@ class ActorContext(CallingContext):
     if not TYPE_CHECKING:  # or a type checker would allow every name
 
         def __getattr__(self, name: str) -> Any:
-            if name in ("emit", "patched", "receive", "run_id"):
+            if name in ("continue_as_new", "emit", "patched", "receive", "receive_all", "run_id"):
                 raise AttributeError(
                     f"{name!r} is for methods that are marked with @paxos_ray.workflow"
                 )

@@ -62,6 +62,7 @@ class Description(_Named):
     signatures: dict[str, Parameters]
     fingerprint: str
     concurrent: NotRequired[list[str] | None]  # the methods that have `query(waits=False)`
+    workflows: NotRequired[list[str]]  # the methods with that mark, from release 0.9 on
     shapes: NotRequired[dict[str, dict[str, Fields]] | None]
     """The `CallShape` of each method, under the fingerprint of their code: a program of 0.7 or
     earlier keeps this field when it deploys other code."""
@@ -79,7 +80,6 @@ class Code(Description):
     names: list[Key]  # of the classes in `code`, in full; their pickles only have the last part
     arguments: bytes
     python: str
-    workflows: NotRequired[list[str]]  # the methods with that mark, from release 0.9 on
     ray_actors: NotRequired[list[bytes]]
     """The ids of the Ray actors whose handles the pickles have; missing before release 0.8. They
     are not in the fingerprint, or an old program with a new handle would seem to be new code."""

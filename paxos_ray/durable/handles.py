@@ -48,7 +48,10 @@ T = TypeVar("T")
 
 _SHORT_PICKLE_BYTES = 4_096
 
-ABOUT = ["class", "methods", "parameters", "signatures", "fingerprint", "shapes", "concurrent"]
+ABOUT = [
+    *("class", "methods", "parameters", "signatures", "fingerprint", "shapes"),
+    *("concurrent", "workflows"),
+]
 """The fields of a deployment that callers need."""
 
 
@@ -66,7 +69,7 @@ def about(client: Client, name: str, fresh: bool = False) -> About:
         recipient = _recipient_of(read)
         caller.about = read
         client.recipients[name] = recipient
-        caller.concurrent = _concurrent(read)
+        _note_kinds(caller, read)
     return caller.about
 
 
@@ -77,9 +80,10 @@ def _read_about(client: Client, name: str) -> About:
     return read
 
 
-def _concurrent(about: About) -> frozenset[str]:
+def _note_kinds(caller: ActorCaller, about: About) -> None:
     is_query = about["methods"].get
-    return frozenset(filter(is_query, about.get("concurrent") or ()))
+    caller.workflows = frozenset(about.get("workflows") or ())
+    caller.concurrent = frozenset(filter(is_query, about.get("concurrent") or ()))
 
 
 def _recipient_of(about: About) -> Recipient:
@@ -208,6 +212,11 @@ class ActorMethod(ObjectMethod):
         return methods.get(self._method, is_built_in) is True
 
     @property
+    def _is_workflow(self) -> bool:
+        """As far as that is known without asking the island."""
+        return self._method in ActorCaller.of(self._client, self._object).workflows
+
+    @property
     def _reads(self) -> bool:
         return False  # the host knows
 
@@ -274,7 +283,7 @@ class ActorMethod(ObjectMethod):
         caller = ActorCaller.of(client, name)
         if caller.concurrent is None and isinstance(context, CallingContext):
             with suppress(PaxosError):  # the call gets that error, too
-                caller.concurrent = _concurrent(_read_about(client, name))
+                _note_kinds(caller, _read_about(client, name))
         call.is_concurrent = self._method in (caller.concurrent or ()) and not call.keyed
         if isinstance(context, CallingContext):
             # The hosts must know for which actor a turn waits, to find circles of calls.

@@ -2,11 +2,12 @@
 
 from __future__ import annotations
 
+import asyncio
 from collections.abc import Callable
 from datetime import datetime
 from hashlib import blake2b
 from random import Random
-from typing import TYPE_CHECKING, Any, Final
+from typing import TYPE_CHECKING, Any, Final, NoReturn
 from uuid import UUID
 
 from paxos_ray.client.home import AtHome
@@ -16,7 +17,8 @@ from paxos_ray.durable.effects import Outgoing
 from paxos_ray.durable.inspection import time_of
 from paxos_ray.durable.invocation import Invocation
 from paxos_ray.durable.protocol import ActorName, Origin
-from paxos_ray.durable.workflows.execution import Execution
+from paxos_ray.durable.values import pack_arguments
+from paxos_ray.durable.workflows.execution import ContinueAsNew, Execution
 from paxos_ray.durable.workflows.journal import EMITTED, MAX_JOURNAL_BYTES
 from paxos_ray.durable.workflows.step_identity import digest_of
 from paxos_ray.durable.workflows.steps import Attempt
@@ -27,12 +29,14 @@ from paxos_ray.machines.classes.call_digest import call_digest
 from paxos_ray.machines.errors import (
     CircularCall,
     InvalidArguments,
+    NoContext,
     TooLarge,
     TurnCancelled,
     format_error,
     island_full,
 )
 from paxos_ray.machines.operations import unqualified, without_key
+from paxos_ray.machines.pickling.annotations import signature_of
 from paxos_ray.machines.standard.backlog import OVER_QUOTA
 from paxos_ray.machines.values.checks import text
 from paxos_ray.released_names import keep_names
@@ -91,7 +95,37 @@ class RunContext(ActorContext):
     async def receive(self, name: str) -> Any:
         """Wait for the next signal of this name, and return its value. One that has come earlier is
         returned at once. Limit the wait with `asyncio.timeout`."""
-        return await self._execution.receive(text("a signal's name", name))
+        self._execution.check_loop()
+        task: Any = asyncio.current_task()
+        is_whole_task = getattr(task.get_coro(), "cr_code", None) is RunContext.receive.__code__
+        return await self._execution.receive(text("a signal's name", name), is_whole_task)
+
+    def receive_all(self, name: str) -> list[Any]:
+        """Take the signals of this name that have arrived, without waiting, and return their
+        values. More may be on their way: `continue_as_new` passes those on."""
+        return self._execution.receive_all(text("a signal's name", name))
+
+    def continue_as_new(self, /, *args: Any, **kwargs: Any) -> NoReturn:
+        """End the method as if it had returned, and call it again with these arguments and an empty
+        journal. The run keeps its id, its output and its unread signals, and occupies its actor
+        throughout. Its unfinished steps are cancelled.
+
+        It raises an exception that `except Exception` does not catch, so `finally` blocks run. If
+        more than 8 MiB of signals are unread then, the run fails with `TooLarge`. Raises
+        `InvalidArguments`, `TooLarge`, `NoContext` after `delete`."""
+        self._execution.check_loop()
+        if self.deletes:
+            raise NoContext("a run that deletes its actor cannot continue as new")
+        method = self._invocation.method
+        self._check_arguments(method, args, kwargs)
+        client = self._group.island._client  # noqa: SLF001 - of this package
+        raise ContinueAsNew(pack_arguments(client, method, args, kwargs))
+
+    def _check_arguments(self, method: str, args: Any, kwargs: Any) -> None:
+        try:
+            signature_of(self._group.functions[method]).bind(None, *args, **kwargs)
+        except TypeError as error:
+            raise InvalidArguments(f"continue_as_new for {method}: {error}") from None
 
     def emit(self, value: Any) -> None:
         """Add a copy of a value to the run's output, which `Run.follow` reads. Raises
@@ -154,8 +188,11 @@ class StepContext(ActorContext):
 
     @property
     def is_cancelled(self) -> bool:
-        """Whether its outcome is no longer wanted. A thread cannot be stopped, but it can ask."""
-        return self._attempt.is_over
+        """Whether its outcome is no longer wanted. A thread cannot be stopped, but it can ask.
+        Once it was told so, it counts as cancelled, whatever it returns."""
+        if self._attempt.is_over:
+            self._attempt.has_noticed = True
+        return self._attempt.has_noticed
 
     def emit(self, value: Any) -> None:
         """Add a copy of a value to the run's output. If the step runs again, followers are told
@@ -187,6 +224,7 @@ class StepContext(ActorContext):
         """See `ActorContext.id_for`. A function may make other calls when it runs again, so all of
         their arguments count. Raises `TurnCancelled`."""
         if self._attempt.is_replaced:  # it might undo calls that the next attempt takes as made
+            self._attempt.has_noticed = True
             raise TurnCancelled(f"another attempt at {self._attempt.method} has replaced this one")
         if self._attempt.step.target.is_repeatable:  # the step is this one call
             return self._new_id("")

@@ -2,7 +2,6 @@
 
 from __future__ import annotations
 
-import asyncio
 import contextlib
 import time
 from collections.abc import Callable, Mapping
@@ -25,10 +24,6 @@ from paxos_ray.wire.settings import HOST
 
 MAX_KNOWN = 1_024
 """The most hosts that a client remembers. It is not told of those that end."""
-
-CANCEL_GRACE_S = 30.0
-"""A cancelled Ray task is killed after this time. Ray cannot interrupt a system call, so the task
-could hold its resources for ever."""
 
 _SURVEY_TIMEOUT_S = 1.0
 
@@ -77,11 +72,15 @@ class RayHosts:
         """See `Hosts.knows_actor`."""
         return is_known_actor(handle)
 
-    def cancel_task(self, awaitable: Any) -> None:
+    def is_task(self, awaitable: Any) -> bool:
+        """See `Hosts.is_task`."""
+        return isinstance(awaitable, ray.ObjectRef)
+
+    def cancel_task(self, reference: Any, force: bool) -> None:
         """See `Hosts.cancel_task`."""
-        if isinstance(awaitable, ray.ObjectRef):
-            _cancel(awaitable, force=False)
-            asyncio.get_running_loop().call_later(CANCEL_GRACE_S, _cancel, awaitable, True)
+        # It may be of `ray.put` or of another process, and Ray refuses force for an actor's method.
+        with contextlib.suppress(Exception):
+            ray.cancel(reference, force=force)
 
     def now_ms(self) -> int:
         """See `Hosts.now_ms`."""
@@ -117,9 +116,3 @@ class RayHosts:
         peer = self._peers.pop(host, None)
         if peer is not None:
             peer.close()
-
-
-def _cancel(reference: Any, force: bool) -> None:
-    # It may be of `ray.put` or of another process, and Ray refuses force for an actor's method.
-    with contextlib.suppress(Exception):
-        ray.cancel(reference, force=force)

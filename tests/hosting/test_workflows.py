@@ -86,15 +86,9 @@ def job_class() -> type:
         async def wait(self, trace):
             await step((self.model.hang if hasattr(self, "model") else hang).remote, trace)
 
-        def set_grace(self, seconds):
-            from paxos_ray.transport import hosts
-
-            before, hosts.CANCEL_GRACE_S = hosts.CANCEL_GRACE_S, seconds
-            return before
-
         @workflow
         async def block(self, trace):
-            return await step(block_once.remote, trace)
+            return await step.options(grace_s=0.5)(block_once.remote, trace)
 
         @workflow
         async def await_reference(self):
@@ -203,9 +197,7 @@ def test_runs_and_their_callers_go_on_after_a_recovery(name: str, tmp_path: Path
 
 def test_a_task_that_ignores_its_cancellation_is_killed(jobs, tmp_path: Path) -> None:
     job, trace = jobs["blocked"], tmp_path / "pid"
-    grace_s = job.set_grace(0.5)
     run = job.block.start(trace)
     until(lambda: trace.exists() and trace.read_text())
     assert (run.restart_step("block_once"), run.result(SOON_S)) == (True, "done")
     until(lambda: not Path("/proc", trace.read_text(), "cwd").exists())
-    job.set_grace(grace_s)

@@ -7,19 +7,24 @@ import pytest
 from paxos_ray.durable.host import outcomes
 from paxos_ray.durable.host.runs import Runs
 from paxos_ray.durable.host.step_queue import StepQueue
+from paxos_ray.durable.host.stopped_attempts import StoppedAttempts
 from paxos_ray.durable.host.turns import Turns
 from paxos_ray.durable.runtime.activations import Activations
 from paxos_ray.durable.workflows import api
 from paxos_ray.durable.workflows.execution import Execution
-from paxos_ray.durable.workflows.journal import History
+from paxos_ray.durable.workflows.history import History
+from paxos_ray.durable.workflows.inbox import Inbox
 from paxos_ray.machines.actors.runs import ActorRuns
 from paxos_ray.machines.actors.store import ActorStore
 from paxos_ray.simulation.workloads.actor_ledger import STATE
 from paxos_ray.simulation.workloads.workflow_ledger import (
+    ACCOUNTED,
     ATTEMPTS,
+    CLEANUP,
     COMMITTED,
     HANDOVER,
     JOURNAL,
+    LATE,
     LEFT,
     OUTPUT,
     OWN_RESULT,
@@ -88,6 +93,48 @@ def early_signal_dropped(patch: pytest.MonkeyPatch) -> None:
     plant(patch, Runs, "_route_to_queued", "turn.method == SIGNAL_RUN", "False")
 
 
+@mutant(ACCOUNTED, run=workflows)
+def signal_after_the_end_vanishes(patch: pytest.MonkeyPatch) -> None:
+    """Signals accounted for: one that is on its way when its run ends is dropped."""
+    plant(patch, ActorRuns, "keep_signal", "elif run.state in ENDED and", "elif False and")
+
+
+@mutant(ACCOUNTED, run=workflows)
+def left_task_swallows_a_signal(patch: pytest.MonkeyPatch) -> None:
+    """Signals accounted for: one counts as received if a forgotten task has taken it."""
+    plant(patch, Inbox, "deliver", "if task.is_left and", "if False and")
+
+
+@mutant(ACCOUNTED, run=workflows)
+def continuation_loses_signals(patch: pytest.MonkeyPatch) -> None:
+    """Signals accounted for: a run continues as new without those that it has not read."""
+    plant(patch, Activations, "_continued", "in execution.inbox.unread()", "in ()")
+
+
+@mutant(LATE, run=workflows)
+def late_outcome_dropped(patch: pytest.MonkeyPatch) -> None:
+    """Late outcomes: that of a cancelled attempt is not recorded."""
+    plant(patch, StoppedAttempts, "end", "if not attempt.has_noticed", "if False")
+
+
+@mutant(LATE, run=workflows)
+def retry_ignores_late_results(patch: pytest.MonkeyPatch) -> None:
+    """Late outcomes: a retry runs a step again that has completed after the run's failure."""
+    plant(patch, Execution, "_late_results", "if key in self._steps", "if False")
+
+
+@mutant(LATE, run=workflows)
+def retry_overtakes_an_attempt(patch: pytest.MonkeyPatch) -> None:
+    """Late outcomes: a retry does not wait for the attempts that the failure has cancelled."""
+    patch.setattr(StoppedAttempts, "hold_retry", lambda *_: False)
+
+
+@mutant(CLEANUP, run=workflows)
+def cleanup_overtakes_an_attempt(patch: pytest.MonkeyPatch) -> None:
+    """Cleanup waits: a step begins while one that was cancelled still runs."""
+    plant(patch, StoppedAttempts, "add", "if attempt.is_cleaned_up", "if False")
+
+
 @mutant(OWN_RESULT, run=workflows)
 def step_known_by_its_position(patch: pytest.MonkeyPatch) -> None:
     """Step identity: the arguments of a step do not count, so only its position tells it from
@@ -144,7 +191,7 @@ def paused_run_not_resumed(patch: pytest.MonkeyPatch) -> None:
 @mutant(SIGNALS, PROGRESS, run=workflows)
 def pause_uses_up_a_signal(patch: pytest.MonkeyPatch) -> None:
     """A message for a run is removed by an activation that only pauses or migrates it."""
-    plant(patch, outcomes, "_add_run", "FAILED if stays else HANDLED", "HANDLED")
+    plant(patch, outcomes, "_add_run", "FAILED if message in untaken else HANDLED", "HANDLED")
 
 
 @mutant(PATH, run=workflows)

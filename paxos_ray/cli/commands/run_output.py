@@ -39,7 +39,9 @@ def moment(time: datetime) -> str:
 
 
 def remark(run: RunStatus) -> str:
-    """The error of a run, or what it waits for; else empty."""
+    """The error of a run, what it waits for, or its unread signals; else empty."""
+    if run.unread_signals and run.state in ("completed", "cancelled"):
+        return texts.count(run.unread_signals, "unread signal")
     if run.state == "queued":
         return "waits for its actor"
     return f"waits for {run.waits_for}" if run.waits_for else last_exception(run.error or "")
@@ -75,7 +77,7 @@ def event_value(event: RunEvent, method: str) -> str:
     """The call of a start, or the value of a signal; else empty."""
     if event.kind == "start":
         return texts.call(method, *(event.value or (None, {})))
-    return texts.literal(event.value) if event.kind == "signal" else ""
+    return texts.literal(event.value) if event.kind in ("signal", "unread signal") else ""
 
 
 def history_lines(group: str, history: RunHistory) -> Iterator[str]:
@@ -100,11 +102,13 @@ def _step_lines(step: RunStep) -> Iterator[str]:
     for number, attempt in enumerate(step.attempts, 1):
         name = f"step {step.name}" if number == 1 else f"  attempt {number}"
         line = f"  {moment(attempt.began)}  {name}, {attempt.state}"
+        if attempt.is_late:
+            line += " late"
         if attempt.ended is not None:
             line += f" after {duration(attempt.ended - attempt.began)}"
         if attempt.state == "completed":
             line += f": {texts.literal(step.result, 200)}"
-        elif attempt.state == "running":
+        elif attempt.state in ("running", "abandoned"):
             line += f", id {step.id}"
         yield f"{line}: {last_exception(attempt.error)}" if attempt.error else line
 

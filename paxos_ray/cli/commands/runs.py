@@ -286,13 +286,17 @@ def retry(
     address: Address = None,
     timeout: Timeout = 30.0,
     as_json: Json = False,
+    from_step: Annotated[
+        str | None,
+        typer.Option(metavar="STEP", help="Go back to the step with this name or id."),
+    ] = None,
 ) -> None:
     """Let a failed or paused run go on, with the present code.
 
-    Steps that have completed do not run again.
+    Steps that have completed do not run again, unless --from-step goes back before them.
     """
     with _found(name, group, actor, id, key_type, address, timeout) as run:
-        within(timeout, run.retry)
+        within(timeout, partial(run.retry, from_step=from_step))
     if as_json:
         print_json(_run_json(name, run))
     else:

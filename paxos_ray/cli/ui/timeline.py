@@ -25,7 +25,13 @@ _ALL_BREAKS_WIDTH = 0.5
 _MAX_PARTS = 100  # of the overview
 _MAX_BARS = 20  # in a row
 _TONES = "bad", "warning", "accent", "good", "neutral"  # the most urgent first
-_STEP_TONES = {"failed": "bad", "lost": "warning", "running": "accent", "cancelled": "neutral"}
+_STEP_TONES = {
+    "failed": "bad",
+    "lost": "warning",
+    "abandoned": "warning",
+    "running": "accent",
+    "cancelled": "neutral",
+}
 _REPLAY = (
     "A host replayed the journal, as after a crash, a deployment or a retry. Only the steps "
     "without an outcome began again."
@@ -77,17 +83,21 @@ def rows_of(history: paxos_ray.RunHistory) -> list[Row]:
 
 def _step_row(number: int, step: paxos_ray.RunStep) -> Row:
     bars = [Bar(each.state, each.began, each.ended, each.error or "") for each in step.attempts]
-    if step.state == "completed":
-        bars[-1] = bars[-1]._replace(text=texts.literal(step.result))
-    is_repeated = len(bars) > 1 and step.state != "failed"
-    tone = "warning" if is_repeated else _STEP_TONES.get(step.state, "good")
+    for index, attempt in enumerate(step.attempts):
+        if attempt.state == "completed":
+            late = "late: " if attempt.is_late else ""
+            bars[index] = bars[index]._replace(text=late + texts.literal(step.result))
+    is_unusual = len(bars) > 1 or step.attempts[0].is_late
+    tone = _STEP_TONES.get(step.state, "good")
+    if is_unusual and step.state != "failed":
+        tone = "warning"
     return Row(number, "step", texts.plain(step.name, 200), tone, bars)
 
 
 def _event_row(number: int, event: paxos_ray.RunEvent, method: str) -> Row:
     text = _REPLAY if event.kind == "resume" else event_value(event, method)
     bar = Bar("wait" if event.since else "event", event.since or event.time, event.time, text)
-    tone = "warning" if event.kind in ("resume", "retry", "cancel") else "neutral"
+    tone = "warning" if event.kind in ("resume", "retry", "cancel", "unread signal") else "neutral"
     return Row(number, event.kind, event_name(event), tone, [bar])
 
 

@@ -38,7 +38,7 @@ from paxos_ray.machines.actors.rows import (
     StateRow,
     TimerRow,
 )
-from paxos_ray.machines.actors.run_rows import PAUSED, RunRow
+from paxos_ray.machines.actors.run_rows import RunRow
 from paxos_ray.machines.standard.backlog import pause_ms
 
 RESUME: Final = ""
@@ -213,14 +213,17 @@ def _add_run(batch: Batch, turn: Turn, update: RunUpdate) -> None:
         entries=tuple(update.entries),
         output=tuple(update.output),
         spent=tuple(update.spent_keys),
+        unread=update.unread,
     )
     batch.runs.append(row)
     batch.size += len(row.note) + len(row.reply) + ITEM_BYTES * len(row.spent)
     batch.size += sum(ITEM_BYTES + len(each) for each in row.entries + row.output)
-    if turn.kind is TurnKind.ACTIVATION and turn.number:  # it has a message of the store
-        # A signal that the method has not got must survive the loss of this host.
-        stays = turn.entry is not None and (update.is_put_off or update.state == PAUSED)
-        batch.handled.append(AttemptRow(row.slot, turn.number, FAILED if stays else HANDLED))
+    if turn.kind is TurnKind.ACTIVATION:
+        untaken = turn.untaken(update)  # they must survive the loss of this host
+        for message in (turn, *turn.signals):
+            if message.number:  # it is in the store
+                outcome = FAILED if message in untaken else HANDLED
+                batch.handled.append(AttemptRow(row.slot, message.number, outcome))
 
 
 def _pack_timers(timers: dict[str, ActiveTimer]) -> bytes:

@@ -19,6 +19,7 @@ from paxos_ray.durable.host.slots import (
     CALLS,
     ActiveRun,
     Actor,
+    HostedCode,
     Outcome,
     RunUpdate,
     Slot,
@@ -28,24 +29,29 @@ from paxos_ray.durable.host.slots import (
 from paxos_ray.durable.host.step_queue import StepQueue
 from paxos_ray.durable.host.store_client import StoreClient
 from paxos_ray.durable.host.waits import Wait
-from paxos_ray.durable.protocol import NO_RESULT, encode_run_id
+from paxos_ray.durable.protocol import BATCH_BYTES, NO_RESULT, encode_run_id
 from paxos_ray.durable.workflows import journal
 from paxos_ray.durable.workflows.journal import Entry
 from paxos_ray.durable.workflows.steps import Attempt
+from paxos_ray.machines.actors.items import ITEM_BYTES
 from paxos_ray.machines.actors.run_rows import (
     CANCEL_RUN,
     CANCELLED,
+    CONTINUED,
     END_RUN,
     ENDED,
+    NOTE,
     PAUSED,
     QUEUED,
     RESUME_RUN,
     RUN_TIMER,
     RUNNING,
     SIGNAL_RUN,
+    WAITING,
     RunPage,
+    RunRow,
 )
-from paxos_ray.machines.level import FIRST
+from paxos_ray.machines.level import FIRST, Feature
 
 _HANDLED = Outcome(NO_RESULT)
 _UNUSED = Outcome(NO_RESULT, "its run has ended", retry=False)  # see `ActorRuns.before_attempt`
@@ -67,16 +73,15 @@ class _Turns(Protocol):
 
 
 class Runs:
-    """The part of `turns` that concerns workflows. For `interrupt_step` see `HostedCode`."""
+    """The part of `turns` that concerns workflows."""
 
-    def __init__(
-        self, turns: _Turns, store: StoreClient, interrupt_step: Callable[[Attempt], None]
-    ) -> None:
+    def __init__(self, turns: _Turns, store: StoreClient, code: HostedCode) -> None:
         self._turns = turns
         self._store = store
         self.level = FIRST
         """The island's feature level, as far as the host knows it."""
-        self.steps = StepQueue(turns.advance, turns.handovers, interrupt_step)
+        self._report_unread = code.report_unread
+        self.steps = StepQueue(turns.advance, turns.handovers, code.interrupt_step, self._note)
 
     def look_up(self, turn: Turn) -> None:
         """Read what the store has of the run that a turn is to start."""
@@ -101,7 +106,8 @@ class Runs:
         # A slot that is leaving takes no messages, but still records the outcomes of its steps.
         has_mail = bool(run.mail) and not actor.slot.draining
         if actor.instance is None and run.journal is None:
-            if has_mail:
+            if has_mail and not (run.is_retried and self.steps.stopped.hold_retry(actor, run.id)):
+                run.is_retried = False
                 actor.begin_wait(Wait.JOURNAL)
                 actor.after_commits(partial(self._read_journal, actor, run, []))
         elif has_mail:
@@ -119,7 +125,11 @@ class Runs:
 
     def hand_over(self, slot: Slot) -> None:
         """A slot is about to leave. Record the steps that have not begun: new code is free to ask
-        for others."""
+        for others. Those that still run are not to blame for their loss."""
+        for attempt in slot.steps:
+            if not (attempt.is_over or attempt.is_left):
+                attempt.is_left = True
+                self._note(attempt, Entry(journal.LEFT))
         for actor in slot.actors.values():
             if actor.run is None or actor.turn is not None:
                 continue
@@ -141,21 +151,28 @@ class Runs:
         run = turn.run
         if run is None:
             self._on_started(turn)
-        elif update.is_put_off or update.state == PAUSED or update.state in ENDED:
-            self._unload(turn, run, update.state)
+            return
+        for attempt in update.recorded:
+            run.unrecorded.pop(attempt, None)
+        if update.is_put_off or update.state not in (RUNNING, WAITING):
+            self._unload(turn, run, update)
         else:
             for attempt in update.begin:
                 attempt.actor = actor
+                attempt.run_id = run.id
                 run.attempts[attempt] = None
             for attempt in update.stop:
-                self.steps.stop(attempt)
+                self.steps.stop(run, attempt)
             if update.begin:
                 # If this commit is lost, no step may have had effects: rule "commit before step".
                 actor.after_commits(partial(self.steps.add, update.begin))
 
     def _on_started(self, turn: Turn) -> None:
         actor = turn.actor
-        actor.run = ActiveRun(turn.run_id, is_nested=turn.origin is not None)
+        is_nested = turn.origin is not None
+        actor.run = ActiveRun(turn.run_id, is_nested=is_nested, is_retried=turn.is_retry)
+        if not turn.is_retry:
+            self.steps.stopped.disown(actor, turn.run_id)
         actor.run.mail.append(Turn.resumption(actor))
         actor.has_concurrent = True  # no query waits for a run
         self._turns.cache.set_instance(actor, None)  # the method begins with the stored state
@@ -167,29 +184,48 @@ class Runs:
         turn.make_activation(actor.run)
         self._turns.record(turn, Outcome(NO_RESULT, run=update))
 
-    def _unload(self, turn: Turn, run: ActiveRun, state: str) -> None:
+    def _note(self, attempt: Attempt, entry: Entry, then: Callable[[], None] | None = None) -> None:
+        """Add a note about an attempt to its run's journal, and call `then` after the commit."""
+        slot = attempt.actor.slot
+        if slot.forgotten or not attempt.number or self.level < Feature.JOURNALS_2:
+            return
+        key = attempt.actor.key
+        packed = entry._replace(name=attempt.step.key, number=attempt.number).pack()
+        batch = self._store.batch(slot)
+        batch.runs.append(RunRow(slot.index, key, attempt.run_id, "", NOTE, entries=(packed,)))
+        batch.size += ITEM_BYTES + len(packed)
+        self._store.unsent_bytes += ITEM_BYTES + len(packed)
+        if then is not None:
+            batch.then.append(then)
+        if key in slot.actors:  # so that a replay reads the journal only afterwards
+            slot.actors[key].commit = batch.number
+
+    def _unload(self, turn: Turn, run: ActiveRun, update: RunUpdate) -> None:
         actor = turn.actor
-        self.steps.stop_all(run, continues=state not in ENDED)
+        state = update.state
+        self.steps.stop_all(run, continues=state not in ENDED and state != CONTINUED)
         self._turns.cache.set_instance(actor, None)
         if state in ENDED:
             actor.run = None
             for each in run.mail:
-                self._turns.record(each, _UNUSED)
+                self._drop(each)
             return
         # A new one, since the thread of a cancelled activation may still take the old one's events.
-        actor.run = ActiveRun(run.id, mail=run.mail, is_paused=state == PAUSED)
-        if turn.entry is not None:  # its message is still in the store, and comes after the replay
-            again = Turn(
-                TurnKind.RUN_MESSAGE,
-                actor,
-                turn.number,
-                turn.method,
-                suspicious=turn.suspicious,
-                entry=turn.entry,
-            )
-            run.mail.appendleft(again)
-        elif state != PAUSED:
+        is_paused = state == PAUSED
+        actor.run = ActiveRun(run.id, mail=run.mail, is_paused=is_paused, is_retried=is_paused)
+        if state == CONTINUED:
+            actor.run.is_nested = run.is_nested
+        untaken = turn.untaken(update)  # they are still in the store, and come after the replay
+        run.mail.extendleft(map(_again, reversed(untaken)))
+        if not (untaken or is_paused):
             run.mail.append(Turn.resumption(actor))
+
+    def _drop(self, message: Turn) -> None:
+        """Remove a message whose run has ended. The store keeps a signal."""
+        if message.method == SIGNAL_RUN:
+            name, _ = pickle.loads(message.payload)
+            self._report_unread(message.actor.key, message.message_id, [name])
+        self._turns.record(message, _UNUSED)
 
     def _route(self, turn: Turn) -> None:
         """Give a message to the run that it is for."""
@@ -214,7 +250,7 @@ class Runs:
             return
         if start is not None and turn.method in (CANCEL_RUN, END_RUN):
             self._turns.discard(turn.actor, {start: _HANDLED}.get)
-        self._turns.record(turn, _UNUSED)
+        self._drop(turn)
 
     def _on_record(self, turn: Turn, page: RunPage) -> None:
         actor = turn.actor
@@ -253,6 +289,9 @@ class Runs:
         turn.make_activation(run)
         turn.method = run.method
         turn.journal = run.journal
+        leads_signals = turn.entry is None or turn.entry.kind == journal.SIGNAL
+        if leads_signals and not (turn.suspicious or turn.actor.slot.draining):
+            turn.signals = _take_signals(run)
         has_begun = self._turns.begin_first(turn)
         if has_begun:
             run.journal = None
@@ -264,6 +303,37 @@ class Runs:
 def paused(error: str | None) -> Outcome:
     """The outcome of an activation that could not be finished. It has used up no message."""
     return Outcome(NO_RESULT, run=RunUpdate(PAUSED, error or "its activation was cancelled"))
+
+
+def _take_signals(run: ActiveRun) -> tuple[Turn, ...]:
+    """Remove the signals at the front of a run's mail, up to the size of a commit."""
+    signals = []
+    size = 0
+    while run.mail and size < BATCH_BYTES:
+        first = run.mail[0]
+        if first.entry is None and not first.number:  # any activation is a resumption, too
+            run.mail.popleft()
+            continue
+        if first.suspicious or first.entry is None or first.entry.kind != journal.SIGNAL:
+            break
+        signals.append(run.mail.popleft())
+        size += ITEM_BYTES + len(first.entry.payload)
+    return tuple(signals)
+
+
+def _again(message: Turn) -> Turn:
+    """A copy of a message that an activation has not used up."""
+    method = SIGNAL_RUN if message.entry and message.entry.kind == journal.SIGNAL else RESUME_RUN
+    return Turn(
+        TurnKind.RUN_MESSAGE,
+        message.actor,
+        message.number,
+        method,
+        message.payload,
+        suspicious=message.suspicious,
+        message_id=message.message_id,
+        entry=message.entry,
+    )
 
 
 def _queued_start_for(message: Turn) -> Turn | None:

@@ -26,7 +26,14 @@ from paxos_ray.machines.actors.rows import (
     TimerRow,
     TurnName,
 )
-from paxos_ray.machines.actors.run_rows import RESUME_RUN, RunPage, RunRow
+from paxos_ray.machines.actors.run_rows import (
+    CONTINUED,
+    PAUSED,
+    RESUME_RUN,
+    UNCHANGED,
+    RunPage,
+    RunRow,
+)
 
 
 class HostedCode(NamedTuple):
@@ -37,6 +44,7 @@ class HostedCode(NamedTuple):
     - `workflows`: the methods that start runs.
     - `interrupt_turn`, `interrupt_step`: are told of each turn and attempt that has begun, and
       whose outcome is not wanted.
+    - `report_unread`: see `Notices.unread_signals`.
     """
 
     methods: Collection[str] = ()
@@ -44,6 +52,7 @@ class HostedCode(NamedTuple):
     workflows: Container[str] = ()
     interrupt_turn: Callable[[Turn], None] = lambda _: None
     interrupt_step: Callable[[Attempt], None] = lambda _: None
+    report_unread: Callable[[str, str, list[str]], None] = lambda *_: None
 
 
 class ActiveTimer(NamedTuple):
@@ -65,6 +74,8 @@ class RunUpdate(NamedTuple):
     entries: Sequence[bytes] = ()
     output: Sequence[bytes] = ()
     spent_keys: Sequence[tuple[str, str]] = ()
+    unread: int = UNCHANGED
+    recorded: Sequence[Attempt] = ()
     begin: Sequence[Attempt] = ()
     stop: Sequence[Attempt] = ()
     is_put_off: bool = False
@@ -187,16 +198,19 @@ class Stream:
 @dataclass(slots=True, eq=False)
 class ActiveRun:
     """The run that occupies an actor. It `is_nested` if another actor's method has called it. Its
-    `mail` and `events` wait for activations, and its `journal` for the one that replays it."""
+    `mail` and `events` wait for activations, and its `journal` for the one that replays it. It has
+    the outcomes of attempts as `unrecorded` until an activation has put them into the journal."""
 
     id: str
     method: str = ""
     is_nested: bool = False
     is_paused: bool = False
+    is_retried: bool = False  # and has not been replayed since
     journal: RunPage | None = None
     mail: deque[Turn] = field(default_factory=deque)
     events: deque[Event] = field(default_factory=deque)
     attempts: dict[Attempt, None] = field(default_factory=dict)
+    unrecorded: dict[Attempt, Entry] = field(default_factory=dict)
 
 
 @dataclass(slots=True, eq=False)
@@ -322,6 +336,7 @@ class Turn:
     task: Any = None  # that of its coroutine
     run: ActiveRun | None = None  # of an activation
     entry: Entry | None = None  # that its message brings to that run
+    signals: tuple[Turn, ...] = ()  # the further messages that it brings to that run
     journal: RunPage | None = None  # of the run that it starts or replays
     early_mail: tuple[Turn, ...] = ()  # the signals for the run that it starts
 
@@ -354,6 +369,14 @@ class Turn:
         assert self.kind is TurnKind.ACTIVATION, self.kind
         self.kind = TurnKind.RUN_MESSAGE
         self.run = None
+
+    def untaken(self, update: RunUpdate) -> dict[Turn, None]:
+        """The messages of an activation that its run is to get again."""
+        if update.is_put_off or update.state == PAUSED:
+            messages = self, *self.signals
+        else:
+            messages = (self,) if update.state == CONTINUED else ()  # see `Activations._continued`
+        return {each: None for each in messages if each.entry is not None}
 
     @property
     def is_call(self) -> bool:

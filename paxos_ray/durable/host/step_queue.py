@@ -5,13 +5,15 @@ from __future__ import annotations
 
 from collections import deque
 from collections.abc import Callable, Iterable, Mapping
+from functools import partial
 from math import inf
 from typing import Final
 
 from paxos_ray.durable.host.handover import Handover
 from paxos_ray.durable.host.slots import ActiveRun, Actor, Slot
-from paxos_ray.durable.workflows.journal import FAILED_ATTEMPT, OUTPUT, Entry
-from paxos_ray.durable.workflows.steps import Attempt, Event, error_entry
+from paxos_ray.durable.host.stopped_attempts import StoppedAttempts
+from paxos_ray.durable.workflows.journal import FAILED_ATTEMPT, OUTPUT, STARTED, Entry
+from paxos_ray.durable.workflows.steps import Attempt, Event, error_entry, late_entry
 from paxos_ray.wire.errors import TimedOut
 
 MAX_STEP_THREADS: Final = 1_000
@@ -20,18 +22,20 @@ MAX_STEP_THREADS: Final = 1_000
 
 class StepQueue:
     """Take attempts with `next`, and call their functions in a thread. Then call `finish`, and if
-    there is something to await, later `report`. `advance` is told of each actor with an event, and
-    `interrupt` of each attempt that has begun, and whose outcome is not wanted."""
+    there is something to await, later `report`. `advance` is told of each actor with an event. For
+    `interrupt` and `note` see `StoppedAttempts`."""
 
     def __init__(
         self,
         advance: Callable[[Actor], None],
         handovers: Mapping[Slot, Handover],
         interrupt: Callable[[Attempt], None],
+        note: Callable[..., None],
     ) -> None:
         self._advance = advance
         self._handovers = handovers
-        self._interrupt = interrupt
+        self._note = note
+        self.stopped = StoppedAttempts(note, interrupt, self.add, advance)
         self.now = 0.0
         self.is_island_full = False
         self.running: dict[Attempt, None] = {}
@@ -62,10 +66,16 @@ class StepQueue:
         while self.startable:
             queue = self._brief or self._blocking
             attempt = queue.popleft()
+            self._in_threads.discard(attempt)  # see `_note_start`
             if attempt.is_over:  # it was stopped while it waited
                 continue
             if self._must_wait(attempt):
                 self.held.append(attempt)
+                continue
+            if self.stopped.hold(attempt):
+                continue
+            if attempt.step.notes_start:
+                self._note_start(attempt)
                 continue
             attempt.began = self.now
             self.running[attempt] = None
@@ -86,26 +96,32 @@ class StepQueue:
 
     def report(self, attempt: Attempt, entry: Entry) -> None:
         """Give a run the outcome of an attempt, or a part of its output."""
-        if attempt.is_over:  # its thread has not noticed that it was stopped, or has timed out
+        if attempt.is_over:  # it was stopped, or has timed out
+            if entry.kind != OUTPUT:
+                self.stopped.end(attempt, entry)
             return
-        attempt.actor.run.events.append(Event(entry, attempt))
+        run = attempt.actor.run
+        run.events.append(Event(entry, attempt))
         if entry.kind != OUTPUT:
+            run.unrecorded[attempt] = entry
             self._remove(attempt)
         self._advance(attempt.actor)
 
-    def stop(self, attempt: Attempt) -> None:
-        """The outcome of an attempt is not wanted."""
+    def stop(self, run: ActiveRun, attempt: Attempt) -> None:
+        """The method does not want the outcome of an attempt."""
         if not attempt.is_over:
             has_begun = attempt in self.running
             self._remove(attempt)
             if has_begun:
-                self._interrupt(attempt)
+                self.stopped.add(attempt, self.now)
+        elif (outcome := run.unrecorded.pop(attempt, None)) is not None:
+            self._note(attempt, late_entry(outcome))
 
     def stop_all(self, run: ActiveRun, continues: bool) -> None:
         """Stop the attempts of a run. If it `continues`, a replay begins them again."""
-        for attempt in list(run.attempts):
+        for attempt in (*run.unrecorded, *run.attempts):
             attempt.is_replaced = continues
-            self.stop(attempt)
+            self.stop(run, attempt)
 
     def restart(self, run: ActiveRun, name: str) -> int:
         """Returns the number of running steps with this name or key. If that is 1, the step gets
@@ -118,8 +134,7 @@ class StepQueue:
             entry = Entry(
                 FAILED_ATTEMPT, attempt.step.key, error="it was restarted", is_restart=True
             )
-            self.report(attempt, entry)
-            self._interrupt(attempt)
+            self._fail(attempt, entry)
         return len(chosen)
 
     def tick(self, now: float) -> None:
@@ -128,8 +143,8 @@ class StepQueue:
         for attempt in late:
             limit_s = attempt.step.options.timeout_s
             error = TimedOut(f"the step {attempt.method} was cancelled after {limit_s:g} s")
-            self.report(attempt, error_entry(attempt.step, error))
-            self._interrupt(attempt)
+            self._fail(attempt, error_entry(attempt.step, error))
+        self.stopped.tick(now)
         held = [each for each in self.held if not each.is_over]
         self.held = []
         for attempt in held:
@@ -137,6 +152,20 @@ class StepQueue:
                 self.held.append(attempt)
             else:
                 self.add([attempt])
+
+    def _fail(self, attempt: Attempt, entry: Entry) -> None:
+        """Stop an attempt that runs, and give its run this entry in place of its outcome."""
+        run = attempt.actor.run
+        self.stop(run, attempt)
+        run.events.append(Event(entry, attempt))
+        self._advance(attempt.actor)
+
+    def _note_start(self, attempt: Attempt) -> None:
+        """If it kills the host, the journal must say that it ran. It keeps its place meanwhile."""
+        attempt.step.notes_start = False
+        if attempt.step.target.blocks:
+            self._in_threads.add(attempt)
+        self._note(attempt, Entry(STARTED), partial(self._brief.append, attempt))
 
     def _must_wait(self, attempt: Attempt) -> bool:
         """A leaving slot begins a step only if the turns or steps that it waits for may need it."""
@@ -152,8 +181,9 @@ class StepQueue:
     def _remove(self, attempt: Attempt) -> None:
         attempt.is_over = True
         actor = attempt.actor
-        for attempts in (actor.run.attempts, actor.slot.steps, self.running, self._limited):
-            attempts.pop(attempt, None)
         if attempt in self._in_threads:  # nothing can end its thread, so that leaves the limit
             self._in_threads.remove(attempt)
-            self.abandoned.add(attempt)
+            if attempt in self.running:
+                self.abandoned.add(attempt)
+        for attempts in (actor.run.attempts, actor.slot.steps, self.running, self._limited):
+            attempts.pop(attempt, None)

@@ -244,7 +244,8 @@ class StoreClient:
         items = [row for _, batch in taken for rows in batch.items.values() for row in rows]
         runs = [row for _, batch in taken for row in batch.runs]
         if items or runs:
-            return self._name, "actors.commit_with_items", (commit, plain(items), plain(runs))
+            plain_runs = [row.plain() for row in runs]
+            return self._name, "actors.commit_with_items", (commit, plain(items), plain_runs)
         return self._name, "actors.commit", commit
 
     def _commit_of(self, taken: list[tuple[Slot, Batch]]) -> Commit:

@@ -93,7 +93,7 @@ class Turns:
         """The calls of other actors' methods that wait in a queue."""
         self.handovers: dict[Slot, Handover] = {}
         """The slots that are assigned to another host."""
-        self.runs = Runs(self, store, code.interrupt_step)
+        self.runs = Runs(self, store, code)
         self.failing: dict[Actor, float] = {}
         """The actors whose first message has failed, and since when."""
         self.abandoned: set[Turn] = set()

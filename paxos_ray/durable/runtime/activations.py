@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import asyncio
+import pickle
 import secrets
 import threading
 import weakref
@@ -20,15 +21,25 @@ from paxos_ray.durable.protocol import NO_RESULT, encode_run_id
 from paxos_ray.durable.runtime.interfaces import WorkflowClass, WorkflowRunner
 from paxos_ray.durable.runtime.misuse import encode_raised, for_user
 from paxos_ray.durable.runtime.storing import CACHE_SHARE, Instance
+from paxos_ray.durable.values import MESSAGE_BYTES
 from paxos_ray.durable.workflow_contexts import RunContext
 from paxos_ray.durable.workflows import journal
-from paxos_ray.durable.workflows.execution import POLLING, Effects, Execution, Misfit
-from paxos_ray.durable.workflows.journal import MAX_JOURNAL_BYTES, Entry, History
-from paxos_ray.machines.actors.run_rows import CANCELLED, COMPLETED, FAILED, RUNNING, WAITING
+from paxos_ray.durable.workflows.execution import POLLING, ContinueAsNew, Effects, Execution, Misfit
+from paxos_ray.durable.workflows.history import History
+from paxos_ray.durable.workflows.journal import MAX_JOURNAL_BYTES, Entry
+from paxos_ray.machines.actors.run_rows import (
+    CANCELLED,
+    COMPLETED,
+    CONTINUED,
+    FAILED,
+    RUNNING,
+    WAITING,
+)
 from paxos_ray.machines.classes.results import failure_of, raised
 from paxos_ray.machines.context import current_context
 from paxos_ray.machines.errors import NestedCall, TooLarge, format_error
 from paxos_ray.machines.level import Feature
+from paxos_ray.wire.errors import UpgradeNeeded
 
 RUN_BYTES: Final = 12_000
 """The memory of a run that waits. Its journal counts, too: the method may have kept all results."""
@@ -133,7 +144,7 @@ class Activations:
         except BaseException as error:  # noqa: BLE001 - the turn must end in any case
             why = str(error) if type(error) is Misfit else format_error(error)
             why = why[:_MAX_NOTE_LENGTH]
-            if turn.journal and Entry.unpack(turn.journal.rows[-1]).kind == journal.RETRY:
+            if turn.journal and journal.ends_with_retry(turn.journal.rows):
                 why = f"it cannot be retried with this code and this state of its actor: {why}"
                 return Outcome(NO_RESULT, run=RunUpdate(FAILED, why))
             return paused(why)
@@ -150,7 +161,11 @@ class Activations:
         state, as each replay will."""
         if outcome.error is not None or outcome.state == b"":
             return outcome
-        entry = Entry(journal.RETRY) if turn.is_retry else self._start_entry(turn.payload)
+        if turn.is_retry:
+            _, options = pickle.loads(turn.payload)
+            entry = Entry(journal.RETRY, options.get("from_step", ""))
+        else:
+            entry = self._start_entry(turn.payload)
         packed = entry._replace(time_ms=self._runner.now_ms()).pack()
         update = RunUpdate(RUNNING, entries=[packed])
         return outcome._replace(reply=encode_run_id(turn.actor.key, turn.run_id), run=update)
@@ -175,7 +190,8 @@ class Activations:
             self._replay(turn)
         loaded: LoadedRun = turn.instance.loaded
         with loaded.active(turn):
-            effects = loaded.execution.activate(turn.entry, turn.run.events, self._runner.now_ms())
+            mail = [each.entry for each in (turn, *turn.signals) if each.entry is not None]
+            effects = loaded.execution.activate(mail, turn.run.events, self._runner.now_ms())
             loaded.size += effects.size - sum(each.size for each in effects.messages)
             turn.item_bytes = min(RUN_BYTES + loaded.size, self._most_bytes)
             try:
@@ -183,7 +199,18 @@ class Activations:
                 outcome = self._outcome(turn, loaded)
             except BaseException as error:  # noqa: BLE001 - the run's callers get it
                 outcome = self._failed(turn, loaded, error)
-        return _with_effects(outcome, effects)
+        return self._with_unread(turn, loaded.execution, _with_effects(outcome, effects))
+
+    def _with_unread(self, turn: Turn, execution: Execution, outcome: Outcome) -> Outcome:
+        """Tell the store how many signals are unread: rule "signals accounted for"."""
+        assert outcome.run is not None
+        if not execution.inbox.total or self._runner.level() < Feature.JOURNALS_2:
+            return outcome
+        unread = execution.inbox.count_unread()
+        if unread and outcome.run.state in (COMPLETED, CANCELLED):
+            names = [signal.name for signal in execution.inbox.unread()]
+            self._runner.report_unread(turn.actor.key, turn.run_id, names)
+        return outcome._replace(run=outcome.run._replace(unread=unread))
 
     def _replay(self, turn: Turn) -> None:
         assert turn.journal is not None
@@ -204,6 +231,8 @@ class Activations:
         """Raises the error with which the run ends."""
         execution = loaded.execution
         if execution.main is not None and execution.main.done():
+            if (arguments := _next_arguments(execution.main)) is not None:
+                return self._continued(turn, loaded, arguments)
             update = RunUpdate(COMPLETED, reply=self._runner.pack_result(execution.main.result()))
             if loaded.context.deletes:
                 return Outcome(NO_RESULT, state=b"", run=update)
@@ -214,7 +243,7 @@ class Activations:
         if loaded.size > MAX_JOURNAL_BYTES:
             raise TooLarge(
                 f"the journal and the output of the run exceed {MAX_JOURNAL_BYTES >> 20} MiB. Let "
-                "steps return keys of a large_map, or let the method start another run and return"
+                "steps return keys of a large_map, or call context().continue_as_new in time"
             )
         if execution.loop.is_spinning:
             raise NestedCall(POLLING)
@@ -229,21 +258,59 @@ class Activations:
         state = RUNNING if execution.under_way else WAITING
         return Outcome(NO_RESULT, run=RunUpdate(state, waits_for, wake_ms=execution.wake_ms))
 
+    def _continued(self, turn: Turn, loaded: LoadedRun, arguments: bytes) -> Outcome:
+        """Store the actor, and begin another journal. Raises `TooLarge`, `UpgradeNeeded`."""
+        execution = loaded.execution
+        if self._runner.level() < Feature.JOURNALS_2:
+            raise UpgradeNeeded("continue_as_new needs a newer paxos_ray: renew the island")
+        start = self._start_entry(arguments)._replace(number=execution.continuations + 1)
+        entries = [start._replace(time_ms=execution.loop.now_ms).pack()]
+        for signal in execution.inbox.unread():
+            kept = Entry(signal.kind, signal.name, signal.payload, time_ms=signal.time_ms)
+            entries.append(kept._replace(is_batched=True).pack())
+        if sum(map(len, entries[1:])) > 2 * MESSAGE_BYTES:
+            raise TooLarge(
+                "a run can continue as new with 8 MiB of unread signals: receive more of them first"
+            )
+        outcome = self._runner.states.outcome(
+            turn, loaded.instance, loaded.context, reply=NO_RESULT, before=None
+        )
+        # If the method has ended before it got a cancellation, that one stays for the next.
+        is_cancellation = turn.entry is not None and turn.entry.kind == journal.CANCEL
+        if execution.is_cancelled or not is_cancellation:
+            turn.entry = None
+        return outcome._replace(run=RunUpdate(CONTINUED, entries=entries))
+
     def _failed(self, turn: Turn, loaded: LoadedRun, error: BaseException) -> Outcome:
         if isinstance(error, asyncio.CancelledError) and loaded.execution.is_cancelled:
             return Outcome(NO_RESULT, run=RunUpdate(CANCELLED, "it was cancelled"))
+        if key := loaded.execution.futile_retry:
+            error.add_note(
+                "The retry has run no step. The method had gone on after the error of the step "
+                f"{journal.name_in(key)}, as in `finally` or `except`, so that error stays. To go "
+                f"back to that step, call retry(from_step={key!r})"
+            )
         reply = raised(for_user(error, loaded.instance.object))
         text = failure_of(reply)
         return Outcome(NO_RESULT, text, run=RunUpdate(FAILED, text, encode_raised(reply)))
+
+
+def _next_arguments(main: asyncio.Task[Any]) -> bytes | None:
+    """The arguments of `continue_as_new`, if that alone has ended a method."""
+    error = None if main.cancelled() else main.exception()
+    while isinstance(error, BaseExceptionGroup) and len(error.exceptions) == 1:  # a task group's
+        (error,) = error.exceptions
+    return error.arguments if isinstance(error, ContinueAsNew) else None
 
 
 def _with_effects(outcome: Outcome, effects: Effects) -> Outcome:
     assert outcome.run is not None
     update = outcome.run._replace(
         steps=effects.steps,
-        entries=effects.entries,
+        entries=outcome.run.entries or effects.entries,  # a continuation has a new journal
         output=effects.output,
         spent_keys=effects.spent_keys,
+        recorded=effects.recorded,
         begin=effects.begin,
         stop=effects.stop,
     )

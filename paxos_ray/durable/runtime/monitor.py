@@ -104,7 +104,7 @@ def _stall_by_step(host: Host) -> str:
             step = next(iter(slot.steps))
             return (
                 f"a slot moves to another host when the step {step.method} of the run "
-                f"{step.actor.run.id!r} of {decode_key(step.actor.key)!r} has ended, or has run "
+                f"{step.run_id!r} of {decode_key(step.actor.key)!r} has ended, or has run "
                 "for drain_s. If that hangs, use `paxos-ray runs restart-step` or `runs cancel`"
             )
     return ""

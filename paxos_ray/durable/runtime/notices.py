@@ -4,6 +4,7 @@ from __future__ import annotations
 
 import logging
 from contextlib import suppress
+from itertools import islice
 from typing import Final
 
 from paxos_ray.client import feature_level
@@ -33,7 +34,7 @@ class Notices:
         self._name = name
         self._version = version
         self._logged: dict[str, object] = {}
-        self._failures: set[tuple[str, type]] = set()
+        self._failures: set[object] = set()
         self._next_failures = Deadline(0)
 
     def warn(self, text: str) -> None:
@@ -56,13 +57,26 @@ class Notices:
         unheard = self._client.link.hosts.unheard_errors
         if unheard is not None:
             unheard.append(f"{text}: {error}")
+        self._log_few((turn.method, kind), f"{text}: {error}")
+
+    def unread_signals(self, key: str, run_id: str, names: list[str]) -> None:
+        """Report that a run has ended before it has taken these signals. Of many such runs, only a
+        few are logged."""
+        listed = ", ".join(map(repr, islice(dict.fromkeys(names), 5)))
+        self._log_few(
+            "unread signals",
+            f"the run {run_id!r} of {self._name}[{decode_key(key)!r}] has ended with unread "
+            f"signals: {listed}. Its history has them. To pass them on, use continue_as_new",
+        )
+
+    def _log_few(self, kind: object, text: str) -> None:
         if self._next_failures.expired:
             self._next_failures = Deadline(_FAILURES_S)
             self._failures = set()
-        if (turn.method, kind) not in self._failures:
-            self._failures.add((turn.method, kind))
+        if kind not in self._failures:
+            self._failures.add(kind)
             with suppress(Exception):  # users can add filters and handlers
-                log.warning("%s", escaped_lines(f"{text}: {error}"))
+                log.warning("%s", escaped_lines(text))
 
     def alarm(self, text: str) -> None:
         """Warn, and wait until the island's status has the text. It never raises."""

@@ -97,6 +97,7 @@ class Runner:
         self._on_failed_migration = on_failed_migration
         self._deployment = deployment
         self.read_items = read_items
+        self.report_unread = self._notices.unread_signals
         self.states = StateWriter(client, self.code, deployment, full, self.warn)
         self._loops = Loops()
         # the loops that actors keep between their turns

@@ -177,6 +177,7 @@ class HostService:
             workflows=self._runner.code.workflows,
             interrupt_turn=self._runner.interrupt,
             interrupt_step=self._steps.interrupt,
+            report_unread=self._runner.report_unread,
         )
 
     def _run_turn(self, turn: Turn) -> Outcome:

@@ -10,11 +10,13 @@ import threading
 from collections.abc import Callable
 from contextlib import suppress
 from functools import partial
-from typing import Any
+from typing import Any, Final, NamedTuple
 
 from paxos_ray.client.client import Client
 from paxos_ray.client.home import AtHome
+from paxos_ray.client.response import Response
 from paxos_ray.durable.collections.owner import current_collections
+from paxos_ray.durable.handles import ActorMethod
 from paxos_ray.durable.invocation import DetachedInvocation
 from paxos_ray.durable.runtime.loops import discard
 from paxos_ray.durable.runtime.misuse import for_user
@@ -32,6 +34,13 @@ from paxos_ray.machines.classes.results import failure_of, raised
 from paxos_ray.machines.context import current_context
 from paxos_ray.machines.errors import DoNotRetry, OperationFailed, TooLarge, format_error
 
+_KILL_S: Final = 5.0  # how long Ray may take to kill a task
+
+
+class _Awaiting(NamedTuple):
+    task: asyncio.Task[None]
+    awaitable: Any
+
 
 class StepRunner:
     """For the actors of `runner`. `report` is as `StepQueue.report`, for any thread."""
@@ -48,14 +57,14 @@ class StepRunner:
 
     def run(self, attempt: Attempt) -> Entry | None:
         """Begin an attempt. Returns its outcome, or None if that will be reported."""
-        return attempt.step.variables.copy().run(self._run, attempt)
+        entry = attempt.step.variables.copy().run(self._run, attempt)
+        return entry and self._timed(attempt, entry)
 
     def interrupt(self, attempt: Attempt) -> None:
-        """Cancel what an attempt awaits. For any thread."""
-        task = attempt.task  # the shared loop may clear it at any moment
-        if task is not None:
+        """An attempt is stopped, or abandoned. For any thread."""
+        if self._loop is not None:
             with suppress(RuntimeError):  # the loop is closed
-                task.get_loop().call_soon_threadsafe(task.cancel)
+                self._loop.call_soon_threadsafe(self._cancel, attempt)
 
     def close(self) -> None:
         """End the event loop, with its steps."""
@@ -78,9 +87,10 @@ class StepRunner:
         """Replace the variables of the workflow's method by those of the step."""
         outer = current_context.get()
         step = attempt.step
-        invocation = DetachedInvocation(
-            attempt.actor.key, id=f"{outer.call_id} {step.key}", attempts=step.failures
-        )
+        id = f"{outer.call_id} {step.key}"
+        if step.redone:  # its work may have been undone, so it must not count as a repetition
+            id += f" {step.redone}"
+        invocation = DetachedInvocation(attempt.actor.key, id, attempts=step.failures)
         attempt.context = StepContext(self._runner, invocation, outer.run_id, attempt, self._emit)
         current_context.set(attempt.context)
         current_step.set(attempt.context)
@@ -90,21 +100,38 @@ class StepRunner:
         decimal.setcontext(decimal.getcontext().copy())
 
     async def _await(self, attempt: Attempt, awaitable: Any) -> None:
-        task = asyncio.current_task()
-        attempt.task = task
+        task: Any = asyncio.current_task()
+        attempt.task = _Awaiting(task, awaitable)
+        attempt.is_ray_task = self._client.link.hosts.is_task(awaitable)
         try:
             # If it was stopped before it had a task, `interrupt` has found nothing to cancel.
-            if attempt.is_over and task is not None:
-                task.cancel()
+            if attempt.is_over:
+                self._cancel(attempt)
             entry = self._success(attempt, await awaitable)
         except BaseException as error:  # noqa: BLE001 - the method gets it, whatever it is
-            if attempt.is_over:
-                self._client.link.hosts.cancel_task(awaitable)
-                return
+            if attempt.is_over and attempt.is_ray_task:
+                attempt.has_noticed = True
             entry = self._failure(attempt, error)
         finally:
             attempt.task = None
-        self._report(attempt, entry)
+        self._report(attempt, self._timed(attempt, entry))
+
+    def _cancel(self, attempt: Attempt) -> None:
+        """Cancel the work of an attempt if that is possible, and else wait for it. In the loop."""
+        if attempt.task is None:
+            return
+        task, awaitable = attempt.task
+        if attempt.is_ray_task:
+            self._client.link.hosts.cancel_task(awaitable, force=attempt.is_abandoned)
+            if attempt.is_abandoned:  # the method of a Ray actor cannot be killed
+                task.get_loop().call_later(_KILL_S, task.cancel)
+        elif attempt.is_abandoned or not _is_plain_call(attempt, awaitable):
+            attempt.has_noticed = True
+            task.cancel()
+
+    def _timed(self, attempt: Attempt, entry: Entry) -> Entry:
+        """No activation gives a late outcome its time."""
+        return entry._replace(time_ms=self._runner.now_ms()) if attempt.is_over else entry
 
     def _emit(self, attempt: Attempt, payload: bytes) -> None:
         self._report(attempt, Entry(OUTPUT, payload=payload))
@@ -152,6 +179,14 @@ def _call(call: Any) -> Any:
         if getattr(function, "__func__", None) is Run.result and not call.args:
             return _result_of(function.__self__)
     return call()
+
+
+def _is_plain_call(attempt: Attempt, awaitable: Any) -> bool:
+    """Whether an attempt waits for a call of a handle, which is applied in any case. The call of a
+    workflow does not count: its run may take days, and has its own journal."""
+    function = getattr(attempt.step.call, "func", None)
+    is_workflow = isinstance(function, ActorMethod) and function._is_workflow  # noqa: SLF001
+    return isinstance(awaitable, Response) and not is_workflow
 
 
 async def _result_of(run: Run[Any]) -> Any:

@@ -14,5 +14,12 @@ again from its first line, and gets the same entries. These rules make that a co
 - *Step identity.* A step is known by its name, its plain arguments, and how often these have
   occurred.
 
+These rules hold where something ends while another thing depends on it:
+
+- *Signals accounted for.* A signal is received, passed on to a continuation, or reported as unread.
+- *Late outcomes.* An attempt that has begun is followed to its end, and a retry uses its result.
+- *Cleanup waits.* After a cancellation or an error, steps wait for the attempts that it has
+  stopped.
+
 An *activation* is an ordinary short turn of the actor, in which the method gets new entries.
 """

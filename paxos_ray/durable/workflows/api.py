@@ -33,8 +33,8 @@ def workflow(method: F) -> F:
 
     As in any `asyncio` program, nothing waits for a task that you do not await, and the end of the
     run cancels it. Use a task group instead of `gather` if each branch must clean up. Cancel a task
-    that still waits in `receive`, or it takes the next signal. Close an async generator with
-    `contextlib.aclosing`, or its `finally` block has no effect.
+    that `asyncio.wait` has left in `receive`: if it takes a signal, that one stays unread. Close an
+    async generator with `contextlib.aclosing`, or its `finally` block has no effect.
 
     `finally` blocks also run when a host drops a waiting run from its memory. Their steps and
     messages then have no effect, and `context().is_replaying` is true."""
@@ -121,6 +121,7 @@ class StepCaller:
         max_pause_s: Duration | None = None,
         key: str | None = None,
         idempotency_keys: bool | None = None,
+        grace_s: Duration | None = None,
     ) -> StepCaller:
         """A `step` with other options. Raises `InvalidArgument`.
 
@@ -130,8 +131,15 @@ class StepCaller:
           further one, up to `max_pause_s`, by default a minute.
         - `key`: a replay knows the step by this string, instead of by its name and its arguments.
         - `idempotency_keys`: whether its calls of handles get keys by themselves, as by default.
+        - `grace_s`: how long a cancelled attempt is waited for, by default 30 s. Then it is
+          abandoned, and a Ray task is killed.
         """
-        times = {"timeout_s": timeout_s, "pause_s": pause_s, "max_pause_s": max_pause_s}
+        times = {
+            "timeout_s": timeout_s,
+            "pause_s": pause_s,
+            "max_pause_s": max_pause_s,
+            "grace_s": grace_s,
+        }
         changed: dict[str, Any] = {
             name: seconds(name, value) for name, value in times.items() if value is not None
         }

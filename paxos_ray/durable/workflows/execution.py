@@ -4,8 +4,9 @@ from __future__ import annotations
 
 import asyncio
 import logging
-from collections import Counter, defaultdict, deque
-from collections.abc import Callable, Coroutine
+from collections import Counter, deque
+from collections.abc import Callable, Coroutine, Sequence
+from contextlib import suppress
 from contextvars import ContextVar, copy_context
 from dataclasses import dataclass, field
 from itertools import islice
@@ -15,7 +16,9 @@ from paxos_ray.durable.effects import Outgoing
 from paxos_ray.durable.protocol import BATCH_BYTES
 from paxos_ray.durable.values import MESSAGE_BYTES
 from paxos_ray.durable.workflows import journal
-from paxos_ray.durable.workflows.journal import EMITTED, Entry, History, OutputRow, name_in
+from paxos_ray.durable.workflows.history import History
+from paxos_ray.durable.workflows.inbox import Inbox
+from paxos_ray.durable.workflows.journal import EMITTED, Entry, OutputRow, name_in
 from paxos_ray.durable.workflows.loop import RunLoop
 from paxos_ray.durable.workflows.steps import (
     Attempt,
@@ -47,6 +50,14 @@ class Misfit(Exception):
     """A replay does not fit its journal."""
 
 
+class ContinueAsNew(BaseException):
+    """Ends a method that is to be called again with these pickled `arguments`."""
+
+    def __init__(self, arguments: bytes) -> None:
+        super().__init__("continue_as_new has an effect only if this leaves the workflow's method")
+        self.arguments = arguments
+
+
 class Workflow(Protocol):
     """The user's side of a run."""
 
@@ -60,11 +71,13 @@ class Workflow(Protocol):
 @dataclass(slots=True)
 class Effects:
     """What an activation adds to its commit, which has `size` bytes and this many completed
-    `steps`; and the attempts to `begin` after that, and to `stop`."""
+    `steps`; the attempts whose outcomes it has `recorded`; and those to `begin` after the commit,
+    and to `stop`."""
 
     entries: list[bytes] = field(default_factory=list)
     output: list[bytes] = field(default_factory=list)
     messages: list[Outgoing] = field(default_factory=list)
+    recorded: list[Attempt] = field(default_factory=list)
     begin: list[Attempt] = field(default_factory=list)
     stop: list[Attempt] = field(default_factory=list)
     spent_keys: list[tuple[str, str]] = field(default_factory=list)
@@ -86,20 +99,27 @@ class Execution:
         self.version = version
         """That of its journal: see `journal.VERSION`."""
         self.loop = RunLoop(int(random_hex[:12], 16), self._report)
+        self.continuations = start.number
+        """How often the run has continued as new."""
+        self.inbox = Inbox(self.loop, version)
         self.main: asyncio.Task[Any] | None = None
         self.is_replaying = False
         self.is_closed = False
         self.is_cancelled = False
         self.under_way = 0
         """The number of attempts that have no outcome yet."""
+        self.futile_retry = ""
+        """The key of a step whose recorded error the method has got again, if a retry has ended
+        without running any step."""
         self._steps: dict[str, Step] = {}  # by key, those that the method waits for
         self._due = DueSteps()
         self._occurrences: Counter[str] = Counter()  # how often each identity was asked for
-        self._signals: defaultdict[str, asyncio.Queue[Entry]] = defaultdict(asyncio.Queue)
-        self._receivers: dict[str, list[int]] = {}  # by signal, since when each has waited
+        self._attempts: Counter[str] = Counter()  # see `History`
+        self._redone: Counter[str] = Counter()
         self._patches: dict[str, bool] = {}
         self._with_output: set[str] = set()  # the steps whose last attempt has emitted something
         self._effects = Effects()
+        self._kind = ""  # of the present entry
         # what the method has done in response to the present entry
         self._stopped: list[str] = []
         self._sent: list[tuple[str, Outgoing | bytes]] = []
@@ -120,7 +140,7 @@ class Execution:
     @property
     def waits_for(self) -> str:
         """Says what the method waits for; empty if nothing could ever let it go on."""
-        waits = [f"the signal {name!r}" for name in islice(self._receivers, 3)]
+        waits = [f"the signal {name!r}" for name in self.inbox.awaited(3)]
         if (step := self._due.first()) is not None:
             waits.append(f"the next attempt at {step.target.name}")
         elif self._steps:
@@ -135,33 +155,51 @@ class Execution:
         """Bring the method to the end of its journal. Raises `Misfit`."""
         self._patches = dict.fromkeys(history.patches, True)
         self._with_output = history.with_output
+        self._attempts = history.attempts.copy()
+        self._redone = history.redone
         self.is_replaying = True
         self._replay_entries(history)
         self._check_unfinished_steps(history)
         self._check_new_steps(history)
         self.is_replaying = False
-        for step in self._steps.values():
-            self._due.add(step)
         if self.main is None:
-            self._record(Entry(journal.BEGIN), now_ms)
             return
+        if self.has_ended and history.entries[-1].kind == journal.RETRY:
+            errors = (each.name for each in reversed(history.entries) if each.kind == journal.ERROR)
+            self.futile_retry = next(errors, "")
+        late = self._late_results(history)
+        for key, step in self._steps.items():
+            if key not in late:
+                self._due.add(step)
         # Messages leave and attempts begin only with an entry: rule "resumed steps".
         is_any_step_due = any(not step.due_ms for step in self._steps.values())
         if self._sent or history.unfinished or is_any_step_due:
             self._record(Entry(journal.RESUME), now_ms)
+        for key, result in late.items():
+            if key in self._steps and not self.has_ended:
+                self._effects.steps += 1
+                self._record(result, now_ms)
 
-    def activate(self, mail: Entry | None, events: deque[Event], now_ms: int) -> Effects:
-        """Give the method as many of the `events` as fit into a commit, and a message. Another
-        thread may add events meanwhile."""
-        if mail is not None and mail.kind == journal.SIGNAL and not self.has_ended:
-            self._take_mail(mail, now_ms)  # first, so that a retry has it if an event fails the run
-            mail = None
+    def activate(self, mail: Sequence[Entry], events: deque[Event], now_ms: int) -> Effects:
+        """Give the method as many of the `events` as fit into a commit, and its `mail`: signals, or
+        one other message. Another thread may add events meanwhile."""
+        signals = [entry for entry in mail if entry.kind == journal.SIGNAL]
+        is_batched = self.version >= 2
+        if self.main is None and not is_batched:
+            self._record(Entry(journal.BEGIN), now_ms)
+        # Signals come first, so that a retry has them if an event fails the run. The method sees
+        # all of them at once, also in its first line.
+        for entry in signals:
+            has_more = self.main is None or entry is not signals[-1]
+            self._take_signal(entry._replace(is_batched=is_batched and has_more), now_ms)
+        if self.main is None:
+            self._record(Entry(journal.BEGIN), now_ms)
         for _ in range(len(events)):
             if self.has_ended or self.loop.is_spinning or self._effects.size >= BATCH_BYTES:
                 break
             self._take_event(events.popleft(), now_ms)
-        if mail is not None and not self.has_ended:
-            self._take_mail(mail, now_ms)
+        if mail and not signals and not self.has_ended:
+            self._take_mail(mail[0], now_ms)
         effects = self._effects
         self._effects = Effects()
         return effects
@@ -181,12 +219,18 @@ class Execution:
         self.check_loop()
         if len(self._steps) >= MAX_OPEN_STEPS:
             raise TooLarge(f"a run can wait for {MAX_OPEN_STEPS:,} steps at once: use a semaphore")
+        if self.continuations:  # its output and its late outcomes must not be taken for another's
+            identity += f".{self.continuations}"
         # Equal steps are told apart by their order: rule "step identity".
         self._occurrences[identity] += 1
         key = f"{identity}:{self._occurrences[identity]}"
         future = self.loop.create_future()
         is_new = not self.is_replaying
         step = Step(key, call, target, options, copy_context(), future, is_new)
+        if self._attempts:
+            step.begun = self._attempts.pop(key, 0)
+            step.redone = self._redone[key]
+            step.is_new &= not step.begun
         self._steps[key] = step
         if not self.is_replaying:
             self._due.add(step)
@@ -198,24 +242,25 @@ class Execution:
             if cancelled_step is not None and not self.is_replaying:
                 self._stopped.append(key)
                 if step.attempt is not None:
+                    step.attempt.is_cleaned_up = self._is_cleaning_up
                     self._effects.stop.append(step.attempt)
                 self._end_attempt(step)
         if error is not None:
             raise error
         return result
 
-    async def receive(self, name: str) -> Any:
-        """Wait for the next signal of this name."""
+    async def receive(self, name: str, is_whole_task: bool) -> Any:
+        """See `Inbox.receive`."""
         self.check_loop()
-        since_ms = self.loop.now_ms
-        waiting = self._receivers.setdefault(name, [])
-        waiting.append(since_ms)
-        try:
-            return self._workflow.load(await self._signals[name].get())
-        finally:
-            waiting.remove(since_ms)
-            if not waiting:
-                del self._receivers[name]
+        return self._workflow.load(await self.inbox.receive(name, is_whole_task))
+
+    def receive_all(self, name: str) -> list[Any]:
+        """Take the signals of this name that have arrived; none if one cannot be loaded."""
+        self.check_loop()
+        values = list(map(self._workflow.load, self.inbox.arrived(name)))
+        for _ in values:
+            self.inbox.take(name)
+        return values
 
     def send(self, recipient: str, content: Outgoing | bytes) -> None:
         """Send a message, or emit a pickled value. Raises `TooLarge`."""
@@ -246,6 +291,12 @@ class Execution:
                 "paxos_ray.context() again"
             )
 
+    @property
+    def _is_cleaning_up(self) -> bool:
+        """Whether the method cancels steps because of an error or of the run's cancellation: rule
+        "cleanup waits". After a timeout or a race, it has chosen not to wait for them."""
+        return self._kind == journal.ERROR or (self.is_cancelled and self._kind != journal.TIMER)
+
     # -- entries --------------------------------------------------------------------------------
 
     def _take_event(self, event: Event, now_ms: int) -> None:
@@ -253,6 +304,8 @@ class Execution:
         step = attempt.step
         if step.attempt is not attempt:  # it was cancelled
             return
+        if entry.kind != journal.OUTPUT:
+            self._effects.recorded.append(attempt)
         if entry.kind == journal.OUTPUT:
             self._add_output(OutputRow(step.key, entry.payload))
             if step.key not in self._with_output:
@@ -276,11 +329,16 @@ class Execution:
                 entry = entry._replace(kept_keys=tuple(attempt.keys))
             self._record(entry, now_ms)
 
+    def _take_signal(self, entry: Entry, now_ms: int) -> None:
+        """After the method's end, it is still recorded: as unread, or for a retry."""
+        if self.has_ended:
+            entry = entry._replace(is_batched=True)
+        else:
+            entry = entry._replace(since_ms=self.inbox.awaited_since_ms(entry.name))
+        self._record(entry, now_ms)
+
     def _take_mail(self, entry: Entry, now_ms: int) -> None:
-        if entry.kind == journal.SIGNAL:
-            since_ms = min(self._receivers.get(entry.name, [0]))
-            self._record(entry._replace(since_ms=since_ms), now_ms)
-        elif entry.kind == journal.CANCEL and not self.is_cancelled:
+        if entry.kind == journal.CANCEL and not self.is_cancelled:
             self._record(entry, now_ms)
         elif entry.kind == journal.TIMER and 0 < self.wake_ms <= entry.due_ms:
             # The store's clock has reached that time, whatever the host's says.
@@ -305,12 +363,15 @@ class Execution:
             else:
                 effects.messages.append(content)
                 effects.size += _size_of(content)
+        if entry.number:  # the journal has this result already
+            entry = entry._replace(payload=b"")
         packed = entry._replace(
             time_ms=now_ms,
             began=began,
             stopped=tuple(self._stopped),
             sent=tuple([recipient for recipient, _ in self._sent]),
             patches=tuple(self._new_patches),
+            taken=self.inbox.newly_taken(),
         ).pack()
         self._stopped = []
         self._sent = []
@@ -327,6 +388,10 @@ class Execution:
             loop.postpone(max(entry.time_ms - loop.now_ms, 0))
         loop.now_ms = max(loop.now_ms, now_ms or entry.time_ms)
         self._sent_bytes = 0
+        self._kind = kind
+        if entry.is_batched:
+            self.inbox.add(entry)
+            return
         if kind in (journal.RESULT, journal.ERROR, journal.FAILED_ATTEMPT):
             self._apply_outcome(entry)
         elif kind in journal.FOR_THE_METHOD and self.has_ended:
@@ -338,10 +403,11 @@ class Execution:
         elif kind == journal.TIMER:
             loop.fire(entry.due_ms)
         elif kind == journal.SIGNAL:
-            self._signals[entry.name].put_nowait(entry)
+            self.inbox.add(entry)
         elif kind == journal.CANCEL and self.main is not None:
             self.is_cancelled = self.main.cancel()
         loop.run()
+        self.inbox.deliver(self.main)
 
     def _apply_outcome(self, entry: Entry) -> None:
         step = self._steps.get(entry.name)
@@ -373,7 +439,8 @@ class Execution:
         if step.key in self._with_output:  # followers must know that its earlier output is void
             self._with_output.remove(step.key)
             self._add_output(OutputRow(step.key))
-        step.attempt = Attempt(step)
+        step.begun += 1
+        step.attempt = Attempt(step, step.begun)
         self._effects.begin.append(step.attempt)
         self.under_way += 1
         return step.key
@@ -396,7 +463,8 @@ class Execution:
         replayed_before = Counter[str]()
         recorded_since = Counter[str]()
         for entry in history.entries:
-            if entry.kind in journal.FOR_THE_METHOD and (self._sent or recorded_since):
+            lets_go_on = entry.kind in journal.FOR_THE_METHOD and not entry.is_batched
+            if lets_go_on and (self._sent or recorded_since):
                 replayed_before.update(recipient for recipient, _ in self._sent)
                 self._sent = []
                 recorded_since = Counter()
@@ -405,6 +473,7 @@ class Execution:
                 raise self._misfit(POLLING)
             if entry.sent:
                 recorded_since.update(entry.sent)
+        self.inbox.newly_taken()  # the journal has these
         expected = history.sent - replayed_before
         self._drop_repeated(recorded_since | expected, expected)
 
@@ -434,7 +503,18 @@ class Execution:
             if self._occurrences[identity] < int(occurrence):
                 raise self._missing_step(key)
             if key in self._steps:
-                self._steps[key].note_losses(lost)
+                self._steps[key].note_losses(lost, notes_start=self.version >= 2)
+
+    def _late_results(self, history: History) -> dict[str, Entry]:
+        """Those of the steps that the method waits for: rule "late outcomes". A step whose result
+        the present code cannot load runs again."""
+        results = {}
+        for key, result in history.late.items():
+            if key in self._steps:
+                with suppress(Exception):  # unpickling can raise anything
+                    self._workflow.load(result)
+                    results[key] = result
+        return results
 
     def _check_new_steps(self, history: History) -> None:
         """A step in a part that the run has passed would make it repeat the waits after it."""

@@ -3,8 +3,7 @@
 from __future__ import annotations
 
 import pickle
-from collections import Counter
-from collections.abc import Iterable
+from collections.abc import Sequence
 from typing import Final, NamedTuple, Self
 
 MAX_JOURNAL_BYTES: Final = 256 << 20
@@ -29,7 +28,15 @@ NEXT_ATTEMPT: Final = "next attempt"  # the pause before it has ended
 OUTPUT: Final = "output"  # this attempt at a step has emitted something
 RESUME: Final = "resume"  # a replay has ended, and steps begin again
 HANDOVER: Final = "handover"  # the host has left without beginning the `stopped` steps
-RETRY: Final = "retry"  # the run had failed
+RETRY: Final = "retry"  # the run had failed. It goes back to the step `name`, if it has one
+
+LATE: Final = "late"  # an attempt has ended after it was stopped, with a result or an `error`
+ABANDONED: Final = "abandoned"  # an attempt that was stopped has outlasted its grace
+STARTED: Final = "started"  # an attempt at a step that was lost before calls its function now
+LEFT: Final = "left"  # an attempt still runs while its host leaves by plan
+UNREAD: Final = "unread"  # a signal came after the end. The store writes it: see `ActorRuns`
+NOTES: Final = frozenset((LATE, ABANDONED, STARTED, LEFT, UNREAD))
+"""The kinds of entries that no activation adds. They can come at any time, even after the end."""
 
 EMITTED: Final = ""
 """Among the recipients in `Entry.sent`, for the method's own output."""
@@ -49,6 +56,11 @@ class Entry(NamedTuple):
     - `kept_keys`: the idempotency keys of a step whose only attempt has failed, each with its
       object. A retry of the run needs them.
     - `is_restart`: the attempt was ended by `Run.restart_step`.
+    - `number`: that of the attempt at the step, from 1 on, in a note. A result with a number has no
+      payload, because it is the late one of that attempt. A start has the number of the run's
+      continuations so far.
+    - `taken`: the numbers of the signals that the method has taken in response, from 1 on.
+    - `is_batched`: the method gets this signal only together with the next entry.
     """
 
     kind: str
@@ -65,6 +77,9 @@ class Entry(NamedTuple):
     patches: tuple[str, ...] = ()
     kept_keys: tuple[tuple[str, str], ...] = ()
     is_restart: bool = False
+    number: int = 0
+    taken: tuple[int, ...] = ()
+    is_batched: bool = False
 
     def pack(self) -> bytes:
         """As it is stored."""
@@ -88,70 +103,6 @@ class OutputRow(NamedTuple):
         return pickle.dumps(tuple(self), 5)
 
 
-class Unfinished(NamedTuple):
-    """A step has `begun` this often since its last outcome, the last time at `time_ms`."""
-
-    begun: int
-    time_ms: int
-
-
-class History:
-    """What a replay needs to know of a whole journal."""
-
-    def __init__(self, packed: Iterable[bytes]) -> None:
-        self.entries: list[Entry] = []
-        """All but the errors that a retry has dropped."""
-        self.unfinished: dict[str, Unfinished] = {}
-        self.with_output: set[str] = set()
-        """The steps whose last attempt has emitted something."""
-        self.sent: Counter[str] = Counter()
-        self.patches: set[str] = set()
-        self.known: set[str] = set()
-        """All steps that have begun."""
-        self._last_errors: set[str] = set()  # the steps after whose failure nothing new was done
-        for entry in map(Entry.unpack, packed):
-            self._add(entry)
-
-    def _add(self, entry: Entry) -> None:
-        if entry.kind in (RESULT, ERROR, FAILED_ATTEMPT):
-            self.unfinished.pop(entry.name, None)
-        if entry.kind == ERROR:
-            self._last_errors.add(entry.name)
-        elif entry.kind == OUTPUT:
-            self.with_output.add(entry.name)
-        elif entry.kind == RETRY:
-            self._drop_last_errors()
-        # Once the method has gone on after an error, a retry must not drop that error.
-        has_sent_message = any(entry.sent)  # output does not count, as `EMITTED` is empty
-        has_ended_wait = entry.since_ms != 0
-        has_begun_new_step = not self.known.issuperset(entry.began)
-        if has_sent_message or has_ended_wait or has_begun_new_step:
-            self._last_errors.clear()
-        for key in entry.began:
-            earlier = self.unfinished.get(key)
-            begun = 1 if earlier is None else earlier.begun + 1
-            self.unfinished[key] = Unfinished(begun, entry.time_ms)
-            self.known.add(key)
-            self.with_output.discard(key)
-        for key in entry.stopped:
-            self.unfinished.pop(key, None)
-        if entry.sent:
-            self.sent.update(entry.sent)
-        self.patches.update(entry.patches)
-        self.entries.append(entry)
-
-    def _drop_last_errors(self) -> None:
-        """All steps without an outcome get their attempts anew, if the code still asks for them."""
-
-        def is_dropped(entry: Entry) -> bool:
-            is_last_error = entry.kind == ERROR and entry.name in self._last_errors
-            return is_last_error or entry.kind == FAILED_ATTEMPT
-
-        self.entries = [entry for entry in self.entries if not is_dropped(entry)]
-        self.unfinished = {}
-        self._last_errors = set()
-
-
 def seed_for(version: int, random_hex: str) -> str:
     """The seed of a new run, which also states the version of its journal. A host of release 0.9.0
     cannot read it as a number, so it pauses a run whose rules it does not know."""
@@ -162,6 +113,12 @@ def parse_seed(seed: str) -> tuple[int, str]:
     """The inverse of `seed_for`."""
     version, _, random_hex = seed.rpartition("-")
     return int(version or 1), random_hex
+
+
+def ends_with_retry(packed: Sequence[bytes]) -> bool:
+    """Whether nothing but notes has happened to a run since it was retried."""
+    kinds = (Entry.unpack(each).kind for each in reversed(packed))
+    return next(kind for kind in kinds if kind not in NOTES) == RETRY
 
 
 def name_in(key: str) -> str:

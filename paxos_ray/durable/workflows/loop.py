@@ -40,15 +40,48 @@ class Timer(NamedTuple):
     handle: asyncio.TimerHandle
 
 
-class _Task(asyncio.Task[Any]):
-    """`asyncio.wait` and task groups keep tasks in sets, whose order must not vary."""
+class RunTask(asyncio.Task[Any]):
+    """A task that `is_left` was given up by a wait, such as `asyncio.wait`. Since then, nothing has
+    waited for it, or has seen that it is done."""
 
     def __init__(self, number: int, coroutine: Any, **options: Any) -> None:
         self._number = number
+        self._waits = 0
+        self.is_left = False
         super().__init__(coroutine, **options)
 
     def __hash__(self) -> int:
-        return self._number
+        return self._number  # `asyncio.wait` and task groups use sets, whose order must not vary
+
+    def __await__(self) -> Any:
+        self.is_left = False
+        return super().__await__()
+
+    def add_done_callback(self, callback: Any, /, **options: Any) -> None:
+        self._waits += 1
+        self.is_left = False
+        super().add_done_callback(callback, **options)
+
+    def remove_done_callback(self, callback: Any, /) -> int:
+        removed = super().remove_done_callback(callback)
+        self._waits -= removed
+        self.is_left = self._waits == 1 and not super().done()  # the loop's own callback remains
+        return removed
+
+    def done(self) -> bool:
+        is_done = super().done()
+        self.is_left &= not is_done
+        return is_done
+
+    def result(self) -> Any:
+        self.is_left = False
+        return super().result()
+
+    def has_returned(self, any_value: bool) -> bool:
+        """Whether it has a result: one other than None, unless `any_value`. It stays left."""
+        if not super().done() or super().cancelled():
+            return False
+        return any_value or (super().exception() is None and super().result() is not None)
 
 
 class RunLoop(_Loop):  # type: ignore[misc]
@@ -169,7 +202,7 @@ class RunLoop(_Loop):  # type: ignore[misc]
         return task
 
     def _new_task(self, coroutine: Any, **options: Any) -> asyncio.Task[Any]:
-        task = _Task(next(self._numbers), coroutine, loop=self, **options)
+        task = RunTask(next(self._numbers), coroutine, loop=self, **options)
         self._tasks[task] = None
         task.add_done_callback(self._tasks.pop)
         return task

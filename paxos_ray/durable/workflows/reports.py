@@ -2,21 +2,33 @@
 
 from __future__ import annotations
 
-from collections.abc import Callable, Iterator
+import pickle
+from collections.abc import Callable, Iterable, Iterator
 from contextlib import suppress
-from dataclasses import dataclass, field
+from dataclasses import dataclass, field, replace
 from datetime import datetime
-from typing import Any, Literal, cast
+from typing import Any, Final, Literal, cast
 
 from paxos_ray.durable.deployment_fields import Layouts
 from paxos_ray.durable.inspection import load_without_code, time_of
 from paxos_ray.durable.workflows import journal
 from paxos_ray.durable.workflows.journal import Entry, name_in
 from paxos_ray.machines.actors.keys import ActorKey, decode_key
-from paxos_ray.machines.actors.run_rows import ENDED, FAILED, PAUSED, RunPage, RunRecord, RunState
+from paxos_ray.machines.actors.run_rows import (
+    CANCELLED,
+    COMPLETED,
+    ENDED,
+    FAILED,
+    PAUSED,
+    RunPage,
+    RunRecord,
+    RunState,
+)
 from paxos_ray.machines.values.paged_snapshot import Fields
 
-AttemptState = Literal["running", "completed", "failed", "cancelled", "lost"]
+AttemptState = Literal["running", "completed", "failed", "cancelled", "abandoned", "lost"]
+
+_UNREAD: Final = "unread signal"
 
 
 @dataclass(frozen=True, slots=True)
@@ -32,7 +44,10 @@ class RunStatus:
     - `"completed"`, `"failed"`, `"cancelled"`: it has ended.
 
     `error` says why it has failed or is paused, and `waits_for` what it waits for. It has this many
-    completed `steps`, and `outputs`. The `number`s give the order in which runs were `created`."""
+    completed `steps`, and `outputs`. The `number`s give the order in which runs were `created`.
+
+    `unread_signals` counts the signals that have reached it, and that its method has not taken.
+    Signals that are on their way when it ends are added shortly afterwards."""
 
     key: ActorKey
     id: str
@@ -45,6 +60,7 @@ class RunStatus:
     waits_for: str | None
     error: str | None
     number: int
+    unread_signals: int = 0
 
     @property
     def has_ended(self) -> bool:
@@ -55,12 +71,17 @@ class RunStatus:
 @dataclass(slots=True)
 class StepAttempt:
     """One attempt at a step. It `began` when the method asked for it, and was `"lost"` if its host
-    ended first. A failed one has the traceback as its `error`."""
+    ended first. A failed one has the traceback as its `error`.
+
+    One that `is_late` has completed or failed after it was cancelled or had timed out, so the
+    method did not get its outcome. One that is `"abandoned"` was cancelled, and has not ended
+    within its `grace_s`."""
 
     began: datetime
     ended: datetime | None = None
     state: AttemptState = "running"
     error: str | None = None
+    is_late: bool = False
 
 
 @dataclass(slots=True)
@@ -74,16 +95,19 @@ class RunStep:
 
     @property
     def state(self) -> AttemptState:
-        """That of its last attempt."""
-        return self.attempts[-1].state
+        """That of its last attempt, unless that has ended, and another one has completed late."""
+        state = self.attempts[-1].state
+        is_done = any(each.is_late and each.state == "completed" for each in self.attempts)
+        return "completed" if is_done and state != "running" else state
 
 
 @dataclass(frozen=True, slots=True)
 class RunEvent:
     """Something other than a step. Its `kind` is `"start"`, with the pair of `args` and `kwargs` as
     its `value`; `"timer"`, or `"signal"` with its `name` and `value`, for which the method had
-    waited `since` then; `"cancel"`; `"retry"`; or `"resume"`, where steps began again after a
-    replay."""
+    waited `since` then; `"cancel"`; `"retry"`, with the id of its `from_step` as its `name`;
+    `"resume"`, where steps began again after a replay; or `"unread signal"`, with its `name` and
+    `value`, at the end of a run that has completed or was cancelled."""
 
     kind: str
     time: datetime
@@ -138,6 +162,7 @@ def status_of(fields: Fields) -> RunStatus:
         waits_for=waits_for,
         error=error,
         number=run.number,
+        unread_signals=cast(int, run.signals or 0),
     )
 
 
@@ -147,44 +172,105 @@ def read_history(ask: Callable[..., Any], key: str, id: str) -> RunHistory:
     deployment = ask("deployment", ["class", "layouts"])
     status = status_of(fields)
     record = RunRecord._make(fields)
-    steps, events = _steps_and_events(_entries(ask, record), deployment, status.created)
+    reader = _Reader(deployment, status.created)
+    for entry in _entries(ask, record):
+        reader.add(entry)
+    steps = list(reader.steps.values())
     if status.has_ended:
         _end(steps, status.changed, "cancelled")
     elif status.state == PAUSED:
         _end(steps, status.changed, "lost")
+    if status.unread_signals and status.state in (COMPLETED, CANCELLED):
+        for signal in reader.unread.values():
+            reader.events.append(replace(signal, kind=_UNREAD, time=status.changed, since=None))
     reply = record.payload if status.state == "completed" else b""
     result = _value(Entry(journal.RESULT, payload=reply), deployment)
-    return RunHistory(status, steps, events, result)
+    return RunHistory(status, steps, reader.events, result)
 
 
-def _steps_and_events(
-    entries: Iterator[Entry], deployment: Layouts, created: datetime
-) -> tuple[list[RunStep], list[RunEvent]]:
-    steps = dict[str, RunStep]()
-    events = []
-    previous_time = created
-    for entry in entries:
+class _Reader:
+    """Makes `steps` and `events` of the entries of a journal."""
+
+    def __init__(self, deployment: Layouts, created: datetime) -> None:
+        self.steps: dict[str, RunStep] = {}
+        self.events: list[RunEvent] = []
+        self.unread: dict[int, RunEvent] = {}  # by the numbers of the signals
+        self._deployment = deployment
+        self._time = created  # of the last entry that an activation has added
+        self._attempts: dict[str, list[StepAttempt]] = {}  # also those that were taken back
+        self._signals = 0
+        self._knows_taken = False
+
+    def add(self, entry: Entry) -> None:
         if entry.kind == journal.HANDOVER:
-            _take_back(steps, entry.stopped)
-            continue
+            _take_back(self.steps, entry.stopped)
+        elif entry.kind == journal.UNREAD:
+            self._add_signal(Entry(journal.SIGNAL, *pickle.loads(entry.payload)))
+        elif entry.kind in journal.NOTES:
+            self._add_note(entry)
+        else:
+            self._add_entry(entry)
+
+    def _add_entry(self, entry: Entry) -> None:
         time = time_of(entry.time_ms)
-        if entry.kind == journal.RESULT:
-            steps[entry.name].result = _value(entry, deployment)
-            _end([steps[entry.name]], time, "completed")
-        elif entry.kind in (journal.ERROR, journal.FAILED_ATTEMPT):
-            _end([steps[entry.name]], time, "failed", entry.error)
+        if entry.kind in (journal.RESULT, journal.ERROR, journal.FAILED_ATTEMPT):
+            self._add_outcome(entry, time)
+        elif entry.kind == journal.SIGNAL:
+            self.events.append(self._add_signal(entry))
         elif entry.kind not in (journal.BEGIN, journal.OUTPUT, journal.NEXT_ATTEMPT):
-            events.append(_event(entry, deployment))
-        if entry.kind == journal.RESUME:
-            _end(list(steps.values()), time, "lost")
+            self.events.append(_event(entry, self._deployment))
+        if entry.kind == journal.START:  # the entries of version 1 may not say what was `taken`
+            version, _ = journal.parse_seed(entry.name)
+            self._knows_taken = version >= 2
+        elif entry.kind == journal.RESUME:
+            _end(self.steps.values(), time, "lost")
         elif entry.kind == journal.RETRY:  # the attempts were stopped when the run failed
-            _end(list(steps.values()), previous_time, "cancelled")
-        _end([steps[key] for key in entry.stopped if key in steps], time, "cancelled")
+            _end(self.steps.values(), self._time, "cancelled")
+        _end([self.steps[key] for key in entry.stopped if key in self.steps], time, "cancelled")
         for key in entry.began:
-            step = steps.setdefault(key, RunStep(key, name_in(key)))
-            step.attempts.append(StepAttempt(time))
-        previous_time = time
-    return list(steps.values()), events
+            attempt = StepAttempt(time)
+            self.steps.setdefault(key, RunStep(key, name_in(key))).attempts.append(attempt)
+            self._attempts.setdefault(key, []).append(attempt)
+        for number in entry.taken:
+            self.unread.pop(number, None)
+        self._time = time
+
+    def _add_outcome(self, entry: Entry, time: datetime) -> None:
+        step = self.steps.get(entry.name)
+        if step is None:  # the run has continued as new while its journal was read
+            return
+        if entry.kind != journal.RESULT:
+            _end([step], time, "failed", entry.error)
+        elif not entry.number:
+            step.result = _value(entry, self._deployment)
+            _end([step], time, "completed")
+
+    def _add_signal(self, entry: Entry) -> RunEvent:
+        self._signals += 1
+        event = _event(entry, self._deployment)
+        if self._knows_taken or not entry.time_ms:  # one that came after the end has no time
+            self.unread[self._signals] = event
+        return event
+
+    def _add_note(self, note: Entry) -> None:
+        attempts = self._attempts.get(note.name, ())
+        if note.kind not in (journal.LATE, journal.ABANDONED):
+            return
+        if not 0 < note.number <= len(attempts):  # it is of the journal before a continuation
+            return
+        attempt = attempts[note.number - 1]
+        step = self.steps[note.name]
+        if note.kind == journal.ABANDONED:
+            if attempt.state != "failed":
+                attempt.state = "abandoned"
+                attempt.ended = attempt.ended or self._time
+            return
+        if not note.error and step.state != "completed":
+            step.result = _value(note, self._deployment)
+        attempt.state = "failed" if note.error else "completed"
+        attempt.error = note.error or attempt.error
+        attempt.ended = max(time_of(note.time_ms), attempt.ended or self._time)
+        attempt.is_late = True
 
 
 def read_kept_keys(ask: Callable[..., Any], run: RunRecord) -> list[tuple[str, str]]:
@@ -218,7 +304,7 @@ def _take_back(steps: dict[str, RunStep], keys: tuple[str, ...]) -> None:
             del steps[key]
 
 
-def _end(steps: list[RunStep], time: datetime, state: AttemptState, error: str = "") -> None:
+def _end(steps: Iterable[RunStep], time: datetime, state: AttemptState, error: str = "") -> None:
     """End the attempts at these steps that are still running."""
     for step in steps:
         attempt = step.attempts[-1]
@@ -231,7 +317,9 @@ def _end(steps: list[RunStep], time: datetime, state: AttemptState, error: str =
 def _event(entry: Entry, deployment: Layouts) -> RunEvent:
     name = ""
     value = _value(entry, deployment)
-    if entry.kind == journal.SIGNAL:
+    if entry.kind == journal.RETRY:
+        name = entry.name
+    elif entry.kind == journal.SIGNAL:
         name = entry.name
         if value:  # a signal's value is pickled as the only argument of a call
             (value,), _ = value

@@ -148,19 +148,38 @@ class Run(Identified, Generic[R]):
 
     def cancel(self, *, force: bool = False) -> bool:
         """Raise `asyncio.CancelledError` in the method, once, and cancel the steps that it waits
-        for. It may then take further steps. With `force`, the run ends without its method, which is
-        the only way for a paused one. Returns False if it has ended already, and does not wait for
-        its end. Raises `WrongRunState`."""
+        for. It may then take further steps, which begin when those have ended. With `force`, the
+        run ends without its method, which is the only way for a paused one. Returns False if it has
+        ended already, and does not wait for its end. Raises `WrongRunState`."""
         order = END_RUN if flag("force", force) else CANCEL_RUN
         return self._notify(order, payload=b"", key=None)
 
-    def retry(self) -> None:
+    def retry(self, *, from_step: str | None = None) -> None:
         """Let a failed or paused run go on, with the present code. Steps whose errors were the last
         that happened run again, and no others that have an outcome. Raises `WrongRunState`.
 
         An `asyncio.timeout` that has expired stays expired. The other timers of a failed run stand
-        still until the retry, and its signals are kept."""
-        self._write((self.group, "actors.retry_run", (self._actor, self.id)))
+        still until the retry, and its signals are kept. It first waits for the attempts that
+        were cancelled, for up to their `grace_s`, and uses their late results.
+
+        With the name or the id of a step as `from_step`, a failed run goes back to that step: it
+        runs again, and so does all that the method did after its outcome. Steps that had completed
+        get new `call_id`s, and messages are sent again. The method gets its signals again, and the
+        runs that it has started stay as they are. Raises `InvalidArgument` unless exactly one step
+        fits; `UpgradeNeeded`."""
+        if from_step is None:
+            self._write((self.group, "actors.retry_run", (self._actor, self.id)))
+            return
+        name = text("from_step", from_step)
+        feature_level.require(self._client, Feature.JOURNALS_2)
+        ids = [step.id for step in self.steps() if name in (step.name, step.id)]
+        if len(ids) != 1:
+            raise InvalidArgument(
+                f"{self!r} has {len(ids):,} steps named {name!r}, so it was not retried. Pass the "
+                "id of one, from run.steps() or `paxos-ray runs show --json`"
+            )
+        options = pickle.dumps(((), {"from_step": ids[0]}), 5)
+        self._write((self.group, "actors.retry_run_with", (self._actor, self.id, options)))
 
     def restart_step(self, name: str, *, timeout_s: Duration = TIMEOUT_S) -> bool:
         """Cancel the running attempt at the step with this `name` or `id`, and begin a new one at

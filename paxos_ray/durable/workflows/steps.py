@@ -12,13 +12,14 @@ from math import inf
 from typing import Any, Final, NamedTuple
 from zlib import crc32
 
-from paxos_ray.durable.workflows.journal import ERROR, FAILED_ATTEMPT, Entry, Unfinished
+from paxos_ray.durable.workflows.history import Unfinished
+from paxos_ray.durable.workflows.journal import ERROR, FAILED_ATTEMPT, LATE, RESULT, Entry
 from paxos_ray.handles.idempotency import StepKeys
 from paxos_ray.machines.errors import HostCrashed, format_error
 from paxos_ray.machines.pickling.exceptions import pack_raised
 
 MAX_LOSSES: Final = 10
-"""A step is given up when it was lost with this many hosts in a row."""
+"""A step is given up when this many hosts in a row have died while it ran."""
 
 _PROMPT_LOSSES: Final = 3  # from then on it waits, so that the steps beside it can finish
 
@@ -44,6 +45,7 @@ class StepOptions(NamedTuple):
     max_pause_s: float = 60.0
     key: str | None = None
     idempotency_keys: bool = True
+    grace_s: float = 30.0
 
 
 @dataclass(slots=True, eq=False)
@@ -62,6 +64,9 @@ class Step:
     restarts: int = 0  # these failures use up no attempt
     due_ms: int = 0  # of its next attempt
     attempt: Attempt | None = None  # the one that is under way
+    begun: int = 0  # the number of its attempts in the journal
+    redone: int = 0  # see `History.redone`
+    notes_start: bool = False  # its next attempt waits for a note that it starts
 
     @property
     def pause_ms(self) -> int:
@@ -70,30 +75,37 @@ class Step:
         pause_s = self.options.pause_s * (1 << doublings)
         return int(1000 * min(pause_s, self.options.max_pause_s, 1e9))
 
-    def note_losses(self, lost: Unfinished) -> None:
+    def note_losses(self, lost: Unfinished, notes_start: bool) -> None:
         """It may be what kills its hosts. Each step gets another delay, which sets them apart."""
         if self.target.is_remote:
             return
-        if lost.begun >= MAX_LOSSES:
+        self.notes_start = notes_start
+        if lost.deaths >= MAX_LOSSES:
             self.call = _give_up
             self.options = StepOptions()  # with one attempt, so that the error is final
-        elif lost.begun >= _PROMPT_LOSSES:
-            base_ms = 500 + crc32(ascii((self.key, lost)).encode()) % 1_000
-            doublings = lost.begun - _PROMPT_LOSSES
+        elif lost.deaths >= _PROMPT_LOSSES:
+            base_ms = 500 + crc32(ascii((self.key, *lost)).encode()) % 1_000
+            doublings = lost.deaths - _PROMPT_LOSSES
             self.due_ms = lost.time_ms + (base_ms << doublings)
 
 
 @dataclass(slots=True, eq=False)
 class Attempt:
-    """One attempt at a step. The host sets its `actor`, and when it `began`. It `is_over` once its
-    outcome has arrived or is not wanted, and `is_replaced` if another one takes its place although
-    it has not failed. `task` and `context` belong to whoever runs it."""
+    """One attempt at a step. The host sets its `actor`, its `run_id`, and when it `began`. `task`
+    and `context` belong to whoever runs it."""
 
     step: Step
+    number: int = 0  # among those at its step; 0 if its run is gone
     actor: Any = None
+    run_id: str = ""
     began: float = 0.0
-    is_over: bool = False
-    is_replaced: bool = False
+    is_over: bool = False  # its outcome has arrived, or is not wanted
+    is_replaced: bool = False  # another one takes its place although it has not failed
+    is_cleaned_up: bool = False  # it was stopped, and the run's next steps may undo it
+    is_abandoned: bool = False  # it has outlasted its grace
+    is_left: bool = False  # see `journal.LEFT`
+    has_noticed: bool = False  # that it was stopped
+    is_ray_task: bool = False
     task: Any = None
     context: Any = None
     keys: StepKeys = field(default_factory=StepKeys)
@@ -119,6 +131,13 @@ def error_entry(step: Step, error: BaseException, text: str = "", is_final: bool
     if is_final or used_attempts >= step.options.attempts:
         return Entry(ERROR, step.key, pack_raised(error), error=text)
     return Entry(FAILED_ATTEMPT, step.key, error=text)
+
+
+def late_entry(outcome: Entry) -> Entry:
+    """The note of an outcome that the method does not get."""
+    if outcome.kind == RESULT:
+        return outcome._replace(kind=LATE)
+    return Entry(LATE, error=outcome.error, time_ms=outcome.time_ms)
 
 
 def _give_up() -> None:

@@ -109,6 +109,8 @@ class RunMethods(Standard):
                 )
         run = self._runs.get(key, id)
         if run is None or run.state in ENDED:
+            if order == SIGNAL_RUN and context.level >= Feature.JOURNALS_2:
+                self._runs.keep_signal(context, key, id, payload)  # its sender gets no error
             return False
         self._runs.send(context, key, id, order, payload)
         return True
@@ -125,6 +127,16 @@ class RunMethods(Standard):
             self._runs.send(context, key, id, RESUME_RUN)
         else:
             raise WrongRunState(f"the run {id!r} cannot be retried: it is {run.state}, not failed")
+
+    @since(Feature.JOURNALS_2)
+    @change(key=TEXT, id=TEXT, options=BYTES)
+    def retry_run_with(self, context: Context, key: str, id: str, options: bytes) -> None:
+        """Have a failed run replayed. Its host reads the `options`."""
+        run = self._known(key, id)
+        if run.state != FAILED:
+            raise WrongRunState(f"the run {id!r} cannot go back: it is {run.state}, not failed")
+        self._check_workflow(run.method)
+        self._runs.retry(context, run, options)
 
     @_for_runs
     @change(key=TEXT, id=TEXT)
@@ -171,7 +183,8 @@ class RunMethods(Standard):
     def _for_programs(self, run: RunRecord, payload: bytes) -> Fields:
         if run.state == RUNNING and OVER_QUOTA in self.island.full():
             run = run._replace(note=f"{run.note}; no step begins while the island is full")
-        return tuple(run._replace(payload=payload, signals=()))
+        unread: Any = self._runs.unread(run) or ()  # earlier releases expect just so many fields
+        return tuple(run._replace(payload=payload, signals=unread))
 
     def _known(self, key: str, id: str) -> RunRecord:
         if (run := self._runs.get(key, id)) is None:

@@ -2,11 +2,12 @@
 
 from __future__ import annotations
 
+from itertools import starmap
 from typing import Final, Literal, NamedTuple, get_args
 
 from paxos_ray.machines.actors.items import are_pairs
-from paxos_ray.machines.actors.rows import named
 from paxos_ray.machines.values.argument_kinds import ArgumentKind, rows_of
+from paxos_ray.machines.values.paged_snapshot import Fields
 
 RunState = Literal["queued", "running", "waiting", "paused", "completed", "failed", "cancelled"]
 """See `RunStatus`."""
@@ -14,6 +15,13 @@ RunState = Literal["queued", "running", "waiting", "paused", "completed", "faile
 STATES: Final[tuple[RunState, ...]] = get_args(RunState)
 QUEUED, RUNNING, WAITING, PAUSED, COMPLETED, FAILED, CANCELLED = STATES
 ENDED: Final = frozenset((COMPLETED, FAILED, CANCELLED))
+
+NOTE: Final = "note"
+CONTINUED: Final = "continued"
+"""In place of the state in a `RunRow`. The entries of a note are added to the journal, and nothing
+else changes. A run that is continued is running, and its entries replace the journal."""
+
+UNCHANGED: Final = -1
 
 SIGNAL_RUN: Final = "<signal>"
 CANCEL_RUN: Final = "<cancel run>"
@@ -36,7 +44,8 @@ def topic(key: str, id: str) -> str:
 class RunRow(NamedTuple):
     """A row of a commit: the run `id` of the actor `key` has more `entries` and `output`. Its timer
     is due at `wake_ms` of the wall clock, unless that is 0. The rest is as in `RunRecord`; the
-    `steps` are added. The idempotency keys of their calls are `spent`, each with its object."""
+    `steps` are added. The idempotency keys of their calls are `spent`, each with its object. So
+    many signals in its journal are `unread`."""
 
     slot: int
     key: str
@@ -50,6 +59,11 @@ class RunRow(NamedTuple):
     entries: tuple[bytes, ...] = ()
     output: tuple[bytes, ...] = ()
     spent: tuple[tuple[str, str], ...] = ()
+    unread: int = UNCHANGED
+
+    def plain(self) -> Fields:
+        """As it is sent. Below `Feature.JOURNALS_2`, rows lack the last field."""
+        return self[:-1] if self.unread == UNCHANGED else tuple(self)
 
 
 class RunRecord(NamedTuple):
@@ -59,7 +73,8 @@ class RunRecord(NamedTuple):
     - `note`: its error, or what it waits for.
     - `steps`: how many have completed. `entries`, `outputs`: how many have been recorded.
     - `payload`: its arguments until it has begun, and its reply when it has ended.
-    - `signals`: those that it had not got when it failed. A retry sends them again.
+    - `signals`: those that it had not got when it failed. A retry sends them again. Programs
+      get the number of its unread signals in this place, or an empty tuple if there are none.
     """
 
     key: str
@@ -95,14 +110,24 @@ UNKNOWN_RUN: Final = RunPage(method="", state=QUEUED, total=0, size=0, rows=[])
 
 def _is_valid(row: RunRow) -> bool:
     return (
-        row.state in STATES
+        row.state in (*STATES, NOTE, CONTINUED)
         and {bytes}.issuperset(map(type, row.entries + row.output))
         and are_pairs(row.spent)
     )
 
 
+def run_rows(rows: list[Fields]) -> list[RunRow]:
+    """The inverse of `RunRow.plain`."""
+    return list(starmap(RunRow, rows))
+
+
+def _are_valid(rows: object) -> bool:
+    if not isinstance(rows, list | tuple):
+        return False
+    short = len(RunRow._fields) - 1
+    whole = [(*row, UNCHANGED) if type(row) is tuple and len(row) == short else row for row in rows]
+    return _ROWS.fits(whole) and all(map(_is_valid, run_rows(whole)))
+
+
 _ROWS = rows_of(RunRow)
-RUNS: Final = ArgumentKind(
-    "a list of changes of runs",
-    lambda rows: _ROWS.fits(rows) and all(map(_is_valid, named(RunRow, rows))),
-)
+RUNS: Final = ArgumentKind("a list of changes of runs", _are_valid)

@@ -31,15 +31,16 @@ from paxos_ray.machines.actors.rows import (
     NO_TIMER,
     AttemptRow,
     Delivery,
-    Mail,
     TimerRow,
 )
 from paxos_ray.machines.actors.run_rows import (
     CANCELLED,
     COMPLETED,
+    CONTINUED,
     ENDED,
     FAILED,
     FOR_RUNS,
+    NOTE,
     PAUSED,
     QUEUED,
     RESUME_RUN,
@@ -48,12 +49,14 @@ from paxos_ray.machines.actors.run_rows import (
     RUNNING,
     SIGNAL_RUN,
     STATES,
+    UNCHANGED,
     RunPage,
     RunRecord,
     RunRow,
     topic,
 )
 from paxos_ray.machines.context import Context
+from paxos_ray.machines.level import Feature
 from paxos_ray.machines.paging.paged_map import Pages
 from paxos_ray.machines.standard.base import natural
 from paxos_ray.machines.standard.schedule import Schedule
@@ -75,7 +78,7 @@ class ActorRuns:
 
     __slots__ = (
         *("_active", "_by_state", "_expiry", "_hosts", "_items", "_last", "_mail"),
-        *("_runs", "_to_resume", "size_bytes"),
+        *("_runs", "_to_resume", "_unread", "size_bytes"),
     )
 
     def __init__(self, hosts: ActorHosts, mail: ActorMail, items: ActorItems) -> None:
@@ -84,6 +87,7 @@ class ActorRuns:
         self._items = items
         self._runs: Pages[tuple[str, str], Fields] = Pages()  # `RunRecord` by key and id
         self._expiry: Schedule[tuple[str, str]] = Schedule()
+        self._unread: Pages[tuple[str, str], Fields] = Pages()  # the number of such signals, if any
         self._last = 0  # the number of the latest run
         self.size_bytes = 0
         # These follow from the records.
@@ -100,6 +104,12 @@ class ActorRuns:
         """The id of the actor's run that has begun and not ended; empty if there is none."""
         id: str = self._active.get(key, "")
         return id
+
+    def unread(self, run: RunRecord) -> int:
+        """The number of signals that a run has accepted, and that its method has not taken. Those
+        that are still on their way do not count."""
+        count: int = self._unread.get((run.key, run.id), (0,))[0]
+        return count + len(run.signals)
 
     def counts(self) -> dict[str, int]:
         """The number of runs in each state that has any."""
@@ -142,10 +152,10 @@ class ActorRuns:
         self._replace(context, None, run._replace(payload=call.payload))
         return self._mail.add_for_run(context, key, id, call)
 
-    def retry(self, context: Context, run: RunRecord) -> None:
-        """Queue a failed run again."""
+    def retry(self, context: Context, run: RunRecord, options: bytes = _NO_ARGUMENTS) -> None:
+        """Queue a failed run again. Its host gets the `options` in place of arguments."""
         # A run that has begun has its arguments in its journal.
-        payload = _NO_ARGUMENTS if run.entries else run.payload
+        payload = options if run.entries else run.payload
         queued = run._replace(state=QUEUED, note="", payload=payload, signals=())
         self._replace(context, run, queued)
         self.send(context, run.key, run.id, run.method, payload)
@@ -160,12 +170,22 @@ class ActorRuns:
     def apply(self, context: Context, row: RunRow) -> None:
         """Apply the row of a commit. A call, a timer or a plain message creates its run so."""
         old = self.get(row.key, row.id)
+        if row.state == NOTE:
+            if old is not None and old.entries:  # it may have been deleted, and started anew
+                self._add_notes(context, old, row.entries)
+            return
         run = old
         if run is None:
             run = self._new(context, row.key, row.id, row.method, digest=b"")
         journal, output = _collections(run)
-        entries = self._append(row, journal, run.entries, row.entries)
-        outputs = self._append(row, output, run.outputs, row.output)
+        if row.state == CONTINUED:
+            self._clear(run, journal)
+            run = run._replace(entries=0)
+            row = row._replace(state=RUNNING)
+        if row.unread != UNCHANGED:
+            self._set_unread(run, row.unread)
+        entries = self._append(run, journal, run.entries, row.entries)
+        outputs = self._append(run, output, run.outputs, row.output)
         new = run._replace(
             changed_ms=_now_ms(context),
             state=row.state,
@@ -195,7 +215,7 @@ class ActorRuns:
             return attempt
         if mail.method in FOR_RUNS:
             if mail.method == SIGNAL_RUN and attempt.outcome == DEAD:
-                self._keep_signal(context, mail)
+                self.keep_signal(context, mail.key, mail.id, mail.payload)
             return attempt._replace(outcome=HANDLED)
         run = self.get(mail.key, mail.id)
         if run is None or run.state != QUEUED:
@@ -226,18 +246,9 @@ class ActorRuns:
         self.size_bytes -= _size(run)
         del self._runs[run.key, run.id]
         self._expiry.cancel((run.key, run.id))
+        self._set_unread(run, 0)
         for collection in _collections(run):
-            removal = ItemsRow(
-                slot=0,
-                key=run.key,
-                collection=collection,
-                version=0,
-                is_draft=False,
-                removed=(EVERYTHING,),
-                keys=(),
-                items=(),
-            )
-            self._items.apply(removal)
+            self._clear(run, collection)
 
     def due(self) -> int | None:
         """The stamp at which the next run expires."""
@@ -251,28 +262,55 @@ class ActorRuns:
             name, _call = self._expiry.take(context.stamp)
             self.delete(RunRecord._make(self._runs[name]))
 
-    def _keep_signal(self, context: Context, signal: Mail) -> None:
-        """A host has found that the run of a signal has ended."""
-        run = self.get(signal.key, signal.id)
+    def keep_signal(self, context: Context, key: str, id: str, payload: bytes) -> None:
+        """Keep a signal that came after the end of its run: for a retry, or as unread."""
+        run = self.get(key, id)
         if run is None:
             return
         if run.state == FAILED:
-            self._replace(context, run, run._replace(signals=(*run.signals, signal.payload)))
+            self._replace(context, run, run._replace(signals=(*run.signals, payload)))
         elif run.state == QUEUED and run.entries:  # it was retried meanwhile
-            self.send(context, run.key, run.id, SIGNAL_RUN, signal.payload)
+            self.send(context, key, id, SIGNAL_RUN, payload)
+        elif run.state in ENDED and context.level >= Feature.JOURNALS_2:
+            self._set_unread(run, self.unread(run) + 1)
+            self._add_notes(context, run, (_unread_entry(payload),))
+
+    def _set_unread(self, run: RunRecord, count: int) -> None:
+        if count > 0:
+            self._unread[run.key, run.id] = (count,)
+        else:
+            self._unread.pop((run.key, run.id), None)
+
+    def _add_notes(self, context: Context, run: RunRecord, notes: tuple[bytes, ...]) -> None:
+        journal, _ = _collections(run)
+        entries = self._append(run, journal, run.entries, notes)
+        self._replace(context, run, run._replace(entries=entries))
+
+    def _clear(self, run: RunRecord, collection: int) -> None:
+        removal = ItemsRow(
+            slot=0,
+            key=run.key,
+            collection=collection,
+            version=0,
+            is_draft=False,
+            removed=(EVERYTHING,),
+            keys=(),
+            items=(),
+        )
+        self._items.apply(removal)
 
     def _new(self, context: Context, key: str, id: str, method: str, digest: bytes) -> RunRecord:
         self._last += 1
         now_ms = _now_ms(context)
         return RunRecord(key, id, self._last, method, digest, created_ms=now_ms, changed_ms=now_ms)
 
-    def _append(self, row: RunRow, collection: int, count: int, items: tuple[bytes, ...]) -> int:
+    def _append(self, run: RunRecord, collection: int, count: int, items: tuple[bytes, ...]) -> int:
         """Add items to a journal or an output that has `count` of them. Returns its new length."""
         if items:
             keys = tuple(map(encode_key, range(count, count + len(items))))
             addition = ItemsRow(
-                row.slot,
-                row.key,
+                slot_of(run.key),
+                run.key,
                 collection,
                 version=0,
                 is_draft=False,
@@ -321,7 +359,10 @@ class ActorRuns:
         """Its part of the store's snapshot. Before the first run there is none."""
         if not self._last:
             return {}
-        return {"runs": (self._last, Frozen(self._runs), self._expiry.frozen())}
+        snapshot: dict[str, Any] = {"runs": (self._last, Frozen(self._runs), self._expiry.frozen())}
+        if self._unread:  # snapshots of earlier feature levels must not have this key
+            snapshot["unread signals"] = Frozen(self._unread)
+        return snapshot
 
     def load(self, snapshot: Any) -> None:
         """See `Standard.load`."""
@@ -333,16 +374,24 @@ class ActorRuns:
             for run in (RunRecord._make(fields) for _, fields in self._runs.items()):
                 self._index(run)
                 self.size_bytes += _size(run)
+        if "unread signals" in snapshot:
+            self._unread = load_rows(snapshot["unread signals"], 1)
 
     def let_go(self) -> bool:
         """See `Pages.let_go`."""
         parts = self._runs, self._by_state, self._active, self._to_resume, self._expiry
-        return any(part.let_go() for part in parts)
+        return any(part.let_go() for part in (*parts, self._unread))
 
 
 def _collections(run: RunRecord) -> tuple[int, int]:
     """The numbers of its journal and of its output."""
     return -2 * run.number, -2 * run.number - 1
+
+
+def _unread_entry(signal: bytes) -> bytes:
+    """The pickle of `("unread", "", signal)`, an entry of a journal. It is put together here, since
+    `pickle` need not write the same bytes on all citizens."""
+    return b"\x80\x05\x8c\x06unread\x8c\x00B%b%b\x87." % (len(signal).to_bytes(4, "little"), signal)
 
 
 def _size(run: RunRecord) -> int:

@@ -66,6 +66,7 @@ from paxos_ray.machines.actors.run_rows import (
     RUNS,
     UNKNOWN_RUN,
     RunRow,
+    run_rows,
 )
 from paxos_ray.machines.actors.runs import ActorRuns
 from paxos_ray.machines.context import Context
@@ -275,8 +276,7 @@ class ActorStore(HostMethods):
         """As `commit` with these arguments, and with the items of collections and of journals."""
         self.changes["commit"].check(commit)
         item_rows = named(ItemsRow, items)
-        run_rows = named(RunRow, runs)
-        return self._commit(context, Commit.parse(commit), item_rows, run_rows)
+        return self._commit(context, Commit.parse(commit), item_rows, run_rows(runs))
 
     def _commit(
         self, context: Context, commit: Commit, items: list[ItemsRow], runs: list[RunRow]

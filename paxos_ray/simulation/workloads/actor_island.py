@@ -22,8 +22,8 @@ from paxos_ray.machines import (
     value_of,
 )
 from paxos_ray.machines.actors.answers import CommitResult, LoadedActor
-from paxos_ray.machines.actors.rows import DEAD, Commit, DeadMail, named
-from paxos_ray.machines.actors.run_rows import RunRow
+from paxos_ray.machines.actors.rows import DEAD, Commit, DeadMail
+from paxos_ray.machines.actors.run_rows import RunRow, run_rows
 from paxos_ray.machines.context import Event
 from paxos_ray.machines.errors import TooManyMessages
 from paxos_ray.machines.operations import SEED_BYTES, Operation, encode_clock, encode_close
@@ -156,7 +156,7 @@ class Session:
             method, (arguments, _, runs) = "actors.commit", arguments
         if method == "actors.commit":
             accepted = CommitResult._make(result).accepted
-            self._island.check_commit(Commit.parse(arguments), accepted, named(RunRow, runs))
+            self._island.check_commit(Commit.parse(arguments), accepted, run_rows(runs))
         return result
 
 

@@ -7,12 +7,12 @@ A run that completes counts as one run of a method in the `Ledger` of its actor.
 from __future__ import annotations
 
 import pickle
-from collections import defaultdict
+from collections import Counter, defaultdict
 from collections.abc import Callable
 from dataclasses import dataclass, field
 from random import Random
 from sys import maxsize
-from typing import Final, NamedTuple
+from typing import Any, Final, NamedTuple
 
 from paxos_ray.durable.host.slots import Turn
 from paxos_ray.durable.protocol import RUN_STARTED
@@ -26,6 +26,7 @@ from paxos_ray.machines.actors.run_rows import (
     CANCEL_RUN,
     CANCELLED,
     COMPLETED,
+    CONTINUED,
     ENDED,
     RUN_ENDED,
     SIGNAL_RUN,
@@ -56,6 +57,9 @@ JOURNAL: Final = "one journal"
 ATTEMPTS: Final = "attempts"
 OUTPUT: Final = "output"
 HANDOVER: Final = "a handover repeats no step"
+ACCOUNTED: Final = "each signal is received or unread"
+LATE: Final = "late outcomes are kept and used"
+CLEANUP: Final = "cleanup waits"
 LEFT: Final = "nothing is left"
 """The names of the checks."""
 
@@ -73,6 +77,7 @@ class Observation(NamedTuple):
     place: int
     value: object
     notice: int
+    signals: tuple[int, ...]
 
 
 class Order(NamedTuple):
@@ -93,6 +98,8 @@ class StepHistory:
     allowed: list[tuple[int, int]] = field(default_factory=list)
     is_under_way: bool = False
     tokens: list[int] = field(default_factory=list)
+    attempts: int = 0
+    has_late_result: bool = False
 
 
 @dataclass(slots=True)
@@ -105,9 +112,39 @@ class RunHistory:
     results: set[str] = field(default_factory=set)  # by the names that the method gives its steps
     orders: list[Order] = field(default_factory=list)
     output: list[bytes] = field(default_factory=list)
+    number: int = 0  # of the run in the store
     entries: int = 0
     is_patched: bool = False
     was_retried: bool = False
+    first_places: list[int] = field(default_factory=lambda: [0])  # in the path, by continuation
+    running: dict[Attempt, None] = field(default_factory=dict)  # in truth, even if stopped
+    owed: set[tuple[str, int]] = field(default_factory=set)  # the attempts that need a late note
+    awaited: dict[tuple[str, int], str] = field(default_factory=dict)  # by further steps, and why
+    _follows_retry: bool = False
+
+    @property
+    def received(self) -> list[int]:
+        """The signals that the method has seen."""
+        return [value for seen in self.path for value in seen.signals]
+
+    def continue_as_new(self, entries: int) -> None:
+        """The run has a new journal of this length."""
+        self.entries = entries
+        self.first_places.append(len(self.path))
+
+    def add_note(self, note: Entry) -> None:
+        """A note about an attempt is committed."""
+        self.entries += 1
+        if note.kind == journal.LATE:
+            self.owed.discard((note.name, note.number))
+            self.steps[note.name].has_late_result |= not note.error
+
+    def end(self, attempt: Attempt, is_planned: bool) -> None:
+        """An attempt has done its work."""
+        del self.running[attempt]
+        is_followed = attempt.is_over and attempt.number and not attempt.is_abandoned
+        if is_planned and is_followed and not attempt.has_noticed:
+            self.owed.add((attempt.step.key, attempt.number))
 
     def add_output(self, packed: bytes) -> int:
         """Check a row of output. Returns the notice that must be in the same commit, or 0."""
@@ -125,6 +162,9 @@ class RunHistory:
 
     def add_entry(self, entry: Entry, epoch: int) -> None:
         """Check an entry that the owner of this epoch has committed."""
+        if entry.kind in journal.NOTES:
+            self.add_note(entry)
+            return
         self.entries += 1
         self.is_patched |= bool(entry.patches)
         if entry.kind in (journal.RESULT, journal.ERROR, journal.FAILED_ATTEMPT):
@@ -133,16 +173,23 @@ class RunHistory:
             self._add_order(entry)
         elif entry.kind == journal.RETRY:
             self.was_retried = True
-            for step in self.steps.values():  # the path shows whether an error had to stay
+            for key, step in self.steps.items():  # the path shows whether an error had to stay
+                self.awaited |= {(key, each + 1): LATE for each in range(step.attempts)}
                 if step.outcome != journal.RESULT:
                     step.outcome, step.failures, step.due_ms, step.is_under_way = "", 0, 0, False
+        if entry.kind in (journal.CANCEL, journal.ERROR):
+            self.awaited |= {(key, self.steps[key].attempts): CLEANUP for key in entry.stopped}
         for key in entry.began:
             step = self.steps[key]
+            step.attempts += 1
+            if step.has_late_result and entry.kind == journal.RESUME and self._follows_retry:
+                raise Violation(LATE, f"{key} of {self.job} begins, though it has a late result")
             if step.outcome:
                 raise Violation(RECORDED, f"{key} of {self.job} begins after its {step.outcome}")
             if entry.time_ms < step.due_ms:
                 raise Violation(ATTEMPTS, f"{key} of {self.job} begins during its pause")
             step.allowed.append((epoch, step.failures))
+        self._follows_retry = entry.kind == journal.RETRY
 
     def begin(self, attempt: Attempt, may_repeat: bool) -> None:
         """Check an attempt that a host begins. It may have lost its slot since the commit."""
@@ -157,6 +204,12 @@ class RunHistory:
             raise Violation(
                 HANDOVER, f"{key} of {self.job} begins again, though nothing has failed"
             )
+        for other in self.running:  # nothing can wait for those of a host that was given up
+            is_known = other.actor.slot is attempt.actor.slot or not may_repeat
+            rule = self.awaited.get((other.step.key, other.number))
+            if rule and is_known and not other.is_abandoned:
+                raise Violation(rule, f"{key} of {self.job} overtakes {other.step.key}")
+        self.running[attempt] = None
         step.allowed.remove(claim)
         step.is_under_way = True
 
@@ -166,7 +219,7 @@ class RunHistory:
             step.failures, step.due_ms = step.failures + 1, entry.due_ms
             return
         step.outcome = entry.kind
-        if entry.kind == journal.RESULT:
+        if entry.kind == journal.RESULT and not entry.number:  # a late one may lack output
             result = StepResult._make(pickle.loads(entry.payload))
             if result.name in self.results:
                 raise Violation(RECORDED, f"{result.name} of {self.job} has two results")
@@ -224,6 +277,11 @@ class WorkflowLedger(Ledger):
         """Check a row of a commit. Returns the notices that the commit must send."""
         entries = list(map(Entry.unpack, row.entries))
         self.counts.update([f"run {row.state}", *(f"entry {entry.kind}" for entry in entries)])
+        if row.state == CONTINUED:
+            run = self.latest[row.key, row.id]
+            notices = list(filter(None, map(run.add_output, row.output)))
+            run.continue_as_new(len(entries))
+            return notices
         if entries and entries[0].kind == journal.START:
             job = self.jobs[int(entries[0].payload)]
             if job.id in self.histories or job.refused:
@@ -242,6 +300,9 @@ class WorkflowLedger(Ledger):
     def check_end(self) -> None:
         """See `Ledger.check_end`."""
         super().check_end()
+        for run in self.histories.values():
+            if run.owed:
+                raise Violation(LATE, f"{run.job} has no note of the end of {sorted(run.owed)}")
         for job in self.posted:
             is_excused = job.unknown or job.refused or job.dead or self.is_forced(job.key)
             if job.id not in self.histories and not is_excused:
@@ -269,6 +330,7 @@ class WorkflowIsland(ActorIsland):
         self._ended: list[object] = []  # the topics of the runs that the present commit has ended
         self._pending: dict[tuple[int, int], tuple[RunRecord, Order]] = {}  # by slot and number
         self._cancelled: set[int] = set()  # the numbers of runs
+        self._signals: Counter[int] = Counter()  # how many each of them has accepted
         super().__init__(random, ledger, delay_ms, on_event, note)
         self.contents = None
 
@@ -283,8 +345,21 @@ class WorkflowIsland(ActorIsland):
         if self.change("notify_run", run.key, run.id, method, payload, False):
             (page,) = self.ask("fetch", [("mail", slot_of(run.key), maxsize)])
             self._pending[slot_of(run.key), MailPage.parse(page).last_message or 0] = run, order
-            if method != SIGNAL_RUN:
+            if method == SIGNAL_RUN:
+                self._signals[run.number] += 1
+            else:
                 self._cancelled.add(run.number)
+
+    def check_signals(self, run: RunRecord) -> None:
+        """Check a run that has ended, when no signal is on its way any more."""
+        history = self._history_of(run)
+        received = history.received if history else []
+        unread: Any = run.signals or 0
+        accepted = self._signals[run.number]
+        if len(set(received)) != len(received) or len(received) + unread != accepted:
+            why = f"has accepted {accepted} signals, received {received}, and {unread} are unread"
+            raise Violation(ACCOUNTED, f"the run {run.id} of {run.key} {why}")
+        self.ledger.counts["unread signal"] += unread
 
     def has_orders(self, run: RunRecord) -> bool:
         """Whether a signal or a cancellation is on its way to this run."""
@@ -300,9 +375,11 @@ class WorkflowIsland(ActorIsland):
         if sent != due:
             raise Violation(SENT, f"a commit sends {sent}, but its activations have sent {due}")
         ended, self._ended = self._ended, []
-        for run in self.runs() if ended or rows != runs else ():
-            history = self.ledger.latest.get((run.key, run.id))
-            if run.entries and (history is None or run.entries != history.entries):
+        for run in self.runs() if ended or runs else ():
+            history = self._history_of(run)
+            # The store adds the signals that come after the end.
+            is_open = run.state not in (COMPLETED, CANCELLED)
+            if run.entries and is_open and (history is None or run.entries != history.entries):
                 raise Violation(JOURNAL, f"{run} has other entries than were committed")
             if topic(run.key, run.id) in ended:
                 self._check_ended(run)
@@ -311,8 +388,17 @@ class WorkflowIsland(ActorIsland):
             if place in self._pending and attempt.slot in epochs and attempt.outcome != FAILED:
                 run, order = self._pending.pop(place)
                 history = self.ledger.latest.get((run.key, run.id))
-                if history is None or order not in history.orders:
+                # The journal that has the order is gone if the run has continued as new.
+                is_gone = any(row.state == CONTINUED and row.key == run.key for row in rows)
+                if history is None or not (order in history.orders or is_gone):
                     raise Violation(SIGNALS, f"the run {run.id} of {run.key} never gets {order}")
+
+    def _history_of(self, run: RunRecord) -> RunHistory | None:
+        """None if the run has not begun, even if an earlier one with its id has."""
+        history = self.ledger.latest.get((run.key, run.id))
+        if history is not None and not history.number:
+            history.number = run.number
+        return history if history and history.number == run.number else None
 
     def _check_ended(self, run: RunRecord) -> None:
         self._pending = {
@@ -325,9 +411,9 @@ class WorkflowIsland(ActorIsland):
         is_wanted = run.number in self._cancelled or self.ledger.is_forced(run.key)
         if run.state == CANCELLED and not is_wanted:
             raise Violation(SIGNALS, f"nobody has cancelled {run}")
-        if run.entries:
+        if (history := self._history_of(run)) is not None:
             page = RunPage._make(self.ask("run_page", run.key, run.id, True, 0))
-            if page.rows != self.ledger.latest[run.key, run.id].output:
+            if page.rows != history.output:
                 raise Violation(OUTPUT, f"the store has other output of {run} than was committed")
         else:
             self.ledger.counts[f"queued run {run.state}"] += 1

@@ -3,10 +3,12 @@
 from __future__ import annotations
 
 import asyncio
+from collections.abc import Sequence
 from typing import Any, Final, NamedTuple
 
 from paxos_ray.durable.workflow_contexts import RunContext
 from paxos_ray.durable.workflows.api import StepCaller, step
+from paxos_ray.durable.workflows.execution import ContinueAsNew
 from paxos_ray.handles.sending import Message
 from paxos_ray.machines.context import current_context
 from paxos_ray.simulation.workloads.workflow_ledger import (
@@ -30,7 +32,7 @@ MISFIT: Final = "misfit"
 STEP_ERRORS: Final = ConnectionError, TimedOut
 """Those with which a step can fail."""
 
-_PATIENT: Final = step.options(attempts=3, pause_s=0.02, timeout_s=0.2)
+_PATIENT: Final = step.options(attempts=3, pause_s=0.02, timeout_s=0.2, grace_s=0.1)
 _DAY_S: Final = 86_400
 
 
@@ -58,6 +60,7 @@ class SimulatedActor:
 
     history: RunHistory
     _context: RunContext
+    _continuations: int
 
     def __init__(self, ledger: WorkflowLedger, code: Code, state: int) -> None:
         self._ledger, self._code, self.state = ledger, code, state
@@ -65,11 +68,14 @@ class SimulatedActor:
         self.violation: Violation | None = None
         self.fits = True
         self.is_dropped = False
+        self.has_returned = False
 
     async def work(self, job_id: int) -> int:
         """The workflow. Returns the length of its path."""
         self.history, self._context = self._ledger.histories[job_id], current_context.get()
         self.fits = self._code.is_patched or not self.history.is_patched
+        self._continuations = self._context._execution.continuations  # noqa: SLF001 - not for users
+        self._place = self.history.first_places[self._continuations]
         try:
             await self._do_parts()
         except asyncio.CancelledError:
@@ -77,12 +83,20 @@ class SimulatedActor:
                 self._observe("cancelled", sends=True)
                 await self._step("clean up", may_fail=True)
             raise
+        if self._context.random.random() < 0.3:
+            self._observe("the rest", signals=self._context.receive_all("go"))
+        if not self._continuations and self._context.random.random() < 0.2:
+            raise ContinueAsNew(self.history.job.payload)
         self._observe("end", sends=True)
+        self.has_returned = True
         return self._place
 
     async def _do_parts(self) -> None:
         random = self._context.random
-        parts = self._race, self._approve, self._saga, self._fan_out, self._repeat, self._nap
+        parts = (
+            *(self._race, self._approve, self._listen, self._saga),
+            *(self._book, self._fan_out, self._repeat, self._nap),
+        )
         for place, part in enumerate(random.sample(parts, random.randint(1, 3))):
             if place == 1 and self._code.is_patched and self._context.patched("check"):
                 await self._step("check")
@@ -102,9 +116,28 @@ class SimulatedActor:
         self._observe("may I?", sends=True)
         try:
             async with asyncio.timeout(self._context.random.choice((0.05, 0.3, _DAY_S))):
-                self._observe(await self._context.receive("go"))
+                self._observe("yes", signals=[await self._context.receive("go")])
         except TimeoutError:
             self._observe("no answer")
+
+    async def _listen(self) -> None:
+        """Each timeout leaves a task behind."""
+        for _ in range(3):
+            done, _ = await asyncio.wait(
+                [asyncio.create_task(self._context.receive("go"))], timeout=0.05
+            )
+            self._observe("heard", signals=[task.result() for task in done])
+            await asyncio.sleep(0.05)
+
+    async def _book(self) -> None:
+        """The error of one booking cancels the other."""
+        try:
+            async with asyncio.TaskGroup() as group:
+                for name in ("flight", "hotel"):
+                    group.create_task(self._step(name, may_fail=True))
+        except ExceptionGroup:
+            self._observe("not booked", sends=True)
+            await self._step("unbook")
 
     async def _saga(self) -> None:
         caller = self._context.random.choice((step, _PATIENT))
@@ -131,6 +164,7 @@ class SimulatedActor:
             self._observe("awake")
 
     async def _step(self, name: str, caller: StepCaller = step, may_fail: bool = False) -> Any:
+        name += "+" * self._continuations
         if not self._code.fits and name in self.history.results:
             name, caller, self.fits = MISFIT, step, False
         outcome: Any = await caller(Work, self.history.job.id, name, may_fail)
@@ -138,10 +172,10 @@ class SimulatedActor:
             self._fail(OWN_RESULT, f"gets {result} for the step {name}")
         return outcome
 
-    def _observe(self, value: object, sends: bool = False) -> None:
+    def _observe(self, value: object, sends: bool = False, signals: Sequence[int] = ()) -> None:
         context, path = self._context, self.history.path
         notice = 100 * self.history.job.id + self._place + 1 if sends else 0
-        seen = Observation(self._place, (value, context.now.timestamp()), notice)
+        seen = Observation(self._place, (value, context.now.timestamp()), notice, tuple(signals))
         self._place += 1
         if (
             context.is_replaying

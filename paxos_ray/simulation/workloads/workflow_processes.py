@@ -88,6 +88,8 @@ class _States:
         before: list[ItemChanges] | None,
     ) -> Outcome:
         actor: SimulatedActor = instance.object
+        if not actor.has_returned:  # the ledger counts a run once, however often it continues
+            return Outcome(NO_RESULT)
         number = len(self._runs) + 1
         timers = self._runs[actor.state].timers if actor.state else {}
         self._runs[number] = Run(actor.history.job, actor.state, number, timers)
@@ -119,6 +121,9 @@ class _Runner:
 
     def warn(self, text: str) -> None:
         raise AssertionError(f"no simulated method gives a reason to warn: {text}")
+
+    def report_unread(self, key: str, run_id: str, names: list[str]) -> None:
+        self._ledger.counts["unread signals logged"] += 1
 
     def now_ms(self) -> int:
         return self._offset_ms + self._clock.now
@@ -192,8 +197,9 @@ class WorkflowHost(HostProcess):
         """Whether anything of a run is left in it."""
         slots = self.host.slots.values()
         actors = (actor for slot in slots for actor in slot.actors.values())
-        has_steps = self._steps.running or self._steps.held or any(slot.steps for slot in slots)
-        return bool(has_steps) or any(each.run or each.run_mail or each.instance for each in actors)
+        steps = self._steps
+        attempts = steps.running, steps.held, steps.stopped.deadlines, *(s.steps for s in slots)
+        return any(attempts) or any(each.run or each.run_mail or each.instance for each in actors)
 
     def unwind(self) -> None:
         """End the coroutines of all its runs."""
@@ -255,7 +261,13 @@ class WorkflowHost(HostProcess):
             entry = error_entry(step, ConnectionError(work.name))
         else:
             entry = Entry(RESULT, step.key, pickle.dumps(tuple(StepResult(work.name, tokens)), 5))
-        self.after(time_ms, self._steps.finish, attempt, entry)
+        self.after(time_ms, self._end, attempt, work, entry)
+
+    def _end(self, attempt: Attempt, work: Work, entry: Entry) -> None:
+        ledger = self.island.ledger
+        attempt.has_noticed = attempt.is_over and ledger.happens("step notices")
+        ledger.histories[work.job_id].end(attempt, ledger.is_planned)
+        self._steps.finish(attempt, entry)
 
 
 def _check_activation(loaded: LoadedRun, state: str, note: str) -> None:

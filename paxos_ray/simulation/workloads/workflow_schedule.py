@@ -42,6 +42,7 @@ RATES: Final = {
     "step fails": 0.8,
     "step emits": 0.8,
     "slow step": 0.4,
+    "step notices": 0.4,
     "step kills its host": 0.1,
     "slow activation": 0.3,
     "constructor raises": 0.3,
@@ -160,6 +161,7 @@ class WorkflowSchedule(ActorSchedule):
         super()._check_end()
         island = self._island
         for run in island.runs():
+            island.check_signals(run)
             self._give("delete_run", run)
         summary = island.ask("summary")
         size = summary["bytes"] + ITEM_BYTES * summary["dead"]

@@ -71,8 +71,12 @@ class LocalHosts:
         """See `Hosts.knows_actor`. This island has no cluster that it could outlive."""
         return True
 
-    def cancel_task(self, awaitable: Any) -> None:
-        """This island does not know Ray, so its tasks run on."""
+    def is_task(self, awaitable: Any) -> bool:
+        """This island does not know Ray, so its tasks run on when their steps are cancelled."""
+        return False
+
+    def cancel_task(self, reference: Any, force: bool) -> None:
+        """See `is_task`."""
 
     def now_ms(self) -> int:
         """See `Hosts.now_ms`. It moves with log time."""

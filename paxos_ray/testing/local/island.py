@@ -85,7 +85,8 @@ class LocalIsland(IslandActors):
 
         Steps of workflows take no log time: it waits for them, and raises `TimedOut` after a
         minute. Time does pass for steps that wait for other runs, and for those that `hanging`
-        gives by name or function. It counts towards their `timeout_s`."""
+        gives by name or function. It counts towards their `timeout_s`, and once they are cancelled,
+        towards their `grace_s`."""
         settle = partial(self._hosts.settle, _step_names(hanging))
         _warn_of_errors(partial(self._server.advance, milliseconds("ms", ms), settle))
 

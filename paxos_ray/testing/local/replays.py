@@ -19,7 +19,8 @@ from paxos_ray.durable.runtime.activations import Activations, LoadedRun
 from paxos_ray.durable.runtime.runner import Runner
 from paxos_ray.durable.states.state_pickling import attributes_of
 from paxos_ray.durable.workflows.execution import Effects, Misfit
-from paxos_ray.durable.workflows.journal import RETRY, Entry, History
+from paxos_ray.durable.workflows.history import History
+from paxos_ray.durable.workflows.journal import Entry, ends_with_retry
 from paxos_ray.durable.workflows.step_identity import digest_of
 from paxos_ray.machines.actors.run_rows import WAITING
 from paxos_ray.machines.errors import InvalidArguments
@@ -125,7 +126,7 @@ class LocalActivations(Activations):
     @override
     def _load(self, turn: Turn, history: History) -> LoadedRun:
         if self._plan.killed:  # the steps are not to blame, so they neither wait nor are given up
-            history.unfinished = {k: v._replace(begun=1) for k, v in history.unfinished.items()}
+            history.unfinished = {k: v._replace(deaths=1) for k, v in history.unfinished.items()}
         kind = _TracedRun if self._plan.replay else LoadedRun
         loaded = kind(self._runner, turn, history.entries[0])
         self._plan.first_versions.setdefault(loaded.execution.seed, self._version)
@@ -141,7 +142,7 @@ class LocalActivations(Activations):
                     self._replay(turn)
             except Misfit as misfit:
                 loaded = _run_of(turn)
-                is_retry = Entry.unpack(loaded.rows[-1]).kind == RETRY
+                is_retry = ends_with_retry(loaded.rows)
                 if is_retry or self._plan.first_versions[loaded.execution.seed] != self._version:
                     raise  # the actor's state or the code may have changed
                 return self._failed(turn, loaded, _error(turn, f"in a replay, {misfit}. {_ADVICE}"))

@@ -36,8 +36,9 @@ class LocalService(HostService):
         activations = partial(LocalActivations, plan, deployment["version"])
         super().__init__(client, name, id, deployment, activations)
         self._plan, self._task, self._is_killed = plan, asyncio.current_task(), False
-        self.deadlines: dict[Attempt, int] = {}
-        """When the `timeout_s` of each step under way ends, by the island's clock."""
+        self.deadlines: dict[tuple[Attempt, bool], int] = {}
+        """When the `timeout_s` of each attempt under way ends, by the island's clock; and for those
+        that are stopped, their `grace_s`."""
 
     @property
     def client(self) -> Client:
@@ -61,18 +62,23 @@ class LocalService(HostService):
             seen = all(index in owned and owned[index].cursor >= n for index, n in slots.items())
             will_begin = steps.startable or (steps.held and OVER_QUOTA not in self.full())
             is_idle = seen and self.host.idle and not (will_begin or self._is_killed)
-            return list(steps.running) if is_idle else None
+            return [*steps.running, *steps.stopped.awaited()] if is_idle else None
 
     def _end_late_steps(self, now_ms: int) -> None:
         steps = self.host.turns.runs.steps
+        limits_s = {(each, False): each.step.options.timeout_s for each in steps.running}
+        limits_s |= {(each, True): each.step.options.grace_s for each in steps.stopped.deadlines}
         self.deadlines = {
-            attempt: self.deadlines.get(attempt, now_ms + ceil(1000 * limit_s))
-            for attempt in steps.running
-            if (limit_s := attempt.step.options.timeout_s) < inf
+            name: self.deadlines.get(name, now_ms + ceil(1000 * limit_s))
+            for name, limit_s in limits_s.items()
+            if limit_s < inf
         }
-        if late := [attempt for attempt, due_ms in self.deadlines.items() if due_ms <= now_ms]:
-            for attempt in late:
-                attempt.began = -inf
+        if late := [name for name, due_ms in self.deadlines.items() if due_ms <= now_ms]:
+            for attempt, is_stopped in late:
+                if is_stopped:
+                    steps.stopped.abandon(attempt)
+                else:
+                    attempt.began = -inf
             steps.tick(time.monotonic())
             self._wake()
 

@@ -32,6 +32,7 @@ def test_many_schedules_hold_and_have_all_faults() -> None:
     deeds = tally_of(range(30, 330)).deeds
     wanted = [*RATES, *FAULTS, *ORDERS, *(f"run by {way}" for way in WAYS), "snapshot"]
     wanted += "run paused", "queued run cancelled", "entry handover", "entry next attempt"
+    wanted += "entry late", "entry abandoned", "entry started", "run continued", "unread signal"
     assert [name for name in wanted if not deeds[name]] == []
 
 

@@ -11,6 +11,7 @@ const LEGEND = {
   failed: "failed",
   lost: "lost with its host",
   cancelled: "cancelled",
+  abandoned: "abandoned",
   wait: "wait",
   break: "time is shortened",
 };

@@ -1,0 +1,148 @@
+"""The attempts that were stopped after they had begun, as a pure object.
+
+Such an attempt may still do its work. So the host follows it to its end, and notes its outcome in
+the journal: the rule "late outcomes". For its `grace_s`, some things wait for it: a handover, a
+retry of its run, and by the rule "cleanup waits" the run's next steps. Then it is *abandoned*.
+"""
+
+from __future__ import annotations
+
+from collections.abc import Callable, Iterator
+from dataclasses import dataclass, field
+
+from paxos_ray.durable.host.slots import Actor
+from paxos_ray.durable.workflows.journal import ABANDONED, Entry
+from paxos_ray.durable.workflows.steps import Attempt, late_entry
+
+
+@dataclass(slots=True)
+class _Run:
+    """The stopped attempts of one run, and what waits for them."""
+
+    followed: dict[Attempt, None] = field(default_factory=dict)
+    in_grace: dict[Attempt, None] = field(default_factory=dict)
+    to_clean_up: dict[Attempt, None] = field(default_factory=dict)
+    ray_tasks: dict[str, Attempt] = field(default_factory=dict)  # by the keys of their steps
+    held: list[Attempt] = field(default_factory=list)  # until nothing is left to clean up
+    successors: dict[Attempt, Attempt] = field(default_factory=dict)  # of Ray tasks
+    retried: Actor | None = None
+
+
+class StoppedAttempts:
+    """`note` adds an entry to the journal of an attempt's run. `interrupt` is told when an attempt
+    is stopped, and again when it is abandoned. `release` gets the attempts that were held back, and
+    `advance` the actors."""
+
+    def __init__(
+        self,
+        note: Callable[[Attempt, Entry], None],
+        interrupt: Callable[[Attempt], None],
+        release: Callable[[list[Attempt]], None],
+        advance: Callable[[Actor], None],
+    ) -> None:
+        self._note = note
+        self._interrupt = interrupt
+        self._release = release
+        self._advance = advance
+        self._runs: dict[tuple[str, str], _Run] = {}  # by the actor's key and the run's id
+        self.deadlines: dict[Attempt, float] = {}
+        """When the grace of each attempt ends."""
+
+    def add(self, attempt: Attempt, now: float) -> None:
+        """Stop an attempt that is running."""
+        run = self._runs.setdefault(_name_of(attempt), _Run())
+        run.followed[attempt] = None
+        run.in_grace[attempt] = None
+        if attempt.is_cleaned_up:
+            run.to_clean_up[attempt] = None
+        if attempt.is_ray_task:
+            run.ray_tasks[attempt.step.key] = attempt
+        attempt.actor.slot.steps[attempt] = None
+        self.deadlines[attempt] = now + attempt.step.options.grace_s
+        self._interrupt(attempt)
+
+    def end(self, attempt: Attempt, outcome: Entry) -> None:
+        """An attempt that was stopped has ended."""
+        run = self._runs.get(_name_of(attempt))
+        if run is None or attempt not in run.followed:
+            return
+        del run.followed[attempt]
+        if not run.followed:
+            del self._runs[_name_of(attempt)]
+        # What a step returns after it has noticed its cancellation may be only a part of its work.
+        if not attempt.has_noticed:
+            self._note(attempt, late_entry(outcome))
+        if run.ray_tasks.get(attempt.step.key) is attempt:
+            del run.ray_tasks[attempt.step.key]
+        if (successor := run.successors.pop(attempt, None)) is not None:
+            self._release([successor])
+        self._end_grace(run, attempt)
+
+    def abandon(self, attempt: Attempt) -> None:
+        """End the grace of an attempt."""
+        attempt.is_abandoned = True
+        self._note(attempt, Entry(ABANDONED))
+        self._interrupt(attempt)
+        self._end_grace(self._runs[_name_of(attempt)], attempt)
+
+    def tick(self, now: float) -> None:
+        """Abandon the attempts whose grace is over."""
+        for attempt in [each for each, due in self.deadlines.items() if due <= now]:
+            self.abandon(attempt)
+
+    def hold(self, attempt: Attempt) -> bool:
+        """Returns whether a new attempt has to wait. It is then released later."""
+        run = self._runs.get(_name_of(attempt)) if self._runs else None
+        if run is None:
+            return False
+        if run.to_clean_up:
+            run.held.append(attempt)
+        elif (former := run.ray_tasks.get(attempt.step.key)) is not None:
+            run.successors[former] = attempt
+        else:
+            return False
+        return True
+
+    def hold_retry(self, actor: Actor, run_id: str) -> bool:
+        """Returns whether a retry has to wait for late outcomes. Its actor is advanced later."""
+        run = self._runs.get((actor.key, run_id))
+        if run is None or not run.in_grace:
+            return False
+        run.retried = actor
+        return True
+
+    def disown(self, actor: Actor, run_id: str) -> None:
+        """A new run has the id of a deleted one, whose attempts must not get into its journal."""
+        run = self._runs.get((actor.key, run_id))
+        if run is not None:
+            for attempt in run.followed:
+                attempt.number = 0
+            run.to_clean_up.clear()
+            run.ray_tasks.clear()
+
+    def awaited(self) -> Iterator[Attempt]:
+        """The attempts for which steps or retries wait now."""
+        for run in self._runs.values():
+            if run.retried is not None:
+                yield from run.in_grace
+            elif run.held:
+                yield from run.to_clean_up
+            yield from run.successors
+
+    def _end_grace(self, run: _Run, attempt: Attempt) -> None:
+        self.deadlines.pop(attempt, None)
+        for attempts in (run.in_grace, run.to_clean_up, attempt.actor.slot.steps):
+            attempts.pop(attempt, None)
+        if run.held and not run.to_clean_up:
+            held = run.held
+            run.held = []
+            self._release(held)
+        if run.retried is not None and not run.in_grace:
+            actor = run.retried
+            run.retried = None
+            if not actor.slot.forgotten:
+                self._advance(actor)
+
+
+def _name_of(attempt: Attempt) -> tuple[str, str]:
+    return attempt.actor.key, attempt.run_id

@@ -1,0 +1,143 @@
+"""What a replay needs to know of a whole journal. A retry adds one entry, and removes none, so this
+is where it takes effect."""
+
+from __future__ import annotations
+
+from collections import Counter
+from collections.abc import Iterable
+from typing import NamedTuple
+
+from paxos_ray.durable.workflows import journal
+from paxos_ray.durable.workflows.journal import ERROR, FAILED_ATTEMPT, RESULT, Entry
+
+
+class Unfinished(NamedTuple):
+    """A step was running when a host died, this many times since its last outcome. It has last
+    begun at `time_ms`."""
+
+    deaths: int
+    time_ms: int
+
+
+class History:
+    """The journal that has these `packed` entries."""
+
+    def __init__(self, packed: Iterable[bytes]) -> None:
+        self.entries: list[Entry] = []
+        """All but the notes, and what retries have dropped."""
+        self.unfinished: dict[str, Unfinished] = {}
+        self.with_output: set[str] = set()
+        """The steps whose last attempt has emitted something."""
+        self.sent: Counter[str] = Counter()
+        self.patches: set[str] = set()
+        self.known: set[str] = set()
+        """The steps that have begun, unless a retry has gone back before that."""
+        self.attempts: Counter[str] = Counter()
+        """How often each step has begun."""
+        self.late: dict[str, Entry] = {}
+        """The results that steps have, but that the method has not got."""
+        self.redone: Counter[str] = Counter()
+        """How often a retry has dropped the result of each step."""
+        self._void: dict[str, int] = {}  # by step, the last attempt whose result is not to be used
+        self._last_errors: set[str] = set()  # the steps after whose failure nothing new was done
+        self._version = 1
+        for entry in map(Entry.unpack, packed):
+            if entry.kind in journal.NOTES:
+                self._add_note(entry)
+            else:
+                self._add(entry)
+
+    def _add_note(self, note: Entry) -> None:
+        key = note.name
+        if note.kind == journal.LATE and not note.error:
+            if note.number > self._void.get(key, 0):
+                self.late[key] = Entry(RESULT, key, note.payload, note.version, number=note.number)
+        elif key in self.unfinished and note.number == self.attempts[key]:
+            deaths, time_ms = self.unfinished[key]
+            if note.kind == journal.STARTED:
+                self.unfinished[key] = Unfinished(deaths + 1, time_ms)
+            elif note.kind == journal.LEFT:
+                self.unfinished[key] = Unfinished(deaths - 1, time_ms)
+
+    def _add(self, entry: Entry) -> None:
+        if entry.kind in (RESULT, ERROR, FAILED_ATTEMPT):
+            self.unfinished.pop(entry.name, None)
+        if entry.kind == RESULT and entry.number:
+            late = self.late.pop(entry.name)
+            entry = entry._replace(payload=late.payload, version=late.version)
+        elif entry.kind == ERROR:
+            self._last_errors.add(entry.name)
+        elif entry.kind == journal.OUTPUT:
+            self.with_output.add(entry.name)
+        elif entry.kind == journal.START:
+            self._version, _ = journal.parse_seed(entry.name)
+        elif entry.kind == journal.RETRY:
+            self._go_back(entry.name)
+            self._drop_last_errors()
+        # Once the method has gone on after an error, a retry must not drop that error.
+        has_sent_message = any(entry.sent)  # output does not count, as `EMITTED` is empty
+        has_ended_wait = entry.since_ms != 0
+        has_begun_new_step = not self.known.issuperset(entry.began)
+        if has_sent_message or has_ended_wait or has_begun_new_step:
+            self._last_errors.clear()
+        for key in entry.began:
+            self._begin(key, entry.time_ms)
+        for key in entry.stopped:
+            self.unfinished.pop(key, None)
+        if entry.sent:
+            self.sent.update(entry.sent)
+        self.patches.update(entry.patches)
+        self.entries.append(entry)
+
+    def _begin(self, key: str, time_ms: int) -> None:
+        """An attempt may only wait for a thread. Noting its start would cost each step a commit, so
+        that is done only after a loss, and from version 2 on."""
+        earlier = self.unfinished.get(key)
+        deaths = 1
+        if earlier is not None:
+            deaths = earlier.deaths if self._version >= 2 else earlier.deaths + 1
+        self.unfinished[key] = Unfinished(deaths, time_ms)
+        self.attempts[key] += 1
+        self.known.add(key)
+        self.with_output.discard(key)
+
+    def _drop_last_errors(self) -> None:
+        """All steps without an outcome get their attempts anew, if the code still asks for them."""
+
+        def is_dropped(entry: Entry) -> bool:
+            is_last_error = entry.kind == ERROR and entry.name in self._last_errors
+            return is_last_error or entry.kind == FAILED_ATTEMPT
+
+        self.entries = [entry for entry in self.entries if not is_dropped(entry)]
+        self.unfinished = {}
+        self._last_errors = set()
+
+    def _go_back(self, key: str) -> None:
+        """Drop the end of the step with this key, and all that follows it. The steps beside it keep
+        their results, and the method gets the signals again."""
+        ends = (index for index, entry in enumerate(self.entries) if _ends(entry, key))
+        if not key or (index := next(ends, None)) is None:
+            return
+        dropped = self.entries[index:]
+        del self.entries[index:]
+        self.known = {each for entry in self.entries for each in entry.began}
+        self.sent = Counter(recipient for entry in self.entries for recipient in entry.sent)
+        self._last_errors = set()
+        for entry in dropped:
+            if entry.kind == journal.SIGNAL:
+                self.entries.append(Entry(entry.kind, entry.name, entry.payload, is_batched=True))
+            elif entry.kind == RESULT:
+                number = self.attempts[entry.name]
+                result = Entry(RESULT, entry.name, entry.payload, entry.version, number=number)
+                self.late[entry.name] = result
+        for repeated in (key, *self.attempts.keys() - self.known):
+            self._void[repeated] = self.attempts[repeated]
+            if self.late.pop(repeated, None) is not None:
+                self.redone[repeated] += 1
+
+
+def _ends(entry: Entry, key: str) -> bool:
+    """Whether the method gets the outcome of a step with this entry, or cancels the step."""
+    if entry.kind in (RESULT, ERROR) and entry.name == key:
+        return True
+    return entry.kind != journal.HANDOVER and key in entry.stopped

@@ -1,0 +1,153 @@
+"""The signals of a run in memory, from their entries until its method takes them: the rule "signals
+accounted for".
+
+`asyncio.wait` leaves a task behind when its time is up. If that task is in `receive`, it would take
+the next signal, and nobody would look at it. From version 2 of journals on, a signal avoids such a
+task where it can. If it cannot, the signal counts as unread until somebody looks at the task.
+"""
+
+from __future__ import annotations
+
+import asyncio
+from collections import deque
+from dataclasses import dataclass
+from itertools import islice
+from typing import Any, NamedTuple
+
+from paxos_ray.durable.workflows.journal import Entry
+from paxos_ray.durable.workflows.loop import RunLoop, RunTask
+
+
+class Signal(NamedTuple):
+    """The signals in a journal have the `number`s from 1 on."""
+
+    number: int
+    entry: Entry
+
+
+@dataclass(slots=True, eq=False)
+class _Receiver:
+    """A call of `receive`. If it `is_whole_task`, its task does nothing else. It `is_replaced` if
+    the method has called `receive` again instead of waiting for that task."""
+
+    task: RunTask
+    future: asyncio.Future[Signal]
+    since_ms: int
+    is_whole_task: bool
+    is_replaced: bool = False
+
+
+class Inbox:
+    """For a journal of this `version`."""
+
+    def __init__(self, loop: RunLoop, version: int) -> None:
+        self._loop = loop
+        self._avoids_left_tasks = version >= 2
+        self._arrived: dict[str, deque[Signal]] = {}  # by name, and never empty
+        self._receivers: dict[str, list[_Receiver]] = {}  # likewise
+        self._in_left_tasks: list[tuple[RunTask, Signal]] = []
+        self._taken: list[int] = []
+        self.total = 0
+        """The number of signals that it has got."""
+
+    def awaited(self, most: int) -> list[str]:
+        """The first names of the signals that the method waits for."""
+        return list(islice(self._receivers, most))
+
+    def awaited_since_ms(self, name: str) -> int:
+        """Since when the method has waited for this signal; 0 if it does not."""
+        receivers = self._receivers.get(name)
+        return receivers[0].since_ms if receivers else 0
+
+    def count_unread(self) -> int:
+        """The length of `unread`."""
+        return sum(map(len, self._arrived.values())) + len(self._in_left_tasks)
+
+    def unread(self) -> list[Entry]:
+        """The signals that the method has not taken, in their order."""
+        signals = [signal for _, signal in self._in_left_tasks]
+        for arrived in self._arrived.values():
+            signals += arrived
+        return [signal.entry for signal in sorted(signals)]
+
+    def add(self, entry: Entry) -> None:
+        """Keep a signal. Only `deliver` wakes a task for it."""
+        self.total += 1
+        self._arrived.setdefault(entry.name, deque()).append(Signal(self.total, entry))
+
+    def deliver(self, main: asyncio.Task[Any] | None) -> None:
+        """Give signals to the tasks that wait for them, until the `main` one has ended. The loop
+        runs after each."""
+        while self._arrived and main is not None and not (main.done() or self._loop.is_spinning):
+            if (found := self._next_receiver()) is None:
+                return
+            name, receiver = found
+            signal = self._pop(name)
+            receiver.future.set_result(signal)
+            self._loop.run()
+            task = receiver.task
+            if task.is_left and task.has_returned(any_value=receiver.is_whole_task):
+                self._in_left_tasks.append((task, signal))
+            else:
+                self._taken.append(signal.number)
+
+    def newly_taken(self) -> tuple[int, ...]:
+        """The numbers of the signals that the method has taken since the last call."""
+        if not self.total:
+            return ()
+        in_tasks = self._in_left_tasks
+        self._in_left_tasks = [(task, signal) for task, signal in in_tasks if task.is_left]
+        taken = *self._taken, *(signal.number for task, signal in in_tasks if not task.is_left)
+        self._taken = []
+        return taken
+
+    # -- for the method -------------------------------------------------------------------------
+
+    async def receive(self, name: str, is_whole_task: bool) -> Entry:
+        """Wait for the next signal of this name."""
+        for earlier in self._receivers.get(name, ()):
+            earlier.is_replaced = earlier.is_whole_task and earlier.task.is_left
+        if name in self._arrived:
+            return self.take(name)
+        task: Any = asyncio.current_task()
+        receiver = _Receiver(task, self._loop.create_future(), self._loop.now_ms, is_whole_task)
+        receivers = self._receivers.setdefault(name, [])
+        receivers.append(receiver)
+        try:
+            signal = await receiver.future
+        finally:
+            receivers.remove(receiver)
+            if not receivers:
+                del self._receivers[name]
+        return signal.entry
+
+    def arrived(self, name: str) -> list[Entry]:
+        """The signals of this name that `take` would return."""
+        return [signal.entry for signal in self._arrived.get(name, ())]
+
+    def take(self, name: str) -> Entry:
+        """Take a signal that has arrived."""
+        signal = self._pop(name)
+        self._taken.append(signal.number)
+        return signal.entry
+
+    def _pop(self, name: str) -> Signal:
+        signal = self._arrived[name].popleft()
+        if not self._arrived[name]:
+            del self._arrived[name]
+        return signal
+
+    def _next_receiver(self) -> tuple[str, _Receiver] | None:
+        """The receiver for the oldest signal that has one."""
+        names = self._arrived.keys() & self._receivers.keys()
+        for name in sorted(names, key=lambda each: self._arrived[each][0].number):
+            if (receiver := self._choose(self._receivers[name])) is not None:
+                return name, receiver
+        return None
+
+    def _choose(self, receivers: list[_Receiver]) -> _Receiver | None:
+        if not self._avoids_left_tasks:
+            return receivers[0]
+        awaited = (each for each in receivers if not each.task.is_left)
+        polled = (each for each in receivers if not each.is_replaced)  # as with `task.done()`
+        return next(awaited, None) or next(polled, None)
