@@ -3,7 +3,7 @@
     python examples/saga.py
 
 The compensation is an ordinary `except`. It runs if a part is sold out, if the customer does not
-pay within a day, and if the run is cancelled.
+pay within a day, and if the run is cancelled. It waits for a booking that is still under way.
 """
 
 import asyncio

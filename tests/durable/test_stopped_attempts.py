@@ -62,6 +62,18 @@ def test_the_cleanup_after_an_error_waits_for_the_other_branches(island, start):
     assert outside.notes == ["fail", "hotel", "unbook"]
 
 
+def test_the_cleanup_waits_for_the_thread_of_a_coroutine(island, start):
+    booking = "await step(asyncio.to_thread, book, 'hotel')"
+    run = start(PRELUDE + SAGA.format(booking=booking))
+    outside.wait("hotel")
+    run.cancel()
+    island.advance(29_000, hanging="to_thread")
+    assert outside.notes == []
+    outside.release("hotel")
+    reaches(run, "cancelled")
+    assert outside.notes == ["hotel", "unbook"]
+
+
 def test_the_cleanup_waits_for_a_call_of_another_actor(island, deploy):
     class Hotel:
         def book(self):

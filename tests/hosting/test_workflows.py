@@ -54,6 +54,22 @@ def job_class() -> type:
             near.recv(1)  # Ray cannot interrupt this
         return "done"
 
+    def add_line(trace, line):
+        with trace.open("a") as file:
+            print(line, file=file)
+
+    @ray.remote(num_cpus=0)
+    def train(trace):
+        if trace.exists():
+            return add_line(trace, "again")
+        try:
+            add_line(trace, "began")
+            while True:
+                time.sleep(0.01)
+        finally:
+            time.sleep(1)  # it saves its weights
+            add_line(trace, "saved")
+
     @ray.remote(num_cpus=0)
     class Model:
         async def double(self, number):
@@ -89,6 +105,13 @@ def job_class() -> type:
         @workflow
         async def block(self, trace):
             return await step.options(grace_s=0.5)(block_once.remote, trace)
+
+        @workflow
+        async def fit(self, trace):
+            try:
+                await step(train.remote, trace)
+            finally:
+                await step(add_line, trace, "cleaned up")
 
         @workflow
         async def await_reference(self):
@@ -141,6 +164,22 @@ def test_cancelling_a_run_cancels_its_task(job, tmp_path: Path) -> None:
     with pytest.raises(paxos_ray.RunCancelled):
         run.result(SOON_S)
     until(lambda: trace.read_text() == "cancelled")
+
+
+@pytest.mark.parametrize(
+    ("stop", "later"),
+    [
+        (paxos_ray.Run.cancel, ["cleaned up"]),
+        (lambda run: run.restart_step("train"), ["again", "cleaned up"]),
+    ],
+    ids=["cancelled", "restarted"],
+)
+def test_no_step_overtakes_a_task_that_was_stopped(jobs, tmp_path: Path, stop, later) -> None:
+    run = jobs["trainer"].fit.start(trace := tmp_path / "trace")
+    until(lambda: trace.exists() and trace.read_text())
+    stop(run)
+    until(lambda: run.status().has_ended)
+    assert trace.read_text().splitlines() == ["began", "saved", *later]
 
 
 def test_awaiting_a_reference_says_to_make_it_a_step(jobs) -> None:

@@ -8,7 +8,9 @@ import decimal
 import inspect
 import threading
 from collections.abc import Callable
+from concurrent.futures import Future, ThreadPoolExecutor
 from contextlib import suppress
+from contextvars import ContextVar
 from functools import partial
 from typing import Any, Final, NamedTuple
 
@@ -25,7 +27,7 @@ from paxos_ray.durable.runtime.turn_loop import new_loop
 from paxos_ray.durable.values import MESSAGE_BYTES, too_large
 from paxos_ray.durable.workflow_contexts import StepContext
 from paxos_ray.durable.workflows.execution import current_execution
-from paxos_ray.durable.workflows.journal import OUTPUT, RESULT, Entry
+from paxos_ray.durable.workflows.journal import CANCEL, OUTPUT, RESULT, Entry
 from paxos_ray.durable.workflows.run import Run
 from paxos_ray.durable.workflows.steps import Attempt, error_entry
 from paxos_ray.handles.idempotency import current_step
@@ -38,8 +40,25 @@ _KILL_S: Final = 5.0  # how long Ray may take to kill a task
 
 
 class _Awaiting(NamedTuple):
+    """The `task` of an attempt, what that awaits, and the `threads` that it has started."""
+
     task: asyncio.Task[None]
     awaitable: Any
+    threads: set[Future[Any]]
+
+
+_awaiting: ContextVar[_Awaiting | None] = ContextVar("paxos_ray awaiting", default=None)
+
+
+class _Threads(ThreadPoolExecutor):
+    """For `asyncio.to_thread` in steps. Such a thread goes on when its step is cancelled."""
+
+    def submit(self, function: Any, /, *args: Any, **kwargs: Any) -> Future[Any]:
+        future = super().submit(function, *args, **kwargs)
+        if (awaiting := _awaiting.get()) is not None:
+            awaiting.threads.add(future)
+            future.add_done_callback(awaiting.threads.discard)
+        return future
 
 
 class StepRunner:
@@ -101,7 +120,9 @@ class StepRunner:
 
     async def _await(self, attempt: Attempt, awaitable: Any) -> None:
         task: Any = asyncio.current_task()
-        attempt.task = _Awaiting(task, awaitable)
+        awaiting = _Awaiting(task, awaitable, set())
+        _awaiting.set(awaiting)
+        attempt.task = awaiting
         attempt.is_ray_task = self._client.link.hosts.is_task(awaitable)
         try:
             # If it was stopped before it had a task, `interrupt` has found nothing to cancel.
@@ -111,21 +132,23 @@ class StepRunner:
         except BaseException as error:  # noqa: BLE001 - the method gets it, whatever it is
             if attempt.is_over and attempt.is_ray_task:
                 attempt.has_noticed = True
-            entry = self._failure(attempt, error)
+            entry = Entry(CANCEL) if attempt.has_noticed else self._failure(attempt, error)
         finally:
             attempt.task = None
+        if attempt.is_over and (threads := awaiting.threads.copy()):
+            await asyncio.gather(*map(asyncio.wrap_future, threads), return_exceptions=True)
         self._report(attempt, self._timed(attempt, entry))
 
     def _cancel(self, attempt: Attempt) -> None:
         """Cancel the work of an attempt if that is possible, and else wait for it. In the loop."""
         if attempt.task is None:
             return
-        task, awaitable = attempt.task
+        task, awaitable, _ = attempt.task
         if attempt.is_ray_task:
             self._client.link.hosts.cancel_task(awaitable, force=attempt.is_abandoned)
             if attempt.is_abandoned:  # the method of a Ray actor cannot be killed
                 task.get_loop().call_later(_KILL_S, task.cancel)
-        elif attempt.is_abandoned or not _is_plain_call(attempt, awaitable):
+        elif not _is_plain_call(attempt, awaitable):
             attempt.has_noticed = True
             task.cancel()
 
@@ -165,6 +188,7 @@ class StepRunner:
         with self._lock:
             if self._loop is None:
                 self._loop = new_loop()
+                self._loop.set_default_executor(_Threads(thread_name_prefix="asyncio"))
                 name = "paxos_ray steps"
                 threading.Thread(target=_serve, args=[self._loop], name=name, daemon=True).start()
             return self._loop
