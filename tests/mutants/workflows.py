@@ -191,7 +191,7 @@ def paused_run_not_resumed(patch: pytest.MonkeyPatch) -> None:
 @mutant(SIGNALS, PROGRESS, run=workflows)
 def pause_uses_up_a_signal(patch: pytest.MonkeyPatch) -> None:
     """A message for a run is removed by an activation that only pauses or migrates it."""
-    plant(patch, outcomes, "_add_run", "FAILED if message in untaken else HANDLED", "HANDLED")
+    plant(patch, outcomes, "_add_run", "FAILED if message in untaken else used_up", "used_up")
 
 
 @mutant(PATH, run=workflows)

@@ -38,7 +38,7 @@ from paxos_ray.machines.actors.rows import (
     StateRow,
     TimerRow,
 )
-from paxos_ray.machines.actors.run_rows import RunRow
+from paxos_ray.machines.actors.run_rows import ENDED, RunRow
 from paxos_ray.machines.standard.backlog import pause_ms
 
 RESUME: Final = ""
@@ -220,9 +220,11 @@ def _add_run(batch: Batch, turn: Turn, update: RunUpdate) -> None:
     batch.size += sum(ITEM_BYTES + len(each) for each in row.entries + row.output)
     if turn.kind is TurnKind.ACTIVATION:
         untaken = turn.untaken(update)  # they must survive the loss of this host
+        # If the run is ended without its method, the store keeps the signals, as of any ended run.
+        used_up = DEAD if update.state in ENDED and not update.entries else HANDLED
         for message in (turn, *turn.signals):
             if message.number:  # it is in the store
-                outcome = FAILED if message in untaken else HANDLED
+                outcome = FAILED if message in untaken else used_up
                 batch.handled.append(AttemptRow(row.slot, message.number, outcome))
 
 

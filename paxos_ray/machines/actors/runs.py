@@ -157,6 +157,8 @@ class ActorRuns:
         # A run that has begun has its arguments in its journal.
         payload = options if run.entries else run.payload
         queued = run._replace(state=QUEUED, note="", payload=payload, signals=())
+        if context.level >= Feature.JOURNALS_2:  # see `_was_retried`
+            queued = queued._replace(changed_ms=max(_now_ms(context), run.created_ms + 1))
         self._replace(context, run, queued)
         self.send(context, run.key, run.id, run.method, payload)
         for signal in run.signals:
@@ -269,7 +271,7 @@ class ActorRuns:
             return
         if run.state == FAILED:
             self._replace(context, run, run._replace(signals=(*run.signals, payload)))
-        elif run.state == QUEUED and run.entries:  # it was retried meanwhile
+        elif run.state == QUEUED and _was_retried(context, run):
             self.send(context, key, id, SIGNAL_RUN, payload)
         elif run.state in ENDED and context.level >= Feature.JOURNALS_2:
             self._set_unread(run, self.unread(run) + 1)
@@ -386,6 +388,12 @@ class ActorRuns:
 def _collections(run: RunRecord) -> tuple[int, int]:
     """The numbers of its journal and of its output."""
     return -2 * run.number, -2 * run.number - 1
+
+
+def _was_retried(context: Context, queued: RunRecord) -> bool:
+    """If not, a queued run is a new one, and a signal from before its start is not for it."""
+    has_changed = context.level >= Feature.JOURNALS_2 and queued.changed_ms > queued.created_ms
+    return queued.entries > 0 or has_changed
 
 
 def _unread_entry(signal: bytes) -> bytes:
