@@ -199,7 +199,9 @@ class WorkflowHost(HostProcess):
         actors = (actor for slot in slots for actor in slot.actors.values())
         steps = self._steps
         attempts = steps.running, steps.held, steps.stopped.deadlines, *(s.steps for s in slots)
-        return any(attempts) or any(each.run or each.run_mail or each.instance for each in actors)
+        has_notes = any(batch.runs for slot in slots for batch in slot.batches)
+        has_actors = any(each.run or each.run_mail or each.instance for each in actors)
+        return any(attempts) or has_notes or has_actors
 
     def unwind(self) -> None:
         """End the coroutines of all its runs."""
