@@ -167,9 +167,13 @@ def _arrive(government: Government, view: LeaderView) -> Iterator[Government]:
 
 
 def _hand_over(government: Government, view: LeaderView) -> Iterator[Government]:
-    """Let another citizen lead, if all citizens are healthy and no other change is waiting. The
+    """Let another citizen lead, if all citizens are healthy and none waits to be added. The
     present leader keeps its vote: only it may know of the change, and then it must run for election
-    if the change fails."""
+    if the change fails.
+
+    A removal that cannot be made yet does not prevent it: whoever asked for it may be gone, and
+    otherwise asks the new leader again."""
+    view = view._replace(emigrants=())
     healthy = all(
         id in government.acclimated and id not in view.loading and may_seat(view, id)
         for id in government.citizens

@@ -311,7 +311,7 @@ def test_hand_over_next() -> None:
     assert next_seats(seated("a||b"), successor="b") is None, "a would have no vote"
     for wrong in ({"away": "d"}, {"loading": "e"}, {"reached": "abcd"}, {"emigrants": "abcde"}):
         assert next_seats(seated("ab|c|de"), successor="c", size=3, **wrong) != "ca|b|de", wrong  # type: ignore[arg-type]
-    assert next_seats(seated("ab|c|"), successor="c", emigrants="c") is None
+    assert next_seats(seated("ab|c|"), successor="c", emigrants="c") == "ca|b|"
     assert next_seats(seated("ab|c|"), successor="c", newcomers="c") is None
 
 

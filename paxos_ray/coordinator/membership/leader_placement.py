@@ -29,16 +29,20 @@ async def keep_leader_near(router: Router, membership: Membership) -> None:
     rate_limit = RateLimit(HANDOVER_INTERVAL_S, asyncio.get_running_loop().time)
     rate_limit.refill(HANDOVER_BURST)
     before: tuple[Member | None, int] = None, 0
+    allowed_in = -1  # a government in which a handover is allowed: its leader may ignore some hints
     while True:
         await asyncio.sleep(STABLE_FOR_S)
         leader, successor = router.leader, find_successor(router, membership)
         present = successor, router.known
         is_stable = present == before
-        if leader is not None and successor is not None and is_stable and rate_limit.take(1):
+        before = present
+        if leader is None or successor is None or not is_stable:
+            continue
+        if allowed_in == router.known or rate_limit.take(1):
+            allowed_in = router.known
             router.narrator.handover = successor.id, "to be on the coordinator's node"
             await router.citizens.attempt(leader, leader.citizen.hand_over.remote(successor.id))
             router.schedule(leader, 0.0)
-        before = present
 
 
 def find_successor(router: Router, membership: Membership) -> Member | None:

@@ -16,6 +16,8 @@ from paxos_ray.coordinator.membership.leader_placement import (
     keep_leader_near,
 )
 from paxos_ray.coordinator.relaying.router import RETRY_DELAY_S
+from paxos_ray.core.legislator import Legislator
+from paxos_ray.wire.messages import EMIGRATE
 from tests.support.fake_cluster import CALL_S, FakeCluster, longest_write, simulated_loop, write
 
 HERE = "here"
@@ -110,6 +112,49 @@ def test_the_leader_stays_where_it_is_while_anything_is_wrong(
         refuses(a, "node", HERE)  # it is near already
         refuses(b, "node", "elsewhere")  # nobody else is
         assert find_successor(router, membership) is b
+        cluster.close()
+
+    with simulated_loop(monkeypatch) as loop:
+        loop.run_until_complete(play())
+
+
+@pytest.mark.parametrize("leaving", ["b", "c"])
+def test_a_removal_that_a_former_coordinator_asked_for_does_not_keep_the_leader_away(
+    leaving: str, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    """No citizen can take the seat, and the present coordinator has no reason to launch one."""
+
+    async def play() -> None:
+        cluster = FakeCluster()
+        router, membership = await island(cluster, "b")
+        removal = asyncio.ensure_future(router.ask(EMIGRATE, leaving))
+        await asyncio.sleep(STABLE_FOR_S)
+        assert not removal.done()
+        task = asyncio.ensure_future(keep_leader_near(router, membership))
+        await longest_write(router, 4 * STABLE_FOR_S)
+        assert "b" in [leader for _, leader in router.leader_history]
+        task.cancel()
+        removal.cancel()
+        cluster.close()
+
+    with simulated_loop(monkeypatch) as loop:
+        loop.run_until_complete(play())
+
+
+def test_hints_without_effect_do_not_use_up_the_handovers(monkeypatch: pytest.MonkeyPatch) -> None:
+    """A leader ignores hints for some seconds after a citizen has not answered it."""
+
+    async def play() -> None:
+        cluster = FakeCluster()
+        router, membership = await island(cluster, "b")
+        with monkeypatch.context() as patch:
+            patch.setattr(Legislator, "hand_over", lambda self, now, id: None)
+            task = asyncio.ensure_future(keep_leader_near(router, membership))
+            await asyncio.sleep(2 * HANDOVER_BURST * STABLE_FOR_S)
+        assert router.government.leader == "a"
+        await asyncio.sleep(2 * STABLE_FOR_S)
+        assert router.government.leader == "b"
+        task.cancel()
         cluster.close()
 
     with simulated_loop(monkeypatch) as loop:
