@@ -19,6 +19,7 @@ from collections.abc import Callable, Coroutine, Iterator
 from contextlib import closing, suppress
 from dataclasses import dataclass
 from enum import Enum
+from functools import partial
 from io import BytesIO
 from types import FunctionType, ModuleType, coroutine
 from typing import Any, ClassVar, NamedTuple
@@ -108,18 +109,43 @@ def test_timer_handles_fire_and_tell_their_loop_of_a_cancellation() -> None:
     assert run(main()) == 5
 
 
-def test_the_frame_of_as_completed_shows_the_order_of_its_coroutines() -> None:
+class Awaitable:
+    def __init__(self, work: Coroutine[Any, Any, None]) -> None:
+        self._work = work
+
+    def __await__(self) -> Any:
+        return self._work.__await__()
+
+
+@pytest.mark.parametrize("iterable_of", [list, iter, partial(map, Awaitable)])
+def test_as_completed_calls_set_by_its_name(iterable_of: Callable[[Any], Any]) -> None:
     started = []
 
     async def work(number: int) -> None:
         started.append(number)
 
     async def main() -> None:
-        for each in asyncio.as_completed([work(number) for number in range(MANY)]):
+        for each in asyncio.as_completed(iterable_of(map(work, range(MANY)))):
             await each
 
     run(main())
     assert started == list(range(MANY))
+
+
+@pytest.mark.parametrize("iterable_of", [list, set, iter])
+def test_wait_returns_tasks_in_the_order_of_a_set_of_their_numbers(
+    iterable_of: Callable[[Any], Any],
+) -> None:
+    """Open runs rely on this very order."""
+
+    async def main() -> tuple[list[int], list[int]]:
+        tasks = [asyncio.create_task(asyncio.sleep(0)) for _ in range(10 * MANY)][::10]
+        done, _ = await asyncio.wait(iterable_of(tasks))
+        numbers = set(iterable_of([hash(task) for task in tasks]))
+        return [hash(task) for task in done], list(set(iter(numbers)))
+
+    order, expected = run(main())
+    assert order == expected
 
 
 def test_wrap_future_itself_asks_the_loop_for_a_future() -> None:

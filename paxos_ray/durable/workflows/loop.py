@@ -9,7 +9,7 @@ import asyncio
 import heapq
 import sys
 from collections import deque
-from collections.abc import AsyncGenerator, Callable
+from collections.abc import AsyncGenerator, Callable, Collection, Iterable, Set
 from itertools import count
 from math import ceil
 from threading import get_ident
@@ -24,9 +24,6 @@ journal can hold stays below it."""
 
 _NEVER_S: Final = 1e11  # the year 5138
 _UNWIND_ROUNDS: Final = 100
-_AS_COMPLETED: Final = {"as_completed": "fs", "_AsCompletedIterator.__init__": "aws"}
-"""The functions that make the tasks of `asyncio.as_completed` in the versions of Python, each with
-its parameter that has the awaitables."""
 
 _Loop: Any = asyncio.AbstractEventLoop
 
@@ -96,8 +93,8 @@ class RunLoop(_Loop):  # type: ignore[misc]
         self._timers: list[Timer] = []
         self._numbers = count(seed)  # asyncio has one set of the tasks of all loops
         self._tasks: dict[asyncio.Task[Any], None] = {}
-        self._made_ahead: dict[Any, asyncio.Task[Any]] = {}
         self._generators: list[Any] = []  # kept, so that the garbage collector finishes none
+        vars(asyncio.tasks)["set"] = _set_for_asyncio  # only in processes that have runs
 
     def run(self) -> None:
         """Run callbacks until there are none, or until it `is_spinning`."""
@@ -193,15 +190,6 @@ class RunLoop(_Loop):  # type: ignore[misc]
         return asyncio.Future(loop=self)
 
     def create_task(self, coroutine: Any, **options: Any) -> asyncio.Task[Any]:
-        # When `asyncio.as_completed` asks for its first task, all are made, in the caller's order.
-        if not self._made_ahead:
-            self._made_ahead = {each: self._new_task(each) for each in _as_completed_arguments()}
-        task = self._made_ahead.pop(coroutine, None)
-        if task is None:
-            task = self._new_task(coroutine, **options)
-        return task
-
-    def _new_task(self, coroutine: Any, **options: Any) -> asyncio.Task[Any]:
         task = RunTask(next(self._numbers), coroutine, loop=self, **options)
         self._tasks[task] = None
         task.add_done_callback(self._tasks.pop)
@@ -235,13 +223,15 @@ _stubborn: list[RunLoop] = []
 """The loops whose tasks ignore all cancellations. They must never be collected."""
 
 
-def _as_completed_arguments() -> list[Any]:
-    """The coroutines of the `asyncio.as_completed` that is making a task, if any. It would start
-    them in the order of a set."""
-    frame: Any = sys._getframe(2)  # the caller of `create_task`
-    while frame is not None and frame.f_globals is vars(asyncio.tasks):
-        if parameter := _AS_COMPLETED.get(frame.f_code.co_qualname):
-            distinct = dict.fromkeys(frame.f_locals[parameter])
-            return list(filter(asyncio.iscoroutine, distinct))
-        frame = frame.f_back
-    return []
+def _set_for_asyncio(members: Iterable[Any] = ()) -> Set[Any]:
+    """Stands for `set` in the module `asyncio.tasks`, and is the same outside of runs.
+
+    `as_completed` starts its coroutines in the order of a set, and so of their addresses, before
+    the loop sees any of them. Replacing that function would miss those who have imported it."""
+    if not isinstance(asyncio._get_running_loop(), RunLoop):
+        return set(members)
+    if not isinstance(members, Collection):
+        members = list(members)
+    if all(isinstance(each, RunTask) for each in members):  # their order in a set does not vary
+        return set(members)
+    return dict.fromkeys(members).keys()
