@@ -12,7 +12,7 @@ from collections import deque
 from collections.abc import AsyncGenerator, Callable, Collection, Iterable, Set
 from itertools import count
 from math import ceil
-from threading import get_ident
+from threading import Thread, get_ident
 from typing import Any, Final, NamedTuple, NoReturn
 
 from paxos_ray.machines.classes.running_method import not_a_step, workflow_threads
@@ -58,6 +58,10 @@ class RunTask(asyncio.Task[Any]):
         self._waits += 1
         self.is_left = False
         super().add_done_callback(callback, **options)
+        # anyio asks the loop for nothing, but ties a thread to a task before it gives it any work.
+        # The callback stays, since it ends that thread.
+        if isinstance(getattr(callback, "__self__", None), Thread):
+            raise not_a_step("used a thread")
 
     def remove_done_callback(self, callback: Any, /) -> int:
         removed = super().remove_done_callback(callback)
@@ -210,10 +214,17 @@ class RunLoop(_Loop):  # type: ignore[misc]
     def _timer_handle_cancelled(self, handle: asyncio.TimerHandle) -> None:
         pass
 
+    def call_soon_threadsafe(self, *_: Any, **__: Any) -> NoReturn:
+        error = not_a_step("used a thread")
+        if asyncio._get_running_loop() is not self:  # the thread may keep the error to itself
+            message = "a thread cannot wake the method"
+            self.call_exception_handler({"message": message, "exception": error})
+        raise error
+
     def _refuse(self, *_: Any, **__: Any) -> NoReturn:
         raise not_a_step("used a thread, a socket or a subprocess")
 
-    run_in_executor = call_soon_threadsafe = getaddrinfo = getnameinfo = _refuse
+    run_in_executor = getaddrinfo = getnameinfo = _refuse
     create_connection = create_unix_connection = create_datagram_endpoint = _refuse
     create_server = sock_connect = sock_accept = sock_recv = sock_sendall = _refuse
     add_reader = add_writer = subprocess_exec = subprocess_shell = _refuse
