@@ -11,12 +11,19 @@ import pytest
 
 import paxos_ray
 from paxos_ray import testing
+from paxos_ray.durable.workflows import journal
 from paxos_ray.machines.classes.deployed_class import PYTHON
 from tests.released.jobs import RUN_ID, start, step_ids
 from tests.released.shop import HERE, shop_module
 from tests.support.soon import SOON_S, until
 
 STORED = sorted(HERE.glob("*/jobs"))
+
+PINNED = [
+    (1, HERE / "0.9.0", HERE / "0.9.0" / "jobs.json"),
+    (2, HERE / "0.9.0", HERE / "journal-2" / "jobs.json"),
+]
+"""A version of journals, the release with the workflows, and the ids of their steps."""
 
 ONLY_WHEN_STORED = {
     "messages": "the id of its child differs in each run",
@@ -30,18 +37,21 @@ def stored_ids(stored: Path) -> dict[str, list[str]]:
 
 
 @pytest.mark.parametrize(
-    ("stored", "kind"),
+    ("version", "release", "kind", "ids"),
     [
-        pytest.param(stored, kind, id=f"{stored.parent.name}-{kind}")
-        for stored in STORED
-        for kind in stored_ids(stored)
+        pytest.param(version, release, kind, ids, id=f"{file.parent.name}-{kind}")
+        for version, release, file in PINNED
+        for kind, ids in stored_ids(file).items()
         if kind not in ONLY_WHEN_STORED
     ],
 )
-def test_steps_have_the_ids_that_they_had(stored: Path, kind: str) -> None:
+def test_steps_have_the_ids_that_they_had(
+    version: int, release: Path, kind: str, ids: list[str], monkeypatch: pytest.MonkeyPatch
+) -> None:
     """Also on other versions of Python: a run is replayed by them after a new deployment."""
-    with testing.island() as island, shop_module(stored.parent, "jobs") as shop:
-        assert step_ids(start(island, shop, kind)) == stored_ids(stored)[kind]
+    monkeypatch.setattr(journal, "VERSION", version)
+    with testing.island() as island, shop_module(release, "jobs") as shop:
+        assert step_ids(start(island, shop, kind)) == ids
 
 
 @pytest.mark.slow

@@ -49,10 +49,16 @@ class StepCaller:
     """The type of `step`.
 
     A replay recognizes a step by its function's name, its arguments, and how often this combination
-    has occurred. Plain values and frozen dataclasses count by their content, also if a lambda or a
-    closure holds them. A lambda also counts by the names and constants in it. Other objects count
-    only by their type, so steps that differ only in such objects are told apart by their order. A
-    message is recognized by its recipient and its arguments in the same way.
+    has occurred. Plain values, buffers, numpy's arrays and pandas' frames count by their content,
+    also if a lambda or a closure holds them. A lambda also counts by the names and constants in it.
+    Other objects count only by their type, so steps that differ only in such objects are told apart
+    by their order; the host warns if they are concurrent. A message is recognized by its recipient
+    and its arguments in the same way.
+
+    A named tuple, or a frozen dataclass or model, counts by the name of its class and by the fields
+    that differ from their defaults. So it can gain a field with a default, but changing a default
+    can pause a run. A default factory must be the class of an empty container or of such a record.
+    In runs that release 0.9.0 has begun, all fields count, and arrays count only by their type.
 
     If the host of a step dies again and again, the step waits before its fourth start, and longer
     each time. After ten hosts it raises `HostCrashed`.

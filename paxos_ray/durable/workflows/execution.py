@@ -17,6 +17,7 @@ from paxos_ray.durable.protocol import BATCH_BYTES
 from paxos_ray.durable.values import MESSAGE_BYTES
 from paxos_ray.durable.workflows import journal
 from paxos_ray.durable.workflows.history import History
+from paxos_ray.durable.workflows.identity_hints import new_fields_hint, warn_if_confusable
 from paxos_ray.durable.workflows.inbox import Inbox
 from paxos_ray.durable.workflows.journal import EMITTED, Entry, OutputRow, name_in
 from paxos_ray.durable.workflows.loop import RunLoop
@@ -234,6 +235,8 @@ class Execution:
         self._steps[key] = step
         if not self.is_replaying:
             self._due.add(step)
+            if earlier := self._steps.get(f"{identity}:{self._occurrences[identity] - 1}"):
+                warn_if_confusable(earlier, step, self.version)
         try:
             result, error = await future
         finally:
@@ -530,8 +533,10 @@ class Execution:
 
     def _missing_step(self, key: str) -> Misfit:
         name = name_in(key)
-        is_alike = any(step.target.name == name for step in self._steps.values())
-        other = ", with other arguments" if is_alike and not self.has_ended else ""
+        alike = [step for step in self._steps.values() if step.target.name == name]
+        other = ", with other arguments" if alike and not self.has_ended else ""
+        if other and self.version == 1:
+            other += new_fields_hint(alike)
         return self._misfit(f"the journal has the step {name}, but {self._position()}{other}")
 
     def _misfit(self, why: str) -> Misfit:

@@ -5,19 +5,21 @@ from __future__ import annotations
 
 import dataclasses
 import dis
-from collections.abc import Callable
+from collections.abc import Callable, Iterator
 from datetime import date, time, timedelta
 from decimal import Decimal
 from enum import Enum
 from functools import lru_cache, partial
 from hashlib import blake2b
 from inspect import iscoroutinefunction
+from operator import attrgetter
 from pathlib import PurePath
 from types import CodeType, FunctionType, MethodType
 from typing import Any, Final
 from uuid import UUID
 
 from paxos_ray.durable.code.code_reader import remote_name
+from paxos_ray.durable.workflows.contents import Field, array_content, fields_of, is_hashed_by_value
 from paxos_ray.durable.workflows.run import Run, RunFollower
 from paxos_ray.durable.workflows.steps import Target
 from paxos_ray.handles.identified import Identified
@@ -26,6 +28,8 @@ from paxos_ray.machines.pickling.structural_digest import cell_content
 from paxos_ray.machines.values.checks import native
 
 _BY_TEXT: Final = (date, time, timedelta, Decimal, UUID, PurePath, range, complex)
+
+_Seen = dict[int, tuple[bytes, Any]]  # the encoding of each object, and the object, by its id
 
 
 def target_of(function: Callable[..., Any]) -> Target:
@@ -51,10 +55,34 @@ def target_of(function: Callable[..., Any]) -> Target:
 def digest_of(value: Any, version: int = 1) -> str:
     """A digest of the plain values within a value, for a journal of this `version`. Of any other,
     only the type counts."""
-    return blake2b(_encode(value, {}), digest_size=8).hexdigest()
+    return blake2b(_encode(value, {}, version), digest_size=8).hexdigest()
 
 
-def _encode(value: Any, seen: dict[int, tuple[bytes, Any]]) -> bytes:
+def objects_in(value: Any, version: int) -> list[Any]:
+    """All that the digest of a value looks at, apart from strings, bytes and numbers."""
+    seen: _Seen = {}
+    _encode(value, seen, version)
+    return [each for _, each in seen.values()]
+
+
+def counts_by_type(value: Any, version: int) -> bool:
+    """Whether a digest ignores the content of one of the `objects_in` a value."""
+    return _parts(value, {}, version) is None
+
+
+def is_default(field: Field, seen: _Seen) -> bool:
+    """Whether a field has its default. Factories are not called, since they may have effects."""
+    kind = type(field.value)
+    if kind is field.factory:
+        if (fields := fields_of(field.value)) is not None:
+            return all(is_default(each, seen) for each in fields)
+        return kind in (tuple, list, dict, set, frozenset) and not field.value
+    if kind.__name__ != type(field.default).__name__:
+        return False
+    return _encode(field.value, seen, 2) == _encode(field.default, {}, 2)
+
+
+def _encode(value: Any, seen: _Seen, version: int) -> bytes:
     kind = type(value)
     if kind is str:
         return b"s%d:%b" % (len(value), value.encode("utf-8", "surrogatepass"))
@@ -66,18 +94,26 @@ def _encode(value: Any, seen: dict[int, tuple[bytes, Any]]) -> bytes:
         return b"r%a;" % value
     if id(value) not in seen:  # the value is kept, or its id would be used again
         seen[id(value)] = b"^", value  # for a part that refers back to the value
-        parts = [_encode(part, seen) for part in _parts(value)]
+        parts = _parts(value, seen, version)
+        if parts is None:
+            parts = [kind.__name__]
+        encoded_parts = [_encode(part, seen, version) for part in parts]
         if isinstance(value, dict | set | frozenset):
-            parts.sort()
-        digest = blake2b(b"".join(parts), digest_size=16).digest()
+            encoded_parts.sort()
+        digest = blake2b(b"".join(encoded_parts), digest_size=16).digest()
         seen[id(value)] = b"#" + digest, value
     encoded, _ = seen[id(value)]
     return encoded
 
 
-def _parts(value: Any) -> Any:
-    """All that can be in a set by its value counts by that, since sets are in any order."""
+def _parts(value: Any, seen: _Seen, version: int) -> Any:
+    """None if only the type counts. All that can be in a set by its value counts by that, since
+    sets are in any order."""
     kind: Any = type(value)
+    if kind is tuple or kind is list:
+        return value
+    if version >= 2 and isinstance(value, tuple) and (fields := fields_of(value)):
+        return _parts_by_name(value, fields, seen)
     if isinstance(value, list | tuple | set | frozenset):
         return value
     if isinstance(value, dict):
@@ -98,8 +134,29 @@ def _parts(value: Any) -> Any:
     if issubclass(kind, Identified) and kind.__module__.startswith("paxos_ray."):  # not a user's
         identifiers = value._identifiers()  # noqa: SLF001 - not for users
         return [each for each in identifiers if isinstance(each, str | int | UUID)]
-    is_hashed_by_value = kind.__hash__ not in (None, object.__hash__)
-    if is_hashed_by_value:
+    if isinstance(value, type):
+        return [value.__name__]
+    if version == 1:
+        return _parts_by_position(value)
+    if (fields := fields_of(value)) is not None:
+        return _parts_by_name(value, fields, seen)
+    return array_content(value)
+
+
+def _parts_by_name(record: Any, fields: list[Field], seen: _Seen) -> Iterator[Any]:
+    """A record can gain a field, since defaults are left out. Its class counts instead, since
+    another one may have other defaults."""
+    yield type(record).__name__
+    for field in sorted(fields, key=attrgetter("name")):
+        if not is_default(field, seen):
+            yield field.name
+            yield field.value
+
+
+def _parts_by_position(value: Any) -> list[Any] | None:
+    """Those of a record in version 1."""
+    kind: Any = type(value)
+    if is_hashed_by_value(kind):
         if dataclasses.is_dataclass(kind):
             fields = kind.__dataclass_fields__.items()
             return [getattr(value, name, None) for name, field in fields if field.compare]
@@ -107,7 +164,7 @@ def _parts(value: Any) -> Any:
             return [getattr(value, each.name) for each in kind.__attrs_attrs__ if each.eq]
         if hasattr(kind, "model_fields"):
             return [getattr(value, name, None) for name in kind.model_fields]
-    return [value.__name__ if isinstance(value, type) else kind.__name__]
+    return None
 
 
 def _held_by(function: FunctionType) -> list[Any]:

@@ -1,0 +1,109 @@
+"""Reads records and arrays for the digests of steps, without importing their libraries. Journals of
+version 2 depend on what it returns."""
+
+from __future__ import annotations
+
+import dataclasses
+import sys
+from array import array
+from typing import Any, Final, NamedTuple
+
+_PACKED_KINDS: Final = "biufcSUmM"  # numpy's codes for numbers, strings and times
+
+
+class Field(NamedTuple):
+    """A field of a record. If it has no `default` or `factory`, these are placeholders."""
+
+    name: str
+    value: Any
+    default: Any = dataclasses.MISSING
+    factory: Any = None
+
+
+def is_hashed_by_value(kind: Any) -> bool:
+    """Whether a class is made for values that do not change."""
+    return kind.__hash__ not in (None, object.__hash__)
+
+
+def fields_of(record: Any) -> list[Field] | None:
+    """The compared fields of a named tuple, or of a frozen dataclass, attrs class or pydantic
+    model. None for other values."""
+    kind: Any = type(record)
+    declared: list[tuple[str, Any, Any]]
+    extra = {}
+    if not is_hashed_by_value(kind):
+        return None
+    if isinstance(record, tuple):
+        # The package must stay free to rename its own classes.
+        if not hasattr(kind, "_field_defaults") or kind.__module__.startswith("paxos_ray."):
+            return None
+        declared = [
+            (name, kind._field_defaults.get(name, dataclasses.MISSING), None)
+            for name in kind._fields
+        ]
+    elif dataclasses.is_dataclass(kind):
+        declared = [
+            (each.name, each.default, each.default_factory)
+            for each in dataclasses.fields(kind)
+            if each.compare
+        ]
+    elif hasattr(kind, "__attrs_attrs__"):
+        declared = [
+            (each.name, each.default, getattr(each.default, "factory", None))
+            for each in kind.__attrs_attrs__
+            if each.eq
+        ]
+    elif hasattr(kind, "model_fields"):
+        declared = [
+            (name, each.default, each.default_factory) for name, each in kind.model_fields.items()
+        ]
+        extra = getattr(record, "model_extra", None) or {}
+    else:
+        return None
+    # An instance that was stored earlier may lack a new field.
+    fields = [
+        Field(name, getattr(record, name, default), default, factory)
+        for name, default, factory in declared
+    ]
+    return fields + [Field(name, value) for name, value in extra.items()]
+
+
+def array_content(value: Any) -> list[Any] | None:
+    """The content of a buffer, of an array of numpy, or of a frame, series or index of pandas.
+    None for other values."""
+    if isinstance(value, array | memoryview):
+        with memoryview(value) as view:
+            return [view.format, view.shape, view.tobytes()]
+    if _is_instance(value, "numpy", "memmap"):  # its file may be huge, and can change
+        return None
+    if _is_instance(value, "numpy", "ndarray") or _is_instance(value, "numpy", "generic"):
+        return _numpy_content(value)
+    if _is_instance(value, "pandas", "DataFrame"):
+        return [value.columns, value.index, *(_cells(column) for _, column in value.items())]
+    if _is_instance(value, "pandas", "Series"):
+        return [value.name, value.index, _cells(value)]
+    if _is_instance(value, "pandas", "Index"):
+        return [_cells(value)]
+    return None
+
+
+def _is_instance(value: Any, module: str, name: str) -> bool:
+    return issubclass(type(value), getattr(sys.modules.get(module), name, ()))
+
+
+def _numpy_content(value: Any) -> list[Any]:
+    """Neither the layout in memory nor padding counts, since a copy may differ in these."""
+    dtype = value.dtype
+    if dtype.kind not in _PACKED_KINDS:
+        return [value.shape, value.tolist()]
+    if dtype.char in "gG":  # long doubles have padding
+        code = "<f8" if dtype.kind == "f" else "<c16"
+    else:
+        code = dtype.newbyteorder("<").str
+    return [value.shape, code, value.astype(code, copy=False).tobytes()]
+
+
+def _cells(column: Any) -> Any:
+    """Versions of pandas differ in the types that they choose for strings and times."""
+    is_numeric = _is_instance(column.dtype, "numpy", "dtype") and column.dtype.kind in "biufc"
+    return column.to_numpy() if is_numeric else column.tolist()

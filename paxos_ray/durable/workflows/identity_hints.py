@@ -1,0 +1,76 @@
+"""Tells users which arguments keep a replay from recognizing a step."""
+
+from __future__ import annotations
+
+import inspect
+import logging
+from collections.abc import Iterable, Iterator
+from contextlib import suppress
+from functools import lru_cache, partial
+from typing import Any
+
+from paxos_ray.durable.workflows.contents import fields_of
+from paxos_ray.durable.workflows.step_identity import counts_by_type, is_default, objects_in
+from paxos_ray.durable.workflows.steps import Step
+
+log = logging.getLogger("paxos_ray")
+
+
+def warn_if_confusable(earlier: Step, step: Step, version: int) -> None:
+    """Warn if two concurrent steps with the same digest have different arguments."""
+    if step.options.key:
+        return
+    with suppress(Exception):  # a user's `__eq__` can raise anything
+        pairs = zip(_uncompared(earlier, version), _uncompared(step, version), strict=False)
+        for first, second in pairs:
+            if first is not second and (first == second) is not True:
+                _warn(step.target.name, type(second).__name__)
+                return
+
+
+def _uncompared(step: Step, version: int) -> list[Any]:
+    return [each for each in objects_in(step.call, version) if counts_by_type(each, version)]
+
+
+@lru_cache(maxsize=1024)  # once in each host, not in each run
+def _warn(step: str, kind: str) -> None:
+    log.warning(
+        "concurrent calls of the step %s differ only in objects of the type %s, which a replay "
+        "cannot compare. If they begin in another order, they get each other's results. Give each "
+        "its own key, with step.options(key=...)",
+        step,
+        kind,
+    )
+
+
+def new_fields_hint(steps: Iterable[Step]) -> str:
+    """For a journal of version 1 that lacks these steps: the fields that may have been added."""
+    fields = dict.fromkeys(name for step in steps for name in _fields_with_defaults(step))
+    if not fields:
+        return ""
+    return (
+        ". This run is from an earlier release, in which a new field changes an argument even if "
+        "it has a default. If one of these is new, remove it until the run has ended: "
+        f"{', '.join(fields)}"
+    )
+
+
+def _fields_with_defaults(step: Step) -> Iterator[str]:
+    for place, value in _arguments(step.call):
+        for record in objects_in(value, 1):
+            for field in fields_of(record) or ():
+                if is_default(field, {}):
+                    yield f"{type(record).__name__}.{field.name} in {place}"
+
+
+def _arguments(call: Any) -> Iterator[tuple[str, Any]]:
+    """All that a step's call holds, with descriptions."""
+    if not isinstance(call, partial):
+        return
+    try:
+        named = inspect.signature(call.func).bind(*call.args, **call.keywords).arguments
+    except (TypeError, ValueError):  # it has no signature, or that does not fit
+        named = {str(number): value for number, value in enumerate(call.args, 1)} | call.keywords
+    yield "the step's function", call.func
+    for name, value in named.items():
+        yield f"the argument `{name}`", value
