@@ -132,6 +132,8 @@ class StepCaller:
         """A `step` with other options. Raises `InvalidArgument`.
 
         - `attempts`: how often it is tried if it raises; by default once. `DoNotRetry` ends them.
+          Each attempt gets the lists, dicts and sets among its arguments as the first one got them.
+          Other objects, and the variables of a closure, are shared between attempts.
         - `timeout_s`: an attempt that takes longer is cancelled, and fails with `TimedOut`.
         - `pause_s`: the time before the second attempt, by default 0.1 s. It doubles with each
           further one, up to `max_pause_s`, by default a minute.

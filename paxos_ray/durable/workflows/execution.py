@@ -442,6 +442,7 @@ class Execution:
         if step.key in self._with_output:  # followers must know that its earlier output is void
             self._with_output.remove(step.key)
             self._add_output(OutputRow(step.key))
+        step.prepare_call()
         step.begun += 1
         step.attempt = Attempt(step, step.begun)
         self._effects.begin.append(step.attempt)

@@ -7,11 +7,13 @@ import heapq
 from collections.abc import Callable, Iterator
 from contextvars import Context
 from dataclasses import dataclass, field
+from functools import partial
 from itertools import count
 from math import inf
 from typing import Any, Final, NamedTuple
 from zlib import crc32
 
+from paxos_ray.durable.workflows.first_arguments import FirstArguments
 from paxos_ray.durable.workflows.history import Unfinished
 from paxos_ray.durable.workflows.journal import ERROR, FAILED_ATTEMPT, LATE, RESULT, Entry
 from paxos_ray.handles.idempotency import StepKeys
@@ -61,6 +63,7 @@ class Step:
     future: asyncio.Future[tuple[Any, BaseException | None]]
     is_new: bool  # no attempt at it has been lost, or has failed
     failures: int = 0
+    first_arguments: FirstArguments | None = None
     restarts: int = 0  # these failures use up no attempt
     due_ms: int = 0  # of its next attempt
     attempt: Attempt | None = None  # the one that is under way
@@ -74,6 +77,16 @@ class Step:
         doublings = min(self.failures - self.restarts, 40)
         pause_s = self.options.pause_s * (1 << doublings)
         return int(1000 * min(pause_s, self.options.max_pause_s, 1e9))
+
+    def prepare_call(self) -> None:
+        """Before each attempt: undo what an earlier one has done to the arguments."""
+        call = self.call
+        if self.options.attempts == 1 or self.target.is_remote or not isinstance(call, partial):
+            return
+        if self.first_arguments is None:
+            self.first_arguments = FirstArguments(call)
+        else:
+            self.call = self.first_arguments.restore(call)
 
     def note_losses(self, lost: Unfinished, notes_start: bool) -> None:
         """It may be what kills its hosts. Each step gets another delay, which sets them apart."""
