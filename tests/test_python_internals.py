@@ -35,7 +35,7 @@ from paxos_ray.durable.runtime.turn_loop import _TurnLoop
 from paxos_ray.durable.states.class_table import ClassTable
 from paxos_ray.durable.states.state_pickling import StateLoader, named_functions, reduce_slotted
 from paxos_ray.durable.values import plain_pickle
-from paxos_ray.durable.workflows.loop import RunLoop
+from paxos_ray.durable.workflows.loop import RunLoop, RunTask
 from paxos_ray.lines.connection import RECEIVE_BYTES, LineEnd
 from paxos_ray.machines.operations import may_deploy
 from paxos_ray.machines.pickling import by_value
@@ -146,6 +146,43 @@ def test_wait_returns_tasks_in_the_order_of_a_set_of_their_numbers(
 
     order, expected = run(main())
     assert order == expected
+
+
+@pytest.mark.parametrize("is_seen_by", [RunTask.done, RunTask.result, asyncio.wait, asyncio.gather])
+def test_a_task_is_left_from_the_end_of_a_wait_until_it_is_seen(is_seen_by: Any) -> None:
+    """`wait` must call the methods of the subclass, and the task itself must not."""
+
+    async def main() -> list[bool]:
+        task: Any = asyncio.create_task(asyncio.sleep(10))
+        waiting = asyncio.create_task(asyncio.wait([task], timeout=2))
+        is_left = []
+        for seconds in (1, 2, 20):  # during the wait, after it, and after the task's end
+            await asyncio.sleep(seconds)
+            is_left.append(task.is_left)
+        await waiting
+        if is_seen_by is asyncio.wait:
+            await asyncio.wait([task])
+        elif is_seen_by is asyncio.gather:
+            await asyncio.gather(task)
+        else:
+            is_seen_by(task)
+        return [*is_left, task.is_left]
+
+    assert run(main()) == [False, True, True, False]
+
+
+def test_a_task_that_is_awaited_or_has_ended_a_wait_is_not_left() -> None:
+    async def await_task(task: Any) -> None:
+        await task
+
+    async def main() -> list[bool]:
+        first, awaited, left = (asyncio.create_task(asyncio.sleep(each)) for each in (2, 10, 10))
+        asyncio.create_task(await_task(awaited))  # noqa: RUF006 - the loop keeps it
+        await asyncio.wait([first, awaited, left], return_when=asyncio.FIRST_COMPLETED)
+        tasks: Any = first, awaited, left
+        return [task.is_left for task in tasks]
+
+    assert run(main()) == [False, False, True]
 
 
 def test_wrap_future_itself_asks_the_loop_for_a_future() -> None:
