@@ -119,9 +119,14 @@ def frames():
         yield pandas.MultiIndex.from_tuples([("a", number)])
 
 
-@pytest.mark.parametrize("values", [arrays, frames])
-def test_arrays_and_frames_count_by_their_content(values):
+@pytest.mark.parametrize(
+    ("values", "pinned"),
+    [(arrays, "d2fb5d0cd3d48a76"), (frames, "9c9c4cc598e48296")],
+    ids=["arrays", "frames"],
+)
+def test_arrays_and_frames_count_by_their_content(values, pinned):
     digests = [digest_of(each, 2) for each in values()]
+    assert digest_of(digests) == pinned, "open runs have these digests"
     assert len(set(digests)) == len(digests)
     for protocol in (4, 5):
         copies = pickle.loads(pickle.dumps(list(values()), protocol))

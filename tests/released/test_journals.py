@@ -1,5 +1,5 @@
 """Runs of earlier releases go on. `journal-1` has a group of release 0.9.0 and its source, with one
-run that waits for its signal."""
+run that waits for its signal. `journals.py` wrote `journal-2`."""
 
 from __future__ import annotations
 
@@ -10,11 +10,13 @@ import pytest
 from paxos_ray import testing
 from paxos_ray.machines.classes.deployed_class import PYTHON
 from tests.released.groups import adopt
+from tests.released.journals import FOLDER, RESULTS
 from tests.released.shop import HERE
 from tests.support.soon import SOON_S
 
+pytestmark = pytest.mark.skipif(PYTHON != "3.11", reason="the code was compiled by Python 3.11")
 
-@pytest.mark.skipif(PYTHON != "3.11", reason="its code was compiled by Python 3.11")
+
 def test_a_run_is_replayed_without_repeating_anything():
     stored = pickle.loads((HERE / "journal-1" / "orders.pickle").read_bytes())
     with testing.island() as island:
@@ -23,3 +25,17 @@ def test_a_run_is_replayed_without_repeating_anything():
         assert run.result(SOON_S) == ("rope", True, 7)
         assert [len(step.attempts) for step in run.steps()] == [1, 2, 1]
         assert (len(list(run.follow())), island.counter("sales").value()) == (1, 0)
+
+
+def test_runs_of_version_2_are_replayed_without_repeating_anything():
+    stored = pickle.loads((FOLDER / "orders.pickle").read_bytes())
+    with testing.island() as island:
+        orders = adopt(island, "orders", stored)
+        for name, result in RESULTS.items():
+            run = orders.run(name, name)
+            steps = run.steps()
+            run.signal("go", None)
+            assert run.result(SOON_S) == result
+            assert run.steps() == steps
+        island.advance(0)  # for any messages
+        assert island.counter("sales").value() == 0

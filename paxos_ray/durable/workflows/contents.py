@@ -30,7 +30,7 @@ def fields_of(record: Any) -> list[Field] | None:
     model. None for other values."""
     kind: Any = type(record)
     declared: list[tuple[str, Any, Any]]
-    extra = {}
+    extra: dict[str, Any] = {}
     if not is_hashed_by_value(kind):
         return None
     if isinstance(record, tuple):
