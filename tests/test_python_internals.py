@@ -19,6 +19,7 @@ from collections.abc import Callable, Coroutine, Iterator
 from contextlib import closing, suppress
 from dataclasses import dataclass
 from enum import Enum
+from functools import partial
 from io import BytesIO
 from types import FunctionType, ModuleType, coroutine
 from typing import Any, ClassVar, NamedTuple
@@ -34,7 +35,7 @@ from paxos_ray.durable.runtime.turn_loop import _TurnLoop
 from paxos_ray.durable.states.class_table import ClassTable
 from paxos_ray.durable.states.state_pickling import StateLoader, named_functions, reduce_slotted
 from paxos_ray.durable.values import plain_pickle
-from paxos_ray.durable.workflows.loop import RunLoop
+from paxos_ray.durable.workflows.loop import RunLoop, RunTask
 from paxos_ray.lines.connection import RECEIVE_BYTES, LineEnd
 from paxos_ray.machines.operations import may_deploy
 from paxos_ray.machines.pickling import by_value
@@ -108,18 +109,80 @@ def test_timer_handles_fire_and_tell_their_loop_of_a_cancellation() -> None:
     assert run(main()) == 5
 
 
-def test_the_frame_of_as_completed_shows_the_order_of_its_coroutines() -> None:
+class Awaitable:
+    def __init__(self, work: Coroutine[Any, Any, None]) -> None:
+        self._work = work
+
+    def __await__(self) -> Any:
+        return self._work.__await__()
+
+
+@pytest.mark.parametrize("iterable_of", [list, iter, partial(map, Awaitable)])
+def test_as_completed_calls_set_by_its_name(iterable_of: Callable[[Any], Any]) -> None:
     started = []
 
     async def work(number: int) -> None:
         started.append(number)
 
     async def main() -> None:
-        for each in asyncio.as_completed([work(number) for number in range(MANY)]):
+        for each in asyncio.as_completed(iterable_of(map(work, range(MANY)))):
             await each
 
     run(main())
     assert started == list(range(MANY))
+
+
+@pytest.mark.parametrize("iterable_of", [list, set, iter])
+def test_wait_returns_tasks_in_the_order_of_a_set_of_their_numbers(
+    iterable_of: Callable[[Any], Any],
+) -> None:
+    """Open runs rely on this very order."""
+
+    async def main() -> tuple[list[int], list[int]]:
+        tasks = [asyncio.create_task(asyncio.sleep(0)) for _ in range(10 * MANY)][::10]
+        done, _ = await asyncio.wait(iterable_of(tasks))
+        numbers = set(iterable_of([hash(task) for task in tasks]))
+        return [hash(task) for task in done], list(set(iter(numbers)))
+
+    order, expected = run(main())
+    assert order == expected
+
+
+@pytest.mark.parametrize("is_seen_by", [RunTask.done, RunTask.result, asyncio.wait, asyncio.gather])
+def test_a_task_is_left_from_the_end_of_a_wait_until_it_is_seen(is_seen_by: Any) -> None:
+    """`wait` must call the methods of the subclass, and the task itself must not."""
+
+    async def main() -> list[bool]:
+        task: Any = asyncio.create_task(asyncio.sleep(10))
+        waiting = asyncio.create_task(asyncio.wait([task], timeout=2))
+        is_left = []
+        for seconds in (1, 2, 20):  # during the wait, after it, and after the task's end
+            await asyncio.sleep(seconds)
+            is_left.append(task.is_left)
+        await waiting
+        if is_seen_by is asyncio.wait:
+            await asyncio.wait([task])
+        elif is_seen_by is asyncio.gather:
+            await asyncio.gather(task)
+        else:
+            is_seen_by(task)
+        return [*is_left, task.is_left]
+
+    assert run(main()) == [False, True, True, False]
+
+
+def test_a_task_that_is_awaited_or_has_ended_a_wait_is_not_left() -> None:
+    async def await_task(task: Any) -> None:
+        await task
+
+    async def main() -> list[bool]:
+        first, awaited, left = (asyncio.create_task(asyncio.sleep(each)) for each in (2, 10, 10))
+        asyncio.create_task(await_task(awaited))  # noqa: RUF006 - the loop keeps it
+        await asyncio.wait([first, awaited, left], return_when=asyncio.FIRST_COMPLETED)
+        tasks: Any = first, awaited, left
+        return [task.is_left for task in tasks]
+
+    assert run(main()) == [False, False, True]
 
 
 def test_wrap_future_itself_asks_the_loop_for_a_future() -> None:

@@ -9,10 +9,10 @@ import asyncio
 import heapq
 import sys
 from collections import deque
-from collections.abc import AsyncGenerator, Callable
+from collections.abc import AsyncGenerator, Callable, Collection, Iterable, Set
 from itertools import count
 from math import ceil
-from threading import get_ident
+from threading import Thread, get_ident
 from typing import Any, Final, NamedTuple, NoReturn
 
 from paxos_ray.machines.classes.running_method import not_a_step, workflow_threads
@@ -24,9 +24,6 @@ journal can hold stays below it."""
 
 _NEVER_S: Final = 1e11  # the year 5138
 _UNWIND_ROUNDS: Final = 100
-_AS_COMPLETED: Final = {"as_completed": "fs", "_AsCompletedIterator.__init__": "aws"}
-"""The functions that make the tasks of `asyncio.as_completed` in the versions of Python, each with
-its parameter that has the awaitables."""
 
 _Loop: Any = asyncio.AbstractEventLoop
 
@@ -61,6 +58,10 @@ class RunTask(asyncio.Task[Any]):
         self._waits += 1
         self.is_left = False
         super().add_done_callback(callback, **options)
+        # anyio asks the loop for nothing, but ties a thread to a task before it gives it any work.
+        # The callback stays, since it ends that thread.
+        if isinstance(getattr(callback, "__self__", None), Thread):
+            raise not_a_step("used a thread")
 
     def remove_done_callback(self, callback: Any, /) -> int:
         removed = super().remove_done_callback(callback)
@@ -96,8 +97,8 @@ class RunLoop(_Loop):  # type: ignore[misc]
         self._timers: list[Timer] = []
         self._numbers = count(seed)  # asyncio has one set of the tasks of all loops
         self._tasks: dict[asyncio.Task[Any], None] = {}
-        self._made_ahead: dict[Any, asyncio.Task[Any]] = {}
         self._generators: list[Any] = []  # kept, so that the garbage collector finishes none
+        vars(asyncio.tasks)["set"] = _set_for_asyncio  # only in processes that have runs
 
     def run(self) -> None:
         """Run callbacks until there are none, or until it `is_spinning`."""
@@ -193,15 +194,6 @@ class RunLoop(_Loop):  # type: ignore[misc]
         return asyncio.Future(loop=self)
 
     def create_task(self, coroutine: Any, **options: Any) -> asyncio.Task[Any]:
-        # When `asyncio.as_completed` asks for its first task, all are made, in the caller's order.
-        if not self._made_ahead:
-            self._made_ahead = {each: self._new_task(each) for each in _as_completed_arguments()}
-        task = self._made_ahead.pop(coroutine, None)
-        if task is None:
-            task = self._new_task(coroutine, **options)
-        return task
-
-    def _new_task(self, coroutine: Any, **options: Any) -> asyncio.Task[Any]:
         task = RunTask(next(self._numbers), coroutine, loop=self, **options)
         self._tasks[task] = None
         task.add_done_callback(self._tasks.pop)
@@ -222,10 +214,17 @@ class RunLoop(_Loop):  # type: ignore[misc]
     def _timer_handle_cancelled(self, handle: asyncio.TimerHandle) -> None:
         pass
 
+    def call_soon_threadsafe(self, *_: Any, **__: Any) -> NoReturn:
+        error = not_a_step("used a thread")
+        if asyncio._get_running_loop() is not self:  # the thread may keep the error to itself
+            message = "a thread cannot wake the method"
+            self.call_exception_handler({"message": message, "exception": error})
+        raise error
+
     def _refuse(self, *_: Any, **__: Any) -> NoReturn:
         raise not_a_step("used a thread, a socket or a subprocess")
 
-    run_in_executor = call_soon_threadsafe = getaddrinfo = getnameinfo = _refuse
+    run_in_executor = getaddrinfo = getnameinfo = _refuse
     create_connection = create_unix_connection = create_datagram_endpoint = _refuse
     create_server = sock_connect = sock_accept = sock_recv = sock_sendall = _refuse
     add_reader = add_writer = subprocess_exec = subprocess_shell = _refuse
@@ -235,13 +234,15 @@ _stubborn: list[RunLoop] = []
 """The loops whose tasks ignore all cancellations. They must never be collected."""
 
 
-def _as_completed_arguments() -> list[Any]:
-    """The coroutines of the `asyncio.as_completed` that is making a task, if any. It would start
-    them in the order of a set."""
-    frame: Any = sys._getframe(2)  # the caller of `create_task`
-    while frame is not None and frame.f_globals is vars(asyncio.tasks):
-        if parameter := _AS_COMPLETED.get(frame.f_code.co_qualname):
-            distinct = dict.fromkeys(frame.f_locals[parameter])
-            return list(filter(asyncio.iscoroutine, distinct))
-        frame = frame.f_back
-    return []
+def _set_for_asyncio(members: Iterable[Any] = ()) -> Set[Any]:
+    """Stands for `set` in the module `asyncio.tasks`, and is the same outside of runs.
+
+    `as_completed` starts its coroutines in the order of a set, and so of their addresses, before
+    the loop sees any of them. Replacing that function would miss those who have imported it."""
+    if not isinstance(asyncio._get_running_loop(), RunLoop):
+        return set(members)
+    if not isinstance(members, Collection):
+        members = list(members)
+    if all(isinstance(each, RunTask) for each in members):  # their order in a set does not vary
+        return set(members)
+    return dict.fromkeys(members).keys()
