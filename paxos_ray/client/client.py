@@ -31,6 +31,7 @@ from paxos_ray.client.reads.replica_reads import ReadAccess, ReplicaReads
 from paxos_ray.client.response import Response
 from paxos_ray.client.retries import Retries
 from paxos_ray.client.session import ClientSession
+from paxos_ray.client.steps import repeater_for
 from paxos_ray.client.streams.event_reader import EventReader
 from paxos_ray.client.tracing import trace
 from paxos_ray.core.log import NOTHING
@@ -159,6 +160,7 @@ class Client:
 
     def _write_admitted(self, operation: Operation, weight: int) -> Response[Any]:
         response: Response[Any] = Response(weight)
+        response.may_repeat = repeater_for(operation)
         trace(self.island, operation, response)
         if self._closed is None:
             self._calls.waiting.append((operation, response))

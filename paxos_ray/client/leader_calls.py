@@ -212,6 +212,7 @@ class LeaderCalls:
         session.in_flight -= 1
         if answered is None:
             self.session = None
+            self.waiting.extendleft(reversed(session.take_repeatable()))
             what = "the session has ended; the operation was applied once or not at all"
             session.end(OutcomeUnknown(what))
         self._leave(*session.dropped())
@@ -261,8 +262,8 @@ class LeaderCalls:
                 return None  # the session could expire before its first use
         elif not late.responses or decode_replies(answer.replies)[-1].status is GAP:
             return None  # the gap may have been closed since
-        same = (c for c in self.open if c.method == late.method and c.responses == late.responses)
-        return next(same, None)
+        alike = (c for c in self.open if c.method == late.method and c.session is late.session)
+        return next((call for call in alike if call.responses == late.responses), None)
 
     def overdue(self, now: float) -> list[LeaderCall]:
         """The calls in progress whose time is up. Their repetitions get more."""

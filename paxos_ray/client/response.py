@@ -10,10 +10,12 @@ from typing import Any, Final, Generic, Self, TypeVar
 
 from paxos_ray.client.live_iterator import limit_of
 from paxos_ray.client.program_end import end_daemon_thread, suspend_daemon_task
+from paxos_ray.client.steps import waits_through_outage
 from paxos_ray.machines.errors import UnknownObject
 from paxos_ray.machines.values.checks import Duration
 from paxos_ray.procession.wakeup import Wakeup
 from paxos_ray.released_names import keep_names
+from paxos_ray.retry import Deadline
 from paxos_ray.wire.errors import TimedOut
 
 T = TypeVar("T")
@@ -47,11 +49,14 @@ class Response(Generic[T], metaclass=_WithAdvice):
         "_if_unknown",
         "_interruption",
         "_value",
+        "may_repeat",
         "weight",
     )
 
     def __init__(self, weight: int = 0) -> None:
         self.weight = weight  # of the call in bytes, see `flow_control.weigh`
+        # Asked if the session ends before the answer: whether to send the call again.
+        self.may_repeat: Callable[[], bool] | None = None
         self._done = False
         self._value: Any = None
         self._error: Exception | None = None
@@ -75,23 +80,26 @@ class Response(Generic[T], metaclass=_WithAdvice):
 
         Raises the error of the call, and `InvalidArgument`. Raises `TimedOut` when the time is up,
         and `NoQuorum` as soon as the island has no majority: the call then continues, and you can
-        wait again.
+        wait again. In a step of a workflow, it keeps waiting instead.
         """
         limit_s = limit_of(timeout_s)
         return self._outcome() if self._done else self.result_within(limit_s)
 
     def result_within(self, limit_s: float | None, spent_s: float = 0.0) -> T:
         """For handles: like `result`, if `spent_s` of `limit_s` seconds have passed already."""
-        if not self.done():
+        deadline = None if limit_s is None else Deadline(limit_s - spent_s)
+        while not self.done():
             wakeup = Wakeup()
             wake = wakeup.set
             self._call_when_done(wake)
             try:
-                woken = wakeup.wait(None if limit_s is None else limit_s - spent_s)
+                woken = wakeup.wait(None if deadline is None else deadline.timeout_s())
                 if not woken and not self.done():
                     raise TimedOut(f"no result within {limit_s:g} s; the call goes on") from None
             finally:
                 self._forget(wake)
+            if self.done() or not waits_through_outage():
+                break
         return self._outcome()
 
     def _outcome(self) -> T:
@@ -113,23 +121,16 @@ class Response(Generic[T], metaclass=_WithAdvice):
         )
 
     def __await__(self) -> Generator[Any, None, T]:
-        if not self.done():
-            loop = asyncio.get_running_loop()
-            future: asyncio.Future[None] = loop.create_future()
-
-            def finish() -> None:
-                if not future.done():
-                    future.set_result(None)
-
-            def wake() -> None:
-                with contextlib.suppress(RuntimeError):  # the loop may be closed by now
-                    loop.call_soon_threadsafe(finish)
-
+        while not self.done():
+            future: asyncio.Future[None] = asyncio.get_running_loop().create_future()
+            wake = partial(_wake, future)
             self._call_when_done(wake)
             try:
                 yield from future
             finally:
                 self._forget(wake)
+            if self.done() or not waits_through_outage():
+                break
         yield from suspend_daemon_task().__await__()
         return self._outcome()
 
@@ -211,6 +212,15 @@ class Response(Generic[T], metaclass=_WithAdvice):
         self._error = error
         self._done = True
         self._call_all()
+
+
+def _wake(future: asyncio.Future[None]) -> None:
+    def finish() -> None:
+        if not future.done():
+            future.set_result(None)
+
+    with contextlib.suppress(RuntimeError):  # the loop may be closed by now
+        future.get_loop().call_soon_threadsafe(finish)
 
 
 keep_names(__name__)

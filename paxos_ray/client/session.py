@@ -188,6 +188,21 @@ class ClientSession:
             self.acknowledged = self._next - 1
         return answered
 
+    def take_repeatable(self) -> list[tuple[Operation, Response[Any]]]:
+        """Remove and return the unanswered operations that are to be sent in the next session."""
+        taken = []
+        for batch in [batch for batch in self.unanswered if not batch.answered]:
+            kept = []
+            for operation, response in zip(batch.operations, batch.responses, strict=True):
+                if response.may_repeat is not None and response.may_repeat():
+                    taken.append((operation, response))
+                    batch.weight -= response.weight
+                else:
+                    kept.append((operation, response))
+            batch.operations = [operation for operation, _ in kept]
+            batch.responses = [response for _, response in kept]
+        return taken
+
     def end(self, error: Exception) -> None:
         """Fail all unanswered operations with this error."""
         for batch in self.unanswered:

@@ -14,6 +14,7 @@ from paxos_ray.client.home import AtHome
 from paxos_ray.client.interfaces import ArgumentFailed
 from paxos_ray.client.reads.read_batches import Consistency, check_consistency
 from paxos_ray.client.response import Response
+from paxos_ray.client.steps import repeater_for
 from paxos_ray.client.tracing import trace
 from paxos_ray.durable.caller import ActorCaller
 from paxos_ray.durable.context_base import CallingContext
@@ -170,6 +171,8 @@ class ActorMethod(ObjectMethod):
         is_sent = send_with_turn(client, message)
         if not is_sent:
             response = self._admit((self._object, self._method, (payload,)), self.patience_s)
+            if (step := current_step.get()) is not None:  # its id serves as its key
+                response.may_repeat = step.may_repeat
             start = operation(is_committed=False)
             call = Call(self._actor, self._method, b"", response, operation=start)
             ActorCaller.of(client, self._object).add(call)
@@ -292,6 +295,8 @@ class ActorMethod(ObjectMethod):
             if current_step.get() and context.is_of(client.island, target) and self._is_query:
                 target = None  # a query does not wait for a run
             call.origin = context.note_call(client.island, target, response)
+        if (step := current_step.get()) is not None and (call.keyed or self._is_query):
+            response.may_repeat = step.may_repeat
         trace(client.island, operation, response)
         caller.add(call)
         return response
@@ -315,6 +320,7 @@ class ActorMethod(ObjectMethod):
     def _post(self, operation: Operation, size: int) -> Response[Any]:
         post = self._for_store("actors.post", operation, size)
         response = self._admit(operation, self.patience_s)
+        response.may_repeat = repeater_for(post)
         call = Call(self._actor, self._method, b"", response, operation=post)
         ActorCaller.of(self._client, self._object).add(call)
         return response

@@ -25,6 +25,7 @@ from paxos_ray.durable.protocol import (
     IslandPort,
     Keyed,
     Origin,
+    Repeatable,
     Request,
     SlotCalls,
     WireCall,
@@ -178,7 +179,10 @@ class PendingCalls:
         if call.operation is not None:
             self._open[call.key] = count - 1
             self._posting[call] = None
-            self._island.write(call.operation, 0, partial(self._on_posted, call))
+            done: Done = partial(self._on_posted, call)
+            if call.response.may_repeat is not None:
+                done = Repeatable(done, call.response.may_repeat)
+            self._island.write(call.operation, 0, done)
         else:
             self._open[key] = count + 1
             if self._caller is None:
@@ -230,8 +234,15 @@ class PendingCalls:
     def session_ended(self) -> None:
         """The session has ended, and with it the replies. Later calls use a new caller id."""
         self._caller = None
+        unknown = []
+        for call in self._take_numbered():
+            may_repeat = call.response.may_repeat
+            if may_repeat is not None and may_repeat():
+                self._new.append(call)
+            else:
+                unknown.append(call)
         what = "the session has ended; the call was applied once or not at all"
-        self._fail(self._take_numbered(), OutcomeUnknown(what))
+        self._fail(unknown, OutcomeUnknown(what))
 
     def end(self, error: Exception) -> None:
         """Fail all calls and messages with this error."""

@@ -12,7 +12,7 @@ from paxos_ray.client.client import Client
 from paxos_ray.client.event_loop import shared_loop
 from paxos_ray.client.flow_control import CALL_BYTES
 from paxos_ray.client.response import Response
-from paxos_ray.durable.protocol import Done
+from paxos_ray.durable.protocol import Done, Repeatable
 from paxos_ray.machines.operations import Operation
 from paxos_ray.wire.errors import OutcomeUnknown, Overloaded, TimedOut
 
@@ -61,6 +61,8 @@ class ClientPort:
             self._after()
 
         response = _Callback(CALL_BYTES + size, answered)
+        if isinstance(done, Repeatable):
+            response.may_repeat = done.may_repeat
         is_accepted = self._client.submit(operation, response, is_query)
         if not is_accepted:  # `done` must not be called before this has returned: see `IslandPort`
             shared_loop().call_soon(answered, None, self._client.closed_by)

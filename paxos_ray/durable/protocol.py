@@ -179,6 +179,17 @@ Done = Callable[[Any, Exception | None], None]
 """A callback for a result, or an error."""
 
 
+class Repeatable(NamedTuple):
+    """The `done` of a write that can be sent in another session: see `Response.may_repeat`."""
+
+    done: Done
+    may_repeat: Callable[[], bool]
+
+    def __call__(self, result: Any, error: Exception | None) -> None:
+        """Call `done`."""
+        self.done(result, error)
+
+
 class IslandPort(Protocol):
     """The island, for the pure objects. `done` is never called before the method has returned."""
 

@@ -208,6 +208,19 @@ class StepContext(ActorContext):
             raise TooLarge(f"a run can emit {MAX_JOURNAL_BYTES >> 20} MiB")
         self._emit(self._attempt, payload)
 
+    def keeps_waiting(self) -> bool:
+        """For responses: whether to wait through an outage. A stopped attempt does so for its
+        grace, to have a late outcome."""
+        return not (self._attempt.is_abandoned and self.is_cancelled)
+
+    def may_repeat(self) -> bool:
+        """For clients: whether to repeat a call whose session has ended. After the attempt's end,
+        the call's key may have been freed."""
+        if self.is_cancelled:
+            return False
+        self._attempt.step.is_new = False  # its keys must stay, since the first copy may be late
+        return True
+
     def key_for(self, call: Call) -> IdempotencyKey | None:
         """For handles: the idempotency key of the step's next call that is like this one. Raises
         `TooLarge`."""

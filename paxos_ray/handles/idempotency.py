@@ -3,13 +3,13 @@
 from __future__ import annotations
 
 from collections.abc import Callable, Mapping, Sequence
-from contextvars import ContextVar
 from copy import copy
 from functools import cache, partial
 from hashlib import sha256
 from typing import TYPE_CHECKING, Any, Concatenate, Generic, NamedTuple, ParamSpec, TypeVar
 
 from paxos_ray import machines
+from paxos_ray.client.steps import current_step as current_step
 from paxos_ray.machines import Operation
 from paxos_ray.machines.classes.call_digest import Parameters, call_digest, describe_parameters
 from paxos_ray.machines.errors import InvalidArguments, format_error
@@ -28,9 +28,6 @@ R = TypeVar("R")
 
 DEFAULT_TTL_MS = 3_600_000
 """The default time for which the island stores a key: an hour."""
-
-current_step: ContextVar[Any] = ContextVar("paxos_ray step", default=None)
-"""The `StepContext` of the workflow's step that is running. It gives calls their keys."""
 
 
 class StepKeys(list[tuple[str, str]]):

@@ -11,6 +11,7 @@ from paxos_ray.client import feature_level
 from paxos_ray.client.client import Client
 from paxos_ray.client.flow_control import Backlog
 from paxos_ray.client.live_iterator import limit_of
+from paxos_ray.client.steps import DefaultLimit
 from paxos_ray.core.errors import InvalidArgument
 from paxos_ray.core.position import Position
 from paxos_ray.handles.counter import Counter
@@ -22,7 +23,7 @@ from paxos_ray.machines.values.checks import Duration, flag, integer, seconds, t
 
 T = TypeVar("T")
 
-_CONFIGURE_TIMEOUT_S = 120.0
+_CONFIGURE_TIMEOUT_S = DefaultLimit(120)
 
 
 def check_quota_bytes(quota_bytes: object) -> int | None:

@@ -10,13 +10,14 @@ from paxos_ray.client import feature_level
 from paxos_ray.client.client import Client
 from paxos_ray.client.home import AtHome
 from paxos_ray.client.live_iterator import limit_of
+from paxos_ray.client.steps import DefaultLimit
 from paxos_ray.machines.level import Feature
 from paxos_ray.machines.operations import REGISTRY, runs_code, unqualified, without_key
 from paxos_ray.machines.pickling.by_value import unpack
 from paxos_ray.machines.standard.backlog import MAX_REVIVED, ListedLetter
 from paxos_ray.machines.values.checks import Duration, integer
 
-TIMEOUT_S = 120.0
+TIMEOUT_S = DefaultLimit(120)
 """How long the methods of this module, and of `Actors`, wait for the island."""
 
 

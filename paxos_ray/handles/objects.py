@@ -11,6 +11,7 @@ from paxos_ray.client import feature_level
 from paxos_ray.client.client import Client
 from paxos_ray.client.interfaces import ArgumentFailed
 from paxos_ray.client.response import Response
+from paxos_ray.client.steps import DefaultLimit
 from paxos_ray.handles.idempotency import IdempotencyKey
 from paxos_ray.handles.identified import Identified
 from paxos_ray.handles.method_names import name_of
@@ -57,7 +58,7 @@ T = TypeVar("T")
 P = ParamSpec("P")
 R = TypeVar("R")
 
-REGISTRY_TIMEOUT_S = 120.0
+REGISTRY_TIMEOUT_S = DefaultLimit(120)
 """The timeout for deploying, finding or retiring an object, in seconds."""
 
 _LEVEL_TIMEOUT_S = 10.0  # for an island that has just started to raise its feature level
