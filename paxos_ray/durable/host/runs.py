@@ -47,10 +47,12 @@ from paxos_ray.machines.actors.run_rows import (
     RUN_TIMER,
     RUNNING,
     SIGNAL_RUN,
+    UNKNOWN_RUN,
     WAITING,
     RunPage,
     RunRow,
 )
+from paxos_ray.machines.errors import UnknownMethod, format_error
 from paxos_ray.machines.level import FIRST, Feature
 
 _HANDLED = Outcome(NO_RESULT)
@@ -80,13 +82,35 @@ class Runs:
         self._store = store
         self.level = FIRST
         """The island's feature level, as far as the host knows it."""
+        self._workflows = code.workflows
         self._report_unread = code.report_unread
         self.steps = StepQueue(turns.advance, turns.handovers, code.interrupt_step, self._note)
+
+    def may_start(self, turn: Turn) -> bool:
+        """Whether a turn may be the start of a run, even of one that this code does not know."""
+        if turn.method in self._workflows:
+            return True
+        if turn.kind is not TurnKind.MESSAGE or turn.is_plain:
+            return False
+        # A plain message is named after its place, unless it was revived: see `ActorMail`.
+        id = turn.message_id
+        place = f"-{turn.actor.slot.index}-{turn.number}"
+        return not (id.startswith(self._store.group_id) and id.endswith(place))
+
+    def put_off(self, turn: Turn, outcome: Outcome) -> Outcome:
+        """A start has failed in outdated code. It is tried until its slot has moved, or the newer
+        code is rolled back: rule "starts wait for their code"."""
+        turn.is_outdated = False
+        if turn.kind is TurnKind.START_BY_MESSAGE:
+            turn.cancel_start()  # so that it is looked up again
+        return outcome._replace(retry=True)
 
     def look_up(self, turn: Turn) -> None:
         """Read what the store has of the run that a turn is to start."""
         actor = turn.actor
         actor.begin_wait(Wait.RUN_RECORD)
+        if turn.kind is TurnKind.MESSAGE and self.level >= Feature.JOURNALS_2:
+            self._store.load_outdated(actor.slot, partial(_note_outdated, turn))  # answered first
         after_all_entries = maxsize
         then = partial(self._on_record, turn)
         actor.after_commits(partial(self._read, actor, turn.run_id, after_all_entries, then))
@@ -255,10 +279,18 @@ class Runs:
     def _on_record(self, turn: Turn, page: RunPage) -> None:
         actor = turn.actor
         actor.end_wait(Wait.RUN_RECORD)
-        turn.make_start(page)
-        if page.state != QUEUED:  # an earlier call had the same idempotency key
-            reply = encode_run_id(actor.key, turn.run_id)
-            self._turns.discard(actor, {turn: Outcome(reply)}.get)
+        if turn.method in self._workflows:
+            turn.make_start(page)
+            if page.state != QUEUED:  # an earlier call had the same idempotency key
+                reply = encode_run_id(actor.key, turn.run_id)
+                self._turns.discard(actor, {turn: Outcome(reply)}.get)
+        elif page == UNKNOWN_RUN:
+            turn.is_plain = True
+            turn.is_outdated = False
+        else:  # as a plain method, it would have its effects without a journal
+            why = f"{turn.method} is not marked with @paxos_ray.workflow in the code of its host"
+            refusal = Outcome(NO_RESULT, format_error(UnknownMethod(why)), retry=False)
+            self._turns.discard(actor, {turn: refusal}.get)
         self._turns.advance(actor)
 
     def _read_journal(self, actor: Actor, run: ActiveRun, rows: list[bytes]) -> None:
@@ -303,6 +335,10 @@ class Runs:
 def paused(error: str | None) -> Outcome:
     """The outcome of an activation that could not be finished. It has used up no message."""
     return Outcome(NO_RESULT, run=RunUpdate(PAUSED, error or "its activation was cancelled"))
+
+
+def _note_outdated(turn: Turn, is_outdated: bool) -> None:
+    turn.is_outdated = is_outdated
 
 
 def _take_signals(run: ActiveRun) -> tuple[Turn, ...]:

@@ -326,6 +326,8 @@ class Turn:
     attempts: int = 0
     suspected_losses: int = 0  # the hosts that its caller has lost since it became suspicious
     key_checked: bool = False
+    is_plain: bool = False  # the store has said that this message starts no run
+    is_outdated: bool = False  # newer code was deployed when its run was looked up
     counted: bool = False
     began: float = 0.0  # to be ready, and then to run
     instance: Any = None
@@ -353,7 +355,7 @@ class Turn:
         self.journal = journal
 
     def cancel_start(self) -> None:
-        """The timer that was to start a run has been cancelled by a migration."""
+        """It does not start its run now: a migration has cancelled its timer, or it has failed."""
         assert self.kind is TurnKind.START_BY_MESSAGE, self.kind
         self.kind = TurnKind.MESSAGE
         self.journal = None

@@ -84,6 +84,8 @@ class StoreClient:
     ) -> None:
         self._name = name
         self._host = host
+        self.group_id, _, _ = host.rpartition("-")
+        """The ids of the group's hosts and plain messages begin with this."""
         self._island = island
         self._on_commit = on_commit
         self._on_news = on_news
@@ -163,6 +165,11 @@ class StoreClient:
     def load_owner(self, slot: Slot, then: Callable[[Owner], None]) -> None:
         """Read who owns a slot."""
         self._load(("epoch", slot.index), slot, Owner._make, then)
+
+    def load_outdated(self, slot: Slot, then: Callable[[bool], None]) -> None:
+        """Read whether newer code than that of a slot's owner is deployed. It needs
+        `Feature.JOURNALS_2`."""
+        self._requests.append(_Read(("outdated", slot.index), slot, then))
 
     def load_view(self, then: Callable[[HostView | None], None]) -> None:
         """Read which slots concern this host; None if the island has given it up."""

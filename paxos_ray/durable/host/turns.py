@@ -79,7 +79,6 @@ class Turns:
         self._store = store
         self._settings = settings
         self._queries = code.queries
-        self._workflows = code.workflows
         self._interrupt = code.interrupt_turn
         self._answer = answer
         self._confirm = confirm
@@ -266,7 +265,7 @@ class Turns:
             self.record(self._take(actor), Outcome(NO_RESULT, state=b""))
 
         # 7. The last thing that can end a turn before it runs: its run may exist already.
-        elif turn.method in self._workflows and turn.kind not in STARTS:
+        elif turn.kind not in STARTS and self.runs.may_start(turn):
             self.runs.look_up(turn)
 
         # 8. It will run. Only now is a start counted: each without an outcome is held against it.
@@ -525,6 +524,8 @@ class Turns:
         actor = turn.actor
         if turn.kind is TurnKind.ACTIVATION and outcome.run is None:  # it was cancelled or given up
             outcome = paused(outcome.error)
+        if turn.is_outdated and outcome.error is not None:
+            outcome = self.runs.put_off(turn, outcome)
         if outcome.state is not None:
             actor.version = outcome.version
             self.cache.set_state(actor, outcome.state)

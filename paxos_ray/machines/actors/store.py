@@ -389,6 +389,8 @@ class ActorStore(HostMethods):
             case "epoch", index if SLOT.fits(index):
                 slot = self._hosts.slots[index]
                 return tuple(Owner(slot.host, slot.epoch)), 0
+            case "outdated", index if SLOT.fits(index):
+                return self._hosts.slots[index].version < self._hosts.version, 0
             case "replies", str(caller), int(index), int(after):
                 if caller not in self._callers:
                     return None, 0  # its session has ended: rule "low-water mark"
