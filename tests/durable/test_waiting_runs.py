@@ -107,3 +107,62 @@ def test_a_start_never_runs_a_plain_method(island, shop):
     island.advance(0)
     assert "pay is not marked" in shops.run("b", "asked").status().error
     assert outside.notes == []
+
+
+def fill(island):
+    island.map("ballast").put("a", bytes(2 << 20))
+    island.set_quota(1 << 20)
+
+
+GROWING = {
+    "emits": "while True: context().emit(bytes(100_000)); await asyncio.sleep(1)",
+    "continues": "context().emit(bytes(100_000)); context().continue_as_new(1)",
+    "starts its successor": "context().actors['a'].place.start(bytes(100_000))",
+    "is started by a timer": "x or context().every(1_000, self.place, 1); return bytes(100_000)",
+}
+
+
+@pytest.mark.parametrize("how", GROWING)
+def test_runs_stop_growing_while_the_island_is_full(island, deploy, how):
+    orders = deploy(f"x or await asyncio.sleep(1)\n{GROWING[how]}")
+    reaches(orders["a"].place.start(), "waiting")
+    fill(island)
+    for _ in range(7):
+        island.advance(1_000)
+    size_bytes = orders.status().size_bytes
+    assert size_bytes < 450_000
+    island.set_quota(3 << 20)
+    island.advance(10_000)
+    assert orders.status().size_bytes > size_bytes + 100_000
+
+
+def test_a_timer_cannot_queue_runs_on_a_full_island(island, shop):
+    shops = shop(f"""{NEW}
+    def arm(self): paxos_ray.context().every(1_000, self.fire)
+    def fire(self): paxos_ray.context().actors["b"].pay.start(1)""")
+    shops["a"].arm()
+    fill(island)
+    island.advance(5_000)
+    assert shops.runs() == []
+    island.set_quota(None)
+    island.advance(5_000)
+    assert shops.runs()
+
+
+def test_a_run_that_waits_for_room_can_be_cancelled(island, start):
+    run = start("while True: await asyncio.sleep(1); context().emit(1)")
+    reaches(run, "waiting")
+    fill(island)
+    island.advance(5_000)
+    assert run.status().outputs <= 2  # its host may learn of the quota only from the first commit
+    assert "the island is full" in run.status().waits_for
+    run.cancel()
+    reaches(run, "cancelled")
+
+
+def test_a_run_can_wake_up_to_make_room(island, start):
+    run = start("await asyncio.sleep(1); context().delete()")
+    reaches(run, "waiting")
+    fill(island)
+    island.advance(1_000)
+    assert run.status().state == "completed"

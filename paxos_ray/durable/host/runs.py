@@ -14,6 +14,7 @@ from sys import maxsize
 from typing import Protocol
 
 from paxos_ray.durable.host.cache import ActorCache
+from paxos_ray.durable.host.growing_runs import GrowingRuns
 from paxos_ray.durable.host.handover import Handover
 from paxos_ray.durable.host.slots import (
     CALLS,
@@ -85,6 +86,7 @@ class Runs:
         self._workflows = code.workflows
         self._report_unread = code.report_unread
         self.steps = StepQueue(turns.advance, turns.handovers, code.interrupt_step, self._note)
+        self.growing = GrowingRuns(lambda: self.steps.is_island_full, turns.advance)
 
     def may_start(self, turn: Turn) -> bool:
         """Whether a turn may be the start of a run, even of one that this code does not know."""
@@ -128,7 +130,7 @@ class Runs:
         if run is None or run.is_paused or actor.turn is not None or actor.waits_for is not None:
             return
         # A slot that is leaving takes no messages, but still records the outcomes of its steps.
-        has_mail = bool(run.mail) and not actor.slot.draining
+        has_mail = bool(run.mail) and not (actor.slot.draining or self.growing.hold(actor, run))
         if actor.instance is None and run.journal is None:
             if has_mail and not (run.is_retried and self.steps.stopped.hold_retry(actor, run.id)):
                 run.is_retried = False
@@ -176,6 +178,8 @@ class Runs:
         if run is None:
             self._on_started(turn)
             return
+        if update.entries or update.output:
+            self.growing.note(actor, run)
         for attempt in update.recorded:
             run.unrecorded.pop(attempt, None)
         if update.is_put_off or update.state not in (RUNNING, WAITING):

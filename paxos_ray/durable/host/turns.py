@@ -160,6 +160,7 @@ class Turns:
                 self.advance(actor)
         self.scheduler.review()
         self.runs.steps.tick(self.now)
+        self.runs.growing.tick()
         self.cache.evict(self.now)
 
     def finish(self, turn: Turn, outcome: Outcome, time_s: float = 0.0) -> None:

@@ -7,7 +7,7 @@ from collections.abc import Callable, Iterable
 from typing import Any, Final
 
 from paxos_ray.durable.collections.table import ItemChanges
-from paxos_ray.durable.host.slots import Outcome, Turn, TurnKind
+from paxos_ray.durable.host.slots import STARTS, Outcome, Turn, TurnKind
 from paxos_ray.durable.states.actor_class import ActorClass
 from paxos_ray.machines.actors.items import ITEM_BYTES, size_of
 from paxos_ray.machines.errors import TooLarge
@@ -71,11 +71,14 @@ def too_many_changes(size: int) -> TooLarge:
 
 def grows(turn: Turn, outcome: Outcome) -> bool:
     """Whether an outcome adds to the island's state. A message may pass on others, or a backlog
-    could not drain, and a run may end."""
+    could not drain, and a run may end. But no run may start, since it is kept after its end."""
     actor = turn.actor
     if turn.kind is TurnKind.ACTIVATION:
         return False
-    if not actor.state or turn.kind is TurnKind.START_BY_CALL:
+    if not actor.state or turn.kind in STARTS:
+        return True
+    methods = [method for _, method, _ in (sent.operation for sent in outcome.messages)]
+    if "actors.start_run" in methods:
         return True
     steps_before = len(actor.state) // _STATE_STEP_BYTES
     steps_after = len(outcome.state or actor.state) // _STATE_STEP_BYTES

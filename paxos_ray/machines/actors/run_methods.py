@@ -181,8 +181,9 @@ class RunMethods(Standard):
         return tuple(self._runs.page(run, is_output, start, PAGE_BYTES))
 
     def _for_programs(self, run: RunRecord, payload: bytes) -> Fields:
-        if run.state == RUNNING and OVER_QUOTA in self.island.full():
-            run = run._replace(note=f"{run.note}; no step begins while the island is full")
+        if run.state in (RUNNING, WAITING) and OVER_QUOTA in self.island.full():
+            held = "no step begins" if run.state == RUNNING else "it may be held up"
+            run = run._replace(note=f"{run.note}; {held} while the island is full")
         unread: Any = self._runs.unread(run) or ()  # earlier releases expect just so many fields
         return tuple(run._replace(payload=payload, signals=unread))
 

@@ -1,0 +1,50 @@
+"""The runs of a host while the island is full, as a pure object.
+
+An activation cannot be refused, since a replay could not repeat that. So a run gets one, in which
+it may end or make room, and then waits for room. It still records the outcomes of its steps, and
+can be cancelled.
+"""
+
+from __future__ import annotations
+
+from collections.abc import Callable
+
+from paxos_ray.durable.host.slots import ActiveRun, Actor
+from paxos_ray.durable.workflows.journal import CANCEL
+
+
+class GrowingRuns:
+    """`is_full` says whether the island is. `advance` is told of the actors that may go on."""
+
+    def __init__(self, is_full: Callable[[], bool], advance: Callable[[Actor], None]) -> None:
+        self._is_full = is_full
+        self._advance = advance
+        self._grown: dict[str, str] = {}  # the id of each actor's run; it outlasts an eviction
+        self.held: dict[Actor, None] = {}
+        """The actors whose runs wait for room."""
+
+    def note(self, actor: Actor, run: ActiveRun) -> None:
+        """A run has added to its journal or its output."""
+        if self._is_full():
+            self._grown[actor.key] = run.id
+
+    def hold(self, actor: Actor, run: ActiveRun) -> bool:
+        """Returns whether the messages of a run have to wait. Its actor is advanced later."""
+        if self._grown.get(actor.key) != run.id:
+            return False
+        if any(each.entry is not None and each.entry.kind == CANCEL for each in run.mail):
+            return False
+        self.held[actor] = None
+        return True
+
+    def tick(self) -> None:
+        """Let all runs go on if there is room."""
+        if self._is_full():
+            self.held = {actor: None for actor in self.held if not actor.slot.forgotten}
+            return
+        held = self.held
+        self.held = {}
+        self._grown = {}
+        for actor in held:
+            if not actor.slot.forgotten:
+                self._advance(actor)
