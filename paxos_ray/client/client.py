@@ -31,7 +31,7 @@ from paxos_ray.client.reads.replica_reads import ReadAccess, ReplicaReads
 from paxos_ray.client.response import Response
 from paxos_ray.client.retries import Retries
 from paxos_ray.client.session import ClientSession
-from paxos_ray.client.steps import repeater_for
+from paxos_ray.client.steps import current_step, repeater_for
 from paxos_ray.client.streams.event_reader import EventReader
 from paxos_ray.client.tracing import trace
 from paxos_ray.core.log import NOTHING
@@ -127,7 +127,9 @@ class Client:
         own = home.get()
         if own is not None and own.island == self.island:
             return home_client, ()
-        return self.link.pickled()
+        # Stored pickles and digests must stay as they are, and earlier releases cannot read it.
+        is_passed_by_step = own is None and current_step.get() is not None
+        return self.link.pickled(is_for_step=is_passed_by_step and self.level >= Feature.JOURNALS_2)
 
     @property
     def coordinator(self) -> Any:

@@ -278,9 +278,9 @@ class Link(Protocol):
     def pinned(self) -> Link:
         """A link that stays with the present coordinator, and ends when that does."""
 
-    def pickled(self) -> tuple[Any, ...]:
+    def pickled(self, is_for_step: bool = False) -> tuple[Any, ...]:
         """How to pickle a client of the island, see `object.__reduce__`. Another process gets its
-        own client."""
+        own client. If that `is_for_step`, the task that gets it waits through outages."""
 
 
 keep_names(__name__)  # lines send `CallFailed` as a pickle, also to earlier releases

@@ -12,6 +12,9 @@ from paxos_ray.machines.operations import KEYED, REGISTRY, Operation
 current_step: ContextVar[Any] = ContextVar("paxos_ray step", default=None)
 """The `StepContext` of the workflow's step that is running. It gives calls their keys."""
 
+task_of_step: ContextVar[Callable[[], bool] | None] = ContextVar("paxos_ray task", default=None)
+"""Says whether the Ray task that has last got a handle from a step is still running."""
+
 
 class DefaultLimit(float):
     """A time limit in seconds that the program has not chosen. It does not hold in a step."""
@@ -20,7 +23,11 @@ class DefaultLimit(float):
 def waits_through_outage() -> bool:
     """Whether the present thread or task keeps waiting while the island has no majority."""
     step = current_step.get()
-    return step is not None and step.keeps_waiting()
+    if step is None:
+        is_running = task_of_step.get()
+        return is_running is not None and is_running()
+    keeps_waiting: bool = step.keeps_waiting()
+    return keeps_waiting
 
 
 def repeater_for(operation: Operation) -> Callable[[], bool] | None:

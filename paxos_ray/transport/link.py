@@ -14,6 +14,7 @@ import ray
 from ray.exceptions import RayError
 
 from paxos_ray.client.interfaces import ProcessEnded
+from paxos_ray.client.steps import task_of_step
 from paxos_ray.transport import object_refs
 from paxos_ray.transport.citizens import CitizenPeer, CitizenPeers
 from paxos_ray.transport.failover import Failover
@@ -31,7 +32,7 @@ from paxos_ray.transport.peer import Peer
 from paxos_ray.transport.ray_calls import RayConnection, call_ray, named, names
 from paxos_ray.transport.ray_internals import NO_ACTOR
 from paxos_ray.transport.relay_lines import RelayLines
-from paxos_ray.transport.worker_process import is_idle
+from paxos_ray.transport.worker_process import current_task, is_idle
 from paxos_ray.wire.errors import (
     IslandReplaced,
     IslandShutDown,
@@ -107,9 +108,11 @@ class RayLink(RayConnection):
         """A link that stays with the present coordinator, and shares the lines to citizens."""
         return RayLink(self.island, self.coordinator, citizens=self._citizen_peers)
 
-    def pickled(self) -> tuple[Any, ...]:
+    def pickled(self, is_for_step: bool = False) -> tuple[Any, ...]:
         """The pickle of a client: another process reopens the island with the credentials."""
         assert self._reopen is not None
+        if is_for_step:
+            return _reopen_for_step, (self._reopen, self.island, self.credentials)
         return self._reopen, (self.island, self.credentials)
 
     # -- identity of the island ---------------------------------------------------------------
@@ -227,3 +230,13 @@ class RayLink(RayConnection):
         except (RayError, OSError, RuntimeError, ValueError):
             return None
         return citizen
+
+
+def _reopen_for_step(
+    reopen: Callable[[str, Credentials], Any], island: str, credentials: Credentials
+) -> Any:
+    """The client in a handle that a step has passed on. Pickles call this function by its name."""
+    task = current_task()
+    if task is not None:
+        task_of_step.set(lambda: current_task() == task)
+    return reopen(island, credentials)

@@ -25,6 +25,11 @@ def is_idle() -> bool:
     return process_title().startswith(_IDLE)
 
 
+def current_task() -> object:
+    """The id of the task that this thread runs; None outside a worker."""
+    return ray.get_runtime_context().get_task_id() if in_worker() else None
+
+
 def when_actor_ends(callback: Callable[[], object]) -> bool:
     """Call `callback` when this process's actor ends, unless it is killed. Repeated calls have no
     effect. Returns whether this process runs an actor.

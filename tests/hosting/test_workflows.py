@@ -83,7 +83,33 @@ def job_class() -> type:
                 trace.write_text("cancelled")
                 raise
 
+    @ray.remote(num_cpus=0)
+    def meet_outage(_handle=None):
+        response = paxos_ray.Response()
+
+        def interrupt_and_answer():
+            while not response.is_awaited:
+                time.sleep(0.001)
+            response.interrupt(paxos_ray.NoQuorum("there is no majority"))
+            while not (response.is_awaited or has_raised):
+                time.sleep(0.001)
+            response.set_result("waited")
+
+        has_raised = False
+        with ThreadPoolExecutor(1) as pool:
+            pool.submit(interrupt_and_answer)
+            try:
+                return response.result()
+            except paxos_ray.NoQuorum:
+                has_raised = True
+                return "raised"
+
     class Job:
+        @workflow
+        async def outlast(self):
+            first = await step(meet_outage.remote, context().island.counter("paid"))
+            return first, await step(meet_outage.remote)
+
         def use_an_actor(self):
             self.model = Model.remote()
 
@@ -180,6 +206,10 @@ def test_no_step_overtakes_a_task_that_was_stopped(jobs, tmp_path: Path, stop, l
     stop(run)
     until(lambda: run.status().has_ended)
     assert trace.read_text().splitlines() == ["began", "saved", *later]
+
+
+def test_a_task_with_a_handle_of_its_step_waits_through_an_outage(jobs) -> None:
+    assert jobs["outage"].outlast.start().result(SOON_S) == ("waited", "raised")
 
 
 def test_awaiting_a_reference_says_to_make_it_a_step(jobs) -> None:

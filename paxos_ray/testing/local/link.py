@@ -181,7 +181,7 @@ class LocalLink(Link):
         return self
 
     @override
-    def pickled(self) -> tuple[Any, ...]:
+    def pickled(self, is_for_step: bool = False) -> tuple[Any, ...]:
         _servers[self._server.id] = self._server
         return local_client, (self.island, self._server.id)
 
