@@ -10,6 +10,7 @@ from __future__ import annotations
 
 import pickle
 from collections.abc import Callable
+from dataclasses import dataclass
 from typing import Any, Final, NamedTuple, Protocol, Self
 
 from paxos_ray.machines.actors.rows import named, plain
@@ -179,7 +180,8 @@ Done = Callable[[Any, Exception | None], None]
 """A callback for a result, or an error."""
 
 
-class Repeatable(NamedTuple):
+@dataclass(frozen=True, slots=True)
+class Repeatable:
     """The `done` of a write that can be sent in another session: see `Response.may_repeat`."""
 
     done: Done
