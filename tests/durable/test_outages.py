@@ -6,7 +6,11 @@ import pytest
 
 import paxos_ray
 from paxos_ray.client import response
+from paxos_ray.client.leader_calls import LeaderCalls
+from paxos_ray.core.position import Position
 from paxos_ray.durable.workflows import run as run_module
+from paxos_ray.machines import EXPIRED, LEVEL, OK, Reply, encode_replies
+from paxos_ray.wire.messages import ClientAnswer
 from tests.durable import outside
 from tests.durable.test_workflows import deploy, reaches, start  # noqa: F401 - fixtures
 from tests.support.soon import SOON_S, until
@@ -90,7 +94,7 @@ def test_a_call_waits_for_a_majority(island, paying, interruptions, call):
     run = paying(CALLS[call])
     with island.without_quorum():
         outside.release("pay")
-        until(lambda: interruptions)
+        until(lambda: len(set(interruptions)) < len(interruptions))  # it has waited again
     check_paid_once(island, run)
 
 
@@ -175,3 +179,33 @@ def test_a_step_times_out_in_an_outage(island, paying, interruptions, grace_s, s
     reaches(run, "failed")
     until(lambda: run.steps()[0].attempts[0].state == state)
     assert island.counter("paid").value() == 1
+
+
+def test_a_call_is_not_repeated_after_its_step_has_ended(island, paying):
+    run = paying("paid.increment.remote().weight")
+    (service,) = island._hosts._services.values()
+    with island.without_quorum():
+        outside.release("pay")
+        # The commit that frees its key may be applied before the session ends.
+        until(lambda: not service.host.turns.runs.steps.running)
+        (may_repeat,) = filter(None, (r.may_repeat for r in service.client._calls.unanswered()))
+        assert not may_repeat()
+    check_paid_once(island, run)
+
+
+def test_a_late_answer_of_an_ended_session_does_not_count_for_the_next():
+    calls = LeaderCalls()
+    repeated = response.Response()
+    repeated.may_repeat = lambda: True
+    calls.waiting.append((("paid", "increment", (1,)), repeated))
+
+    def answer(status):
+        return ClientAnswer(Position(1, 9), encode_replies([Reply(status, None)]), LEVEL)
+
+    calls.opened(calls.next(0), Position(1, 1), 1_000)
+    late = calls.next(0)
+    calls.failed(late, paxos_ray.TimedOut("no answer"), 0, pauses=False)
+    calls.answered(calls.next(0), answer(EXPIRED))
+    calls.opened(calls.next(0), Position(1, 2), 1_000)
+    assert calls.next(0).responses == [repeated]
+    assert calls.repetition_of(late, answer(OK), 0) is None
