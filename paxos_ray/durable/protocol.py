@@ -10,6 +10,7 @@ from __future__ import annotations
 
 import pickle
 from collections.abc import Callable
+from dataclasses import dataclass
 from typing import Any, Final, NamedTuple, Protocol, Self
 
 from paxos_ray.machines.actors.rows import named, plain
@@ -177,6 +178,18 @@ HOLD_S: Final = 1.0
 
 Done = Callable[[Any, Exception | None], None]
 """A callback for a result, or an error."""
+
+
+@dataclass(frozen=True, slots=True)
+class Repeatable:
+    """The `done` of a write that can be sent in another session: see `Response.may_repeat`."""
+
+    done: Done
+    may_repeat: Callable[[], bool]
+
+    def __call__(self, result: Any, error: Exception | None) -> None:
+        """Call `done`."""
+        self.done(result, error)
 
 
 class IslandPort(Protocol):

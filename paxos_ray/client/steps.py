@@ -1,0 +1,41 @@
+"""How calls differ in a step of a workflow. A step's error is recorded for good, so a call that may
+still be applied must not raise one: rule "unknown is not failed"."""
+
+from __future__ import annotations
+
+from collections.abc import Callable
+from contextvars import ContextVar
+from typing import Any
+
+from paxos_ray.machines.operations import KEYED, REGISTRY, Operation
+
+current_step: ContextVar[Any] = ContextVar("paxos_ray step", default=None)
+"""The `StepContext` of the workflow's step that is running. It gives calls their keys."""
+
+task_of_step: ContextVar[Callable[[], bool] | None] = ContextVar("paxos_ray task", default=None)
+"""Says whether the Ray task that has last got a handle from a step is still running."""
+
+
+class DefaultLimit(float):
+    """A time limit in seconds that the program has not chosen. It does not hold in a step."""
+
+
+def waits_through_outage() -> bool:
+    """Whether the present thread or task keeps waiting while the island has no majority."""
+    step = current_step.get()
+    if step is None:
+        is_running = task_of_step.get()
+        return is_running is not None and is_running()
+    keeps_waiting: bool = step.keeps_waiting()
+    return keeps_waiting
+
+
+def repeater_for(operation: Operation) -> Callable[[], bool] | None:
+    """The `Response.may_repeat` of an operation that the present thread or task sends."""
+    step = current_step.get()
+    if step is None:
+        return None
+    name, method, arguments = operation
+    if (name, method) == (REGISTRY, "messages.post"):
+        _, method, *_ = arguments
+    return step.may_repeat if method == KEYED else None
