@@ -150,7 +150,8 @@ class Feature:
 
     JOURNALS_2: Final = 14
     """Hosts begin journals of version 2. The store keeps the late outcomes and the unread signals
-    of a run, lets it continue as new, and retries it from a step."""
+    of a run, lets it continue as new, and retries it from a step. Runs hold their idempotency keys
+    and their children. The failed runs of a periodic timer are limited."""
 
 
 # Earlier releases have these names here.

@@ -2,9 +2,10 @@
 
 from __future__ import annotations
 
+from collections.abc import Container
 from typing import Any, Protocol
 
-from paxos_ray.machines.context import ClockSetting
+from paxos_ray.machines.context import ClockSetting, Context
 from paxos_ray.machines.operations import Operation
 
 
@@ -35,3 +36,12 @@ class IslandServices(Protocol):
 
     def drop_result(self, name: str, key: str) -> None:
         """See `IdempotencyKeys.drop`."""
+
+    def hold_result(self, context: Context, name: str, key: str) -> None:
+        """A key was just stored. If it is that of a step, let it live as long as that needs it."""
+
+    def is_open(self, holder: str) -> bool:
+        """Whether the run of a holder is on this island, and can go on or be retried."""
+
+    def release(self, context: Context, holder: str, kept: Container[str] = ()) -> None:
+        """A holder lets go of its keys and of its runs, except for those with the `kept` ids."""

@@ -2,15 +2,17 @@
 
 from __future__ import annotations
 
-from collections.abc import Sequence
+from collections.abc import Container, Sequence
 from typing import Any, Final
 
+from paxos_ray.machines.actors.holders import STEP, holder_in, id_of_keyed_run, tag_of
 from paxos_ray.machines.actors.hosts import ActorHosts
 from paxos_ray.machines.actors.island_services import IslandServices
 from paxos_ray.machines.actors.items import are_pairs
-from paxos_ray.machines.actors.rows import NO_TIMER, Delivery
+from paxos_ray.machines.actors.rows import NO_TIMER, Delivery, ResultRow
 from paxos_ray.machines.actors.run_rows import (
     CANCEL_RUN,
+    CONTINUED,
     END_RUN,
     ENDED,
     FAILED,
@@ -20,6 +22,7 @@ from paxos_ray.machines.actors.run_rows import (
     SIGNAL_RUN,
     WAITING,
     RunRecord,
+    RunRow,
 )
 from paxos_ray.machines.actors.runs import ActorRuns
 from paxos_ray.machines.context import Context
@@ -85,6 +88,26 @@ class RunMethods(Standard):
         call = Delivery(NO_TIMER, method, len(payload), payload)
         return self._runs.start(context, key, id, call, digest)
 
+    @since(Feature.JOURNALS_2)
+    @change(
+        key=TEXT, id=TEXT, method=TEXT, payload=BYTES, digest=BYTES, is_committed=FLAG, holder=TEXT
+    )
+    def start_child(
+        self,
+        context: Context,
+        key: str,
+        id: str,
+        method: str,
+        payload: bytes,
+        digest: bytes,
+        is_committed: bool,
+        holder: str,
+    ) -> int:
+        """As `start_run`, for another run, which holds this one."""
+        number = self.start_run(context, key, id, method, payload, digest, is_committed)
+        self._hold_run(holder, key, id)
+        return number
+
     @_for_runs
     @change(key=TEXT, id=TEXT, order=_ORDER, payload=BYTES, is_committed=FLAG)
     def notify_run(
@@ -145,7 +168,7 @@ class RunMethods(Standard):
         run = self._known(key, id)
         if run.state not in ENDED:
             raise WrongRunState(f"the run {id!r} is {run.state}: cancel it before you delete it")
-        self._runs.delete(run)
+        self._runs.delete(context, run)
         if context.level < Feature.CHECKED_DELETIONS:
             return None
         return run.number, run.entries
@@ -179,6 +202,51 @@ class RunMethods(Standard):
         """See `ActorRuns.page`."""
         run = self._known(key, id)
         return tuple(self._runs.page(run, is_output, start, PAGE_BYTES))
+
+    # -- holders ------------------------------------------------------------------------------
+
+    @property
+    def holder(self) -> str:
+        """The holder of which those of all its runs are parts."""
+        return tag_of(self._hosts.group_id)
+
+    def is_open(self, holder: str) -> bool:
+        """See `ActorRuns.is_open`."""
+        return self._runs.is_open(holder)
+
+    def release_runs(self, context: Context, holder: str, kept: Container[str]) -> bool:
+        """See `ActorRuns.release`."""
+        return self._runs.release(context, holder, kept)
+
+    def _release(self, context: Context, holder: str) -> None:
+        self.island.release(context, holder)
+
+    def _apply_run(self, context: Context, row: RunRow) -> None:
+        """Apply the row of a commit, and free what its run needs no longer."""
+        self.free_keys(context, row.spent)
+        for name, tag in row.spent:
+            if name == STEP and context.level >= Feature.JOURNALS_2:
+                self.island.release(context, self._runs.holder(row.key, row.id) + tag)
+        if row.state == CONTINUED:
+            self.island.release(context, self._runs.holder(row.key, row.id), set(row.children))
+        self._runs.apply(context, row)
+
+    def _hold_called_runs(
+        self, context: Context, results: Sequence[ResultRow], rows: Sequence[RunRow]
+    ) -> None:
+        """A step holds the runs that its calls have started in this commit."""
+        if context.level < Feature.JOURNALS_2:
+            return
+        keys = {row.id: row.key for row in rows}
+        for result in results:
+            if holder := holder_in(result.key):
+                id = id_of_keyed_run(result.key, result.digest)
+                if id in keys:
+                    self._hold_run(holder, keys[id], id)
+
+    def _hold_run(self, holder: str, key: str, id: str) -> None:
+        if self.island.is_open(holder) and self._runs.get(key, id) is not None:
+            self._runs.hold(holder, key, id)
 
     def _for_programs(self, run: RunRecord, payload: bytes) -> Fields:
         if run.state == RUNNING and OVER_QUOTA in self.island.full():

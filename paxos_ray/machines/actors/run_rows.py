@@ -45,7 +45,8 @@ class RunRow(NamedTuple):
     """A row of a commit: the run `id` of the actor `key` has more `entries` and `output`. Its timer
     is due at `wake_ms` of the wall clock, unless that is 0. The rest is as in `RunRecord`; the
     `steps` are added. The idempotency keys of their calls are `spent`, each with its object. So
-    many signals in its journal are `unread`."""
+    many signals in its journal are `unread`. A run that is continued goes on holding the
+    `children` with these ids."""
 
     slot: int
     key: str
@@ -60,10 +61,15 @@ class RunRow(NamedTuple):
     output: tuple[bytes, ...] = ()
     spent: tuple[tuple[str, str], ...] = ()
     unread: int = UNCHANGED
+    children: tuple[str, ...] = ()
 
     def plain(self) -> Fields:
-        """As it is sent. Below `Feature.JOURNALS_2`, rows lack the last field."""
-        return self[:-1] if self.unread == UNCHANGED else tuple(self)
+        """As it is sent. Below `Feature.JOURNALS_2`, rows lack the last fields."""
+        return self[:_SHORT] if self[_SHORT:] == _LAST_DEFAULTS else tuple(self)
+
+
+_SHORT: Final = RunRow._fields.index("unread")
+_LAST_DEFAULTS: Final = RunRow(0, "", "", "", "")[_SHORT:]
 
 
 class RunRecord(NamedTuple):
@@ -112,6 +118,7 @@ def _is_valid(row: RunRow) -> bool:
     return (
         row.state in (*STATES, NOTE, CONTINUED)
         and {bytes}.issuperset(map(type, row.entries + row.output))
+        and {str}.issuperset(map(type, row.children))
         and are_pairs(row.spent)
     )
 
@@ -124,8 +131,9 @@ def run_rows(rows: list[Fields]) -> list[RunRow]:
 def _are_valid(rows: object) -> bool:
     if not isinstance(rows, list | tuple):
         return False
-    short = len(RunRow._fields) - 1
-    whole = [(*row, UNCHANGED) if type(row) is tuple and len(row) == short else row for row in rows]
+    whole = [
+        row + _LAST_DEFAULTS if type(row) is tuple and len(row) == _SHORT else row for row in rows
+    ]
     return _ROWS.fits(whole) and all(map(_is_valid, run_rows(whole)))
 
 

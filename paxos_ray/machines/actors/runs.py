@@ -7,11 +7,13 @@ actor, with negative numbers: they stay if the actor is deleted.
 
 from __future__ import annotations
 
-from collections.abc import Iterator
+from collections.abc import Callable, Container, Iterator
 from heapq import merge
 from sys import maxsize
 from typing import Any, Final
 
+from paxos_ray.machines.actors.held_runs import HeldRuns
+from paxos_ray.machines.actors.holders import RUN_HOLDER_LENGTH, holder_of_run
 from paxos_ray.machines.actors.hosts import ActorHosts
 from paxos_ray.machines.actors.items import (
     END,
@@ -65,6 +67,7 @@ from paxos_ray.machines.values.paged_snapshot import Fields, Frozen, load_rows
 KEEP_RUNS_S: Final = 86_400.0
 """How long a run is kept by default, after it has completed or was cancelled."""
 
+_FINAL: Final = COMPLETED, CANCELLED  # a failed run can be retried
 _TIMER_ID: Final = 1  # those that hosts choose are far higher
 _EXPIRED_PER_ENTRY: Final = 100
 _MAX_KEEP_MS: Final = 1 << 50  # `keep_runs_s` can be infinite
@@ -74,17 +77,25 @@ _DROPPED: Final = "it was cancelled or dropped before it began, or its method is
 
 
 class ActorRuns:
-    """The runs of one group."""
+    """The runs of one group. `release` gets the holder of each that can no longer go on."""
 
     __slots__ = (
-        *("_active", "_by_state", "_expiry", "_hosts", "_items", "_last", "_mail"),
-        *("_runs", "_to_resume", "_unread", "size_bytes"),
+        *("_active", "_by_state", "_expiry", "_held", "_hosts", "_items", "_last", "_mail"),
+        *("_open", "_release", "_runs", "_to_resume", "_unread", "size_bytes"),
     )
 
-    def __init__(self, hosts: ActorHosts, mail: ActorMail, items: ActorItems) -> None:
+    def __init__(
+        self,
+        hosts: ActorHosts,
+        mail: ActorMail,
+        items: ActorItems,
+        release: Callable[[Context, str], None],
+    ) -> None:
         self._hosts = hosts
         self._mail = mail
         self._items = items
+        self._release = release
+        self._held = HeldRuns()
         self._runs: Pages[tuple[str, str], Fields] = Pages()  # `RunRecord` by key and id
         self._expiry: Schedule[tuple[str, str]] = Schedule()
         self._unread: Pages[tuple[str, str], Fields] = Pages()  # the number of such signals, if any
@@ -94,6 +105,7 @@ class ActorRuns:
         self._by_state: Pages[tuple[str, int], tuple[str, str]] = Pages()  # and by number
         self._active: Pages[str, str] = Pages()  # the run that occupies each actor
         self._to_resume: Pages[tuple[int, str], str] = Pages()  # by slot and key
+        self._open: Pages[str, None] = Pages()  # the holders of those that are not final
 
     def get(self, key: str, id: str) -> RunRecord | None:
         """A run, if it is known."""
@@ -110,6 +122,14 @@ class ActorRuns:
         that are still on their way do not count."""
         count: int = self._unread.get((run.key, run.id), (0,))[0]
         return count + len(run.signals)
+
+    def holder(self, key: str, id: str) -> str:
+        """The holder that stands for a run."""
+        return holder_of_run(self._hosts.group_id, key, id)
+
+    def is_open(self, holder: str) -> bool:
+        """Whether the run of a holder is one of these, and can go on or be retried."""
+        return holder[:RUN_HOLDER_LENGTH] in self._open
 
     def counts(self) -> dict[str, int]:
         """The number of runs in each state that has any."""
@@ -242,8 +262,26 @@ class ActorRuns:
         for (_, key), id in self._to_resume.items((slot, ""), (slot + 1, "")):
             self.send(context, key, id, RESUME_RUN)
 
-    def delete(self, run: RunRecord) -> None:
+    def hold(self, holder: str, key: str, id: str) -> None:
+        """Keep a run until this holder lets go."""
+        self._held.add(holder, key, id)
+
+    def release(self, context: Context, holder: str, kept: Container[str]) -> bool:
+        """See `HeldRuns.release`. Returns whether any run has lost its last holder."""
+        freed = self._held.release(holder, kept) if self._held else []
+        for name in freed:
+            has_expired = (
+                RunRecord._make(self._runs[name]).state in _FINAL and name not in self._expiry
+            )
+            if has_expired:
+                self._expiry.set(name, context.stamp, None, b"")
+        return bool(freed)
+
+    def delete(self, context: Context, run: RunRecord) -> None:
         """Remove a run that has ended."""
+        if run.state not in _FINAL:
+            self._close(context, run)
+        self._held.remove(run.key, run.id)
         self._unindex(run)
         self.size_bytes -= _size(run)
         del self._runs[run.key, run.id]
@@ -257,12 +295,13 @@ class ActorRuns:
         return self._expiry.next()
 
     def tick(self, context: Context) -> None:
-        """Remove some of the runs that have expired."""
+        """Remove some of the runs that have expired. One that is held waits for `release`."""
         for _ in range(_EXPIRED_PER_ENTRY):
             if not self._expiry.is_due(context.stamp):
                 break
             name, _call = self._expiry.take(context.stamp)
-            self.delete(RunRecord._make(self._runs[name]))
+            if not self._held.is_held(*name):
+                self.delete(context, RunRecord._make(self._runs[name]))
 
     def keep_signal(self, context: Context, key: str, id: str, payload: bytes) -> None:
         """Keep a signal that came after the end of its run: for a retry, or as unread."""
@@ -303,8 +342,14 @@ class ActorRuns:
 
     def _new(self, context: Context, key: str, id: str, method: str, digest: bytes) -> RunRecord:
         self._last += 1
+        self._open[self.holder(key, id)] = None
         now_ms = _now_ms(context)
         return RunRecord(key, id, self._last, method, digest, created_ms=now_ms, changed_ms=now_ms)
+
+    def _close(self, context: Context, run: RunRecord) -> None:
+        holder = self.holder(run.key, run.id)
+        self._open.pop(holder, None)
+        self._release(context, holder)
 
     def _append(self, run: RunRecord, collection: int, count: int, items: tuple[bytes, ...]) -> int:
         """Add items to a journal or an output that has `count` of them. Returns its new length."""
@@ -334,7 +379,8 @@ class ActorRuns:
                 return
             self._unindex(old)
         self._index(new)
-        if new.state in (COMPLETED, CANCELLED):  # a failed run stays until it is retried or deleted
+        if new.state in _FINAL:  # a failed run stays until it is retried or deleted
+            self._close(context, new)
             keep_s: Any = self._hosts.deployment.get("keep_runs_s", KEEP_RUNS_S)
             until = context.stamp + int(min(1000 * keep_s, _MAX_KEEP_MS))
             self._expiry.set((new.key, new.id), until, None, b"")
@@ -364,7 +410,7 @@ class ActorRuns:
         snapshot: dict[str, Any] = {"runs": (self._last, Frozen(self._runs), self._expiry.frozen())}
         if self._unread:  # snapshots of earlier feature levels must not have this key
             snapshot["unread signals"] = Frozen(self._unread)
-        return snapshot
+        return snapshot | self._held.snapshot()
 
     def load(self, snapshot: Any) -> None:
         """See `Standard.load`."""
@@ -376,13 +422,16 @@ class ActorRuns:
             for run in (RunRecord._make(fields) for _, fields in self._runs.items()):
                 self._index(run)
                 self.size_bytes += _size(run)
+                if run.state not in _FINAL:
+                    self._open[self.holder(run.key, run.id)] = None
+        self._held.load(snapshot)
         if "unread signals" in snapshot:
             self._unread = load_rows(snapshot["unread signals"], 1)
 
     def let_go(self) -> bool:
         """See `Pages.let_go`."""
         parts = self._runs, self._by_state, self._active, self._to_resume, self._expiry
-        return any(part.let_go() for part in (*parts, self._unread))
+        return any(part.let_go() for part in (*parts, self._unread, self._held, self._open))
 
 
 def _collections(run: RunRecord) -> tuple[int, int]:

@@ -125,7 +125,7 @@ class ActorStore(HostMethods):
         self._backlog = Backlog()
         self._mail = ActorMail(self._hosts, self._backlog)
         self._callers = ActorCallers()
-        self._runs = ActorRuns(self._hosts, self._mail, self._items)
+        self._runs = ActorRuns(self._hosts, self._mail, self._items, self._release)
 
     @property
     def content_bytes(self) -> int:
@@ -289,9 +289,11 @@ class ActorStore(HostMethods):
                 accepted[slot_commit.slot] = None
         for run in runs:  # before the messages that have started them are removed
             if run.slot in accepted:
-                self._runs.apply(context, run)
-                self.free_keys(context, run.spent)
-        ended = self._apply_outcomes(context, commit.only(accepted))
+                self._apply_run(context, run)
+        commit = commit.only(accepted)
+        ended = self._apply_outcomes(context, commit)
+        if runs and commit.results:
+            self._hold_called_runs(context, commit.results, runs)
         for row in items:  # after the deletions of actors
             if row.slot in accepted:
                 self._items.apply(row)
@@ -320,6 +322,7 @@ class ActorStore(HostMethods):
         for result in commit.results:
             until = context.stamp + max(result.ttl_ms, 0)
             self.island.store_result(self.name, result.key, until, result.digest, result.reply)
+            self.island.hold_result(context, self.name, result.key)
         self.island.extra_calls += len(commit.handled) - 1  # the commit itself is no turn
         return list(ended)
 

@@ -7,6 +7,9 @@
    digest, else `IdempotencyConflict`.
 4. No key is removed to make room. While the stored keys have `CAPACITY_BYTES`, calls with new keys
    get `TooManyKeys`.
+5. The key of a step does not expire while the step holds it: see `actors.holders`. Afterwards, an
+   attempt that was given up may still make the call. So the key stays for `GUARD_MS`, but without
+   its result if that is large.
 
 The operation is `(object, KEYED, (key, ttl_ms, digest, method, *arguments))`.
 """
@@ -20,7 +23,14 @@ from itertools import compress
 from math import inf
 from typing import Any, Final
 
-from paxos_ray.machines.errors import IdempotencyConflict, InvalidArguments, TooManyKeys, describe
+from paxos_ray.machines.actors.holders import RESULT_GONE, bounds_of_holder, holder_in
+from paxos_ray.machines.errors import (
+    IdempotencyConflict,
+    InvalidArguments,
+    TooManyKeys,
+    TurnCancelled,
+    describe,
+)
 from paxos_ray.machines.operations import KEYED, MAX_KEY_LENGTH, MAX_TTL_MS, Operation, without_key
 from paxos_ray.machines.paging.paged_map import Pages
 from paxos_ray.machines.replies import ERROR, OK, REPEATED, RESULT, Reply
@@ -35,17 +45,24 @@ not a setting."""
 KEY_BYTES: Final = 700
 """The memory that a stored key needs besides its text, its object's name and its result."""
 
+GUARD_MS: Final = 86_400_000
+"""How long a key stays after its step has let go of it."""
+
+_GUARD_BYTES: Final = 2_000  # a key that needs more memory then loses its result
+_HELD: Final = 1 << 62  # in place of the last stamp
+
 
 class IdempotencyKeys:
     """The stored keys of all objects."""
 
-    __slots__ = ("_calls", "_results", "_size", "next_expiry")
+    __slots__ = ("_calls", "_held", "_results", "_size", "next_expiry")
 
     def __init__(self) -> None:
         # (object, key) -> (last stamp, digest of the call, digest of the result, size in bytes)
         self._calls: Pages[tuple[str, str], Fields] = Pages()
         # (last stamp, object, key) -> (pickle of the result,). Pickles may differ between citizens.
         self._results: Pages[tuple[int, str, str], Fields] = Pages()
+        self._held: Pages[tuple[str, ...], None] = Pages()  # by holder, object and key
         self._size = 0
         self.next_expiry: float = inf
         """The last stamp at which all keys are still valid."""
@@ -72,6 +89,8 @@ class IdempotencyKeys:
                 self._remove(until, name, key)
             elif digest == first_digest:
                 return Reply(RESULT, (result_digest, *self._results[until, name, key], REPEATED))
+            elif first_digest == RESULT_GONE:
+                return _error(result_gone())
             else:
                 return _error(conflict(name, key))
         while self._size >= CAPACITY_BYTES:
@@ -114,6 +133,36 @@ class IdempotencyKeys:
         self._size += size
         self.next_expiry = min(self.next_expiry, until)
 
+    def hold(self, name: str, key: str) -> None:
+        """Keep the key of a step until `release`, if it is stored."""
+        if (name, key) in self._calls:
+            self._set_expiry(name, key, _HELD)
+            self._held[holder_in(key), name, key] = None
+
+    def release(self, holder: str, stamp: int) -> None:
+        """A holder and its parts let go of their keys."""
+        if self._held:
+            for (_, name, key), _ in list(self._held.items(*bounds_of_holder(holder))):
+                self.guard(name, key, stamp)
+
+    def guard(self, name: str, key: str, stamp: int) -> None:
+        """Keep the key of a step only so that its call is not repeated, if it is stored."""
+        call = self._calls.get((name, key))
+        if call is None:
+            return
+        *_, size = call
+        if size > _GUARD_BYTES:
+            self.store(name, key, stamp + GUARD_MS, RESULT_GONE, result=b"")
+        else:
+            self._set_expiry(name, key, stamp + GUARD_MS)
+
+    def _set_expiry(self, name: str, key: str, until: int) -> None:
+        former, digest, result_digest, size = self._calls[name, key]
+        (packed,) = self._results[former, name, key]
+        self._remove(former, name, key)
+        result_size = size - KEY_BYTES - len(name) - len(key)
+        self._add(name, key, (until, digest, result_digest, result_size), packed)
+
     def expire(self, stamp: int) -> None:
         """Remove keys whose time is over at `stamp`: at most `MAX_ENDED_PER_ENTRY`, to keep the
         pause short."""
@@ -132,6 +181,10 @@ class IdempotencyKeys:
         """Remove the keys of an object."""
         removed = self._calls.cut((name, ""), (name + "\0", ""))
         self._size -= sum(call[3] for _, calls in removed.pages() for call in calls)
+        if self._held:
+            for (_, key), (until, *_) in removed.items():
+                if until == _HELD:
+                    del self._held[holder_in(key), name, key]
         if len(removed) <= MAX_ENDED_PER_ENTRY:
             for (_, key), call in removed.items():
                 del self._results[call[0], name, key]
@@ -157,10 +210,16 @@ class IdempotencyKeys:
             self._results.extend(keys, list(zip(*columns, strict=True)))
         if len(self._calls) != len(self._results):
             raise ValueError("idempotency keys and their results differ in number")
+        held = self._results.items((_HELD, "", ""))
+        self._held = Pages(
+            sorted(((holder_in(key), name, key), None) for (_, name, key), _ in held)
+        )
         self._find_next_expiry()
 
     def _remove(self, until: int, name: str, key: str) -> None:
         del self._results[until, name, key]
+        if until == _HELD:
+            del self._held[holder_in(key), name, key]
         self._size -= self._calls.pop((name, key))[3]
         self._find_next_expiry()
 
@@ -168,12 +227,21 @@ class IdempotencyKeys:
         self.next_expiry = self._results.first()[0][0] if self._results else inf
 
     def _full(self, stamp: int) -> TooManyKeys:
-        return TooManyKeys(
+        why = (
             f"the call was not applied: the island's {len(self):,} idempotency keys and their "
-            f"results fill the {CAPACITY_BYTES >> 20} MiB that it has for them. The next one "
-            f"expires in {(self.next_expiry - stamp) / 1000:,.1f} s. Call again later, and pass a "
-            "shorter idempotency_ttl_ms"
+            f"results fill the {CAPACITY_BYTES >> 20} MiB that it has for them"
         )
+        if self._held:
+            why += (
+                f". {len(self._held):,} of them stay while their steps can run again: retry or "
+                "delete the runs that have failed"
+            )
+        if self.next_expiry < _HELD:
+            why += (
+                f". The next one expires in {(self.next_expiry - stamp) / 1000:,.1f} s. Call again "
+                "later, and pass a shorter idempotency_ttl_ms"
+            )
+        return TooManyKeys(why)
 
 
 def _is_valid(operation: Operation) -> bool:
@@ -189,6 +257,14 @@ def conflict(name: str, key: str) -> IdempotencyConflict:
     return IdempotencyConflict(
         f"the call was not applied: the idempotency key {key!r} of {name!r} was used with another "
         "method or other arguments. Give each call its own key, and each retry the same arguments"
+    )
+
+
+def result_gone() -> TurnCancelled:
+    """The error for a call whose key has lost its result."""
+    return TurnCancelled(
+        "the call was not applied again: another attempt at this step has made it, and the step "
+        "has ended since"
     )
 
 

@@ -7,15 +7,17 @@ like a call without a session, unless it has to wait in `ObjectMessages`.
 from __future__ import annotations
 
 from collections import deque
-from collections.abc import Callable
+from collections.abc import Callable, Container
 from typing import Any, Final
 
+from paxos_ray.machines.actors.holders import TAG_LENGTH, holder_in
 from paxos_ray.machines.actors.store import ActorStore
 from paxos_ray.machines.classes.results import failure_of
-from paxos_ray.machines.context import ClockSetting
-from paxos_ray.machines.errors import IdempotencyConflict
+from paxos_ray.machines.context import ClockSetting, Context
+from paxos_ray.machines.errors import IdempotencyConflict, describe
+from paxos_ray.machines.level import Feature
 from paxos_ray.machines.operations import Operation, runs_code, without_key
-from paxos_ray.machines.replica.idempotency import IdempotencyKeys
+from paxos_ray.machines.replica.idempotency import IdempotencyKeys, result_gone
 from paxos_ray.machines.replica.quota import Quota
 from paxos_ray.machines.replies import ERROR, OK, RESULT, Reply
 from paxos_ray.machines.standard.backlog import OVER_QUOTA
@@ -30,12 +32,17 @@ Message = tuple[Operation, int, int]
 
 
 class MessageRouter:
-    """The messages of one replica. It is also the `IslandServices` of its stores of actors."""
+    """The messages of one replica. It is also the `IslandServices` of its stores of actors.
+    `changed` gets the name of a store that has changed without a call."""
 
-    __slots__ = ("_keys", "clock", "extra_calls", "is_held", "quota", "sent", "stores", "waiting")
+    __slots__ = (
+        *("_changed", "_keys", "clock", "extra_calls", "is_held", "quota", "sent", "stores"),
+        "waiting",
+    )
 
-    def __init__(self, keys: IdempotencyKeys) -> None:
+    def __init__(self, keys: IdempotencyKeys, changed: Callable[[str], None]) -> None:
         self._keys = keys
+        self._changed = changed
         self.clock: ClockSetting | None = None
         self.extra_calls = 0
         self.is_held = False
@@ -82,6 +89,28 @@ class MessageRouter:
         """See `IdempotencyKeys.drop`."""
         self._keys.drop(name, key)
 
+    def hold_result(self, context: Context, name: str, key: str) -> None:
+        """See `IslandServices.hold_result`."""
+        holder = holder_in(key)
+        if not holder or context.level < Feature.JOURNALS_2:
+            return
+        if self.is_open(holder):
+            self._keys.hold(name, key)
+        elif any(store.holder == holder[:TAG_LENGTH] for store in self.stores.values()):
+            self._keys.guard(name, key, context.stamp)
+        # Otherwise the step may be of another island, and then needs the result until it expires.
+
+    def is_open(self, holder: str) -> bool:
+        """See `IslandServices.is_open`."""
+        return any(store.is_open(holder) for store in self.stores.values())
+
+    def release(self, context: Context, holder: str, kept: Container[str] = ()) -> None:
+        """See `IslandServices.release`."""
+        self._keys.release(holder, context.stamp)
+        for name, store in self.stores.items():
+            if store.release_runs(context, holder, kept):
+                self._changed(name)
+
     def deliver(self, stamp: int, apply: Callable[[Operation], Reply]) -> None:
         """Deliver the messages that were sent in this entry, and those that are due. While the
         island is held, all of them wait."""
@@ -117,5 +146,7 @@ def _failure(reply: Reply) -> tuple[str | None, bool]:
     """The error in a reply, or None; and whether another attempt would be in vain."""
     if reply.status in (OK, RESULT):
         return None, False
+    if reply.status is ERROR and reply.value == describe(result_gone()):
+        return None, False  # it was delivered before
     final = reply.status is ERROR and reply.value[0] == IdempotencyConflict.__name__
     return failure_of(reply), final

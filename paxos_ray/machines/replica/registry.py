@@ -82,7 +82,7 @@ class ObjectRegistry:
         self._alarms = Alarms()
         self.failures = Failures()
         self.keys = IdempotencyKeys()
-        self.messages = MessageRouter(self.keys)
+        self.messages = MessageRouter(self.keys, self._set_alarm_of)
         self.services = services
         self.changed: dict[str, None] | None = None
         """Gets the names of objects that may have changed, while there is a `StateMeter`."""
@@ -125,7 +125,10 @@ class ObjectRegistry:
     ) -> Reply:
         if method == KEYED and context.level >= Feature.IDEMPOTENCY_KEYS:
             apply = partial(self._apply_keyed, context)
-            return self.keys.call((name, method, arguments), context.stamp, apply)
+            reply = self.keys.call((name, method, arguments), context.stamp, apply)
+            if reply.status is not ERROR:
+                self.messages.hold_result(context, name, key=arguments[0])
+            return reply
         deployed = self._deployed.get(name)
         if deployed is not None and kind_in_name(method) is None:
             reply = deployed.apply(method, arguments, self._with_full(context))
@@ -294,6 +297,8 @@ class ObjectRegistry:
                 return self._upgrade(name, present, Successor.checked(tuple(successor)), context)
             case "retire", (str(name),):
                 has_code = name in self._deployed or name in self.messages.stores
+                if (store := self.messages.stores.get(name)) is not None:
+                    self.messages.release(context, store.holder)
                 self._retire(name)
                 self.keys.retire(name)
                 if context.level >= Feature.RETIRED_TARGETS:

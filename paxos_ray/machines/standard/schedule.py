@@ -35,6 +35,9 @@ class Schedule(Generic[N]):
     def __len__(self) -> int:
         return len(self._rows)
 
+    def __contains__(self, name: N) -> bool:
+        return name in self._rows
+
     def set(self, name: N, due: int, every: int | None, *call: Any) -> None:
         """Set the call `name`, in place of an earlier one. It is due at `due`, and then every
         `every` ms, unless that is None."""
