@@ -19,6 +19,10 @@ class CallingContext:
         """See `ActorContext.id_for`."""
         raise NotImplementedError
 
+    def holder_on(self, island: str) -> str:
+        """The holder of the runs that it starts on an island; empty if it holds none."""
+        return ""
+
     def is_of(self, island: str, actor: ActorName | None) -> bool:
         """See `ActorContext.is_of`."""
         raise NotImplementedError

@@ -154,9 +154,12 @@ class ActorMethod(ObjectMethod):
         id = self._run_id or uuid4().hex
         if self._run_id is None and isinstance(context, CallingContext):  # its method may run again
             id = context.id_for((self, args, kwargs))
+        holder = context.holder_on(client.island) if isinstance(context, CallingContext) else ""
 
         def operation(is_committed: bool) -> Operation:
             arguments = self._actor, id, self._method, payload, digest, is_committed
+            if holder:
+                return self._object, "actors.start_child", (*arguments, holder)
             return self._object, "actors.start_run", arguments
 
         message = Message(

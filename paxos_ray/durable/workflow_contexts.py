@@ -20,10 +20,12 @@ from paxos_ray.durable.protocol import ActorName, Origin
 from paxos_ray.durable.values import pack_arguments
 from paxos_ray.durable.workflows.execution import ContinueAsNew, Execution
 from paxos_ray.durable.workflows.journal import EMITTED, MAX_JOURNAL_BYTES
+from paxos_ray.durable.workflows.run import noting_runs
 from paxos_ray.durable.workflows.step_identity import digest_of
 from paxos_ray.durable.workflows.steps import Attempt
 from paxos_ray.handles.idempotency import DEFAULT_TTL_MS, IdempotencyKey
 from paxos_ray.handles.sending import Call, Message
+from paxos_ray.machines.actors.holders import holder_of_run, with_holder
 from paxos_ray.machines.actors.items import ITEM_BYTES
 from paxos_ray.machines.classes.call_digest import call_digest
 from paxos_ray.machines.errors import (
@@ -47,19 +49,35 @@ MAX_KEYS: Final = 10_000
 _KEY_TTL_MS: Final = 24 * DEFAULT_TTL_MS
 
 
-class RunContext(ActorContext):
+class _ContextOfRun(ActorContext):
+    """What the contexts of a method and of its steps have in common."""
+
+    __slots__ = ("_holds", "run_id")
+
+    _holds: bool  # a run whose journal has version 1 does not
+    run_id: str
+
+    def holder_on(self, island: str) -> str:
+        """See `CallingContext.holder_on`."""
+        if not self._holds or island != self._group.island.name:
+            return ""
+        return holder_of_run(self._group.id, self._invocation.actor_key, self.run_id)
+
+
+class RunContext(_ContextOfRun):
     """The context of a workflow's method. All that it returns is the same in each replay.
 
     Messages leave when the method next waits. Timers and `delete` take effect together with the new
     state, if the method returns."""
 
-    __slots__ = ("_execution", "_random", "_uuids", "run_id")
+    __slots__ = ("_execution", "_random", "_uuids")
 
     def __init__(
         self, group: ActorGroup, invocation: Invocation, run_id: str, execution: Execution
     ) -> None:
         super().__init__(group, invocation)
         self._execution = execution
+        self._holds = execution.version >= 2
         self._uuids = 0
         self._random: Random | None = None
         self.run_id = run_id
@@ -108,7 +126,8 @@ class RunContext(ActorContext):
     def continue_as_new(self, /, *args: Any, **kwargs: Any) -> NoReturn:
         """End the method as if it had returned, and call it again with these arguments and an empty
         journal. The run keeps its id, its output and its unread signals, and occupies its actor
-        throughout. Its unfinished steps are cancelled.
+        throughout. Its unfinished steps are cancelled. Of the runs that it has started, it keeps
+        those from expiring whose handles are in these arguments, or in the actor's attributes.
 
         It raises an exception that `except Exception` does not catch, so `finally` blocks run. If
         more than 8 MiB of signals are unread then, the run fails with `TooLarge`. Raises
@@ -119,7 +138,10 @@ class RunContext(ActorContext):
         method = self._invocation.method
         self._check_arguments(method, args, kwargs)
         client = self._group.island._client  # noqa: SLF001 - of this package
-        raise ContinueAsNew(pack_arguments(client, method, args, kwargs))
+        children: set[str] = set()
+        with noting_runs(children):
+            arguments = pack_arguments(client, method, args, kwargs)
+        raise ContinueAsNew(arguments, children)
 
     def _check_arguments(self, method: str, args: Any, kwargs: Any) -> None:
         try:
@@ -143,6 +165,8 @@ class RunContext(ActorContext):
         target, method, arguments = without_key(message.operation)
         if method == "actors.deliver":
             _, method, *_ = arguments
+        elif method == "actors.start_child":  # journals and histories have one name for a start
+            method = "actors.start_run"
         outgoing = Outgoing(message.operation, message.delay_ms, message.size)
         digest = digest_of(message.call, self._execution.version)
         self._execution.send(f"{target}.{unqualified(method)}:{digest}", outgoing)
@@ -152,11 +176,11 @@ class RunContext(ActorContext):
         return self._new_id(digest_of(call, self._execution.version))
 
 
-class StepContext(ActorContext):
+class StepContext(_ContextOfRun):
     """The context of a step. Its `call_id` is the same in all attempts, and after a crash. It has
     no timers, and its messages leave at once."""
 
-    __slots__ = ("_attempt", "_emit", "run_id")
+    __slots__ = ("_attempt", "_emit")
 
     def __init__(
         self,
@@ -169,6 +193,7 @@ class StepContext(ActorContext):
         super().__init__(group, invocation)
         self._attempt = attempt
         self._emit = emit
+        self._holds = bool(attempt.step.seed)
         self.closed = "a step is not part of a turn. Do that in the workflow's method"
         self.run_id = run_id
         """The id of the step's run."""
@@ -218,7 +243,10 @@ class StepContext(ActorContext):
                 f"a step can make {MAX_KEYS:,} calls that get idempotency keys: use several steps, "
                 "or step.options(idempotency_keys=False)"
             )
-        return IdempotencyKey(self.id_for(call), _KEY_TTL_MS, self._attempt.keys)
+        holder = self.holder_on(self._group.island.name) + self._attempt.step.tag
+        return IdempotencyKey(
+            with_holder(self.id_for(call), holder), _KEY_TTL_MS, self._attempt.keys
+        )
 
     def id_for(self, call: Call) -> str:
         """See `ActorContext.id_for`. A function may make other calls when it runs again, so all of

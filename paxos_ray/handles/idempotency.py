@@ -11,6 +11,7 @@ from typing import TYPE_CHECKING, Any, Concatenate, Generic, NamedTuple, ParamSp
 
 from paxos_ray import machines
 from paxos_ray.machines import Operation
+from paxos_ray.machines.actors.holders import holder_in, with_holder
 from paxos_ray.machines.classes.call_digest import Parameters, call_digest, describe_parameters
 from paxos_ray.machines.errors import InvalidArguments, format_error
 from paxos_ray.machines.operations import (
@@ -91,7 +92,8 @@ class IdempotencyKey(NamedTuple):
         """This key for one of several handles that share an object."""
         key = prefix + self.key
         if len(key) > MAX_KEY_LENGTH:
-            key = sha256(key.encode("utf-8", "surrogatepass")).hexdigest()
+            digest = sha256(key.encode("utf-8", "surrogatepass")).hexdigest()
+            key = with_holder(digest, holder_in(self.key))
         return self._replace(key=key)
 
     def comparing(self, values: Sequence[Any]) -> IdempotencyKey:

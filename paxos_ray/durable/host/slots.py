@@ -6,7 +6,6 @@ from collections import deque
 from collections.abc import Callable, Collection, Container, Mapping, Sequence
 from dataclasses import dataclass, field
 from enum import Enum, auto
-from hashlib import blake2b
 from typing import Any, Final, NamedTuple, Self
 
 from paxos_ray.durable.collections.table import ItemChanges
@@ -15,6 +14,7 @@ from paxos_ray.durable.host.waits import Wait
 from paxos_ray.durable.protocol import HostResponse, Keyed, Origin, WireCall
 from paxos_ray.durable.workflows.journal import Entry
 from paxos_ray.durable.workflows.steps import Attempt, Event
+from paxos_ray.machines.actors.holders import id_of_keyed_run
 from paxos_ray.machines.actors.items import ItemsRow
 from paxos_ray.machines.actors.rows import (
     NO_CALLER,
@@ -75,6 +75,7 @@ class RunUpdate(NamedTuple):
     output: Sequence[bytes] = ()
     spent_keys: Sequence[tuple[str, str]] = ()
     unread: int = UNCHANGED
+    children: Sequence[str] = ()
     recorded: Sequence[Attempt] = ()
     begin: Sequence[Attempt] = ()
     stop: Sequence[Attempt] = ()
@@ -405,9 +406,7 @@ class Turn:
             return self.run.id
         if self.keyed is None:
             return self.id
-        # Each retry with the key must find the same run.
-        name = self.keyed.digest + self.keyed.key.encode("utf-8", "surrogatepass")
-        return blake2b(name, digest_size=16).hexdigest()
+        return id_of_keyed_run(self.keyed.key, self.keyed.digest)
 
     @property
     def name(self) -> TurnName:

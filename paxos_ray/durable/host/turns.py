@@ -40,6 +40,7 @@ from paxos_ray.durable.host.store_client import StoreClient
 from paxos_ray.durable.host.waits import Wait
 from paxos_ray.durable.protocol import BATCH_BYTES, DELETE, FORCE_DELETE, NO_RESULT, encode_error
 from paxos_ray.machines.actors.answers import LoadedActor, MailPage, StoredResult
+from paxos_ray.machines.actors.holders import RESULT_GONE
 from paxos_ray.machines.actors.rows import HANDLED, AttemptRow, StartRow
 from paxos_ray.machines.errors import (
     HostCrashed,
@@ -49,6 +50,7 @@ from paxos_ray.machines.errors import (
     TurnCancelled,
     format_error,
 )
+from paxos_ray.machines.replica.idempotency import result_gone
 
 MAX_STARTS: Final = 2
 """A suspicious turn is given up when it has been started this often without an outcome."""
@@ -600,6 +602,8 @@ def _outcome_for_key(turn: Turn, stored: StoredResult | bool) -> Outcome | None:
         why = "the island has no room for another idempotency key. Call again later"
         return failure(TooManyKeys(f"the call was not applied: {why}"))
     assert turn.keyed is not None
+    if stored.digest == RESULT_GONE:
+        return failure(result_gone())
     if stored.digest != turn.keyed.digest:
         why = "its idempotency key was used with another method or other arguments"
         return failure(IdempotencyConflict(f"the call was not applied: {why}"))

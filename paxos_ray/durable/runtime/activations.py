@@ -27,6 +27,7 @@ from paxos_ray.durable.workflows import journal
 from paxos_ray.durable.workflows.execution import POLLING, ContinueAsNew, Effects, Execution, Misfit
 from paxos_ray.durable.workflows.history import History
 from paxos_ray.durable.workflows.journal import MAX_JOURNAL_BYTES, Entry
+from paxos_ray.durable.workflows.run import noting_runs
 from paxos_ray.machines.actors.run_rows import (
     CANCELLED,
     COMPLETED,
@@ -231,8 +232,8 @@ class Activations:
         """Raises the error with which the run ends."""
         execution = loaded.execution
         if execution.main is not None and execution.main.done():
-            if (arguments := _next_arguments(execution.main)) is not None:
-                return self._continued(turn, loaded, arguments)
+            if (order := _continuation(execution.main)) is not None:
+                return self._continued(turn, loaded, order)
             update = RunUpdate(COMPLETED, reply=self._runner.pack_result(execution.main.result()))
             if loaded.context.deletes:
                 return Outcome(NO_RESULT, state=b"", run=update)
@@ -258,12 +259,12 @@ class Activations:
         state = RUNNING if execution.under_way else WAITING
         return Outcome(NO_RESULT, run=RunUpdate(state, waits_for, wake_ms=execution.wake_ms))
 
-    def _continued(self, turn: Turn, loaded: LoadedRun, arguments: bytes) -> Outcome:
+    def _continued(self, turn: Turn, loaded: LoadedRun, order: ContinueAsNew) -> Outcome:
         """Store the actor, and begin another journal. Raises `TooLarge`, `UpgradeNeeded`."""
         execution = loaded.execution
         if self._runner.level() < Feature.JOURNALS_2:
             raise UpgradeNeeded("continue_as_new needs a newer paxos_ray: renew the island")
-        start = self._start_entry(arguments)._replace(number=execution.continuations + 1)
+        start = self._start_entry(order.arguments)._replace(number=execution.continuations + 1)
         entries = [start._replace(time_ms=execution.loop.now_ms).pack()]
         for signal in execution.inbox.unread():
             kept = Entry(signal.kind, signal.name, signal.payload, time_ms=signal.time_ms)
@@ -272,14 +273,18 @@ class Activations:
             raise TooLarge(
                 "a run can continue as new with 8 MiB of unread signals: receive more of them first"
             )
-        outcome = self._runner.states.outcome(
-            turn, loaded.instance, loaded.context, reply=NO_RESULT, before=None
-        )
+        children = set(order.children)
+        with noting_runs(children):
+            outcome = self._runner.states.outcome(
+                turn, loaded.instance, loaded.context, reply=NO_RESULT, before=None
+            )
         # If the method has ended before it got a cancellation, that one stays for the next.
         is_cancellation = turn.entry is not None and turn.entry.kind == journal.CANCEL
         if execution.is_cancelled or not is_cancellation:
             turn.entry = None
-        return outcome._replace(run=RunUpdate(CONTINUED, entries=entries))
+        return outcome._replace(
+            run=RunUpdate(CONTINUED, entries=entries, children=sorted(children))
+        )
 
     def _failed(self, turn: Turn, loaded: LoadedRun, error: BaseException) -> Outcome:
         if isinstance(error, asyncio.CancelledError) and loaded.execution.is_cancelled:
@@ -295,12 +300,12 @@ class Activations:
         return Outcome(NO_RESULT, text, run=RunUpdate(FAILED, text, encode_raised(reply)))
 
 
-def _next_arguments(main: asyncio.Task[Any]) -> bytes | None:
-    """The arguments of `continue_as_new`, if that alone has ended a method."""
+def _continuation(main: asyncio.Task[Any]) -> ContinueAsNew | None:
+    """The exception of `continue_as_new`, if that alone has ended a method."""
     error = None if main.cancelled() else main.exception()
     while isinstance(error, BaseExceptionGroup) and len(error.exceptions) == 1:  # a task group's
         (error,) = error.exceptions
-    return error.arguments if isinstance(error, ContinueAsNew) else None
+    return error if isinstance(error, ContinueAsNew) else None
 
 
 def _with_effects(outcome: Outcome, effects: Effects) -> Outcome:

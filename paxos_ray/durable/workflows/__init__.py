@@ -20,6 +20,8 @@ These rules hold where something ends while another thing depends on it:
 - *Late outcomes.* An attempt that has begun is followed to its end, and a retry uses its result.
 - *Cleanup waits.* After a cancellation or an error, steps wait for the attempts that it has
   stopped.
+- *Lifetimes.* A step's idempotency keys stay while it can run again, and a run's children while it
+  can ask for them.
 
 An *activation* is an ordinary short turn of the actor, in which the method gets new entries.
 """

@@ -58,8 +58,10 @@ class StepCaller:
     each time. After ten hosts it raises `HostCrashed`.
 
     The calls of one step can get 10,000 idempotency keys, which count towards the island's room for
-    keys. They are freed when the step's result is recorded. After a crash or an error, they are
-    kept for a day, unless `Run.delete` can free them."""
+    keys. They stay while the step can run again: until its result is recorded, or its run
+    completes, is cancelled, is deleted or continues as new. After a crash or an error, an earlier
+    attempt may still be running. So the keys then stay for another day, but without results of more
+    than about 1 KB, for which that attempt gets `TurnCancelled`."""
 
     __slots__ = ("_options",)
 

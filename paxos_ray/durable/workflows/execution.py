@@ -5,7 +5,7 @@ from __future__ import annotations
 import asyncio
 import logging
 from collections import Counter, deque
-from collections.abc import Callable, Coroutine, Sequence
+from collections.abc import Callable, Coroutine, Iterable, Sequence
 from contextlib import suppress
 from contextvars import ContextVar, copy_context
 from dataclasses import dataclass, field
@@ -28,6 +28,7 @@ from paxos_ray.durable.workflows.steps import (
     StepOptions,
     Target,
 )
+from paxos_ray.machines.actors.holders import STEP
 from paxos_ray.machines.actors.items import ITEM_BYTES
 from paxos_ray.machines.actors.keys import decode_key
 from paxos_ray.machines.errors import NoContext, TooLarge, format_error
@@ -51,11 +52,13 @@ class Misfit(Exception):
 
 
 class ContinueAsNew(BaseException):
-    """Ends a method that is to be called again with these pickled `arguments`."""
+    """Ends a method that is to be called again with these pickled `arguments`. They have
+    handles of the runs with the ids in `children`."""
 
-    def __init__(self, arguments: bytes) -> None:
+    def __init__(self, arguments: bytes, children: Iterable[str] = ()) -> None:
         super().__init__("continue_as_new has an effect only if this leaves the workflow's method")
         self.arguments = arguments
+        self.children = frozenset(children)
 
 
 class Workflow(Protocol):
@@ -178,6 +181,7 @@ class Execution:
         for key, result in late.items():
             if key in self._steps and not self.has_ended:
                 self._effects.steps += 1
+                self._let_go(self._steps[key])
                 self._record(result, now_ms)
 
     def activate(self, mail: Sequence[Entry], events: deque[Event], now_ms: int) -> Effects:
@@ -227,6 +231,8 @@ class Execution:
         future = self.loop.create_future()
         is_new = not self.is_replaying
         step = Step(key, call, target, options, copy_context(), future, is_new)
+        if self.version >= 2:
+            step.seed = self.seed
         if self._attempts:
             step.begun = self._attempts.pop(key, 0)
             step.redone = self._redone[key]
@@ -322,12 +328,20 @@ class Execution:
             if step.is_new:
                 self._effects.spent_keys += attempt.keys
                 self._effects.size += ITEM_BYTES * len(attempt.keys)
+            if attempt.keys or not step.is_new:
+                self._let_go(step)
             self._record(entry, now_ms)
         else:
             # After an error the run may be retried, so the keys stay until `Run.delete`.
             if step.is_new:
                 entry = entry._replace(kept_keys=tuple(attempt.keys))
             self._record(entry, now_ms)
+
+    def _let_go(self, step: Step) -> None:
+        """A step will not run again: rule "lifetimes"."""
+        if tag := step.tag:
+            self._effects.spent_keys.append((STEP, tag))
+            self._effects.size += ITEM_BYTES
 
     def _take_signal(self, entry: Entry, now_ms: int) -> None:
         """After the method's end, it is still recorded: as unread, or for a retry."""

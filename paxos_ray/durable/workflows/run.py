@@ -5,9 +5,10 @@ from __future__ import annotations
 import asyncio
 import pickle
 from collections import deque
-from collections.abc import Coroutine, Generator
+from collections.abc import Coroutine, Generator, Iterator
 from concurrent.futures import Future, wait
-from contextlib import suppress
+from contextlib import contextmanager, suppress
+from contextvars import ContextVar
 from typing import Any, Final, Generic, Self, TypeVar
 
 from paxos_ray.client import feature_level
@@ -63,6 +64,8 @@ MAX_ID_LENGTH: Final = 256
 
 _KEYS_PER_WRITE: Final = 1_000
 
+_pickled_ids: ContextVar[set[str] | None] = ContextVar("paxos_ray pickled runs", default=None)
+
 
 class Run(Identified, Generic[R]):
     """The run `id` of the actor `key` in the group called `group`, whose result has the type `R`.
@@ -85,6 +88,8 @@ class Run(Identified, Generic[R]):
         return f"Run({self.id!r} of {self.group}[{self.key!r}])"
 
     def __reduce__(self) -> tuple[Any, ...]:
+        if (ids := _pickled_ids.get()) is not None:
+            ids.add(self.id)
         return Run, (self._client, self.group, self.key, self.id)
 
     def __eq__(self, other: object) -> bool:
@@ -351,6 +356,16 @@ class RunFollower:
             with AtHome(self._client):
                 (value,), _ = unpack_result(row.payload)
         return RunOutput(self.offset, value, row.step or None, is_reset=not row.payload)
+
+
+@contextmanager
+def noting_runs(ids: set[str]) -> Iterator[None]:
+    """Within this, `ids` gets those of the runs whose handles are pickled."""
+    token = _pickled_ids.set(ids)
+    try:
+        yield
+    finally:
+        _pickled_ids.reset(token)
 
 
 def checked_id(id: object) -> str:

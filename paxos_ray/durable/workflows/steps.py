@@ -15,6 +15,7 @@ from zlib import crc32
 from paxos_ray.durable.workflows.history import Unfinished
 from paxos_ray.durable.workflows.journal import ERROR, FAILED_ATTEMPT, LATE, RESULT, Entry
 from paxos_ray.handles.idempotency import StepKeys
+from paxos_ray.machines.actors.holders import tag_of
 from paxos_ray.machines.errors import HostCrashed, format_error
 from paxos_ray.machines.pickling.exceptions import pack_raised
 
@@ -67,6 +68,12 @@ class Step:
     begun: int = 0  # the number of its attempts in the journal
     redone: int = 0  # see `History.redone`
     notes_start: bool = False  # its next attempt waits for a note that it starts
+    seed: str = ""  # of its run, if that holds keys and children
+
+    @property
+    def tag(self) -> str:
+        """Its part of a holder: see `actors.holders`. It is empty in a run that holds nothing."""
+        return self.seed and tag_of(f"{self.seed} {self.key} {self.redone}")
 
     @property
     def pause_ms(self) -> int:
