@@ -4,11 +4,15 @@
 
 from __future__ import annotations
 
+import pickle
 from datetime import timedelta
 
 import pytest
 
 import paxos_ray
+from paxos_ray import testing
+from paxos_ray.machines.actors import timer_runs
+from paxos_ray.machines.level import LEVEL, Feature
 from paxos_ray.machines.replica import idempotency
 from tests.durable import outside
 from tests.durable.test_workflows import deploy, pytestmark, reaches, start  # noqa: F401
@@ -24,6 +28,20 @@ def fetch():
     {SHOP}.stock({LARGE})
     if x == "fails" or context().attempt == 1: raise Declined
 """
+
+
+@paxos_ray.replicated
+class ReplicatedShop:
+    def __init__(self):
+        self.calls = 0
+
+    def stock(self, size):
+        self.calls += 1
+        return bytes(size)
+
+    @paxos_ray.query
+    def count(self):
+        return self.calls
 
 
 class Shop:
@@ -42,6 +60,29 @@ class Shop:
     async def pay(self):
         self.calls += 1
         return self.calls
+
+
+class Poller:
+    def begin(self, *names):
+        for name in names:
+            paxos_ray.context().every(1_000, self.poll, name=name)
+
+    def once(self):
+        paxos_ray.context().after(1, self.poll)
+
+    @paxos_ray.workflow
+    async def poll(self):
+        await paxos_ray.step(int, "no number")
+
+
+def restore(island):
+    """Replace the island's state by what a snapshot has of it."""
+    server = island._server
+    with server._lock:
+        replica = server._replica
+        digest = replica.digest()
+        replica.restore(pickle.loads(pickle.dumps(replica.snapshot())))
+        assert replica.digest() == digest
 
 
 @pytest.fixture
@@ -120,6 +161,7 @@ def test_a_child_stays_until_its_parent_cannot_ask_for_it(island, shops, start, 
         1 / await context().receive("end")
     """)
     reaches(parent, "waiting")
+    restore(island)
     island.advance(TWO_DAYS)
     assert outside.notes[:1] == [1]
     if end == "signal":
@@ -204,6 +246,7 @@ assert end == "complete"
 """
     run = start(body, "fails")
     island.advance(TWO_DAYS)
+    restore(island)
     with pytest.raises(paxos_ray.TooManyKeys, match="1 of them stay"):
         island.counter("other").increment.options(idempotency_key="k")()
     if end == "cancel":
@@ -247,3 +290,101 @@ def test_the_only_attempt_leaves_no_result_after_the_end_of_its_run(shops, start
     outside.release("late")
     until(lambda: outside.notes == [LARGE])
     assert has_room()
+
+
+def test_a_message_whose_result_has_gone_is_not_delivered_again(island, start):
+    shop = island.deploy("shop", ReplicatedShop)
+    run = start(
+        f"""
+        def order():
+            x.stock.options(delay_ms=1_000 * context().attempt).send({LARGE})
+            if context().attempt == 1: raise Declined
+        await step.options(attempts=2, pause_s=0)(order)
+        """,
+        shop,
+    )
+    run.result(SOON_S)
+    island.advance(timedelta(hours=1))
+    assert shop.count() == 1
+    assert island.messages.dead() == []
+
+
+def test_another_island_keeps_the_result_for_a_retry(start):
+    with testing.island(name="other") as other:
+        shop = other.actors("shops", Shop, hosts=1)["s"]
+        body = f"""
+            fetch = lambda: len(x.stock({LARGE})) / (context().attempt - 1)
+            return await step.options(attempts=2, pause_s=0)(fetch)
+        """
+        assert start(body, shop).result(SOON_S) == LARGE
+        assert shop.count() == 1
+
+
+def test_the_child_of_a_parent_that_waits_can_be_deleted_or_retired(island, shops, start):
+    parent = start(f"""
+        await step(lambda: (note({SHOP}.pay.start().id), {SHOP}.pay(), hold("work")))
+    """)
+    outside.wait("work")
+    shops.run("s", outside.notes[0]).delete()
+    restore(island)
+    island.retire("shops")
+    outside.release("work")
+    parent.result(SOON_S)
+    restore(island)
+
+
+def test_a_run_from_before_the_upgrade_keeps_its_keys(island, start, monkeypatch):
+    outside.faults.add("paid")
+    with monkeypatch.context() as patch:
+        patch.setattr(Feature, "JOURNALS_2", LEVEL + 1)
+        run = start("await step(lambda: (count(), note('paid')))")
+        reaches(run, "failed")
+    outside.faults.clear()
+    run.retry()
+    run.result(SOON_S)
+    assert island.counter("sent").value() == 1
+
+
+@pytest.fixture
+def pollers(island, monkeypatch):
+    monkeypatch.setattr(timer_runs, "MAX_FAILED_OF_TIMER", 2)
+    return island.actors("pollers", Poller, hosts=1)
+
+
+def failed_after(island, pollers, seconds):
+    for _ in range(seconds):
+        island.advance(1_000)
+    return [run.id for run in pollers.runs("failed")]
+
+
+def test_a_timer_keeps_only_its_latest_failed_runs(island, pollers):
+    pollers["a"].begin("poll")
+    second, first = failed_after(island, pollers, 2)
+    restore(island)
+    third, kept = failed_after(island, pollers, 1)
+    assert kept == second
+    assert third != first
+
+
+def test_an_earlier_level_keeps_all_failed_runs(island, pollers, monkeypatch):
+    monkeypatch.setattr(Feature, "JOURNALS_2", LEVEL + 1)
+    pollers["a"].begin("poll")
+    assert len(failed_after(island, pollers, 3)) == 3
+
+
+def test_a_timer_removes_no_other_failed_run(island, pollers):
+    pollers["a"].poll.start()
+    for _ in range(3):
+        pollers["a"].once()
+        island.advance(1)
+    pollers["a"].begin("one", "other")
+    latest, *_ = failed_after(island, pollers, 1)
+    pollers.run("a", latest).retry()
+    assert len(failed_after(island, pollers, 4)) == 1 + 3 + 1 + 2 * 2
+
+
+def test_the_failed_runs_of_all_timers_have_a_limit(island, pollers, monkeypatch):
+    monkeypatch.setattr(timer_runs, "MAX_FAILED_OF_GROUP", 2)
+    for key in "abc":
+        pollers[key].begin("poll")
+    assert len(failed_after(island, pollers, 3)) == 3, "the latest of each"

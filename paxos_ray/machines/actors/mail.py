@@ -116,16 +116,17 @@ class ActorMail:
         else:
             self._backlog.remove(mail.size)
 
-    def _is_repeated_failure(self, context: Context, mail: Mail) -> bool:
-        """Whether this is the message of a periodic timer, and there are many dead ones already.
-        The timer fires again, and would in the end leave no room for any other message."""
-        if context.level < Feature.LONG_TURNS:
-            return False
+    def is_periodic(self, mail: Mail) -> bool:
+        """Whether this is the message of a timer that will fire again."""
         name = (mail.key, mail.timer_id)
         bound = (mail.key, mail.timer_id + 1)
         timers = (*self._timers.rows(name, bound), *self._wall_timers.rows(name, bound))
-        is_periodic = any(timer.every for _, timer in timers)
-        if not is_periodic:
+        return any(timer.every for _, timer in timers)
+
+    def _is_repeated_failure(self, context: Context, mail: Mail) -> bool:
+        """Whether this is the message of a periodic timer, and there are many dead ones already.
+        The timer fires again, and would in the end leave no room for any other message."""
+        if context.level < Feature.LONG_TURNS or not self.is_periodic(mail):
             return False
         counts = self._backlog.counts(self._hosts.deployment["max_waiting"])
         if not counts["dead"]:

@@ -218,9 +218,6 @@ class RunMethods(Standard):
         """See `ActorRuns.release`."""
         return self._runs.release(context, holder, kept)
 
-    def _release(self, context: Context, holder: str) -> None:
-        self.island.release(context, holder)
-
     def _apply_run(self, context: Context, row: RunRow) -> None:
         """Apply the row of a commit, and free what its run needs no longer."""
         self.free_keys(context, row.spent)

@@ -7,7 +7,7 @@ actor, with negative numbers: they stay if the actor is deleted.
 
 from __future__ import annotations
 
-from collections.abc import Callable, Container, Iterator
+from collections.abc import Container, Iterator
 from heapq import merge
 from sys import maxsize
 from typing import Any, Final
@@ -15,6 +15,7 @@ from typing import Any, Final
 from paxos_ray.machines.actors.held_runs import HeldRuns
 from paxos_ray.machines.actors.holders import RUN_HOLDER_LENGTH, holder_of_run
 from paxos_ray.machines.actors.hosts import ActorHosts
+from paxos_ray.machines.actors.island_services import IslandServices
 from paxos_ray.machines.actors.items import (
     END,
     EVERYTHING,
@@ -33,6 +34,7 @@ from paxos_ray.machines.actors.rows import (
     NO_TIMER,
     AttemptRow,
     Delivery,
+    Mail,
     TimerRow,
 )
 from paxos_ray.machines.actors.run_rows import (
@@ -57,6 +59,7 @@ from paxos_ray.machines.actors.run_rows import (
     RunRow,
     topic,
 )
+from paxos_ray.machines.actors.timer_runs import TimerRuns
 from paxos_ray.machines.context import Context
 from paxos_ray.machines.level import Feature
 from paxos_ray.machines.paging.paged_map import Pages
@@ -77,25 +80,21 @@ _DROPPED: Final = "it was cancelled or dropped before it began, or its method is
 
 
 class ActorRuns:
-    """The runs of one group. `release` gets the holder of each that can no longer go on."""
+    """The runs of one group. The store sets the `island`."""
 
     __slots__ = (
         *("_active", "_by_state", "_expiry", "_held", "_hosts", "_items", "_last", "_mail"),
-        *("_open", "_release", "_runs", "_to_resume", "_unread", "size_bytes"),
+        *("_of_timers", "_open", "_runs", "_to_resume", "_unread", "island", "size_bytes"),
     )
 
-    def __init__(
-        self,
-        hosts: ActorHosts,
-        mail: ActorMail,
-        items: ActorItems,
-        release: Callable[[Context, str], None],
-    ) -> None:
+    island: IslandServices
+
+    def __init__(self, hosts: ActorHosts, mail: ActorMail, items: ActorItems) -> None:
         self._hosts = hosts
         self._mail = mail
         self._items = items
-        self._release = release
         self._held = HeldRuns()
+        self._of_timers = TimerRuns()
         self._runs: Pages[tuple[str, str], Fields] = Pages()  # `RunRecord` by key and id
         self._expiry: Schedule[tuple[str, str]] = Schedule()
         self._unread: Pages[tuple[str, str], Fields] = Pages()  # the number of such signals, if any
@@ -174,6 +173,7 @@ class ActorRuns:
 
     def retry(self, context: Context, run: RunRecord, options: bytes = _NO_ARGUMENTS) -> None:
         """Queue a failed run again. Its host gets the `options` in place of arguments."""
+        self._of_timers.remove(run)
         # A run that has begun has its arguments in its journal.
         payload = options if run.entries else run.payload
         queued = run._replace(state=QUEUED, note="", payload=payload, signals=())
@@ -240,7 +240,10 @@ class ActorRuns:
                 self.keep_signal(context, mail.key, mail.id, mail.payload)
             return attempt._replace(outcome=HANDLED)
         run = self.get(mail.key, mail.id)
-        if run is None or run.state != QUEUED:
+        if run is None:
+            return attempt
+        if run.state != QUEUED:
+            self._note_timer(context, run, mail)
             return attempt
         if attempt.outcome == DEAD:
             state = FAILED
@@ -316,6 +319,19 @@ class ActorRuns:
             self._set_unread(run, self.unread(run) + 1)
             self._add_notes(context, run, (_unread_entry(payload),))
 
+    def _note_timer(self, context: Context, run: RunRecord, start: Mail) -> None:
+        """A message has started a run, which may have ended in the same commit."""
+        if context.level < Feature.JOURNALS_2 or run.state in _FINAL:
+            return
+        if start.timer_id and self._mail.is_periodic(start):
+            self._of_timers.add(run, start.timer_name)
+            if run.state == FAILED:
+                self._limit_failures(context, run)
+
+    def _limit_failures(self, context: Context, failed: RunRecord) -> None:
+        if (id := self._of_timers.note_failure(failed)) is not None:
+            self.delete(context, RunRecord._make(self._runs[failed.key, id]))
+
     def _set_unread(self, run: RunRecord, count: int) -> None:
         if count > 0:
             self._unread[run.key, run.id] = (count,)
@@ -347,9 +363,11 @@ class ActorRuns:
         return RunRecord(key, id, self._last, method, digest, created_ms=now_ms, changed_ms=now_ms)
 
     def _close(self, context: Context, run: RunRecord) -> None:
+        """A run can neither go on nor be retried any more."""
+        self._of_timers.remove(run)
         holder = self.holder(run.key, run.id)
         self._open.pop(holder, None)
-        self._release(context, holder)
+        self.island.release(context, holder)
 
     def _append(self, run: RunRecord, collection: int, count: int, items: tuple[bytes, ...]) -> int:
         """Add items to a journal or an output that has `count` of them. Returns its new length."""
@@ -384,6 +402,8 @@ class ActorRuns:
             keep_s: Any = self._hosts.deployment.get("keep_runs_s", KEEP_RUNS_S)
             until = context.stamp + int(min(1000 * keep_s, _MAX_KEEP_MS))
             self._expiry.set((new.key, new.id), until, None, b"")
+        elif new.state == FAILED:
+            self._limit_failures(context, new)
         if new.state in ENDED:
             for key in (RUN_ENDED, topic(new.key, new.id)):
                 context.publish(topic(new.key, new.id), key)
@@ -410,10 +430,11 @@ class ActorRuns:
         snapshot: dict[str, Any] = {"runs": (self._last, Frozen(self._runs), self._expiry.frozen())}
         if self._unread:  # snapshots of earlier feature levels must not have this key
             snapshot["unread signals"] = Frozen(self._unread)
-        return snapshot | self._held.snapshot()
+        return snapshot | self._held.snapshot() | self._of_timers.snapshot()
 
     def load(self, snapshot: Any) -> None:
         """See `Standard.load`."""
+        self._of_timers.load(snapshot)
         if "runs" in snapshot:
             last, runs, expiry = snapshot["runs"]
             self._last = natural(last)
@@ -424,6 +445,8 @@ class ActorRuns:
                 self.size_bytes += _size(run)
                 if run.state not in _FINAL:
                     self._open[self.holder(run.key, run.id)] = None
+                if run.state == FAILED:
+                    self._of_timers.note_failure(run)
         self._held.load(snapshot)
         if "unread signals" in snapshot:
             self._unread = load_rows(snapshot["unread signals"], 1)
@@ -431,7 +454,10 @@ class ActorRuns:
     def let_go(self) -> bool:
         """See `Pages.let_go`."""
         parts = self._runs, self._by_state, self._active, self._to_resume, self._expiry
-        return any(part.let_go() for part in (*parts, self._unread, self._held, self._open))
+        return any(
+            part.let_go()
+            for part in (*parts, self._unread, self._held, self._open, self._of_timers)
+        )
 
 
 def _collections(run: RunRecord) -> tuple[int, int]:

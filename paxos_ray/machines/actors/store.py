@@ -29,6 +29,7 @@ from paxos_ray.machines.actors.answers import (
 from paxos_ray.machines.actors.callers import ActorCallers
 from paxos_ray.machines.actors.host_methods import HostMethods
 from paxos_ray.machines.actors.hosts import SLOT, ActorHosts
+from paxos_ray.machines.actors.island_services import IslandServices
 from paxos_ray.machines.actors.items import (
     ITEM_BYTES,
     ITEMS,
@@ -105,7 +106,7 @@ T = TypeVar("T")
 
 
 class ActorStore(HostMethods):
-    """The actors called `name`. The registry sets that, and the `island`."""
+    """The actors called `name`. The registry calls `connect`."""
 
     __slots__ = ("_callers", "_mail", "_state_bytes", "_states")
 
@@ -125,7 +126,13 @@ class ActorStore(HostMethods):
         self._backlog = Backlog()
         self._mail = ActorMail(self._hosts, self._backlog)
         self._callers = ActorCallers()
-        self._runs = ActorRuns(self._hosts, self._mail, self._items, self._release)
+        self._runs = ActorRuns(self._hosts, self._mail, self._items)
+
+    def connect(self, island: IslandServices, name: str) -> None:
+        """Become a part of a replica."""
+        self.island = island
+        self._runs.island = island
+        self.name = name
 
     @property
     def content_bytes(self) -> int:

@@ -19,6 +19,7 @@ from paxos_ray.machines.level import Feature
 from paxos_ray.machines.operations import Operation, runs_code, without_key
 from paxos_ray.machines.replica.idempotency import IdempotencyKeys, result_gone
 from paxos_ray.machines.replica.quota import Quota
+from paxos_ray.machines.replica.scheduling import Alarms
 from paxos_ray.machines.replies import ERROR, OK, RESULT, Reply
 from paxos_ray.machines.standard.backlog import OVER_QUOTA
 from paxos_ray.machines.standard.messages import ObjectMessages
@@ -33,16 +34,16 @@ Message = tuple[Operation, int, int]
 
 class MessageRouter:
     """The messages of one replica. It is also the `IslandServices` of its stores of actors.
-    `changed` gets the name of a store that has changed without a call."""
+    It sets the `alarms` of those that it changes without a call."""
 
     __slots__ = (
-        *("_changed", "_keys", "clock", "extra_calls", "is_held", "quota", "sent", "stores"),
+        *("_alarms", "_keys", "clock", "extra_calls", "is_held", "quota", "sent", "stores"),
         "waiting",
     )
 
-    def __init__(self, keys: IdempotencyKeys, changed: Callable[[str], None]) -> None:
+    def __init__(self, keys: IdempotencyKeys, alarms: Alarms) -> None:
         self._keys = keys
-        self._changed = changed
+        self._alarms = alarms
         self.clock: ClockSetting | None = None
         self.extra_calls = 0
         self.is_held = False
@@ -55,7 +56,7 @@ class MessageRouter:
     def add_store(self, name: str, store: ActorStore) -> None:
         """Serve the store of the actors called `name`."""
         self.stores[name] = store
-        store.island, store.name = self, name
+        store.connect(self, name)
 
     def send(self, operation: Operation, delay_ms: int, size: int) -> None:
         """See `IslandServices.send`."""
@@ -108,8 +109,8 @@ class MessageRouter:
         """See `IslandServices.release`."""
         self._keys.release(holder, context.stamp)
         for name, store in self.stores.items():
-            if store.release_runs(context, holder, kept):
-                self._changed(name)
+            if store.release_runs(context, holder, kept) and not self.is_held:
+                self._alarms.set(name, store.due())
 
     def deliver(self, stamp: int, apply: Callable[[Operation], Reply]) -> None:
         """Deliver the messages that were sent in this entry, and those that are due. While the

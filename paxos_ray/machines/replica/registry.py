@@ -82,7 +82,7 @@ class ObjectRegistry:
         self._alarms = Alarms()
         self.failures = Failures()
         self.keys = IdempotencyKeys()
-        self.messages = MessageRouter(self.keys, self._set_alarm_of)
+        self.messages = MessageRouter(self.keys, self._alarms)
         self.services = services
         self.changed: dict[str, None] | None = None
         """Gets the names of objects that may have changed, while there is a `StateMeter`."""
