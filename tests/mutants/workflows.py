@@ -16,6 +16,7 @@ from paxos_ray.durable.workflows.history import History
 from paxos_ray.durable.workflows.inbox import Inbox
 from paxos_ray.machines.actors.runs import ActorRuns
 from paxos_ray.machines.actors.store import ActorStore
+from paxos_ray.machines.replica.idempotency import IdempotencyKeys
 from paxos_ray.simulation.workloads.actor_ledger import STATE
 from paxos_ray.simulation.workloads.workflow_ledger import (
     ACCOUNTED,
@@ -26,6 +27,7 @@ from paxos_ray.simulation.workloads.workflow_ledger import (
     JOURNAL,
     LATE,
     LEFT,
+    LIFETIMES,
     OUTPUT,
     OWN_RESULT,
     PATH,
@@ -217,3 +219,21 @@ def call_during_a_run(patch: pytest.MonkeyPatch) -> None:
 def output_outlives_its_run(patch: pytest.MonkeyPatch) -> None:
     """The output of a deleted run stays in the store."""
     plant(patch, ActorRuns, "delete", "_collections(run)", "_collections(run)[:1]")
+
+
+@mutant(LIFETIMES, run=workflows)
+def key_expires_before_its_step(patch: pytest.MonkeyPatch) -> None:
+    """The idempotency key of a step expires although the step can run again."""
+    patch.setattr(IdempotencyKeys, "hold", lambda *_: None)
+
+
+@mutant(LIFETIMES, run=workflows)
+def key_goes_before_a_late_attempt(patch: pytest.MonkeyPatch) -> None:
+    """A key goes with its step, although an attempt that was given up is still running."""
+    plant(patch, IdempotencyKeys, "release", "self.guard(name, key, stamp)", "self.drop(name, key)")
+
+
+@mutant(LIFETIMES, run=workflows)
+def key_outlives_its_run(patch: pytest.MonkeyPatch) -> None:
+    """A run that has ended goes on holding the keys of its unfinished steps."""
+    plant(patch, ActorRuns, "_close", "self.island.release(context, holder)", "pass")

@@ -25,6 +25,8 @@ from paxos_ray.machines.replies import RESULT
 from paxos_ray.simulation.world.monitor import Violation
 
 GROUP: Final = "actors"
+GROUP_ID: Final = "h"
+
 RECEIPTS: Final = "receipts"
 """The names of the store and of the counter."""
 

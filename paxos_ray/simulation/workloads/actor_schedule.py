@@ -20,6 +20,7 @@ from paxos_ray.simulation.schedules.schedule import Summary
 from paxos_ray.simulation.workloads.actor_island import ActorIsland
 from paxos_ray.simulation.workloads.actor_ledger import (
     CALL,
+    GROUP_ID,
     MESSAGE,
     MESSAGES,
     QUERY,
@@ -179,7 +180,7 @@ class ActorSchedule:
                 island.restore()
 
     def _deploy(self, replaces: int, hosts: int) -> None:
-        self._island.change("deploy", "h", replaces, self._deployment, hosts)
+        self._island.change("deploy", GROUP_ID, replaces, self._deployment, hosts)
 
     # -- the coordinator ----------------------------------------------------------------------
 

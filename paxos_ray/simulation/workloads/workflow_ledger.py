@@ -14,12 +14,16 @@ from random import Random
 from sys import maxsize
 from typing import Any, Final, NamedTuple
 
+from paxos_ray.core import log
+from paxos_ray.core.position import Position
 from paxos_ray.durable.host.slots import Turn
 from paxos_ray.durable.protocol import RUN_STARTED
 from paxos_ray.durable.workflows import journal
 from paxos_ray.durable.workflows.journal import Entry, OutputRow
 from paxos_ray.durable.workflows.steps import Attempt
+from paxos_ray.machines import Replica, encode_pass
 from paxos_ray.machines.actors.answers import MailPage
+from paxos_ray.machines.actors.holders import holder_of_run, with_holder
 from paxos_ray.machines.actors.keys import slot_of
 from paxos_ray.machines.actors.rows import FAILED, Commit
 from paxos_ray.machines.actors.run_rows import (
@@ -37,8 +41,17 @@ from paxos_ray.machines.actors.run_rows import (
     topic,
 )
 from paxos_ray.machines.context import Event
+from paxos_ray.machines.operations import MAX_TTL_MS, with_key
 from paxos_ray.simulation.workloads.actor_island import ActorIsland
-from paxos_ray.simulation.workloads.actor_ledger import ANSWERS, ONCE, QUERY, STATE, Job, Ledger
+from paxos_ray.simulation.workloads.actor_ledger import (
+    ANSWERS,
+    GROUP_ID,
+    ONCE,
+    QUERY,
+    STATE,
+    Job,
+    Ledger,
+)
 from paxos_ray.simulation.world.monitor import Violation
 
 WORKFLOW: Final = "work"
@@ -46,6 +59,9 @@ WORKFLOW: Final = "work"
 
 NOTICES: Final = "notices"
 """The counter to which workflows send messages."""
+
+PAYMENTS: Final = "payments"
+"""The counter that steps call."""
 
 RECORDED: Final = "no recorded step runs again"
 COMMITTED: Final = "no step before its commit"
@@ -60,6 +76,7 @@ HANDOVER: Final = "a handover repeats no step"
 ACCOUNTED: Final = "each signal is received or unread"
 LATE: Final = "late outcomes are kept and used"
 CLEANUP: Final = "cleanup waits"
+LIFETIMES: Final = "keys live as long as their steps"
 LEFT: Final = "nothing is left"
 """The names of the checks."""
 
@@ -100,6 +117,7 @@ class StepHistory:
     tokens: list[int] = field(default_factory=list)
     attempts: int = 0
     has_late_result: bool = False
+    payment: int = 0  # the result of its call
 
 
 @dataclass(slots=True)
@@ -360,6 +378,31 @@ class WorkflowIsland(ActorIsland):
             why = f"has accepted {accepted} signals, received {received}, and {unread} are unread"
             raise Violation(ACCOUNTED, f"the run {run.id} of {run.key} {why}")
         self.ledger.counts["unread signal"] += unread
+
+    def pay(self, attempt: Attempt, job_id: int) -> None:
+        """Make the call of a step. Its key expires at once unless the step holds it."""
+        tag = attempt.step.tag
+        holder = holder_of_run(GROUP_ID, attempt.actor.key, attempt.run_id) + tag
+        key = with_holder(tag, holder)
+        attempt.keys.append((PAYMENTS, key))
+        payment = self._session.apply(with_key((PAYMENTS, "increment", (1,)), key, 1, b""))
+        history = self.ledger.histories[job_id]
+        step = history.steps[attempt.step.key]
+        if step.payment not in (0, payment):
+            raise Violation(LIFETIMES, f"{attempt.step.key} of {history.job} pays twice")
+        self.ledger.counts["repeated call of a step"] += step.payment != 0
+        step.payment = payment
+
+    def check_keys(self) -> None:
+        """Check that all keys expire, when no run can go on or be retried."""
+        replica = Replica()
+        replica.restore(pickle.loads(pickle.dumps(self.replica.snapshot())))
+        last = replica.applied
+        stamp = self.clock.now + MAX_TTL_MS
+        replica.apply(log.Entry(Position(1, last.entry + 1), last, stamp, encode_pass()))
+        later: Any = replica.snapshot()
+        if "keys" in later:
+            raise Violation(LIFETIMES, "a key is held by a run that has ended")
 
     def has_orders(self, run: RunRecord) -> bool:
         """Whether a signal or a cancellation is on its way to this run."""

@@ -252,6 +252,7 @@ class WorkflowHost(HostProcess):
         ledger.histories[work.job_id].begin(attempt, may_repeat=not ledger.is_planned)
         if work.name == MISFIT:
             raise Violation(PATH, f"a replay that does not fit begins {step.key}")
+        self.island.pay(attempt, work.job_id)
         if ledger.happens("step kills its host"):
             self.kill()
         time_ms = random.choice((0, 5, 40, 150)) + 400 * ledger.happens("slow step")
@@ -267,6 +268,8 @@ class WorkflowHost(HostProcess):
 
     def _end(self, attempt: Attempt, work: Work, entry: Entry) -> None:
         ledger = self.island.ledger
+        if attempt.is_over:  # it may have been replaced, and its run may be gone
+            self.island.pay(attempt, work.job_id)
         attempt.has_noticed = attempt.is_over and ledger.happens("step notices")
         ledger.histories[work.job_id].end(attempt, ledger.is_planned)
         self._steps.finish(attempt, entry)

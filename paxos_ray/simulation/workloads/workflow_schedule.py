@@ -160,6 +160,7 @@ class WorkflowSchedule(ActorSchedule):
     def _check_end(self) -> None:
         super()._check_end()
         island = self._island
+        island.check_keys()
         for run in island.runs():
             island.check_signals(run)
             self._give("delete_run", run)

@@ -33,6 +33,7 @@ def test_many_schedules_hold_and_have_all_faults() -> None:
     wanted = [*RATES, *FAULTS, *ORDERS, *(f"run by {way}" for way in WAYS), "snapshot"]
     wanted += "run paused", "queued run cancelled", "entry handover", "entry next attempt"
     wanted += "entry late", "entry abandoned", "entry started", "run continued", "unread signal"
+    wanted.append("repeated call of a step")
     assert [name for name in wanted if not deeds[name]] == []
 
 
