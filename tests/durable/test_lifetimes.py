@@ -11,7 +11,8 @@ import pytest
 
 import paxos_ray
 from paxos_ray import testing
-from paxos_ray.machines.actors import timer_runs
+from paxos_ray.machines import encode_batch, encode_open
+from paxos_ray.machines.actors import holdings, timer_runs
 from paxos_ray.machines.level import LEVEL, Feature
 from paxos_ray.machines.replica import idempotency
 from tests.durable import outside
@@ -260,6 +261,28 @@ assert end == "complete"
         assert not has_room()
         run.delete()
     assert has_room()
+
+
+def test_a_run_lets_go_in_short_steps_that_a_snapshot_does_not_disturb(
+    island, shops, start, has_room, monkeypatch
+):
+    monkeypatch.setattr(holdings, "RELEASED_PER_STEP", 1)
+    run = start(f"""
+        for _ in range(20): {SHOP}.pay.start()
+        await step(lambda: ([count() for _ in range(20)], {SHOP}.stock({LARGE}), 1 / 0))
+    """)
+    island.advance(TWO_DAYS)
+    with island._server._lock:  # nothing else gets into the log
+        server = island._server
+        session = server.append(encode_open(60_000)).position
+        deletion = "orders", "actors.delete_run", ("sa", run.id)
+        server.append(encode_batch(session, 1, 0, [deletion]))
+        assert len(server._replica.query("shops", "actors.runs", (["completed"], 99, 99))) == 20
+        assert server._replica._objects.keys.size_bytes > LARGE
+        restore(island)
+    until(has_room)
+    island.advance(1_000)
+    assert shops.runs() == []
 
 
 def test_a_late_attempt_does_not_repeat_a_call_whose_result_has_gone(island, shops, start):

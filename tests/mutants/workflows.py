@@ -230,7 +230,7 @@ def key_expires_before_its_step(patch: pytest.MonkeyPatch) -> None:
 @mutant(LIFETIMES, run=workflows)
 def key_goes_before_a_late_attempt(patch: pytest.MonkeyPatch) -> None:
     """A key goes with its step, although an attempt that was given up is still running."""
-    plant(patch, IdempotencyKeys, "release", "self.guard(name, key, stamp)", "self.drop(name, key)")
+    patch.setattr(IdempotencyKeys, "guard", lambda keys, name, key, _: keys.drop(name, key))
 
 
 @mutant(LIFETIMES, run=workflows)

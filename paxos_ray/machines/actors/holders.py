@@ -53,11 +53,6 @@ def holder_in(key: str) -> str:
     return key[len(_MARK) - _SUFFIX_LENGTH :]
 
 
-def bounds_of_holder(holder: str) -> tuple[tuple[str], tuple[str]]:
-    """The range of the tuples that begin with this holder, or with one that is a part of it."""
-    return (holder,), (holder + "~",)
-
-
 def id_of_keyed_run(key: str, digest: bytes) -> str:
     """The id of the run that a call with this idempotency key starts. Each retry must find it."""
     return blake2b(digest + key.encode("utf-8", "surrogatepass"), digest_size=16).hexdigest()

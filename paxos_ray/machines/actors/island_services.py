@@ -2,7 +2,7 @@
 
 from __future__ import annotations
 
-from collections.abc import Container
+from collections.abc import Sequence
 from typing import Any, Protocol
 
 from paxos_ray.machines.context import ClockSetting, Context
@@ -43,5 +43,5 @@ class IslandServices(Protocol):
     def is_open(self, holder: str) -> bool:
         """Whether the run of a holder is on this island, and can go on or be retried."""
 
-    def release(self, context: Context, holder: str, kept: Container[str] = ()) -> None:
+    def release(self, context: Context, holder: str, kept: Sequence[str] = ()) -> None:
         """A holder lets go of its keys and of its runs, except for those with the `kept` ids."""

@@ -2,7 +2,7 @@
 
 from __future__ import annotations
 
-from collections.abc import Container, Sequence
+from collections.abc import Sequence
 from typing import Any, Final
 
 from paxos_ray.machines.actors.holders import STEP, holder_in, id_of_keyed_run, tag_of
@@ -214,9 +214,9 @@ class RunMethods(Standard):
         """See `ActorRuns.is_open`."""
         return self._runs.is_open(holder)
 
-    def release_runs(self, context: Context, holder: str, kept: Container[str]) -> bool:
+    def release_runs(self, holder: str, kept: Sequence[str]) -> bool:
         """See `ActorRuns.release`."""
-        return self._runs.release(context, holder, kept)
+        return self._runs.release(holder, kept)
 
     def _apply_run(self, context: Context, row: RunRow) -> None:
         """Apply the row of a commit, and free what its run needs no longer."""
@@ -225,7 +225,7 @@ class RunMethods(Standard):
             if name == STEP and context.level >= Feature.JOURNALS_2:
                 self.island.release(context, self._runs.holder(row.key, row.id) + tag)
         if row.state == CONTINUED:
-            self.island.release(context, self._runs.holder(row.key, row.id), set(row.children))
+            self.island.release(context, self._runs.holder(row.key, row.id), row.children)
         self._runs.apply(context, row)
 
     def _hold_called_runs(

@@ -7,7 +7,7 @@ actor, with negative numbers: they stay if the actor is deleted.
 
 from __future__ import annotations
 
-from collections.abc import Container, Iterator
+from collections.abc import Iterator, Sequence
 from heapq import merge
 from sys import maxsize
 from typing import Any, Final
@@ -269,16 +269,10 @@ class ActorRuns:
         """Keep a run until this holder lets go."""
         self._held.add(holder, key, id)
 
-    def release(self, context: Context, holder: str, kept: Container[str]) -> bool:
-        """See `HeldRuns.release`. Returns whether any run has lost its last holder."""
-        freed = self._held.release(holder, kept) if self._held else []
-        for name in freed:
-            has_expired = (
-                RunRecord._make(self._runs[name]).state in _FINAL and name not in self._expiry
-            )
-            if has_expired:
-                self._expiry.set(name, context.stamp, None, b"")
-        return bool(freed)
+    def release(self, holder: str, kept: Sequence[str]) -> bool:
+        """See `HeldRuns.release`. Returns whether a `tick` is due now."""
+        self._held.release(holder, kept)
+        return self._held.is_releasing
 
     def delete(self, context: Context, run: RunRecord) -> None:
         """Remove a run that has ended."""
@@ -294,11 +288,15 @@ class ActorRuns:
             self._clear(run, collection)
 
     def due(self) -> int | None:
-        """The stamp at which the next run expires."""
-        return self._expiry.next()
+        """The stamp at which there is work for `tick`."""
+        return 0 if self._held.is_releasing else self._expiry.next()
 
     def tick(self, context: Context) -> None:
         """Remove some of the runs that have expired. One that is held waits for `release`."""
+        for name in self._held.take_freed():
+            is_final = RunRecord._make(self._runs[name]).state in _FINAL
+            if is_final and name not in self._expiry:  # it has expired while it was held
+                self._expiry.set(name, context.stamp, None, b"")
         for _ in range(_EXPIRED_PER_ENTRY):
             if not self._expiry.is_due(context.stamp):
                 break

@@ -23,7 +23,8 @@ from itertools import compress
 from math import inf
 from typing import Any, Final
 
-from paxos_ray.machines.actors.holders import RESULT_GONE, bounds_of_holder, holder_in
+from paxos_ray.machines.actors.holders import RESULT_GONE, holder_in
+from paxos_ray.machines.actors.holdings import Holdings
 from paxos_ray.machines.errors import (
     IdempotencyConflict,
     InvalidArguments,
@@ -55,14 +56,15 @@ _HELD: Final = 1 << 62  # in place of the last stamp
 class IdempotencyKeys:
     """The stored keys of all objects."""
 
-    __slots__ = ("_calls", "_held", "_results", "_size", "next_expiry")
+    __slots__ = ("_calls", "_results", "_size", "held", "next_expiry")
 
     def __init__(self) -> None:
         # (object, key) -> (last stamp, digest of the call, digest of the result, size in bytes)
         self._calls: Pages[tuple[str, str], Fields] = Pages()
         # (last stamp, object, key) -> (pickle of the result,). Pickles may differ between citizens.
         self._results: Pages[tuple[int, str, str], Fields] = Pages()
-        self._held: Pages[tuple[str, ...], None] = Pages()  # by holder, object and key
+        self.held = Holdings()
+        """The keys of steps, by holder, object and key. They are not part of `snapshot`."""
         self._size = 0
         self.next_expiry: float = inf
         """The last stamp at which all keys are still valid."""
@@ -137,13 +139,17 @@ class IdempotencyKeys:
         """Keep the key of a step until `release`, if it is stored."""
         if (name, key) in self._calls:
             self._set_expiry(name, key, _HELD)
-            self._held[holder_in(key), name, key] = None
+            self.held.add((holder_in(key), name, key))
 
     def release(self, holder: str, stamp: int) -> None:
         """A holder and its parts let go of their keys."""
-        if self._held:
-            for (_, name, key), _ in list(self._held.items(*bounds_of_holder(holder))):
-                self.guard(name, key, stamp)
+        self.held.release(holder)
+        self.guard_released(stamp)
+
+    def guard_released(self, stamp: int) -> None:
+        """Go on with the keys of which their holders have let go."""
+        for _, name, key in self.held.take_released():
+            self.guard(name, key, stamp)
 
     def guard(self, name: str, key: str, stamp: int) -> None:
         """Keep the key of a step only so that its call is not repeated, if it is stored."""
@@ -181,10 +187,10 @@ class IdempotencyKeys:
         """Remove the keys of an object."""
         removed = self._calls.cut((name, ""), (name + "\0", ""))
         self._size -= sum(call[3] for _, calls in removed.pages() for call in calls)
-        if self._held:
+        if self.held:
             for (_, key), (until, *_) in removed.items():
                 if until == _HELD:
-                    del self._held[holder_in(key), name, key]
+                    self.held.discard((holder_in(key), name, key))
         if len(removed) <= MAX_ENDED_PER_ENTRY:
             for (_, key), call in removed.items():
                 del self._results[call[0], name, key]
@@ -210,16 +216,12 @@ class IdempotencyKeys:
             self._results.extend(keys, list(zip(*columns, strict=True)))
         if len(self._calls) != len(self._results):
             raise ValueError("idempotency keys and their results differ in number")
-        held = self._results.items((_HELD, "", ""))
-        self._held = Pages(
-            sorted(((holder_in(key), name, key), None) for (_, name, key), _ in held)
-        )
         self._find_next_expiry()
 
     def _remove(self, until: int, name: str, key: str) -> None:
         del self._results[until, name, key]
         if until == _HELD:
-            del self._held[holder_in(key), name, key]
+            self.held.discard((holder_in(key), name, key))
         self._size -= self._calls.pop((name, key))[3]
         self._find_next_expiry()
 
@@ -231,9 +233,9 @@ class IdempotencyKeys:
             f"the call was not applied: the island's {len(self):,} idempotency keys and their "
             f"results fill the {CAPACITY_BYTES >> 20} MiB that it has for them"
         )
-        if self._held:
+        if self.held:
             why += (
-                f". {len(self._held):,} of them stay while their steps can run again: retry or "
+                f". {len(self.held):,} of them stay while their steps can run again: retry or "
                 "delete the runs that have failed"
             )
         if self.next_expiry < _HELD:

@@ -7,7 +7,7 @@ like a call without a session, unless it has to wait in `ObjectMessages`.
 from __future__ import annotations
 
 from collections import deque
-from collections.abc import Callable, Container
+from collections.abc import Callable, Sequence
 from typing import Any, Final
 
 from paxos_ray.machines.actors.holders import TAG_LENGTH, holder_in
@@ -105,11 +105,11 @@ class MessageRouter:
         """See `IslandServices.is_open`."""
         return any(store.is_open(holder) for store in self.stores.values())
 
-    def release(self, context: Context, holder: str, kept: Container[str] = ()) -> None:
+    def release(self, context: Context, holder: str, kept: Sequence[str] = ()) -> None:
         """See `IslandServices.release`."""
         self._keys.release(holder, context.stamp)
         for name, store in self.stores.items():
-            if store.release_runs(context, holder, kept) and not self.is_held:
+            if store.release_runs(holder, kept) and not self.is_held:
                 self._alarms.set(name, store.due())
 
     def deliver(self, stamp: int, apply: Callable[[Operation], Reply]) -> None:

@@ -117,6 +117,8 @@ class Replica:
             self._objects.failures.now = {}
         if stamp > self._objects.keys.next_expiry:
             self._objects.keys.expire(stamp)
+        if self._objects.keys.held.released:
+            self._objects.keys.guard_released(stamp)
         ended = self._sessions.expire(stamp)
         self.applied, self.last_stamp = position, stamp
         events: list[Event] = []
@@ -301,6 +303,7 @@ class Replica:
         with snapshot_level(self.level):
             objects = self._objects.snapshot()
             keys = {"keys": self._objects.keys.snapshot()} if self._objects.keys else {}
+            keys |= self._held_keys()
             messages = self._messages()
         return {
             "version": _VERSIONS.get(self.level, _VERSION),
@@ -318,6 +321,10 @@ class Replica:
             **keys,
             **messages,
         }
+
+    def _held_keys(self) -> dict[str, Any]:
+        held = self._objects.keys.held.snapshot()
+        return {"held keys": held} if held else {}
 
     def _messages(self) -> dict[str, Any]:
         """The waiting messages to objects, as a part of a snapshot; empty if there never were
@@ -357,6 +364,8 @@ class Replica:
                 restored._objects.messages.quota = Quota(natural(limit), bool(is_full))
             if "keys" in snapshot:
                 restored._objects.keys.restore(snapshot["keys"])
+            if "held keys" in snapshot:
+                restored._objects.keys.held.load(snapshot["held keys"])
             stale = restored.applied < self.applied
         except (AttributeError, LookupError, TypeError, ValueError) as error:
             if isinstance(error, InvalidSnapshot):
@@ -418,6 +427,7 @@ class Replica:
             rest["quota"] = tuple(self.quota)
         if self._objects.keys:
             rest["keys"] = self._objects.keys.snapshot()[0]
+        rest.update(self._held_keys())
         rest.update(self._messages())
         kinds = self._objects.kinds()
         parts = {name: (kinds[name], self._objects.deterministic_part(name)) for name in names}
