@@ -7,12 +7,15 @@ actor, with negative numbers: they stay if the actor is deleted.
 
 from __future__ import annotations
 
-from collections.abc import Iterator
+from collections.abc import Iterator, Sequence
 from heapq import merge
 from sys import maxsize
 from typing import Any, Final
 
+from paxos_ray.machines.actors.held_runs import HeldRuns
+from paxos_ray.machines.actors.holders import RUN_HOLDER_LENGTH, holder_of_run
 from paxos_ray.machines.actors.hosts import ActorHosts
+from paxos_ray.machines.actors.island_services import IslandServices
 from paxos_ray.machines.actors.items import (
     END,
     EVERYTHING,
@@ -31,6 +34,7 @@ from paxos_ray.machines.actors.rows import (
     NO_TIMER,
     AttemptRow,
     Delivery,
+    Mail,
     TimerRow,
 )
 from paxos_ray.machines.actors.run_rows import (
@@ -55,6 +59,7 @@ from paxos_ray.machines.actors.run_rows import (
     RunRow,
     topic,
 )
+from paxos_ray.machines.actors.timer_runs import TimerRuns
 from paxos_ray.machines.context import Context
 from paxos_ray.machines.level import Feature
 from paxos_ray.machines.paging.paged_map import Pages
@@ -65,6 +70,7 @@ from paxos_ray.machines.values.paged_snapshot import Fields, Frozen, load_rows
 KEEP_RUNS_S: Final = 86_400.0
 """How long a run is kept by default, after it has completed or was cancelled."""
 
+_FINAL: Final = COMPLETED, CANCELLED  # a failed run can be retried
 _TIMER_ID: Final = 1  # those that hosts choose are far higher
 _EXPIRED_PER_ENTRY: Final = 100
 _MAX_KEEP_MS: Final = 1 << 50  # `keep_runs_s` can be infinite
@@ -74,17 +80,21 @@ _DROPPED: Final = "it was cancelled or dropped before it began, or its method is
 
 
 class ActorRuns:
-    """The runs of one group."""
+    """The runs of one group. The store sets the `island`."""
 
     __slots__ = (
-        *("_active", "_by_state", "_expiry", "_hosts", "_items", "_last", "_mail"),
-        *("_runs", "_to_resume", "_unread", "size_bytes"),
+        *("_active", "_by_state", "_expiry", "_held", "_hosts", "_items", "_last", "_mail"),
+        *("_of_timers", "_open", "_runs", "_to_resume", "_unread", "island", "size_bytes"),
     )
+
+    island: IslandServices
 
     def __init__(self, hosts: ActorHosts, mail: ActorMail, items: ActorItems) -> None:
         self._hosts = hosts
         self._mail = mail
         self._items = items
+        self._held = HeldRuns()
+        self._of_timers = TimerRuns()
         self._runs: Pages[tuple[str, str], Fields] = Pages()  # `RunRecord` by key and id
         self._expiry: Schedule[tuple[str, str]] = Schedule()
         self._unread: Pages[tuple[str, str], Fields] = Pages()  # the number of such signals, if any
@@ -94,6 +104,7 @@ class ActorRuns:
         self._by_state: Pages[tuple[str, int], tuple[str, str]] = Pages()  # and by number
         self._active: Pages[str, str] = Pages()  # the run that occupies each actor
         self._to_resume: Pages[tuple[int, str], str] = Pages()  # by slot and key
+        self._open: Pages[str, None] = Pages()  # the holders of those that are not final
 
     def get(self, key: str, id: str) -> RunRecord | None:
         """A run, if it is known."""
@@ -110,6 +121,14 @@ class ActorRuns:
         that are still on their way do not count."""
         count: int = self._unread.get((run.key, run.id), (0,))[0]
         return count + len(run.signals)
+
+    def holder(self, key: str, id: str) -> str:
+        """The holder that stands for a run."""
+        return holder_of_run(self._hosts.group_id, key, id)
+
+    def is_open(self, holder: str) -> bool:
+        """Whether the run of a holder is one of these, and can go on or be retried."""
+        return holder[:RUN_HOLDER_LENGTH] in self._open
 
     def counts(self) -> dict[str, int]:
         """The number of runs in each state that has any."""
@@ -154,6 +173,7 @@ class ActorRuns:
 
     def retry(self, context: Context, run: RunRecord, options: bytes = _NO_ARGUMENTS) -> None:
         """Queue a failed run again. Its host gets the `options` in place of arguments."""
+        self._of_timers.remove(run)
         # A run that has begun has its arguments in its journal.
         payload = options if run.entries else run.payload
         queued = run._replace(state=QUEUED, note="", payload=payload, signals=())
@@ -220,7 +240,10 @@ class ActorRuns:
                 self.keep_signal(context, mail.key, mail.id, mail.payload)
             return attempt._replace(outcome=HANDLED)
         run = self.get(mail.key, mail.id)
-        if run is None or run.state != QUEUED:
+        if run is None:
+            return attempt
+        if run.state != QUEUED:
+            self._note_timer(context, run, mail)
             return attempt
         if attempt.outcome == DEAD:
             state = FAILED
@@ -242,8 +265,20 @@ class ActorRuns:
         for (_, key), id in self._to_resume.items((slot, ""), (slot + 1, "")):
             self.send(context, key, id, RESUME_RUN)
 
-    def delete(self, run: RunRecord) -> None:
+    def hold(self, holder: str, key: str, id: str) -> None:
+        """Keep a run until this holder lets go."""
+        self._held.add(holder, key, id)
+
+    def release(self, holder: str, kept: Sequence[str]) -> bool:
+        """See `HeldRuns.release`. Returns whether a `tick` is due now."""
+        self._held.release(holder, kept)
+        return self._held.is_releasing
+
+    def delete(self, context: Context, run: RunRecord) -> None:
         """Remove a run that has ended."""
+        if run.state not in _FINAL:
+            self._close(context, run)
+        self._held.remove(run.key, run.id)
         self._unindex(run)
         self.size_bytes -= _size(run)
         del self._runs[run.key, run.id]
@@ -253,16 +288,21 @@ class ActorRuns:
             self._clear(run, collection)
 
     def due(self) -> int | None:
-        """The stamp at which the next run expires."""
-        return self._expiry.next()
+        """The stamp at which there is work for `tick`."""
+        return 0 if self._held.is_releasing else self._expiry.next()
 
     def tick(self, context: Context) -> None:
-        """Remove some of the runs that have expired."""
+        """Remove some of the runs that have expired. One that is held waits for `release`."""
+        for name in self._held.take_freed():
+            is_final = RunRecord._make(self._runs[name]).state in _FINAL
+            if is_final and name not in self._expiry:  # it has expired while it was held
+                self._expiry.set(name, context.stamp, None, b"")
         for _ in range(_EXPIRED_PER_ENTRY):
             if not self._expiry.is_due(context.stamp):
                 break
             name, _call = self._expiry.take(context.stamp)
-            self.delete(RunRecord._make(self._runs[name]))
+            if not self._held.is_held(*name):
+                self.delete(context, RunRecord._make(self._runs[name]))
 
     def keep_signal(self, context: Context, key: str, id: str, payload: bytes) -> None:
         """Keep a signal that came after the end of its run: for a retry, or as unread."""
@@ -276,6 +316,19 @@ class ActorRuns:
         elif run.state in ENDED and context.level >= Feature.JOURNALS_2:
             self._set_unread(run, self.unread(run) + 1)
             self._add_notes(context, run, (_unread_entry(payload),))
+
+    def _note_timer(self, context: Context, run: RunRecord, start: Mail) -> None:
+        """A message has started a run, which may have ended in the same commit."""
+        if context.level < Feature.JOURNALS_2 or run.state in _FINAL:
+            return
+        if start.timer_id and self._mail.is_periodic(start):
+            self._of_timers.add(run, start.timer_name)
+            if run.state == FAILED:
+                self._limit_failures(context, run)
+
+    def _limit_failures(self, context: Context, failed: RunRecord) -> None:
+        if (id := self._of_timers.note_failure(failed)) is not None:
+            self.delete(context, RunRecord._make(self._runs[failed.key, id]))
 
     def _set_unread(self, run: RunRecord, count: int) -> None:
         if count > 0:
@@ -303,8 +356,16 @@ class ActorRuns:
 
     def _new(self, context: Context, key: str, id: str, method: str, digest: bytes) -> RunRecord:
         self._last += 1
+        self._open[self.holder(key, id)] = None
         now_ms = _now_ms(context)
         return RunRecord(key, id, self._last, method, digest, created_ms=now_ms, changed_ms=now_ms)
+
+    def _close(self, context: Context, run: RunRecord) -> None:
+        """A run can neither go on nor be retried any more."""
+        self._of_timers.remove(run)
+        holder = self.holder(run.key, run.id)
+        self._open.pop(holder, None)
+        self.island.release(context, holder)
 
     def _append(self, run: RunRecord, collection: int, count: int, items: tuple[bytes, ...]) -> int:
         """Add items to a journal or an output that has `count` of them. Returns its new length."""
@@ -334,10 +395,13 @@ class ActorRuns:
                 return
             self._unindex(old)
         self._index(new)
-        if new.state in (COMPLETED, CANCELLED):  # a failed run stays until it is retried or deleted
+        if new.state in _FINAL:  # a failed run stays until it is retried or deleted
+            self._close(context, new)
             keep_s: Any = self._hosts.deployment.get("keep_runs_s", KEEP_RUNS_S)
             until = context.stamp + int(min(1000 * keep_s, _MAX_KEEP_MS))
             self._expiry.set((new.key, new.id), until, None, b"")
+        elif new.state == FAILED:
+            self._limit_failures(context, new)
         if new.state in ENDED:
             for key in (RUN_ENDED, topic(new.key, new.id)):
                 context.publish(topic(new.key, new.id), key)
@@ -364,10 +428,11 @@ class ActorRuns:
         snapshot: dict[str, Any] = {"runs": (self._last, Frozen(self._runs), self._expiry.frozen())}
         if self._unread:  # snapshots of earlier feature levels must not have this key
             snapshot["unread signals"] = Frozen(self._unread)
-        return snapshot
+        return snapshot | self._held.snapshot() | self._of_timers.snapshot()
 
     def load(self, snapshot: Any) -> None:
         """See `Standard.load`."""
+        self._of_timers.load(snapshot)
         if "runs" in snapshot:
             last, runs, expiry = snapshot["runs"]
             self._last = natural(last)
@@ -376,13 +441,21 @@ class ActorRuns:
             for run in (RunRecord._make(fields) for _, fields in self._runs.items()):
                 self._index(run)
                 self.size_bytes += _size(run)
+                if run.state not in _FINAL:
+                    self._open[self.holder(run.key, run.id)] = None
+                if run.state == FAILED:
+                    self._of_timers.note_failure(run)
+        self._held.load(snapshot)
         if "unread signals" in snapshot:
             self._unread = load_rows(snapshot["unread signals"], 1)
 
     def let_go(self) -> bool:
         """See `Pages.let_go`."""
         parts = self._runs, self._by_state, self._active, self._to_resume, self._expiry
-        return any(part.let_go() for part in (*parts, self._unread))
+        return any(
+            part.let_go()
+            for part in (*parts, self._unread, self._held, self._open, self._of_timers)
+        )
 
 
 def _collections(run: RunRecord) -> tuple[int, int]:
