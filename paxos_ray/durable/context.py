@@ -4,6 +4,7 @@ from __future__ import annotations
 
 import threading
 from collections.abc import Callable, Mapping
+from concurrent.futures import Future
 from datetime import UTC, datetime, timedelta
 from functools import lru_cache
 from hashlib import blake2b
@@ -93,7 +94,7 @@ class ActorContext(CallingContext):
 
     __slots__ = (
         *("_bytes", "_calls", "_full_store", "_group", "_ids", "_invocation", "_lock", "_now"),
-        *("closed", "deletes", "messages", "timers"),
+        *("_waits", "closed", "deletes", "messages", "timers"),
     )
 
     def __init__(self, group: ActorGroup, invocation: Invocation) -> None:
@@ -105,6 +106,7 @@ class ActorContext(CallingContext):
         self._lock = threading.RLock()  # a finalizer may send a message at any moment
         self._now: datetime | None = None
         self._calls: dict[Response[Any], ActorName | None] = {}
+        self._waits: dict[Future[Any], ActorName] = {}
         self.timers: dict[str, TimerOrder] = {}
         self.messages: list[Outgoing] = []
         self.deletes = False
@@ -340,6 +342,18 @@ class ActorContext(CallingContext):
         calls = self._calls.copy().items()
         targets = [target for response, target in calls if target and response.is_awaited]
         return Awaited(self._invocation.id, targets)
+
+    def _note_wait(self, island: str, target: ActorName, wait: Future[Any]) -> None:
+        """Note a wait for the end or the output of a run, for `_awaited_actors`."""
+        if island == self._group.island.name and not self.is_of(island, target):
+            self._waits[wait] = target
+            wait.add_done_callback(self._waits.pop)
+
+    def _awaited_actors(self) -> list[ActorName]:
+        """The actors that its unanswered calls and its waits for runs need. For any thread."""
+        calls = self._calls.copy().items()
+        called = [target for response, target in calls if target and not response.done()]
+        return [*called, *self._waits.copy().values()]
 
     def _set_timer(
         self,

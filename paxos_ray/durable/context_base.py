@@ -3,6 +3,7 @@ refer to them."""
 
 from __future__ import annotations
 
+from concurrent.futures import Future
 from typing import Any
 
 from paxos_ray.client.response import Response
@@ -27,4 +28,8 @@ class CallingContext:
         self, island: str, target: ActorName | None, response: Response[Any]
     ) -> Origin | None:
         """See `ActorContext.note_call`."""
+        raise NotImplementedError
+
+    def _note_wait(self, island: str, target: ActorName, wait: Future[Any]) -> None:
+        """See `ActorContext._note_wait`."""
         raise NotImplementedError

@@ -19,6 +19,7 @@ from paxos_ray.client.live_iterator import ANSWER_S, limit_of
 from paxos_ray.client.program_end import result_of, result_of_async
 from paxos_ray.client.response import Response
 from paxos_ray.durable.caller import ActorCaller
+from paxos_ray.durable.context_base import CallingContext
 from paxos_ray.durable.pending_calls import Call
 from paxos_ray.durable.protocol import RESTART_STEP, ActorName, decode_reply
 from paxos_ray.durable.run_waiting import read_until, reply_of
@@ -50,6 +51,7 @@ from paxos_ray.machines.actors.run_rows import (
 )
 from paxos_ray.machines.classes.results import value_of
 from paxos_ray.machines.classes.running_method import refuse_nested_call
+from paxos_ray.machines.context import current_context
 from paxos_ray.machines.level import Feature
 from paxos_ray.machines.operations import Operation
 from paxos_ray.machines.pickling.changed_classes import unpack_result
@@ -232,7 +234,7 @@ class Run(Identified, Generic[R]):
         step = current_step.get()
         if step is not None and not self.status().has_ended:
             step.note_call(self._client.island, ActorName(self.group, self._actor), wait_of_step)
-        reply = _submit(reply_of(self._client, self.group, self._actor, self.id))
+        reply = _submit(self, reply_of(self._client, self.group, self._actor, self.id))
         wait_of_step.when_done(reply.cancel)
         reply.add_done_callback(lambda _: wait_of_step.set_result(None))
         return reply
@@ -306,7 +308,7 @@ class RunFollower:
     def __next__(self) -> RunOutput:
         if not self._rows:
             refuse_nested_call(self._client.island)
-            self._rows += result_of(_submit(self._next_rows()))
+            self._rows += result_of(_submit(self._run, self._next_rows()))
         if not self._rows:
             raise StopIteration
         return self._take()
@@ -314,7 +316,7 @@ class RunFollower:
     async def __anext__(self) -> RunOutput:
         if not self._rows:
             refuse_nested_call(self._client.island)
-            self._rows += await result_of_async(_submit(self._next_rows()))
+            self._rows += await result_of_async(_submit(self._run, self._next_rows()))
         if not self._rows:
             raise StopAsyncIteration
         return self._take()
@@ -363,5 +365,11 @@ def checked_id(id: object) -> str:
     return checked
 
 
-def _submit(work: Coroutine[Any, Any, T]) -> Future[T]:
-    return asyncio.run_coroutine_threadsafe(work, shared_loop())
+def _submit(run: Run[Any], work: Coroutine[Any, Any, T]) -> Future[T]:
+    """Begin a wait for a run."""
+    future = asyncio.run_coroutine_threadsafe(work, shared_loop())
+    context = current_context.get()
+    if isinstance(context, CallingContext):
+        island, group, actor, _ = run._identity  # noqa: SLF001 - of this module
+        context._note_wait(island, ActorName(group, actor), future)  # noqa: SLF001 - not for users
+    return future

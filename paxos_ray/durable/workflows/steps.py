@@ -7,6 +7,7 @@ import heapq
 from collections.abc import Callable, Iterator
 from contextvars import Context
 from dataclasses import dataclass, field
+from functools import partial
 from itertools import count
 from math import inf
 from typing import Any, Final, NamedTuple
@@ -67,6 +68,16 @@ class Step:
     begun: int = 0  # the number of its attempts in the journal
     redone: int = 0  # see `History.redone`
     notes_start: bool = False  # its next attempt waits for a note that it starts
+
+    @property
+    def blocks(self) -> bool:
+        """See `Target`. A wait for a handle or a run also takes a thread if it has a time limit."""
+        call = self.call
+        if not (self.target.is_remote and isinstance(call, partial)):
+            return self.target.blocks
+        is_result = getattr(call.func, "__name__", "") == "result"
+        has_limit = "timeout_s" in call.keywords or (is_result and bool(call.args))
+        return self.target.blocks or has_limit
 
     @property
     def pause_ms(self) -> int:
