@@ -93,6 +93,10 @@ class Host:
         """See `HostService.waits_for`."""
         return self._service.waits_for(key).plain()
 
+    async def hurry(self, depths: dict[str, int]) -> None:
+        """See `HostService.hurry`."""
+        self._service.hurry(depths)
+
     async def _start(
         self, island: str, settings: Settings, name: str, id: str
     ) -> tuple[LineAddress | None, str | None]:

@@ -5,7 +5,7 @@ from __future__ import annotations
 import pytest
 
 import paxos_ray
-from paxos_ray.durable.host import step_queue
+from paxos_ray.durable.host import step_threads
 from paxos_ray.durable.workflows import steps
 from tests.durable import outside
 from tests.durable.test_workflows import deploy, reaches, start  # noqa: F401 - fixtures
@@ -259,9 +259,20 @@ def test_going_back_is_refused(start):
         run.retry(from_step="len")
 
 
+def test_the_grace_begins_with_the_cancellation(island, start):
+    run = start(PRELUDE + SAGA.format(booking="await step(book, 'hotel')"))
+    outside.wait("hotel")
+    (service,) = island._hosts._services.values()
+    queue = service.host.turns.runs.steps
+    (attempt,) = queue.running
+    until(lambda: service.host.turns.now > attempt.began + 0.2)
+    run.cancel()
+    assert until(queue.stopped.deadlines.copy)[attempt] > attempt.began + 30.1
+
+
 def test_a_step_that_only_waits_for_a_thread_is_not_blamed(island, start, monkeypatch):
     monkeypatch.setattr(steps, "MAX_LOSSES", 3)
-    monkeypatch.setattr(step_queue, "MAX_STEP_THREADS", 1)
+    monkeypatch.setattr(step_threads, "MAX_STEP_THREADS", 1)
     run = start(
         "return await asyncio.gather(step(hold, 'a'), step(note, 'b'), return_exceptions=1)"
     )

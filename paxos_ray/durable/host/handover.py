@@ -80,11 +80,12 @@ class Handover:
         actor = turn.actor
         if self.is_paused:
             return False
-        if turn.kind not in CALLS and not actor.calls:  # nobody waits for this message
+        is_awaited = turn.kind in CALLS or actor.calls > 0 or actor.depth > 0
+        if not is_awaited:
             return self._serves_calls and self._is_first_round
         slow = self._slow.get(turn.method, ())
         is_quick = actor.key not in slow if self._is_first_round else not slow
         if is_quick:
             return True
-        is_nested = turn.origin is not None or actor.nested > 0
+        is_nested = turn.origin is not None or actor.nested > 0 or actor.depth > 0
         return self.serves_nested if is_nested else self._serves_calls

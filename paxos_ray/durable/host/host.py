@@ -33,6 +33,7 @@ from typing import Final, Literal
 
 from paxos_ray.durable.deployment_fields import HostSettings
 from paxos_ray.durable.effects import FiredTimer
+from paxos_ray.durable.host.awaited import AwaitedActors
 from paxos_ray.durable.host.handover import Handover
 from paxos_ray.durable.host.slots import Batch, Caller, HostedCode, Slot, Stream, Turn, TurnKind
 from paxos_ray.durable.host.stopping import stop
@@ -102,6 +103,7 @@ class Host:
             name, id, island, self._on_commit, self._on_news, self._end, batch_bytes
         )
         self.turns = Turns(self._store, settings, code, self._answer, self._confirm)
+        self.awaited = AwaitedActors(self.turns, self._store)
         self._callers: dict[str, Caller] = {}
         self._first_serial = 0
         self._to_notify: dict[Caller, None] = {}  # those that get a response in the next flush
@@ -202,6 +204,7 @@ class Host:
             if now - caller.seen_at >= CALLER_IDLE_S:
                 self._drop_caller(caller)
         self._store_marks()
+        self.awaited.tick()
         self.turns.tick()
         self.flush(now)
 

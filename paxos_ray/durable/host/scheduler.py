@@ -2,7 +2,8 @@
 
 Each running turn takes a thread, so their number is limited. But a plain limit would stop a host
 for good once all its turns wait for calls that are queued behind them. So there is always room for
-some calls, and for the turns that other methods wait for.
+some calls, and for the turns that other methods wait for. The latter have a limit, too. If they are
+stuck at that limit, calls are refused until the host moves again.
 """
 
 from __future__ import annotations
@@ -23,6 +24,12 @@ latter do not count once they wait for an actor themselves."""
 SLOW_GROWTH_FROM: Final = 4 * MAX_RUNNING
 """From this number of turns on, those that methods wait for start one at a time."""
 
+MAX_NESTED: Final = 5 * MAX_RUNNING
+"""From this number on, they wait. Only the reserves for calls and for awaited runs are left."""
+
+REFUSE_AFTER_S: Final = 10.0
+"""If none of them could start for this time, the calls of methods are refused, the latest first."""
+
 
 class Scheduler:
     """Has the turns from when they are next for their actors until they end. Those that `must_wait`
@@ -32,16 +39,24 @@ class Scheduler:
         self._must_wait = must_wait
         # A turn can be in two queues. Entries count only while it is in `ready`.
         self._needed: deque[Turn] = deque()  # the turns that methods wait for
+        self._awaited: deque[Turn] = deque()  # the other turns of actors that are hurried
         self._calls: deque[Turn] = deque()
         self._messages: deque[Turn] = deque()
         # The running turns that have started beyond the limit, in each part of the reserve.
         self._extra_needed: set[Turn] = set()
+        self._extra_awaited: set[Turn] = set()
         self._extra_calls: set[Turn] = set()
         self.ready: set[Turn] = set()
         self.held: dict[Turn, None] = {}
         self.running: dict[Turn, None] = {}
         """The oldest first."""
         self._any_is_blocked = False
+        self._stuck_since: float | None = None
+
+    @property
+    def is_full(self) -> bool:
+        """Whether the limit is reached."""
+        return len(self.running) >= MAX_RUNNING
 
     @property
     def is_crowded(self) -> bool:
@@ -51,8 +66,7 @@ class Scheduler:
     @property
     def favours_calls(self) -> bool:
         """Whether a new call would start at once, although other turns cannot."""
-        is_full = len(self.running) >= MAX_RUNNING
-        return is_full and len(self._calls) + len(self._extra_calls) < RESERVE
+        return self.is_full and len(self._calls) + len(self._extra_calls) < RESERVE
 
     @property
     def startable(self) -> int:
@@ -75,30 +89,56 @@ class Scheduler:
             self._calls.append(turn)
         else:
             self._messages.append(turn)
+        if turn.actor.depth:
+            self.hurry_awaited(turn)
 
     def hurry(self, turn: Turn) -> None:
         """A method's call now waits behind this turn."""
         if turn in self.ready:
             self._needed.append(turn)
 
+    def hurry_awaited(self, turn: Turn) -> None:
+        """A step or a method waits for the actor of this turn, perhaps for its run."""
+        if turn in self.ready and turn.origin is None and not turn.is_awaited:
+            turn.is_awaited = True
+            self._awaited.append(turn)
+
+    def call_to_refuse(self, now: float) -> Turn | None:
+        """To be called often. A method's call that is ready or behind a turn that is, if the host
+        is stuck."""
+        if len(self.running) < MAX_NESTED:
+            self._stuck_since = None
+            return None
+        if self._stuck_since is None:
+            self._stuck_since = now
+        if now - self._stuck_since < REFUSE_AFTER_S:
+            return None
+        ready = (turn for turn in reversed(self._needed) if turn in self.ready)
+        waiting = (each for turn in ready for each in (turn, *turn.actor.queue))
+        return next((each for each in waiting if each.origin is not None), None)
+
     def start(self) -> Turn | None:
         """The turn that is to run now, if any."""
         while self.ready and (queue := self._next_queue()):
-            is_full = len(self.running) >= MAX_RUNNING
+            is_full = self.is_full
             is_needed = queue is self._needed
             # The latest calls are the deepest, and finishing those frees threads.
             turn = queue.pop() if is_full and is_needed else queue.popleft()
             if turn not in self.ready:  # it was given up, or has started from another queue
                 continue
             self.ready.remove(turn)
+            turn.is_awaited = False
             if turn.actor.slot.forgotten:
                 continue
             if self._must_wait(turn):
                 self.held[turn] = None
                 continue
             self.running[turn] = None
-            if is_full:
-                reserve = self._extra_needed if is_needed else self._extra_calls
+            if is_full and is_needed:
+                self._extra_needed.add(turn)
+                self._stuck_since = None
+            elif is_full:
+                reserve = self._extra_calls if queue is self._calls else self._extra_awaited
                 reserve.add(turn)
             return turn
         return None
@@ -108,6 +148,7 @@ class Scheduler:
         if turn in self.running:
             del self.running[turn]
             self._extra_needed.discard(turn)
+            self._extra_awaited.discard(turn)
             self._extra_calls.discard(turn)
         else:
             self.ready.discard(turn)
@@ -133,15 +174,17 @@ class Scheduler:
             # Near the limit, the turns that free the threads of others come first.
             return self._needed if self._needed and self._any_is_blocked else oldest
         needed_reserve = RESERVE if running < SLOW_GROWTH_FROM else 1
-        if self._needed and len(self._extra_needed) < needed_reserve:
+        if self._needed and len(self._extra_needed) < needed_reserve and running < MAX_NESTED:
             return self._needed
+        if self._awaited and len(self._extra_awaited) < RESERVE:
+            return self._awaited
         if self._calls and len(self._extra_calls) < RESERVE:
             return self._calls
         return None
 
     def _oldest_queue(self) -> deque[Turn] | None:
         oldest = None
-        for queue in (self._needed, self._calls, self._messages):
+        for queue in (self._needed, self._awaited, self._calls, self._messages):
             while queue and queue[0] not in self.ready:
                 queue.popleft()
             if queue and (oldest is None or queue[0].began < oldest[0].began):

@@ -229,6 +229,7 @@ class Actor:
     turn: Turn | None = None
     calls: int = 0  # in its queue
     nested: int = 0  # those of them that other actors' methods have made
+    depth: int = 0  # above 0 while it is hurried: see `awaited`
     dropped_until: int = 0  # the number of the last message that a forced deletion covers
     has_concurrent: bool = False  # whether its queue may have queries that need not wait
     is_copy: bool = False
@@ -330,6 +331,7 @@ class Turn:
     began: float = 0.0  # to be ready, and then to run
     instance: Any = None
     item_bytes: int = 0  # see `Actor`
+    is_awaited: bool = False  # it is in the scheduler's queue for such turns
     was_overtaken: bool = False  # see `item_reads`
     is_cancelled: bool = False
     thread: int = 0

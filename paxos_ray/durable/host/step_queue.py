@@ -7,17 +7,15 @@ from collections import deque
 from collections.abc import Callable, Iterable, Mapping
 from functools import partial
 from math import inf
-from typing import Final
 
 from paxos_ray.durable.host.handover import Handover
 from paxos_ray.durable.host.slots import ActiveRun, Actor, Slot
+from paxos_ray.durable.host.step_threads import StepThreads
 from paxos_ray.durable.host.stopped_attempts import StoppedAttempts
 from paxos_ray.durable.workflows.journal import FAILED_ATTEMPT, OUTPUT, STARTED, Entry
 from paxos_ray.durable.workflows.steps import Attempt, Event, error_entry, late_entry
+from paxos_ray.machines.errors import TurnCancelled
 from paxos_ray.wire.errors import TimedOut
-
-MAX_STEP_THREADS: Final = 1_000
-"""The most steps that have a thread at once in one host, apart from cancelled ones."""
 
 
 class StepQueue:
@@ -43,43 +41,38 @@ class StepQueue:
         """Those that may not begin now: their slot is leaving, or the island is full."""
         self.abandoned: set[Attempt] = set()
         """Those that were stopped, and still have a thread."""
-        self._brief: deque[Attempt] = deque()  # these need their thread only for a moment
-        self._blocking: deque[Attempt] = deque()
-        self._in_threads: set[Attempt] = set()
+        self.threads = StepThreads()
+        # These need a thread only for a moment, or have their place already: see `_note_start`.
+        self._brief: deque[Attempt] = deque()
         self._limited: dict[Attempt, None] = {}  # the running ones that have a time limit
 
     @property
     def startable(self) -> int:
         """About how many can begin now; 0 only if none can."""
-        room = max(MAX_STEP_THREADS - len(self._in_threads), 0)
         threads_for_brief = 1 if self._brief else 0
-        return threads_for_brief + min(len(self._blocking), room)
+        return threads_for_brief + self.threads.startable
 
     def add(self, attempts: Iterable[Attempt]) -> None:
         """The activation that has asked for these attempts is committed."""
         for attempt in attempts:
-            queue = self._blocking if attempt.step.target.blocks else self._brief
-            queue.append(attempt)
+            if attempt.step.blocks:
+                self.threads.add(attempt, attempt.actor.depth)
+            else:
+                self._brief.append(attempt)
 
     def next(self) -> Attempt | None:
         """An attempt to begin now, or None."""
         while self.startable:
-            queue = self._brief or self._blocking
-            attempt = queue.popleft()
-            self._in_threads.discard(attempt)  # see `_note_start`
-            if attempt.is_over:  # it was stopped while it waited
-                continue
-            if self._must_wait(attempt):
-                self.held.append(attempt)
-                continue
-            if self.stopped.hold(attempt):
+            attempt = self._brief.popleft() if self._brief else self.threads.take()
+            if not self._admit(attempt):
+                self.threads.remove(attempt)
                 continue
             if attempt.step.notes_start:
                 self._note_start(attempt)
                 continue
             attempt.began = self.now
             self.running[attempt] = None
-            self._in_threads.add(attempt)
+            self.threads.taken.setdefault(attempt, 0)
             if not attempt.step.target.is_repeatable:  # so a handover waits for it
                 attempt.actor.slot.steps[attempt] = None
             if attempt.step.options.timeout_s < inf:
@@ -89,7 +82,7 @@ class StepQueue:
 
     def finish(self, attempt: Attempt, entry: Entry | None, time_s: float = 0.0) -> None:
         """An attempt has left its thread: with its outcome, or with None if that is to come."""
-        self._in_threads.discard(attempt)
+        self.threads.remove(attempt)
         self.abandoned.discard(attempt)
         if entry is not None:
             self.report(attempt, entry)
@@ -139,6 +132,7 @@ class StepQueue:
 
     def tick(self, now: float) -> None:
         """End the attempts whose time is up, and release those that need not wait any more."""
+        self.now = now
         late = [each for each in self._limited if now - each.began > each.step.options.timeout_s]
         for attempt in late:
             limit_s = attempt.step.options.timeout_s
@@ -153,6 +147,25 @@ class StepQueue:
             else:
                 self.add([attempt])
 
+    def _admit(self, attempt: Attempt) -> bool:
+        """Returns whether an attempt may begin. If not, it is held back, refused or dropped."""
+        if attempt.is_over:  # it was stopped while it waited
+            return False
+        if self._must_wait(attempt):
+            self.held.append(attempt)
+            return False
+        if self.stopped.hold(attempt):
+            return False
+        if self.threads.is_overdrawn and attempt in self.threads.taken:
+            error = TurnCancelled(
+                f"the step {attempt.method} was not run: {len(self.threads.taken) - 1:,} steps "
+                "wait or run in its host, which has no more threads. Wait for other runs with "
+                "step(other.method), which needs no thread"
+            )
+            self.report(attempt, error_entry(attempt.step, error))
+            return False
+        return True
+
     def _fail(self, attempt: Attempt, entry: Entry) -> None:
         """Stop an attempt that runs, and give its run this entry in place of its outcome."""
         run = attempt.actor.run
@@ -163,8 +176,6 @@ class StepQueue:
     def _note_start(self, attempt: Attempt) -> None:
         """If it kills the host, the journal must say that it ran. It keeps its place meanwhile."""
         attempt.step.notes_start = False
-        if attempt.step.target.blocks:
-            self._in_threads.add(attempt)
         self._note(attempt, Entry(STARTED), partial(self._brief.append, attempt))
 
     def _must_wait(self, attempt: Attempt) -> bool:
@@ -175,15 +186,14 @@ class StepQueue:
         handover = self._handovers.get(actor.slot)
         if handover is None:
             return False
-        is_needed = actor.nested or (actor.run is not None and actor.run.is_nested)
+        is_needed = actor.nested or actor.depth or (actor.run is not None and actor.run.is_nested)
         return handover.is_paused or not (is_needed and handover.serves_nested)
 
     def _remove(self, attempt: Attempt) -> None:
         attempt.is_over = True
         actor = attempt.actor
-        if attempt in self._in_threads:  # nothing can end its thread, so that leaves the limit
-            self._in_threads.remove(attempt)
-            if attempt in self.running:
-                self.abandoned.add(attempt)
+        if attempt in self.threads.taken and attempt in self.running:
+            self.abandoned.add(attempt)  # nothing can end its thread, so that leaves the limit
+        self.threads.remove(attempt)
         for attempts in (actor.run.attempts, actor.slot.steps, self.running, self._limited):
             attempts.pop(attempt, None)

@@ -160,6 +160,7 @@ class Turns:
             for actor in list(handover.waiting):
                 self.advance(actor)
         self.scheduler.review()
+        self._refuse_deepest()
         self.runs.steps.tick(self.now)
         self.cache.evict(self.now)
 
@@ -328,6 +329,20 @@ class Turns:
         self.isolation.release(actor)  # the isolated turn may be the one that waits
         if actor.turn is not None and actor.nested == 1:
             self.scheduler.hurry(actor.turn)
+
+    def _refuse_deepest(self) -> None:
+        """Fail a call that gets no thread, so that the methods which wait for it free theirs."""
+        call = self.scheduler.call_to_refuse(self.now)
+        if call is None:
+            return
+        error = TurnCancelled(
+            f"{call.method} was not run: {len(self.scheduler.running):,} methods wait or run in "
+            "its host, which has no more threads. Add hosts, or use send instead of nested calls"
+        )
+        if call is call.actor.turn or call.actor.is_copy:
+            self.abort(call, failure(error))
+        else:
+            self.refuse(call, error)
 
     def _take(self, actor: Actor) -> Turn:
         return self._dequeued(actor.queue.popleft())

@@ -23,6 +23,7 @@ from paxos_ray.durable.port import ClientPort, ask_island
 from paxos_ray.durable.protocol import ActorName, Awaited, HostResponse, Request
 from paxos_ray.durable.runtime.activations import Activations
 from paxos_ray.durable.runtime.circles import SUSPECT_AFTER_S, circle_error, find_circle
+from paxos_ray.durable.runtime.hints import Hints
 from paxos_ray.durable.runtime.monitor import activity_of
 from paxos_ray.durable.runtime.runner import Runner
 from paxos_ray.durable.runtime.step_runner import StepRunner
@@ -110,10 +111,11 @@ class HostService:
     async def run(self, node: str, pid: int) -> None:
         """Join the hosts of the actors, and serve until the island gives this one up, or ends."""
         join = self._name, "actors.join", (self.host.id, self._version, node, pid)
-        following = None
+        tasks = []
         try:
             self._has_joined = await ask_island(self._client, join)
-            following = spawn(self._follow_events())
+            tasks.append(spawn(self._follow_events()))
+            tasks.append(spawn(Hints(self._client, self.awaited_actors).run()))
             while self._has_joined and self.host.ended is None and not self._client.closed:
                 with self._lock:
                     self.host.turns.scheduler.note_blocked(self._is_blocked)
@@ -127,8 +129,8 @@ class HostService:
                 await asyncio.sleep(TICK_S)
         finally:
             self._has_joined = False
-            if following is not None:
-                following.cancel()
+            for task in tasks:
+                task.cancel()
             with self._lock:
                 self._workers.close()
                 self._step_workers.close()
@@ -163,6 +165,27 @@ class HostService:
         turn = actor.turn
         context = None if turn is None else self._runner.running.get(turn)
         return Awaited("", []) if context is None else context.waits_for()
+
+    def awaited_actors(self) -> dict[ActorName, int]:
+        """The actors that the urgent work of this host waits for, with their depths."""
+        with self._lock:
+            urgent = list(self.host.awaited.urgent())
+        depths: dict[ActorName, int] = {}
+        for work, depth in urgent:
+            context = self._runner.running.get(work) if isinstance(work, Turn) else work.context
+            if context is not None:
+                for target in context._awaited_actors():  # noqa: SLF001 - not for users
+                    depths[target] = max(depths.get(target, 0), depth + 1)
+        return depths
+
+    def hurry(self, depths: Mapping[str, int]) -> None:
+        """Take a hint about the actors with these keys: see `AwaitedActors.hurry`."""
+        with self._lock:
+            for key, depth in depths.items():
+                slot = self.host.slots.get(slot_of(key))
+                if slot is not None and key in slot.actors:
+                    self.host.awaited.hurry(slot.actors[key], depth)
+        self._wake()
 
     def activity(self, key: str | None = None) -> Fields:
         """The plain `HostActivity`; with the turns of only one actor, if a `key` is given."""

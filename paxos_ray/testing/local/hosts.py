@@ -128,9 +128,19 @@ class LocalHosts:
             return False
         if awaited := [each for each in steps if each.method not in hanging or not each.context]:
             hosts = [service.client for service in self._services.copy().values()]
-            if not wait_for_runs(client, awaited, hosts) or steps != self._steps_if_idle():
+            if not wait_for_runs(client, awaited, hosts) or self._has_hints_to_send():
+                return False
+            if steps != self._steps_if_idle():
                 return False
         return top == self._server.top
+
+    def _has_hints_to_send(self) -> bool:
+        """Whether a step that waits for a thread may be about to get one."""
+        services = self._services.copy().values()
+        if not any(each.host.turns.runs.steps.threads.waiting for each in services):
+            return False
+        hints = [hint for each in services for hint in each.awaited_actors().items()]
+        return any(each.awaits_hint(*hint) for hint in hints for each in services)
 
     def _steps_if_idle(self) -> list[Attempt] | None:
         """The steps under way, or None if a host has anything else to do."""

@@ -12,9 +12,11 @@ from typing_extensions import override
 
 from paxos_ray.client.client import Client
 from paxos_ray.durable.deployment_fields import Deployed
+from paxos_ray.durable.protocol import ActorName
 from paxos_ray.durable.runtime.service import HostService
 from paxos_ray.durable.workflows.journal import OUTPUT, Entry
 from paxos_ray.durable.workflows.steps import Attempt
+from paxos_ray.machines.actors.keys import slot_of
 from paxos_ray.machines.standard.backlog import OVER_QUOTA
 from paxos_ray.testing.local.plan import Plan
 from paxos_ray.testing.local.replays import LocalActivations
@@ -63,6 +65,12 @@ class LocalService(HostService):
             will_begin = steps.startable or (steps.held and OVER_QUOTA not in self.full())
             is_idle = seen and self.host.idle and not (will_begin or self._is_killed)
             return [*steps.running, *steps.stopped.awaited()] if is_idle else None
+
+    def awaits_hint(self, name: ActorName, depth: int) -> bool:
+        """Whether it has this actor, and has yet to hurry it at this depth."""
+        slot = self.host.slots.get(slot_of(name.key)) if name.group == self._name else None
+        actor = None if slot is None else slot.actors.get(name.key)
+        return actor is not None and actor.depth < depth
 
     def _end_late_steps(self, now_ms: int) -> None:
         steps = self.host.turns.runs.steps
