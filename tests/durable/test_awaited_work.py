@@ -12,7 +12,7 @@ import pytest
 
 import paxos_ray
 from paxos_ray import context, step
-from paxos_ray.durable.host import scheduler, step_threads
+from paxos_ray.durable.host import handover, scheduler, step_threads
 from paxos_ray.machines.actors.keys import encode_key, slot_of
 from tests.durable import outside
 from tests.support.soon import SOON_S, until
@@ -75,6 +75,9 @@ class Family:
     def await_run(self, run):
         world().hold("parent")
         return run.result()
+
+    def work(self, hold=None):
+        return world().hold(hold) if hold else "quick"
 
     def recurse(self, depth):
         return depth and 1 + context().actors[context().key + 1].recurse(depth - 1)
@@ -204,3 +207,16 @@ def test_a_deployment_serves_the_run_that_a_method_waits_for(island):
     with deployment(island, family):
         family[child].descend.options(run_id="late").start()
     assert call.result(SOON_S) == 0
+
+
+def test_a_deployment_serves_a_quick_call_of_a_method_that_was_slow(island, monkeypatch):
+    monkeypatch.setattr(handover, "PATIENCE_S", 600)
+    monkeypatch.setattr(handover, "QUICK_S", 0)
+    family = island.actors("family", Family, hosts=1)
+    parent, other = neighbours(2)
+    family[parent].work.remote("parent")
+    family[other].work.remote("other")
+    outside.wait("other")
+    with deployment(island, family):
+        outside.release("other")
+        assert family[other].work(timeout_s=SOON_S) == "quick"

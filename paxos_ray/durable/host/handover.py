@@ -4,10 +4,10 @@ Beginning no more turns would do that, but all actors of the slot would wait for
 Going on as before would never end. So while long turns run, the slot begins only turns that are
 likely to be quick.
 
-But a running turn may need one of those that are held back, by way of other actors. So the slot
-waits in rounds, each for the turns that ran at its start. A round that outlasts its patience serves
-calls until it ends. The next round gets more patience than that took, so the turns that were only
-slow then end in time.
+But a call that is held back may be quick after all, and a running turn may need it, by way of other
+actors. So the slot waits in rounds, each for the turns that ran at its start. A round that outlasts
+its patience serves calls until it ends. The next round gets more patience than that took, so the
+turns that were only slow then end in time.
 """
 
 from __future__ import annotations
@@ -20,9 +20,9 @@ from paxos_ray.durable.workflows.steps import Attempt
 QUICK_S: Final = 0.2
 """A turn that takes longer is slow. While no slow one runs, a leaving slot begins nothing."""
 
-NESTED_PATIENCE_S: Final = 0.5
+CALL_PATIENCE_S: Final = 0.5
 PATIENCE_S: Final = 10.0
-"""The patience of the first round for the calls of methods, and for all other turns."""
+"""The patience of the first round for calls, and for the messages that nobody waits for."""
 
 _MARGIN: Final = 1.25
 
@@ -38,8 +38,9 @@ class Handover:
         self._round = set(self._running())  # the turns that the present round still waits for
         self._is_first_round = True
         self._slow: dict[str, set[str]] = {}  # by method, the actors for which it was slow
-        self._patience_s = NESTED_PATIENCE_S
+        self._patience_s = CALL_PATIENCE_S
         self._serves_calls = False
+        self._serves_messages = False
         self.began = now
         self.is_overdue = False
         """Whether the round has outlasted its patience for the calls of methods."""
@@ -68,7 +69,8 @@ class Handover:
         round_s = now - self._since
         # A turn that waits for a call must get it before it is given up.
         self.is_overdue = round_s >= min(self._patience_s, self._drain_s / _MARGIN)
-        self._serves_calls = round_s >= max(self._patience_s, PATIENCE_S)
+        self._serves_calls = round_s >= self._patience_s
+        self._serves_messages = self._is_first_round and round_s >= PATIENCE_S
         self.is_over = not turns
         self.is_paused = not slow
 
@@ -82,7 +84,7 @@ class Handover:
             return False
         is_awaited = turn.kind in CALLS or actor.calls > 0 or actor.depth > 0
         if not is_awaited:
-            return self._serves_calls and self._is_first_round
+            return self._serves_messages
         slow = self._slow.get(turn.method, ())
         is_quick = actor.key not in slow if self._is_first_round else not slow
         if is_quick:
