@@ -11,8 +11,9 @@ from math import inf
 from paxos_ray.durable.host.handover import Handover
 from paxos_ray.durable.host.slots import ActiveRun, Actor, Slot
 from paxos_ray.durable.host.step_threads import StepThreads
+from paxos_ray.durable.host.step_times import StepTimes
 from paxos_ray.durable.host.stopped_attempts import StoppedAttempts
-from paxos_ray.durable.workflows.journal import FAILED_ATTEMPT, OUTPUT, STARTED, Entry
+from paxos_ray.durable.workflows.journal import FAILED_ATTEMPT, OUTPUT, RESULT, STARTED, Entry
 from paxos_ray.durable.workflows.steps import Attempt, Event, error_entry, late_entry
 from paxos_ray.machines.errors import TurnCancelled
 from paxos_ray.wire.errors import TimedOut
@@ -42,6 +43,7 @@ class StepQueue:
         self.abandoned: set[Attempt] = set()
         """Those that were stopped, and still have a thread."""
         self.threads = StepThreads()
+        self.times = StepTimes()
         # These need a thread only for a moment, or have their place already: see `_note_start`.
         self._brief: deque[Attempt] = deque()
         self._limited: dict[Attempt, None] = {}  # the running ones that have a time limit
@@ -93,6 +95,8 @@ class StepQueue:
             if entry.kind != OUTPUT:
                 self.stopped.end(attempt, entry)
             return
+        if entry.kind == RESULT:
+            self.times.add(attempt.method, self.now - attempt.began)
         run = attempt.actor.run
         run.events.append(Event(entry, attempt))
         if entry.kind != OUTPUT:

@@ -5,6 +5,7 @@ from __future__ import annotations
 import heapq
 import sys
 from collections.abc import Iterator
+from math import inf
 from pathlib import PurePath
 from traceback import walk_stack
 from types import FrameType
@@ -13,6 +14,7 @@ from paxos_ray.durable import activity
 from paxos_ray.durable.activity import LISTED_TURNS, HostActivity, MethodStats, RunningTurn
 from paxos_ray.durable.host.host import Host
 from paxos_ray.durable.host.slots import Actor, Turn
+from paxos_ray.durable.workflows.steps import Attempt
 from paxos_ray.machines.actors.keys import decode_key
 from paxos_ray.machines.pickling.user_modules import is_user_module
 
@@ -94,7 +96,7 @@ def _stall_of(host: Host) -> str:
                 f"the message {actor.paused[0].method} to {decode_key(actor.key)!r} has been "
                 f"failing for {turns.now - since:.0f} s. Inspect that actor to see the error"
             )
-    return _stall_by_step(host)
+    return _stall_by_step(host) or _stall_by_long_step(host)
 
 
 def _stall_by_step(host: Host) -> str:
@@ -108,6 +110,36 @@ def _stall_by_step(host: Host) -> str:
                 "for drain_s. If that hangs, use `paxos-ray runs restart-step` or `runs cancel`"
             )
     return ""
+
+
+def _stall_by_long_step(host: Host) -> str:
+    long = list(_long_steps(host))
+    if not long:
+        return ""
+    step = min(long, key=lambda each: each.began)
+    others = f", like {len(long) - 1:,} more" if len(long) > 1 else ""
+    return (
+        f"the step {step.method} of the run {step.run_id!r} of {decode_key(step.actor.key)!r} is "
+        f"taking unusually long{others}: {host.turns.now - step.began:,.0f} s so far. If it hangs, "
+        "use `paxos-ray runs restart-step`. If it needs this time, give it a timeout_s"
+    )
+
+
+def _long_steps(host: Host) -> Iterator[Attempt]:
+    """A step with a time limit has said what is usual. One that waits for a run may take weeks."""
+    times = host.turns.runs.steps.times
+    for slot in host.slots.values():
+        for step in slot.steps:
+            age_s = host.turns.now - step.began
+            if age_s < activity.STALL_S or step.is_over or step.step.options.timeout_s < inf:
+                continue
+            if times.is_unusual(step.method, age_s) and not _waits_for_actors(step):
+                yield step
+
+
+def _waits_for_actors(step: Attempt) -> bool:
+    context = step.context
+    return context is not None and bool(context._awaited_actors())  # noqa: SLF001 - not for users
 
 
 def _line_of(turn: Turn, top: FrameType | None, package: str) -> str:

@@ -1,0 +1,38 @@
+"""How long the steps of a host usually take, as a pure object. It is not stored."""
+
+from __future__ import annotations
+
+from dataclasses import dataclass
+from typing import Final
+
+FACTOR: Final = 10
+"""An attempt is unusual if it takes this many times as long as the longest that has succeeded."""
+
+MIN_RESULTS: Final = 10
+UNKNOWN_S: Final = 3_600.0
+"""Until a step has succeeded this often, no attempt below this time is unusual."""
+
+
+@dataclass(slots=True)
+class _Results:
+    count: int = 0
+    longest_s: float = 0.0
+
+
+class StepTimes:
+    """Knows the steps by their names."""
+
+    def __init__(self) -> None:
+        self._results: dict[str, _Results] = {}
+
+    def add(self, name: str, time_s: float) -> None:
+        """An attempt has succeeded after this time."""
+        results = self._results.setdefault(name, _Results())
+        results.count += 1
+        results.longest_s = max(results.longest_s, time_s)
+
+    def is_unusual(self, name: str, time_s: float) -> bool:
+        """Whether an attempt that has run for this time may hang."""
+        results = self._results.get(name) or _Results()
+        is_known = results.count >= MIN_RESULTS
+        return time_s > FACTOR * results.longest_s and (is_known or time_s >= UNKNOWN_S)
