@@ -8,6 +8,7 @@ import socket
 import time
 from concurrent.futures import ThreadPoolExecutor
 from pathlib import Path
+from unittest import mock
 
 import pytest
 import ray
@@ -155,6 +156,22 @@ def test_results_and_errors_of_ray_are_replayed(jobs, job) -> None:
     steps = run.steps()
     assert [(each.name, len(each.attempts)) for each in steps] == [("double", n) for n in (1, 1, 2)]
     assert "raise Negative(number)" in steps[-1].attempts[-1].error
+
+
+def test_a_step_that_another_waits_for_begins_beyond_the_limit(jobs) -> None:
+    def await_child():
+        from paxos_ray.durable.host import step_threads
+
+        with mock.patch.object(step_threads, "MAX_STEP_THREADS", 1):
+            return context().actors["child"].take_step.start(int).result()
+
+    class Family:
+        @workflow
+        async def take_step(self, function=await_child):
+            return await step(function)
+
+    family = paxos_ray.attach("workflows-on-ray").actors("family", Family, hosts=1)
+    assert family["parent"].take_step(timeout_s=SOON_S) == 0
 
 
 def test_cancelling_a_run_cancels_its_task(job, tmp_path: Path) -> None:
