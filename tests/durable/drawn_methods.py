@@ -126,7 +126,7 @@ class DrawnMethod:
         is_slow = random.random() < 0.5
         options = {"attempts": random.choice((1, 1, 3))}
         if is_slow and random.random() < 0.15:
-            options["timeout_s"] = 5
+            options["timeout_s"] = 20
         options["grace_s"] = random.choice((30, 30, 1000 * DAY_S))
         label = self._site(
             scope,

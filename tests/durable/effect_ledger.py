@@ -51,6 +51,7 @@ class Effect:
     label: str
     token: str
     call_id: str
+    run_id: str
     run: str  # differs between two runs of one id
     step_id: str
     began_ms: int
@@ -107,7 +108,8 @@ class Ledger:
         with self._lock:
             overtaken = [each for each in self.unended() if each.label in self.sites[label].undoes]
             token = f"{label} #{len(self.effects)}."
-            effect = Effect(label, token, step.call_id, run, step_id, self._now_ms(), overtaken)
+            ids = step.call_id, step.run_id, run, step_id
+            effect = Effect(label, token, *ids, self._now_ms(), overtaken)
             self.effects.append(effect)
         try:
             yield effect
@@ -178,10 +180,10 @@ class Ledger:
         """Assert that the steps of these runs show all that has ended."""
         ended = [each for each in self.effects if each.state is not State.RUNNING]
         for history in histories:
-            starts = [event for event in history.events if event.kind == "start"]
-            for start in starts:
+            own = [each for each in ended if each.run_id == history.status.id]
+            for start in (event for event in history.events if event.kind == "start"):
                 (part,), _ = start.value
-                self._compare_steps(history, [e for e in ended if self._part(e) == part])
+                self._compare_steps(history, [each for each in own if self._part(each) == part])
         for effect in ended:
             effect.is_recorded = True
 
