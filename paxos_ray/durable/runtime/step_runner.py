@@ -128,6 +128,9 @@ class StepRunner:
             # If it was stopped before it had a task, `interrupt` has found nothing to cancel.
             if attempt.is_over:
                 self._cancel(attempt)
+                if inspect.iscoroutine(awaitable):  # it could do its work without noticing
+                    awaitable.close()
+                    await asyncio.sleep(0)  # raises the `CancelledError`
             entry = self._success(attempt, await awaitable)
         except BaseException as error:  # noqa: BLE001 - the method gets it, whatever it is
             if attempt.is_over and attempt.is_ray_task:
