@@ -62,6 +62,38 @@ def test_the_cleanup_after_an_error_waits_for_the_other_branches(island, start):
     assert outside.notes == ["fail", "hotel", "unbook"]
 
 
+@pytest.mark.parametrize("branch", ["group.create_task(pay())", "await pay()"])
+def test_the_cleanup_waits_if_the_error_has_passed_another_cleanup(island, start, branch):
+    outside.faults.add("fail")
+    booking = f"""async def pay():
+                try:
+                    await step(fail, 'hotel')
+                finally:
+                    await step(note, 'refund')
+            async with asyncio.TaskGroup() as group:
+                group.create_task(step(book, 'hotel')); {branch}"""
+    run = start(PRELUDE + SAGA.format(booking=booking))
+    island.advance(0, hanging="book")
+    assert outside.notes == ["fail", "refund"]
+    outside.release("hotel")
+    reaches(run, "failed")
+    assert outside.notes == ["fail", "refund", "hotel", "unbook"]
+
+
+def test_a_coroutine_that_is_cancelled_before_its_first_line_does_nothing(island, start):
+    booking = """async def send(): return note('hotel')
+            def prepare(): return book('prepare') and send()
+            await step(prepare)"""
+    run = start(PRELUDE + SAGA.format(booking=booking))
+    outside.wait("prepare")
+    run.cancel()
+    island.advance(0, hanging="prepare")
+    outside.release("prepare")
+    reaches(run, "cancelled")
+    assert outside.notes == ["prepare", "unbook"]
+    assert attempts(run) == [[("cancelled", False)], [("completed", False)]]
+
+
 def test_the_cleanup_waits_for_the_thread_of_a_coroutine(island, start):
     booking = "await step(asyncio.to_thread, book, 'hotel')"
     run = start(PRELUDE + SAGA.format(booking=booking))

@@ -295,7 +295,8 @@ class Execution:
     def _is_cleaning_up(self) -> bool:
         """Whether the method cancels steps because of an error or of the run's cancellation: rule
         "cleanup waits". After a timeout or a race, it has chosen not to wait for them."""
-        return self._kind == journal.ERROR or (self.is_cancelled and self._kind != journal.TIMER)
+        is_error = self._kind == journal.ERROR or self.loop.has_error
+        return is_error or (self.is_cancelled and self._kind != journal.TIMER)
 
     # -- entries --------------------------------------------------------------------------------
 

@@ -65,6 +65,11 @@ class RunTask(asyncio.Task[Any]):
         self.is_left = self._waits == 1 and not super().done()  # the loop's own callback remains
         return removed
 
+    def cancel(self, msg: Any = None) -> bool:
+        loop: Any = self.get_loop()
+        loop.note_error(sys.exception())
+        return super().cancel(msg)
+
     def done(self) -> bool:
         is_done = super().done()
         self.is_left &= not is_done
@@ -88,6 +93,9 @@ class RunLoop(_Loop):  # type: ignore[misc]
         self.now_ms = 0
         self.is_spinning = False
         """Whether its tasks have exceeded `MAX_CALLBACKS`. Only `unwind` runs them again."""
+        self.has_error = False
+        """Whether, in the present `run`, an error has ended a task, or a task was cancelled while
+        one was being handled. The `TimeoutError` of asyncio does not count."""
         self.call_exception_handler = report
         self._ready: deque[asyncio.Handle] = deque()
         self._timers: list[Timer] = []
@@ -98,6 +106,7 @@ class RunLoop(_Loop):  # type: ignore[misc]
 
     def run(self) -> None:
         """Run callbacks until there are none, or until it `is_spinning`."""
+        self.has_error = False
         if not self.is_spinning:
             self._run(MAX_CALLBACKS)
             self.is_spinning = bool(self._ready)
@@ -121,6 +130,14 @@ class RunLoop(_Loop):  # type: ignore[misc]
             workflow_threads.discard(get_ident())
             asyncio._set_running_loop(outer)
             sys.set_asyncgen_hooks(*hooks)
+
+    def note_error(self, error: BaseException | None) -> None:
+        """See `has_error`."""
+        self.has_error |= isinstance(error, Exception) and type(error) is not TimeoutError
+
+    def _on_done(self, task: asyncio.Task[Any]) -> None:
+        del self._tasks[task]
+        self.note_error(task._exception)  # `exception()` would count as having looked at it
 
     def next_timer(self) -> Timer | None:
         """The first timer that is not cancelled."""
@@ -192,7 +209,7 @@ class RunLoop(_Loop):  # type: ignore[misc]
     def create_task(self, coroutine: Any, **options: Any) -> asyncio.Task[Any]:
         task = RunTask(next(self._numbers), coroutine, loop=self, **options)
         self._tasks[task] = None
-        task.add_done_callback(self._tasks.pop)
+        task.add_done_callback(self._on_done)
         return task
 
     def is_running(self) -> bool:
