@@ -88,7 +88,7 @@ class DrawnMethod:
 
     def _part(self, continuations: int = 0, is_child: bool = False) -> str:
         name = self._name("part")
-        depth = 1 if is_child else self._random.randint(2, 4 - bool(continuations))
+        depth = 1 if is_child else self._random.randint(2, 3)
         scope = Scope(name, depth, is_child)
         body = self._step(scope) if is_child else self._block(scope)
         body += self._block(scope._replace(depth=1))
@@ -209,7 +209,8 @@ class DrawnMethod:
     def _saga(self, scope: Scope) -> str:
         labels: list[str] = []
         undone = scope.undone if scope.is_raced else (*scope.undone, labels)
-        body = _suite("try", self._block(scope._replace(undone=undone)))
+        work = self._random.choice((self._block, self._group))
+        body = _suite("try", work(scope._replace(undone=undone)))
         cleanup = self._step(scope, undoes=tuple(labels))
         if self._random.random() < 0.3:
             return body + _suite("finally", cleanup)

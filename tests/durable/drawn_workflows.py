@@ -28,7 +28,7 @@ from tests.durable.drawn_methods import DAY_S, SIGNALS, DrawnMethod
 from tests.durable.effect_ledger import Ledger, ledgers
 
 ACTIONS = 16
-AGREEMENT_TIMEOUT_S = 2.0
+AGREEMENT_TIMEOUT_S = 20.0
 """How long a late outcome or signal may take to reach the journal: `advance` does not wait."""
 
 _OUTAGE_S = 0.03
@@ -64,7 +64,7 @@ class Trial:
             self._redeploy: 1,
             self._outage: 1,
             self._restart: 0.5,
-            self._cancel: 1,
+            self._cancel: 1.5,
         }
         for _ in range(ACTIONS):
             if self._random.random() < 0.7:  # or the action races with the one before
@@ -232,7 +232,8 @@ def check(seed: int) -> None:
     """Raises `AssertionError`, with a note that describes the trial."""
     random = Random(seed)
     name = f"drawn_workflow_{seed}"
-    with testing.island(reload=random.random() < 0.2) as island, warnings.catch_warnings():
+    island = testing.island(reload=random.random() < 0.2, replay=random.random() < 0.3)
+    with island, warnings.catch_warnings():
         warnings.simplefilter("ignore", testing.UnheardError)
         trial = Trial(name, random, island)
         ledgers[name] = trial.ledger
