@@ -202,3 +202,19 @@ def test_a_step_of_a_continuation_is_another_step(island, start):
 def test_a_continuation_is_refused(start, body, error):
     with pytest.raises(error):
         start(body).result(SOON_S)
+
+
+@pytest.mark.parametrize(("before", "after"), [(0, 1), (2, 1), (2, 0)])
+def test_a_retry_that_takes_other_signals_reports_the_rest(island, deploy, start, before, after):
+    body = """
+        await step(hold, "busy")
+        for _ in range({}): await context().receive("item")
+        if {}: raise Declined
+    """
+    run = start(body.format(before, True))
+    send_during_step(island, run, range(3))
+    reaches(run, "failed")
+    deploy(body.format(after, False))
+    run.retry()
+    reaches(run, "completed")
+    assert unread(run) == [("item", each) for each in range(after, 3)]

@@ -167,7 +167,11 @@ class Execution:
         self.is_replaying = False
         if self.main is None:
             return
-        if self.has_ended and history.entries[-1].kind == journal.RETRY:
+        is_retried = history.entries[-1].kind == journal.RETRY
+        restates_taken = is_retried and self.version >= 2 and self.inbox.total > 0
+        if not restates_taken:  # see `Entry.taken`
+            self.inbox.newly_taken()
+        if self.has_ended and is_retried:
             errors = (each.name for each in reversed(history.entries) if each.kind == journal.ERROR)
             self.futile_retry = next(errors, "")
         late = self._late_results(history)
@@ -176,7 +180,7 @@ class Execution:
                 self._due.add(step)
         # Messages leave and attempts begin only with an entry: rule "resumed steps".
         is_any_step_due = any(not step.due_ms for step in self._steps.values())
-        if self._sent or history.unfinished or is_any_step_due:
+        if self._sent or history.unfinished or is_any_step_due or restates_taken:
             self._record(Entry(journal.RESUME), now_ms)
         for key, result in late.items():
             if key in self._steps and not self.has_ended:
@@ -488,7 +492,6 @@ class Execution:
                 raise self._misfit(POLLING)
             if entry.sent:
                 recorded_since.update(entry.sent)
-        self.inbox.newly_taken()  # the journal has these
         expected = history.sent - replayed_before
         self._drop_repeated(recorded_since | expected, expected)
 

@@ -200,6 +200,8 @@ class _Reader:
         self._attempts: dict[str, list[StepAttempt]] = {}  # also those that were taken back
         self._signals = 0
         self._knows_taken = False
+        self._taken: dict[int, RunEvent] = {}
+        self._is_retried = False  # by the last entry
 
     def add(self, entry: Entry) -> None:
         if entry.kind == journal.HANDOVER:
@@ -231,9 +233,17 @@ class _Reader:
             attempt = StepAttempt(time)
             self.steps.setdefault(key, RunStep(key, name_in(key))).attempts.append(attempt)
             self._attempts.setdefault(key, []).append(attempt)
-        for number in entry.taken:
-            self.unread.pop(number, None)
+        self._add_taken(entry)
         self._time = time
+
+    def _add_taken(self, entry: Entry) -> None:
+        if self._is_retried and entry.kind != journal.RETRY:  # see `Entry.taken`
+            self.unread = dict(sorted((self.unread | self._taken).items()))
+            self._taken = {}
+        self._is_retried = entry.kind == journal.RETRY
+        for number in entry.taken:
+            if number in self.unread:
+                self._taken[number] = self.unread.pop(number)
 
     def _add_outcome(self, entry: Entry, time: datetime) -> None:
         step = self.steps.get(entry.name)
