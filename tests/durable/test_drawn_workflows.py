@@ -1,0 +1,39 @@
+"""A few seeds of `drawn_workflows`, and faults that it must find."""
+
+from __future__ import annotations
+
+import pytest
+
+from paxos_ray.durable.host import stopped_attempts
+from paxos_ray.durable.workflows.inbox import Inbox
+from paxos_ray.durable.workflows.journal import LEFT, Entry
+from tests.durable import drawn_workflows
+
+
+@pytest.mark.parametrize("seed", [3, 7, 8])
+def test_the_effects_of_a_drawn_workflow_agree_with_its_steps(seed):
+    drawn_workflows.check(seed)
+
+
+def failure_of(seed):
+    try:
+        drawn_workflows.check(seed)
+    except AssertionError as error:
+        return str(error)
+    return ""
+
+
+@pytest.mark.parametrize(
+    ("owner", "name", "fault", "finding", "first_seed"),
+    [
+        (Inbox, "count_unread", lambda _: 0, "0 unread", 7),
+        (stopped_attempts, "late_entry", lambda _: Entry(LEFT), "a result is missing", 8),
+        (stopped_attempts.StoppedAttempts, "hold", lambda *_: False, "has overtaken", 3),
+    ],
+    ids=["a signal vanishes", "a late outcome is lost", "a cleanup does not wait"],
+)
+def test_a_planted_fault_is_found(monkeypatch, owner, name, fault, finding, first_seed):
+    """The first seed finds it, unless the threads take an unusual order."""
+    monkeypatch.setattr(owner, name, fault)
+    monkeypatch.setattr(drawn_workflows, "AGREEMENT_TIMEOUT_S", 0.1)
+    assert any(finding in failure_of(seed) for seed in range(first_seed, first_seed + 200))
