@@ -59,8 +59,8 @@ class Entry(NamedTuple):
     - `number`: that of the attempt at the step, from 1 on, in a note. A result with a number has no
       payload, because it is the late one of that attempt. A start has the number of the run's
       continuations so far.
-    - `taken`: the numbers of the signals that the method has taken in response, from 1 on. The first
-      entry after a retry has all that it has taken, since the replay may have taken others.
+    - `taken`: the numbers of the signals that the method has taken in response, from 1 on. The
+      first entry after a retry has all that it has taken, since the replay may have taken others.
     - `is_batched`: the method gets this signal only together with the next entry.
     """
 
