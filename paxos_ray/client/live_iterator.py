@@ -10,7 +10,7 @@ from enum import Enum
 from typing import Any, Final, Generic, Self, TypeVar
 
 from paxos_ray.client.program_end import end_daemon_thread, suspend_daemon_task
-from paxos_ray.client.steps import DefaultLimit, waits_through_outage
+from paxos_ray.client.steps import DefaultLimit, is_in_step
 from paxos_ray.machines.values.checks import Duration, seconds
 from paxos_ray.procession import EMPTY, Absent
 from paxos_ray.retry import Deadline
@@ -180,7 +180,7 @@ def at_least_answer_time(limit_s: float | None) -> float | None:
 
 def limit_of(timeout_s: Duration | None) -> float | None:
     """The time limit in seconds; None means no limit. Raises `InvalidArgument`."""
-    if timeout_s is None or (type(timeout_s) is DefaultLimit and waits_through_outage()):
+    if timeout_s is None or (type(timeout_s) is DefaultLimit and is_in_step()):
         return None
     limit_s = seconds("timeout_s", timeout_s)
     return None if limit_s >= LONG_S else limit_s

@@ -30,6 +30,12 @@ def waits_through_outage() -> bool:
     return keeps_waiting
 
 
+def is_in_step() -> bool:
+    """Whether the present thread or task works for a step. Unlike `waits_through_outage`, it never
+    makes an attempt count as cancelled."""
+    return current_step.get() is not None or waits_through_outage()
+
+
 def repeater_for(operation: Operation) -> Callable[[], bool] | None:
     """The `Response.may_repeat` of an operation that the present thread or task sends."""
     step = current_step.get()

@@ -313,3 +313,14 @@ def test_a_step_is_not_blamed_for_deployments(deploy, monkeypatch):
         deploy(body.format(count + 1), drain_s=0.01)
     outside.release("long")
     assert run.result(SOON_S) == ("long", 3)
+
+
+def test_an_abandoned_attempt_that_calls_the_island_has_a_late_outcome(island, start):
+    booking = """def pay(): return book('hotel') and context().actors['b'].add(1)
+            await step(pay)"""
+    run = start(PRELUDE + SAGA.format(booking=booking))
+    outside.wait("hotel")
+    run.cancel()
+    island.advance(31_000, hanging="pay")
+    outside.release("hotel")
+    until(lambda: attempts(run)[0] == [("completed", True)])
