@@ -17,13 +17,16 @@ import paxos_ray
 from paxos_ray.core.log import Entry
 from paxos_ray.core.position import Position
 from paxos_ray.machines import LEVEL, STANDARD, Replica, encode_pass, encode_raise, value_of
+from paxos_ray.machines.actors.holders import tag_of, with_holder
+from paxos_ray.machines.actors.rows import HANDLED, Mail
+from paxos_ray.machines.actors.run_rows import WAITING, RunRow
 from paxos_ray.machines.classes.deployed_class import PYTHON, pack_for_deployment
 from paxos_ray.machines.classes.upgrade import Successor
 from paxos_ray.machines.level import Feature
 from paxos_ray.machines.operations import REGISTRY, encode_clock, encode_full, with_key
 from paxos_ray.machines.pickling.by_value import pack
 from paxos_ray.simulation.workloads.object_schedule import STATE_QUERIES
-from tests.machines.actors.group import KEY, SLOT, WALL_MS, Store
+from tests.machines.actors.group import KEY, NAME, SLOT, WALL_MS, Store
 from tests.machines.classes.test_deployed_object import Shop
 from tests.machines.conftest import ScriptedLog
 from tests.machines.standard.test_bad_input import TWICE
@@ -142,6 +145,29 @@ def items(shop: Shop) -> None:
     assert list(store.ask("inspect", KEY)["collections"]) == [1, 2]
 
 
+def holders(shop: Shop) -> None:
+    """Let a timer start a run, which holds a child and an idempotency key."""
+    actors(shop)
+    store = Store(shop)
+    store.wait(60)
+    machine = shop.replica._objects.messages.stores[NAME]
+    number, mail = next(
+        (number, Mail._make(fields))
+        for (_, number), fields in machine._mail._mail.items()
+        if Mail._make(fields).timer_name == "often"
+    )
+    host, epoch = store.fetch("epoch", SLOT)
+    commit = host, [(SLOT, epoch, 2)], [], [], [(SLOT, number, HANDLED, "")], *[[]] * 4
+    run = RunRow(SLOT, KEY, mail.id, "add", WAITING, entries=(b"start",))
+    store.change("commit_with_items", commit, [], [run.plain()])
+    holder = machine._runs.holder(KEY, mail.id)
+    store.change("start_child", "child", "id", "add", b"", bytes(16), True, holder)
+    key = with_holder("key", holder + tag_of("step"))
+    shop.send(with_key(("visits", "increment", (5,)), key, 50, bytes(16)))
+    assert {"held runs", "runs of timers"} <= machine.snapshot().keys()
+    assert "held keys" in shop.replica.snapshot()
+
+
 def held(shop: Shop) -> None:
     """Hold an island with timers and messages."""
     actors(shop)
@@ -197,7 +223,8 @@ def answers(replica: Replica) -> list[str]:
 def main() -> None:
     """Write the file."""
     written = {}
-    for fill in (standard, timers, clock, keys, actors, histories, held, full, leaving, items):
+    fills = standard, timers, clock, keys, actors, histories, held, full, leaving, items, holders
+    for fill in fills:
         shop = Shop(ScriptedLog())
         shop.log.append(encode_raise(LEVEL, ()))
         fill(shop)
