@@ -79,6 +79,16 @@ class Step:
         return self.seed and tag_of(f"{self.seed} {self.key} {self.redone}")
 
     @property
+    def blocks(self) -> bool:
+        """See `Target`. A wait for a handle or a run also takes a thread if it has a time limit."""
+        call = self.call
+        if not (self.target.is_remote and isinstance(call, partial)):
+            return self.target.blocks
+        is_result = getattr(call.func, "__name__", "") == "result"
+        has_limit = "timeout_s" in call.keywords or (is_result and bool(call.args))
+        return self.target.blocks or has_limit
+
+    @property
     def pause_ms(self) -> int:
         """The time between its present attempt, if that fails, and the next."""
         doublings = min(self.failures - self.restarts, 40)
