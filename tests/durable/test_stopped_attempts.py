@@ -335,3 +335,21 @@ def test_an_abandoned_attempt_that_calls_the_island_has_a_late_outcome(island, s
     island.advance(31_000, hanging="pay")
     outside.release("hotel")
     until(lambda: attempts(run)[0] == [("completed", True)])
+
+
+def test_the_threads_of_stopped_coroutines_do_not_hold_up_other_steps(island, start):
+    run = start(
+        PRELUDE
+        + """
+        bookings = [step(asyncio.to_thread, book, "hotel") for _ in range(33)]
+        try:
+            await asyncio.wait_for(asyncio.gather(*bookings), 1)
+        except TimeoutError:
+            return await step(asyncio.to_thread, note, "give up")
+    """
+    )
+    outside.wait("hotel")
+    island.advance(1_000, hanging="to_thread")
+    until(lambda: outside.notes)
+    assert outside.notes == ["give up"]
+    assert run.result(SOON_S) == "give up"

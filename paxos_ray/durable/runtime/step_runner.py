@@ -19,6 +19,7 @@ from paxos_ray.client.home import AtHome
 from paxos_ray.client.response import Response
 from paxos_ray.durable.collections.owner import current_collections
 from paxos_ray.durable.handles import ActorMethod
+from paxos_ray.durable.host.step_threads import MAX_STEP_THREADS
 from paxos_ray.durable.invocation import DetachedInvocation
 from paxos_ray.durable.runtime.loops import discard
 from paxos_ray.durable.runtime.misuse import for_user
@@ -191,7 +192,7 @@ class StepRunner:
         with self._lock:
             if self._loop is None:
                 self._loop = new_loop()
-                self._loop.set_default_executor(_Threads(thread_name_prefix="asyncio"))
+                self._loop.set_default_executor(_Threads(MAX_STEP_THREADS, "asyncio"))
                 name = "paxos_ray steps"
                 threading.Thread(target=_serve, args=[self._loop], name=name, daemon=True).start()
             return self._loop
