@@ -18,7 +18,7 @@ from paxos_ray.core.log import Entry
 from paxos_ray.core.position import Position
 from paxos_ray.machines import LEVEL, STANDARD, Replica, encode_pass, encode_raise, value_of
 from paxos_ray.machines.actors.holders import tag_of, with_holder
-from paxos_ray.machines.actors.rows import HANDLED, Mail
+from paxos_ray.machines.actors.rows import AFTER, HANDLED, Mail
 from paxos_ray.machines.actors.run_rows import WAITING, RunRow
 from paxos_ray.machines.classes.deployed_class import PYTHON, pack_for_deployment
 from paxos_ray.machines.classes.upgrade import Successor
@@ -149,15 +149,16 @@ def holders(shop: Shop) -> None:
     """Let a timer start a run, which holds a child and an idempotency key."""
     actors(shop)
     store = Store(shop)
-    store.wait(60)
+    assert store.commit(2, timers=[(KEY, 7, AFTER, 0, 1_000, "starts", "add", b"")])
+    store.wait(1)
     machine = shop.replica._objects.messages.stores[NAME]
     number, mail = next(
         (number, Mail._make(fields))
         for (_, number), fields in machine._mail._mail.items()
-        if Mail._make(fields).timer_name == "often"
+        if Mail._make(fields).timer_name == "starts"
     )
     host, epoch = store.fetch("epoch", SLOT)
-    commit = host, [(SLOT, epoch, 2)], [], [], [(SLOT, number, HANDLED, "")], *[[]] * 4
+    commit = host, [(SLOT, epoch, 3)], [], [], [(SLOT, number, HANDLED, "")], *[[]] * 4
     run = RunRow(SLOT, KEY, mail.id, "add", WAITING, entries=(b"start",))
     store.change("commit_with_items", commit, [], [run.plain()])
     holder = machine._runs.holder(KEY, mail.id)
