@@ -132,8 +132,8 @@ class RunMethods(Standard):
                 )
         run = self._runs.get(key, id)
         if run is None or run.state in ENDED:
-            if order == SIGNAL_RUN and context.level >= Feature.JOURNALS_2:
-                self._runs.keep_signal(context, key, id, payload)  # its sender gets no error
+            if run is not None and order == SIGNAL_RUN and context.level >= Feature.JOURNALS_2:
+                self._runs.add_late_signal(context, run, payload)
             return False
         self._runs.send(context, key, id, order, payload)
         return True

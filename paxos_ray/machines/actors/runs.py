@@ -63,12 +63,16 @@ from paxos_ray.machines.actors.timer_runs import TimerRuns
 from paxos_ray.machines.context import Context
 from paxos_ray.machines.level import Feature
 from paxos_ray.machines.paging.paged_map import Pages
+from paxos_ray.machines.standard.backlog import OVER_QUOTA
 from paxos_ray.machines.standard.base import natural
 from paxos_ray.machines.standard.schedule import Schedule
 from paxos_ray.machines.values.paged_snapshot import Fields, Frozen, load_rows
 
 KEEP_RUNS_S: Final = 86_400.0
 """How long a run is kept by default, after it has completed or was cancelled."""
+
+MAX_LATE_SIGNALS: Final = 1_000
+"""See `ActorRuns.add_late_signal`. It is part of `Feature.JOURNALS_2`."""
 
 _FINAL: Final = COMPLETED, CANCELLED  # a failed run can be retried
 _TIMER_ID: Final = 1  # those that hosts choose are far higher
@@ -316,6 +320,14 @@ class ActorRuns:
         elif run.state in ENDED and context.level >= Feature.JOURNALS_2:
             self._set_unread(run, self.unread(run) + 1)
             self._add_notes(context, run, (_unread_entry(payload),))
+
+    def add_late_signal(self, context: Context, run: RunRecord, payload: bytes) -> None:
+        """A method has signalled a run that had ended. It gets no error, and may go on for ever. So
+        the signal is only counted if the island is full, or the run has many unread ones."""
+        if self.unread(run) < MAX_LATE_SIGNALS and OVER_QUOTA not in self.island.full():
+            self.keep_signal(context, run.key, run.id, payload)
+        else:
+            self._set_unread(run, self.unread(run) - len(run.signals) + 1)
 
     def _note_timer(self, context: Context, run: RunRecord, start: Mail) -> None:
         """A message has started a run, which may have ended in the same commit."""

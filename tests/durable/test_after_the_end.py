@@ -1,0 +1,35 @@
+"""What comes after the end of a run, a step or an attempt neither piles up nor alters a replay."""
+
+# ruff: noqa: F811 - fixtures
+
+from __future__ import annotations
+
+import pytest
+
+import paxos_ray
+from paxos_ray.machines.actors import runs
+from tests.durable.test_waiting_runs import fill
+from tests.durable.test_workflows import deploy, pytestmark, reaches, start  # noqa: F401
+
+
+class Ticker:
+    def begin(self, run):
+        paxos_ray.context().every(1_000, self.tick, run)
+
+    def tick(self, run):
+        run.signal("tick", bytes(100_000))
+
+
+@pytest.mark.parametrize("body", ["return", "raise Declined"])
+@pytest.mark.parametrize("kept", [0, 2], ids=["full island", "many signals"])
+def test_signals_do_not_pile_up_in_a_run_that_has_ended(island, start, monkeypatch, body, kept):
+    run = start(body)
+    island.advance(0)
+    island.actors("tickers", Ticker, hosts=1)["t"].begin(run)
+    if kept:
+        monkeypatch.setattr(runs, "MAX_LATE_SIGNALS", kept)
+    else:
+        fill(island)
+    island.advance(5_000)
+    assert run.status().unread_signals == 5
+    assert island.actors("orders").status().size_bytes // 100_000 == kept
