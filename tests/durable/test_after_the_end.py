@@ -8,6 +8,7 @@ import pytest
 
 import paxos_ray
 from paxos_ray.machines.actors import runs
+from tests.durable.test_lifetimes import LARGE, TWO_DAYS, ReplicatedShop, has_room, restore  # noqa: F401
 from tests.durable.test_waiting_runs import fill
 from tests.durable.test_workflows import deploy, pytestmark, reaches, start  # noqa: F401
 
@@ -33,3 +34,26 @@ def test_signals_do_not_pile_up_in_a_run_that_has_ended(island, start, monkeypat
     island.advance(5_000)
     assert run.status().unread_signals == 5
     assert island.actors("orders").status().size_bytes // 100_000 == kept
+
+
+@pytest.mark.parametrize("attempts", [1, 2])
+def test_a_call_that_is_applied_after_its_step_leaves_no_result(island, start, has_room, attempts):
+    shop = island.deploy("shop", ReplicatedShop)
+    run = start(
+        f"""
+        def order():
+            x.stock.options(delay_ms=1_000).send({LARGE})
+            if context().attempt < {attempts}: raise Declined
+        await step.options(attempts=2, pause_s=0)(order)
+        await context().receive("end")
+        """,
+        shop,
+    )
+    island.advance(0)
+    restore(island)
+    island.advance(TWO_DAYS)
+    assert shop.count() == 1
+    assert has_room()
+    run.signal("end")
+    island.advance(0)
+    assert "held keys" not in island._server._replica.snapshot()

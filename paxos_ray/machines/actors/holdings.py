@@ -37,6 +37,14 @@ class Holdings:
         """Remove a holding, if it is there."""
         self._held.pop(holding, None)
 
+    def close(self, holder: str) -> None:
+        """Note that a holder is to get nothing more. The note goes with its next `release`."""
+        self.add((holder, "", ""))
+
+    def is_closed(self, holder: str) -> bool:
+        """See `close`."""
+        return (holder, "", "") in self._held
+
     def named(self, holder: str, name: str) -> list[Holding]:
         """Those of exactly this holder that have this first name."""
         rows = self._held.items((holder, name, ""), (holder, name + "\0", ""))

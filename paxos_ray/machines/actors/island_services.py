@@ -34,14 +34,18 @@ class IslandServices(Protocol):
     def store_result(self, name: str, key: str, until: int, digest: bytes, result: bytes) -> None:
         """See `IdempotencyKeys.store`."""
 
-    def drop_result(self, name: str, key: str) -> None:
+    def drop_result(self, name: str, key: str) -> bool:
         """See `IdempotencyKeys.drop`."""
 
     def hold_result(self, context: Context, name: str, key: str) -> None:
         """A key was just stored. If it is that of a step, let it live as long as that needs it."""
 
     def is_open(self, holder: str) -> bool:
-        """Whether the run of a holder is on this island, and can go on or be retried."""
+        """Whether a holder is not closed, and its run is on this island, and can go on or be
+        retried."""
+
+    def close(self, holder: str) -> None:
+        """A step that has let go is to hold nothing that its calls leave from now on."""
 
     def release(self, context: Context, holder: str, kept: Sequence[str] = ()) -> None:
         """A holder lets go of its keys and of its runs, except for those with the `kept` ids."""

@@ -220,10 +220,19 @@ class RunMethods(Standard):
 
     def _apply_run(self, context: Context, row: RunRow) -> None:
         """Apply the row of a commit, and free what its run needs no longer."""
-        self.free_keys(context, row.spent)
+        # A step lists its keys only if it had one attempt. A missing one may still be on its way.
+        is_settled: dict[str, bool] = {}
+        for name, key in row.spent:
+            if name != STEP:
+                was_stored = self.island.drop_result(name, key)
+                holder = holder_in(key)
+                is_settled[holder] = was_stored and is_settled.get(holder, True)
         for name, tag in row.spent:
             if name == STEP and context.level >= Feature.JOURNALS_2:
-                self.island.release(context, self._runs.holder(row.key, row.id) + tag)
+                holder = self._runs.holder(row.key, row.id) + tag
+                self.island.release(context, holder)
+                if not is_settled.get(holder):
+                    self.island.close(holder)
         if row.state == CONTINUED:
             self.island.release(context, self._runs.holder(row.key, row.id), row.children)
         self._runs.apply(context, row)

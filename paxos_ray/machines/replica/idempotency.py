@@ -177,11 +177,12 @@ class IdempotencyKeys:
                 return
             self._remove(*self._results.first()[0])
 
-    def drop(self, name: str, key: str) -> None:
-        """Remove a key that no call will use again, if it is stored."""
+    def drop(self, name: str, key: str) -> bool:
+        """Remove a key that no call will use again. Returns whether it was stored."""
         if (call := self._calls.get((name, key))) is not None:
             until, *_ = call
             self._remove(until, name, key)
+        return call is not None
 
     def retire(self, name: str) -> None:
         """Remove the keys of an object."""
@@ -233,9 +234,9 @@ class IdempotencyKeys:
             f"the call was not applied: the island's {len(self):,} idempotency keys and their "
             f"results fill the {CAPACITY_BYTES >> 20} MiB that it has for them"
         )
-        if self.held:
+        if held := self._results.count((_HELD, "", "")):
             why += (
-                f". {len(self.held):,} of them stay while their steps can run again: retry or "
+                f". {held:,} of them stay while their steps can run again: retry or "
                 "delete the runs that have failed"
             )
         if self.next_expiry < _HELD:

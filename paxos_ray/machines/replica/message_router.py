@@ -86,9 +86,9 @@ class MessageRouter:
         """See `IdempotencyKeys.store`."""
         self._keys.store(name, key, until, digest, result)
 
-    def drop_result(self, name: str, key: str) -> None:
+    def drop_result(self, name: str, key: str) -> bool:
         """See `IdempotencyKeys.drop`."""
-        self._keys.drop(name, key)
+        return self._keys.drop(name, key)
 
     def hold_result(self, context: Context, name: str, key: str) -> None:
         """See `IslandServices.hold_result`."""
@@ -103,7 +103,13 @@ class MessageRouter:
 
     def is_open(self, holder: str) -> bool:
         """See `IslandServices.is_open`."""
+        if self._keys.held.is_closed(holder):
+            return False
         return any(store.is_open(holder) for store in self.stores.values())
+
+    def close(self, holder: str) -> None:
+        """See `IslandServices.close`."""
+        self._keys.held.close(holder)
 
     def release(self, context: Context, holder: str, kept: Sequence[str] = ()) -> None:
         """See `IslandServices.release`."""
