@@ -7,6 +7,9 @@ from __future__ import annotations
 import pytest
 
 import paxos_ray
+from paxos_ray.durable.workflows import journal
+from paxos_ray.durable.workflows.history import History
+from paxos_ray.durable.workflows.journal import Entry
 from paxos_ray.machines.actors import runs
 from tests.durable.test_lifetimes import LARGE, TWO_DAYS, ReplicatedShop, has_room, restore  # noqa: F401
 from tests.durable.test_waiting_runs import fill
@@ -57,3 +60,19 @@ def test_a_call_that_is_applied_after_its_step_leaves_no_result(island, start, h
     run.signal("end")
     island.advance(0)
     assert "held keys" not in island._server._replica.snapshot()
+
+
+def test_each_replay_gives_the_method_the_same_late_result():
+    key = "book:digest:1"
+    read = [
+        Entry(journal.START, journal.seed_for(2, "ab")),
+        Entry(journal.BEGIN, began=(key,)),
+        Entry(journal.FAILED_ATTEMPT, key, began=(key,)),
+        Entry(journal.ERROR, key),
+        Entry(journal.LATE, key, b"first", number=1),
+        Entry(journal.RETRY),
+    ]
+    used = History(map(Entry.pack, read)).late[key]
+    # The second attempt ends between the read of the journal and the commit of the replay.
+    added = [Entry(journal.LATE, key, b"second", number=2), used._replace(payload=b"")]
+    assert History(map(Entry.pack, read + added)).entries[-1] == used

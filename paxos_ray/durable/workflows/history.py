@@ -50,7 +50,8 @@ class History:
     def _add_note(self, note: Entry) -> None:
         key = note.name
         if note.kind == journal.LATE and not note.error:
-            if note.number > self._void.get(key, 0):
+            # The first one stays, since a replay may have used it before the next was noted.
+            if note.number > self._void.get(key, 0) and key not in self.late:
                 self.late[key] = Entry(RESULT, key, note.payload, note.version, number=note.number)
         elif key in self.unfinished and note.number == self.attempts[key]:
             deaths, time_ms = self.unfinished[key]
