@@ -7,10 +7,12 @@ from __future__ import annotations
 import pytest
 
 import paxos_ray
+from paxos_ray.durable.runtime import activations
 from paxos_ray.durable.workflows import journal
 from paxos_ray.durable.workflows.history import History
 from paxos_ray.durable.workflows.journal import Entry
 from paxos_ray.machines.actors import runs
+from tests.durable import outside
 from tests.durable.test_lifetimes import LARGE, TWO_DAYS, ReplicatedShop, has_room, restore  # noqa: F401
 from tests.durable.test_waiting_runs import fill
 from tests.durable.test_workflows import deploy, pytestmark, reaches, start  # noqa: F401
@@ -76,3 +78,25 @@ def test_each_replay_gives_the_method_the_same_late_result():
     # The second attempt ends between the read of the journal and the commit of the replay.
     added = [Entry(journal.LATE, key, b"second", number=2), used._replace(payload=b"")]
     assert History(map(Entry.pack, read + added)).entries[-1] == used
+
+
+def test_late_results_count_towards_the_limit_of_the_journal(island, start, monkeypatch):
+    monkeypatch.setattr(activations, "MAX_JOURNAL_BYTES", LARGE)
+    run = start(f"""
+        def fetch():
+            from tests.durable import outside
+            outside.hold("fetch")
+            return bytes({LARGE})
+        task = asyncio.create_task(step(fetch))
+        while True:
+            await context().receive("cancel")
+            task.cancel()
+    """)
+    outside.wait("fetch")
+    run.signal("cancel")
+    reaches(run, "waiting")
+    outside.release("fetch")
+    island.advance(0)
+    run.signal("cancel")
+    island.advance(0)
+    assert "TooLarge" in (run.status().error or "")

@@ -134,6 +134,7 @@ class Runs:
         if actor.instance is None and run.journal is None:
             if has_mail and not (run.is_retried and self.steps.stopped.hold_retry(actor, run.id)):
                 run.is_retried = False
+                run.noted_bytes = 0
                 actor.begin_wait(Wait.JOURNAL)
                 actor.after_commits(partial(self._read_journal, actor, run, []))
         elif has_mail:
@@ -225,8 +226,10 @@ class Runs:
         self._store.unsent_bytes += ITEM_BYTES + len(packed)
         if then is not None:
             batch.then.append(then)
-        if key in slot.actors:  # so that a replay reads the journal only afterwards
-            slot.actors[key].commit = batch.number
+        if (actor := slot.actors.get(key)) is not None:
+            actor.commit = batch.number  # so that a replay reads the journal only afterwards
+            if actor.run is not None and actor.run.id == attempt.run_id:
+                actor.run.noted_bytes += ITEM_BYTES + len(packed)
 
     def _unload(self, turn: Turn, run: ActiveRun, update: RunUpdate) -> None:
         actor = turn.actor

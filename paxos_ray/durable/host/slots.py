@@ -207,6 +207,7 @@ class ActiveRun:
     is_nested: bool = False
     is_paused: bool = False
     is_retried: bool = False  # and has not been replayed since
+    noted_bytes: int = 0  # of the notes since its journal was read
     journal: RunPage | None = None
     mail: deque[Turn] = field(default_factory=deque)
     events: deque[Event] = field(default_factory=deque)

@@ -241,7 +241,8 @@ class Activations:
                 turn, loaded.instance, loaded.context, reply=NO_RESULT, before=None
             )
             return outcome._replace(run=update)
-        if loaded.size > MAX_JOURNAL_BYTES:
+        assert turn.run is not None
+        if loaded.size + turn.run.noted_bytes > MAX_JOURNAL_BYTES:
             raise TooLarge(
                 f"the journal and the output of the run exceed {MAX_JOURNAL_BYTES >> 20} MiB. Let "
                 "steps return keys of a large_map, or call context().continue_as_new in time"
