@@ -107,7 +107,11 @@ class Run(Identified, Generic[R]):
         """Wait until the run has ended, also while the island is away, and return its result.
         Raises the method's exception, `RunCancelled`, and `TimedOut` after `timeout_s` seconds."""
         limit_s = limit_of(timeout_s)
-        reply = self._reply()
+        is_needed = False
+        if current_step.get() is not None:
+            answer_s = TIMEOUT_S if limit_s is None else max(limit_s, ANSWER_S)
+            is_needed = not self.status(timeout_s=answer_s).has_ended
+        reply = self._reply(is_needed)
         try:
             waited = wait([reply], limit_s)
             if not waited.done:
@@ -117,8 +121,7 @@ class Run(Identified, Generic[R]):
             reply.cancel()
 
     def __await__(self) -> Generator[Any, None, R]:
-        reply = yield from result_of_async(self._reply()).__await__()
-        return self._value(reply)
+        return self._result_async().__await__()
 
     def status(self, *, timeout_s: Duration = TIMEOUT_S) -> RunStatus:
         """Its state, and what it waits for or why it has failed."""
@@ -233,12 +236,21 @@ class Run(Identified, Generic[R]):
     def _identity(self) -> tuple[str, ...]:
         return self._client.island, self.group, self._actor, self.id
 
-    def _reply(self) -> Future[bytes]:
+    async def _result_async(self) -> R:
+        is_needed = False
+        if current_step.get() is not None:  # all steps of its host share this loop
+            query = self.group, "actors.run", (self._actor, self.id, False)
+            response = await self._client.read_async(query)
+            is_needed = not status_of(await response).has_ended
+        return self._value(await result_of_async(self._reply(is_needed)))
+
+    def _reply(self, is_needed: bool) -> Future[bytes]:
+        """Its actor `is_needed` if a step waits for this run, and that has not ended."""
         refuse_nested_call(self._client.island)
         wait_of_step = Response[None]()  # lets the hosts find a cycle that this wait is part of
-        step = current_step.get()
-        if step is not None and not self.status().has_ended:
-            step.note_call(self._client.island, ActorName(self.group, self._actor), wait_of_step)
+        if is_needed:
+            target = ActorName(self.group, self._actor)
+            current_step.get().note_call(self._client.island, target, wait_of_step)
         reply = _submit(self, reply_of(self._client, self.group, self._actor, self.id))
         wait_of_step.when_done(reply.cancel)
         reply.add_done_callback(lambda _: wait_of_step.set_result(None))
