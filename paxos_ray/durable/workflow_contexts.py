@@ -128,6 +128,7 @@ class RunContext(_ContextOfRun):
         journal. The run keeps its id, its output and its unread signals, and occupies its actor
         throughout. Its unfinished steps are cancelled. Of the runs that it has started, it keeps
         those from expiring whose handles are in these arguments, or in the actor's attributes.
+        Those in a durable collection do not count.
 
         It raises an exception that `except Exception` does not catch, so `finally` blocks run. If
         more than 8 MiB of signals are unread then, the run fails with `TooLarge`. Raises
