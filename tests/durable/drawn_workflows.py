@@ -235,7 +235,6 @@ def check(seed: int) -> None:
     island = testing.island(reload=random.random() < 0.2, replay=random.random() < 0.3)
     with island, warnings.catch_warnings():
         warnings.simplefilter("ignore", testing.UnheardError)
-        warnings.filterwarnings("ignore", "coroutine .* was never awaited")  # in a killed host
         trial = Trial(name, random, island)
         ledgers[name] = trial.ledger
         try:

@@ -2,6 +2,8 @@
 
 from __future__ import annotations
 
+import inspect
+
 import pytest
 
 import paxos_ray
@@ -353,3 +355,27 @@ def test_the_threads_of_stopped_coroutines_do_not_hold_up_other_steps(island, st
     until(lambda: outside.notes)
     assert outside.notes == ["give up"]
     assert run.result(SOON_S) == "give up"
+
+
+def test_a_killed_host_closes_the_coroutine_that_a_step_returns_afterwards(island, start):
+    run = start(
+        """
+        async def pay():
+            return note("pay")
+        def prepare():
+            from tests.durable import outside
+            coroutine = pay()
+            outside.notes.append(coroutine)
+            outside.hold("prepare")
+            return coroutine
+        await step(asyncio.sleep, 0)  # so that the host has an event loop, which ends with it
+        return await step(prepare)
+    """
+    )
+    outside.wait("prepare")
+    island.kill_hosts()
+    until(lambda: len(outside.notes) == 2)
+    coroutines = list(outside.notes)
+    outside.release("prepare")
+    assert run.result(SOON_S) == "pay"
+    until(lambda: {*map(inspect.getcoroutinestate, coroutines)} == {inspect.CORO_CLOSED})

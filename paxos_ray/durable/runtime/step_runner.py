@@ -73,6 +73,7 @@ class StepRunner:
         self._report = report
         self._no_collections = runner.states.new_collections()
         self._loop: asyncio.AbstractEventLoop | None = None
+        self._is_closed = False
         self._lock = threading.Lock()
 
     def run(self, attempt: Attempt) -> Entry | None:
@@ -88,16 +89,17 @@ class StepRunner:
 
     def close(self) -> None:
         """End the event loop, with its steps."""
-        if self._loop is not None:
-            self._loop.call_soon_threadsafe(self._loop.stop)
+        with self._lock:
+            self._is_closed = True
+            if self._loop is not None:
+                self._loop.call_soon_threadsafe(self._loop.stop)
 
     def _run(self, attempt: Attempt) -> Entry | None:
         self._enter(attempt)
         try:
             result = _call(attempt.step.call)
             if inspect.isawaitable(result) and not isinstance(result, Run):
-                loop = self._shared_loop()
-                loop.call_soon_threadsafe(lambda: loop.create_task(self._await(attempt, result)))
+                self._pass_to_loop(attempt, result)
                 return None
         except BaseException as error:  # noqa: BLE001 - the method gets it, whatever it is
             return self._failure(attempt, error)
@@ -118,6 +120,21 @@ class StepRunner:
         current_collections.set(self._no_collections)
         # Programs change this one in place, and a replay would miss such a change by a step.
         decimal.setcontext(decimal.getcontext().copy())
+
+    def _pass_to_loop(self, attempt: Attempt, awaitable: Any) -> None:
+        def close_coroutine(_: object = None) -> None:
+            """Python warns of one that never begins, as when the host ends first."""
+            if inspect.iscoroutine(awaitable):
+                awaitable.close()
+
+        def begin() -> None:
+            asyncio.create_task(self._await(attempt, awaitable)).add_done_callback(close_coroutine)
+
+        with self._lock:
+            if not self._is_closed:
+                self._shared_loop().call_soon_threadsafe(begin)
+                return
+        close_coroutine()
 
     async def _await(self, attempt: Attempt, awaitable: Any) -> None:
         task: Any = asyncio.current_task()
@@ -189,13 +206,13 @@ class StepRunner:
         return entry
 
     def _shared_loop(self) -> asyncio.AbstractEventLoop:
-        with self._lock:
-            if self._loop is None:
-                self._loop = new_loop()
-                self._loop.set_default_executor(_Threads(MAX_STEP_THREADS, "asyncio"))
-                name = "paxos_ray steps"
-                threading.Thread(target=_serve, args=[self._loop], name=name, daemon=True).start()
-            return self._loop
+        """Call it with the lock."""
+        if self._loop is None:
+            self._loop = new_loop()
+            self._loop.set_default_executor(_Threads(MAX_STEP_THREADS, "asyncio"))
+            name = "paxos_ray steps"
+            threading.Thread(target=_serve, args=[self._loop], name=name, daemon=True).start()
+        return self._loop
 
 
 def _call(call: Any) -> Any:
