@@ -62,6 +62,6 @@ def end_test() -> None:
     so their notes and events are ignored from now on: the next test would take them for its own."""
     with _lock:
         for thread in threading.enumerate():
-            if thread.name in ("paxos_ray turn", "paxos_ray steps"):
+            if thread.name.startswith(("paxos_ray turn", "paxos_ray steps", "asyncio_")):
                 _ignored_threads.add(thread)
         reset()
