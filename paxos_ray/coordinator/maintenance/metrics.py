@@ -89,7 +89,9 @@ METRICS = {
     ),
     "actor_timers": Metric(("group",), "timers and delayed messages"),
     "actor_stalled": Metric(
-        ("group",), "1 if waiting work has not moved for 30 s, or a host is silent"
+        ("group",),
+        "1 if waiting work has not moved for 30 s, a step takes unusually long, or a host is "
+        "silent",
     ),
     "actor_turns_running": Metric(("group",), "methods that run now"),
     "actor_longest_turn_seconds": Metric(
