@@ -27,7 +27,7 @@ go."""
 RESULT_GONE: Final = b"the result of this call is not stored any more"
 """In place of the digest of a call, which is shorter."""
 
-_MARK: Final = "\0step "
+_MARK: Final = "\0 step "
 _SUFFIX_LENGTH: Final = len(_MARK) + RUN_HOLDER_LENGTH + TAG_LENGTH
 
 
