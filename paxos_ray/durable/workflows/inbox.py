@@ -4,6 +4,7 @@ accounted for".
 `asyncio.wait` leaves a task behind when its time is up. If that task is in `receive`, it would take
 the next signal, and nobody would look at it. From version 2 of journals on, a signal avoids such a
 task where it can. If it cannot, the signal counts as unread until somebody looks at the task.
+So does a signal in a task that the method only polls.
 """
 
 from __future__ import annotations
@@ -83,9 +84,11 @@ class Inbox:
                 return
             name, receiver = found
             signal = self._pop(name)
+            task = receiver.task
+            if receiver.is_whole_task:
+                task.leave_unless_awaited()
             receiver.future.set_result(signal)
             self._loop.run()
-            task = receiver.task
             if task.is_left and task.has_returned(any_value=receiver.is_whole_task):
                 self._in_left_tasks.append((task, signal))
             else:

@@ -38,8 +38,8 @@ class Timer(NamedTuple):
 
 
 class RunTask(asyncio.Task[Any]):
-    """A task that `is_left` was given up by a wait, such as `asyncio.wait`. Since then, nothing has
-    waited for it, or has seen that it is done."""
+    """A task that `is_left` was given up by a wait, such as `asyncio.wait`, or got a signal while
+    nothing waited for it. Since then, nothing has waited for it, or has seen that it is done."""
 
     def __init__(self, number: int, coroutine: Any, **options: Any) -> None:
         self._number = number
@@ -66,8 +66,12 @@ class RunTask(asyncio.Task[Any]):
     def remove_done_callback(self, callback: Any, /) -> int:
         removed = super().remove_done_callback(callback)
         self._waits -= removed
-        self.is_left = self._waits == 1 and not super().done()  # the loop's own callback remains
+        self.leave_unless_awaited()
         return removed
+
+    def leave_unless_awaited(self) -> None:
+        """Count it as left if it is not done, and nothing waits for it."""
+        self.is_left = self._waits == 1 and not super().done()  # the loop's own callback remains
 
     def cancel(self, msg: Any = None) -> bool:
         loop: Any = self.get_loop()
