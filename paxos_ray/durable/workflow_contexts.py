@@ -127,7 +127,8 @@ class RunContext(_ContextOfRun):
         """End the method as if it had returned, and call it again with these arguments and an empty
         journal. The run keeps its id, its output and its unread signals, and occupies its actor
         throughout. Its unfinished steps are cancelled. Of the runs that it has started, it keeps
-        those from expiring whose handles are in these arguments, or in the actor's attributes.
+        those from expiring whose handles are in these arguments, or in the actor's attributes
+        outside of its collections.
 
         It raises an exception that `except Exception` does not catch, so `finally` blocks run. If
         more than 8 MiB of signals are unread then, the run fails with `TooLarge`. Raises
