@@ -353,6 +353,7 @@ class Execution:
 
     def _take_signal(self, entry: Entry, now_ms: int) -> None:
         """After the method's end, it is still recorded: as unread, or for a retry."""
+        entry = entry._replace(time_ms=max(now_ms, self.loop.now_ms))  # a continuation copies it
         if self.has_ended:
             entry = entry._replace(is_batched=True)
         else:

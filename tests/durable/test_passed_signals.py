@@ -1,6 +1,8 @@
-"""A signal in a task that nobody waits for is unread until the method looks at that task."""
+"""Which signals a continuation gets, and how its history shows them."""
 
 from __future__ import annotations
+
+from datetime import timedelta
 
 import pytest
 
@@ -9,6 +11,8 @@ from tests.durable.test_workflows import deploy, start  # noqa: F401 - fixtures
 from tests.support.soon import SOON_S
 
 # ruff: noqa: F811 - the fixtures
+
+SECOND = timedelta(seconds=1)
 
 
 @pytest.mark.parametrize(
@@ -36,3 +40,16 @@ def test_a_task_group_takes_the_signals_that_it_waits_for(start):
     run.signal("go")
     run.result(SOON_S)
     assert run.status().unread_signals == 0
+
+
+def test_a_signal_that_is_passed_on_keeps_its_time(island, start):
+    run = start("""
+        if x: return await context().receive("item")
+        await asyncio.sleep(60)
+        context().continue_as_new(True)
+    """)
+    run.signal("item")
+    island.advance(60_000)
+    run.result(SOON_S)
+    times = {each.kind: each.time for each in run.history().events}
+    assert run.status().created - SECOND <= times["signal"] < times["start"]
