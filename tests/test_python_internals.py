@@ -171,6 +171,26 @@ def test_a_task_is_left_from_the_end_of_a_wait_until_it_is_seen(is_seen_by: Any)
     assert run(main()) == [False, True, True, False]
 
 
+def test_a_result_is_seen_only_when_gather_or_as_completed_hands_it_on() -> None:
+    async def leave() -> None:
+        task: Any = asyncio.current_task()
+        task.leave_until_seen()
+
+    async def main() -> list[list[bool]]:
+        tasks: Any = [asyncio.create_task(leave()) for _ in range(2)]
+        gathered = asyncio.gather(tasks[0], asyncio.sleep(2))
+        completed = next(iter(asyncio.as_completed([tasks[1]])))
+        async with asyncio.TaskGroup() as group:
+            tasks.append(group.create_task(leave()))
+        await asyncio.sleep(1)
+        before = [task.is_left for task in tasks]
+        await gathered
+        await completed
+        return [before, [task.is_left for task in tasks]]
+
+    assert run(main()) == [[True, True, False], [False, False, False]]
+
+
 def test_a_task_that_is_awaited_or_has_ended_a_wait_is_not_left() -> None:
     async def await_task(task: Any) -> None:
         await task

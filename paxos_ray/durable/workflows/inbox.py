@@ -4,7 +4,7 @@ accounted for".
 `asyncio.wait` leaves a task behind when its time is up. If that task is in `receive`, it would take
 the next signal, and nobody would look at it. From version 2 of journals on, a signal avoids such a
 task where it can. If it cannot, the signal counts as unread until somebody looks at the task.
-So does a signal in a task that the method only polls.
+So does a signal in any task that does nothing but `receive`, as those of `gather` do.
 """
 
 from __future__ import annotations
@@ -62,11 +62,11 @@ class Inbox:
 
     def count_unread(self) -> int:
         """The length of `unread`."""
-        return sum(map(len, self._arrived.values())) + len(self._in_left_tasks)
+        return sum(map(len, self._arrived.values())) + len(self._unseen())
 
     def unread(self) -> list[Entry]:
         """The signals that the method has not taken, in their order."""
-        signals = [signal for _, signal in self._in_left_tasks]
+        signals = self._unseen()
         for arrived in self._arrived.values():
             signals += arrived
         return [signal.entry for signal in sorted(signals)]
@@ -86,7 +86,7 @@ class Inbox:
             signal = self._pop(name)
             task = receiver.task
             if receiver.is_whole_task:
-                task.leave_unless_awaited()
+                task.leave_until_seen()
             receiver.future.set_result(signal)
             self._loop.run()
             if task.is_left and task.has_returned(any_value=receiver.is_whole_task):
@@ -110,9 +110,14 @@ class Inbox:
         """Wait for the next signal of this name."""
         for earlier in self._receivers.get(name, ()):
             earlier.is_replaced = earlier.is_whole_task and earlier.task.is_left
-        if name in self._arrived:
-            return self.take(name)
         task: Any = asyncio.current_task()
+        if name in self._arrived:
+            if not is_whole_task:
+                return self.take(name)
+            signal = self._pop(name)
+            task.leave_until_seen()
+            self._in_left_tasks.append((task, signal))
+            return signal.entry
         receiver = _Receiver(task, self._loop.create_future(), self._loop.now_ms, is_whole_task)
         receivers = self._receivers.setdefault(name, [])
         receivers.append(receiver)
@@ -133,6 +138,9 @@ class Inbox:
         signal = self._pop(name)
         self._taken.append(signal.number)
         return signal.entry
+
+    def _unseen(self) -> list[Signal]:
+        return [signal for task, signal in self._in_left_tasks if task.is_left]
 
     def _pop(self, name: str) -> Signal:
         signal = self._arrived[name].popleft()

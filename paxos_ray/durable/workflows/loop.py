@@ -38,12 +38,13 @@ class Timer(NamedTuple):
 
 
 class RunTask(asyncio.Task[Any]):
-    """A task that `is_left` was given up by a wait, such as `asyncio.wait`, or got a signal while
-    nothing waited for it. Since then, nothing has waited for it, or has seen that it is done."""
+    """A task that `is_left` was given up by a wait, such as `asyncio.wait`, or has a signal as
+    its result. Since then, nothing has begun to wait for it, or has seen that it is done."""
 
     def __init__(self, number: int, coroutine: Any, **options: Any) -> None:
         self._number = number
         self._waits = 0
+        self._is_in_group = False
         self.is_left = False
         super().__init__(coroutine, **options)
 
@@ -58,20 +59,22 @@ class RunTask(asyncio.Task[Any]):
         self._waits += 1
         self.is_left = False
         super().add_done_callback(callback, **options)
+        owner = getattr(callback, "__self__", None)
+        self._is_in_group |= isinstance(owner, asyncio.TaskGroup)
         # anyio asks the loop for nothing, but ties a thread to a task before it gives it any work.
         # The callback stays, since it ends that thread.
-        if isinstance(getattr(callback, "__self__", None), Thread):
+        if isinstance(owner, Thread):
             raise not_a_step("used a thread")
 
     def remove_done_callback(self, callback: Any, /) -> int:
         removed = super().remove_done_callback(callback)
         self._waits -= removed
-        self.leave_unless_awaited()
+        self.is_left = self._waits == 1 and not super().done()  # the loop's own callback remains
         return removed
 
-    def leave_unless_awaited(self) -> None:
-        """Count it as left if it is not done, and nothing waits for it."""
-        self.is_left = self._waits == 1 and not super().done()  # the loop's own callback remains
+    def leave_until_seen(self) -> None:
+        """It is about to return a signal. A task group waits for that, but never looks at it."""
+        self.is_left = not self._is_in_group
 
     def cancel(self, msg: Any = None) -> bool:
         loop: Any = self.get_loop()
