@@ -159,6 +159,12 @@ def test_hosts_of_both_releases_find_the_private_names_in_items_and_replies(name
     assert evaluate(BEFORE_THE_MOVE_OF_DURABLE, released, f"argument is {name}", present)
 
 
+def test_a_host_of_the_last_release_loads_the_step_of_a_new_class() -> None:
+    step = paxos_ray.step.options(attempts=3)
+    assert evaluate(BEFORE_THE_MOVE_OF_DURABLE, "", "argument._options.attempts", step) == 3
+    assert pickle.loads(pickle.dumps(step.options(grace_s=1)))._options.grace_s == 1
+
+
 @pytest.mark.parametrize("workflow", [USER_WORKFLOW, STORED_JOBS], ids=["contexts", "jobs"])
 def test_a_workflow_has_the_fingerprint_that_it_had(workflow: str) -> None:
     """Otherwise deploying an unchanged class would replace its hosts."""

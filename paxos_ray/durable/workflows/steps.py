@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import asyncio
+import copyreg
 import heapq
 from collections.abc import Callable, Iterator
 from contextvars import Context
@@ -10,7 +11,7 @@ from dataclasses import dataclass, field
 from functools import partial
 from itertools import count
 from math import inf
-from typing import Any, Final, NamedTuple
+from typing import Any, Final, NamedTuple, SupportsIndex
 from zlib import crc32
 
 from paxos_ray.durable.workflows.first_arguments import FirstArguments
@@ -49,6 +50,12 @@ class StepOptions(NamedTuple):
     key: str | None = None
     idempotency_keys: bool = True
     grace_s: float = 30.0
+
+    def __reduce_ex__(self, protocol: SupportsIndex) -> tuple[Any, ...]:
+        """Deployed classes contain it. Without a `grace_s`, they keep the fingerprints that they
+        had in release 0.9.0, whose hosts can load them."""
+        fields = self[:-1] if self.grace_s == self._field_defaults["grace_s"] else self
+        return copyreg.__newobj__, (StepOptions, *fields)  # type: ignore[attr-defined]
 
 
 @dataclass(slots=True, eq=False)
