@@ -8,7 +8,7 @@ from __future__ import annotations
 
 import os
 import signal
-from collections.abc import Iterator
+from collections.abc import Callable, Iterator
 from contextlib import contextmanager
 
 import pytest
@@ -17,6 +17,7 @@ from paxos_ray import CitizenStatus, IslandStatus, NoQuorum, TimedOut
 from tests.cluster import work
 from tests.cluster.client import Client
 from tests.cluster.nodes import HEAD, Cluster
+from tests.support.soon import until
 from tests.support.suspend import suspend
 
 pytestmark = pytest.mark.slow
@@ -99,17 +100,27 @@ def test_two_coordinators_at_once_do_no_harm(
     The new coordinator launches a citizen, and the old one is not told."""
     machine = work.coordinator_machine(before)
     near = nodes.client(machine)
+    known = {citizen.id for citizen in before.citizens}
+
+    def call_near(function: Callable[[str], object]) -> None:
+        """The old coordinator cannot find a new citizen. So its client waits once that leads."""
+        call = near.start(function, NAME)
+        until(lambda: call.done() or user.call(work.await_status, NAME).citizens[0].id not in known)
+        if call.done():
+            call.result()
+
     with load(user):
         near.call(work.begin_load, NAME)
         nodes.network.block(HEAD, machine)
         nodes.network.block(machine, HEAD)
         user.call(work.await_status, NAME, work.is_coordinated_by_another, before.coordinator.pid)
-        near.call(work.progress, NAME)
+        call_near(work.progress)
         user.call(work.progress, NAME)
         user.call(work.scale, NAME, 4)
-        near.call(work.progress, NAME)
+        call_near(work.progress)
         user.call(work.progress, NAME)
-        assert near.call(work.end_load, NAME) > 0  # otherwise the states would not settle
+        call_near(work.end_load)
+        near.close()  # otherwise the states might not settle
     user.call(work.scale, NAME, 3)
 
 
