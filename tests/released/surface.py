@@ -289,6 +289,8 @@ def plain(value: Any) -> Any:
     type."""
     if value is None or type(value) in (bool, int, float, str):
         return value
+    if isinstance(value, float):  # a subclass serves wherever the number did
+        return float(value)
     if isinstance(value, list | tuple | set | frozenset):
         each = [plain(part) for part in value]
         return sorted(each, key=str) if isinstance(value, set | frozenset) else each
