@@ -93,3 +93,13 @@ def test_what_is_unusual_depends_on_earlier_results():
     assert times.is_unusual("charge", 51)
     times.add("train", 1_000)
     assert not times.is_unusual("train", 10_000)
+
+
+def test_a_host_forgets_the_times_of_the_steps_that_it_has_not_seen_for_longest():
+    """A step's key is its name, so a program can have any number of names."""
+    times = step_times.StepTimes()
+    for number in range(step_times.MAX_NAMES + 1):
+        times.add("usual", 1.0)
+        times.add(f"file {number}", 1.0)
+    assert len(times._results) == step_times.MAX_NAMES
+    assert times.is_unusual("usual", 11.0)

@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+from collections import OrderedDict
 from dataclasses import dataclass
 from typing import Final
 
@@ -11,6 +12,9 @@ FACTOR: Final = 10
 MIN_RESULTS: Final = 10
 UNKNOWN_S: Final = 3_600.0
 """Until a step has succeeded this often, no attempt below this time is unusual."""
+
+MAX_NAMES: Final = 10_000
+"""The most names that are remembered. A step's key is its name, and keys may all differ."""
 
 
 @dataclass(slots=True)
@@ -23,11 +27,14 @@ class StepTimes:
     """Knows the steps by their names."""
 
     def __init__(self) -> None:
-        self._results: dict[str, _Results] = {}
+        self._results: OrderedDict[str, _Results] = OrderedDict()  # the latest last
 
     def add(self, name: str, time_s: float) -> None:
         """An attempt has succeeded after this time."""
         results = self._results.setdefault(name, _Results())
+        self._results.move_to_end(name)
+        if len(self._results) > MAX_NAMES:
+            self._results.popitem(last=False)
         results.count += 1
         results.longest_s = max(results.longest_s, time_s)
 
