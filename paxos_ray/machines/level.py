@@ -21,6 +21,7 @@ that needs the new level is refused at its caller, with `UpgradeNeeded`.
 | 12 | 0.9.0 | durable actors have collections and workflows; an island can have a quota; `context` takes a kind |
 | 13 | 0.9.0 | deleting a run returns the length of its journal; hosts can restart steps |
 | 14 | 0.10.0 | runs have journals of version 2; they keep late outcomes and unread signals, can continue as new, and can be retried from a step |
+| 15 | 0.11.0 | steps can be detached, and have checkpoints; runs have large values |
 """  # noqa: E501 - a table
 
 from __future__ import annotations
@@ -30,7 +31,7 @@ from typing import Final, final
 FIRST: Final = 1
 """The level of an island that was never raised, and of a citizen that reports no level."""
 
-LEVEL: Final = 14
+LEVEL: Final = 15
 """The highest level that this release knows."""
 
 
@@ -152,6 +153,11 @@ class Feature:
     """Hosts begin journals of version 2. The store keeps the late outcomes and the unread signals
     of a run, lets it continue as new, and retries it from a step. Runs hold their idempotency keys
     and their children. The failed runs of a periodic timer are limited."""
+
+    LONG_STEPS: Final = 15
+    """The store keeps the checkpoints of steps, and the attempts of detached steps."""
+    RUN_VALUES: Final = 15
+    """Runs refer to large values."""
 
 
 # Earlier releases have these names here.

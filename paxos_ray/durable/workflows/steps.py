@@ -5,7 +5,7 @@ from __future__ import annotations
 import asyncio
 import copyreg
 import heapq
-from collections.abc import Callable, Iterator
+from collections.abc import Callable, Iterator, Mapping
 from contextvars import Context
 from dataclasses import dataclass, field
 from functools import partial
@@ -26,6 +26,7 @@ MAX_LOSSES: Final = 10
 """A step is given up when this many hosts in a row have died while it ran."""
 
 _PROMPT_LOSSES: Final = 3  # from then on it waits, so that the steps beside it can finish
+_FIRST_OPTIONS: Final = 6  # the number of options in release 0.9.0
 
 
 class Target(NamedTuple):
@@ -50,11 +51,19 @@ class StepOptions(NamedTuple):
     key: str | None = None
     idempotency_keys: bool = True
     grace_s: float = 30.0
+    retry_on: Any = None
+    by_reference: bool = False
+    silence_s: float = inf
+    detached: bool = False
+    ray_options: Mapping[str, Any] | None = None
 
     def __reduce_ex__(self, protocol: SupportsIndex) -> tuple[Any, ...]:
-        """Deployed classes contain it. Without a `grace_s`, they keep the fingerprints that they
-        had in release 0.9.0, whose hosts can load them."""
-        fields = self[:-1] if self.grace_s == self._field_defaults["grace_s"] else self
+        """Deployed classes contain it. Unless they use later options, they keep the fingerprints
+        that they had in earlier releases, whose hosts can load them."""
+        fields = list(self)
+        defaults = StepOptions()
+        while len(fields) > _FIRST_OPTIONS and fields[-1] == defaults[len(fields) - 1]:
+            fields.pop()
         return copyreg.__newobj__, (StepOptions, *fields)  # type: ignore[attr-defined]
 
 
