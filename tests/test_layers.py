@@ -44,7 +44,7 @@ DURABLE = (
     *("protocol", "values", "effects", "invocation", "deployment_fields", "transient"),
     *("activity", "status", "inspection", "stored_items"),
     # the caller's side of the protocol
-    *("port", "run_waiting", "pending_calls", "caller", "context_base"),
+    *("port", "run_waiting", "pending_calls", "caller", "context_base", "step_processes"),
     *("collections", "code", "states", "workflows", "host"),
     # what programs use
     *("handles", "typed_methods", "actors", "viewer", "deploy", "island_actors"),

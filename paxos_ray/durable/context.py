@@ -120,6 +120,8 @@ class ActorContext(CallingContext):
                 raise AttributeError(
                     f"{name!r} is for methods that are marked with @paxos_ray.workflow"
                 )
+            if name in ("checkpoint", "last_checkpoint"):
+                raise AttributeError(f"{name!r} is for the steps of a workflow")
             raise AttributeError(
                 f"the context of a durable actor has no {name!r}. Unlike those of a replicated "
                 "class, its methods publish no events, and use random numbers and uuid4 directly"

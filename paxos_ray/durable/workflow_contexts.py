@@ -3,11 +3,13 @@
 from __future__ import annotations
 
 import asyncio
+import pickle
+import threading
 from collections.abc import Callable
 from datetime import datetime
 from hashlib import blake2b
 from random import Random
-from typing import TYPE_CHECKING, Any, Final, NoReturn
+from typing import TYPE_CHECKING, Any, Final, NoReturn, Protocol
 from uuid import UUID
 
 from paxos_ray.client.home import AtHome
@@ -17,9 +19,16 @@ from paxos_ray.durable.effects import Outgoing
 from paxos_ray.durable.inspection import time_of
 from paxos_ray.durable.invocation import Invocation
 from paxos_ray.durable.protocol import ActorName, Origin
+from paxos_ray.durable.states.actor_class import ActorClass
 from paxos_ray.durable.values import pack_arguments
 from paxos_ray.durable.workflows.execution import ContinueAsNew, Execution
-from paxos_ray.durable.workflows.journal import EMITTED, MAX_JOURNAL_BYTES
+from paxos_ray.durable.workflows.journal import (
+    CHECKPOINT,
+    EMITTED,
+    MAX_JOURNAL_BYTES,
+    OUTPUT,
+    Entry,
+)
 from paxos_ray.durable.workflows.run import noting_runs
 from paxos_ray.durable.workflows.step_identity import digest_of
 from paxos_ray.durable.workflows.steps import Attempt
@@ -37,16 +46,27 @@ from paxos_ray.machines.errors import (
     format_error,
     island_full,
 )
+from paxos_ray.machines.level import Feature
 from paxos_ray.machines.operations import unqualified, without_key
 from paxos_ray.machines.pickling.annotations import signature_of
 from paxos_ray.machines.standard.backlog import OVER_QUOTA
 from paxos_ray.machines.values.checks import text
 from paxos_ray.released_names import keep_names
+from paxos_ray.wire.errors import UpgradeNeeded
 
 MAX_KEYS: Final = 10_000
 """The most idempotency keys of one attempt at a step. All calls of an island share their room."""
 
+MAX_CHECKPOINT_BYTES: Final = 1 << 20
+
 _KEY_TTL_MS: Final = 24 * DEFAULT_TTL_MS
+_CHECK_INTERVAL_S: Final = 0.05
+
+
+class StepGroup(ActorGroup, Protocol):
+    """What the context of a step needs from its host or its process."""
+
+    code: ActorClass
 
 
 class _ContextOfRun(ActorContext):
@@ -181,20 +201,24 @@ class StepContext(_ContextOfRun):
     """The context of a step. Its `call_id` is the same in all attempts, and after a crash. It has
     no timers, and its messages leave at once."""
 
-    __slots__ = ("_attempt", "_emit")
+    __slots__ = ("_attempt", "_checkpoint", "_report", "_saving")
+
+    _group: StepGroup
 
     def __init__(
         self,
-        group: ActorGroup,
+        group: StepGroup,
         invocation: Invocation,
         run_id: str,
         attempt: Attempt,
-        emit: Callable[[Attempt, bytes], None],
+        report: Callable[[Attempt, Entry], None],
     ) -> None:
         super().__init__(group, invocation)
         self._attempt = attempt
-        self._emit = emit
-        self._holds = bool(attempt.step.seed)
+        self._report = report
+        self._checkpoint: bytes | None = None  # None until it is read or saved
+        self._saving = threading.Lock()
+        self._holds = attempt.step.holds
         self.closed = "a step is not part of a turn. Do that in the workflow's method"
         self.run_id = run_id
         """The id of the step's run."""
@@ -222,17 +246,77 @@ class StepContext(_ContextOfRun):
 
     def emit(self, value: Any) -> None:
         """Add a copy of a value to the run's output. If the step runs again, followers are told
-        that this is void. Raises `TurnCancelled` if the step `is_cancelled`; `InvalidArguments`,
-        `TooLarge`, `IslandFull`."""
-        if self.is_cancelled:
-            raise TurnCancelled(f"the step {self._attempt.method} has ended or was cancelled")
+        that this is void, unless the step has a checkpoint. Raises `TurnCancelled` if the step
+        `is_cancelled`; `InvalidArguments`, `TooLarge`, `IslandFull`."""
+        self._check_wanted()
         if OVER_QUOTA in self._group.full():
             raise island_full()
         payload = self._group.pack_arguments("emit", (value,))
         self._bytes += ITEM_BYTES + len(payload)
         if self._bytes > MAX_JOURNAL_BYTES:
             raise TooLarge(f"a run can emit {MAX_JOURNAL_BYTES >> 20} MiB")
-        self._emit(self._attempt, payload)
+        self._report(self._attempt, Entry(OUTPUT, payload=payload))
+
+    @property
+    def last_checkpoint(self) -> Any:
+        """A copy of the value of the step's last `checkpoint`, in this attempt or an earlier one;
+        None if there is none."""
+        attempt = self._attempt
+        if self._checkpoint is None:
+            has_none = attempt.number == 1 or self._group.level() < Feature.LONG_STEPS
+            self._checkpoint = b"" if has_none else self._read_checkpoint()
+        if not self._checkpoint:
+            return None
+        return self._group.code.load_value(*pickle.loads(self._checkpoint))
+
+    def checkpoint(self, value: Any) -> None:
+        """Save how far the step is, for the `last_checkpoint` of its later attempts. The value
+        replaces the former one, and can have 1 MiB when pickled. When this returns, the value and
+        the step's earlier output are durable.
+
+        It blocks for one commit, and through an outage. In a coroutine step that is not detached,
+        call it with `asyncio.to_thread`. A checkpoint stays until the step has completed, so a
+        retry of a failed run goes on from it.
+
+        Raises `TurnCancelled` if the step `is_cancelled`; `InvalidArguments`, `TooLarge`,
+        `UpgradeNeeded`."""
+        packed = self._pack_checkpoint(value)
+        is_saved = threading.Event()
+        with self._saving:
+            self._check_wanted()
+            self._attempt.on_saved = is_saved.set
+            self._report(self._attempt, Entry(CHECKPOINT, payload=packed))
+            while not is_saved.wait(_CHECK_INTERVAL_S):
+                self._check_wanted()
+            self._checkpoint = packed
+
+    def _pack_checkpoint(self, value: Any) -> bytes:
+        if self._group.level() < Feature.LONG_STEPS:
+            raise UpgradeNeeded("a checkpoint needs a newer paxos_ray: renew the island")
+        code = self._group.code
+        try:
+            payload = code.pack_value(value)
+        except Exception as error:
+            why = f"the checkpoint cannot be pickled: {format_error(error)}"
+            raise InvalidArguments(why) from error
+        if len(payload) > MAX_CHECKPOINT_BYTES:
+            raise TooLarge(
+                f"the checkpoint has {len(payload):,} bytes, and the limit is "
+                f"{MAX_CHECKPOINT_BYTES:,}. Save the data in a file or a large_map, and its "
+                "name as the checkpoint"
+            )
+        return pickle.dumps((payload, code.generation), 5)
+
+    def _read_checkpoint(self) -> bytes:
+        step = self._invocation.actor_key, self.run_id, self._attempt.step.tag
+        query = self._group.name, "actors.last_checkpoint", step
+        client = self._group.island._client  # noqa: SLF001 - of this package
+        packed: bytes = client.read(query).result()
+        return packed
+
+    def _check_wanted(self) -> None:
+        if self.is_cancelled:
+            raise TurnCancelled(f"the step {self._attempt.method} has ended or was cancelled")
 
     def keeps_waiting(self) -> bool:
         """For responses: whether to wait through an outage. A stopped attempt does so for its
@@ -257,7 +341,8 @@ class StepContext(_ContextOfRun):
                 f"a step can make {MAX_KEYS:,} calls that get idempotency keys: use several steps, "
                 "or step.options(idempotency_keys=False)"
             )
-        holder = self.holder_on(self._group.island.name) + self._attempt.step.tag
+        holder = self.holder_on(self._group.island.name)
+        holder += holder and self._attempt.step.tag
         return IdempotencyKey(
             with_holder(self.id_for(call), holder), _KEY_TTL_MS, self._attempt.keys
         )

@@ -105,6 +105,7 @@ class Host:
         from paxos_ray.durable.runtime.misuse import exit_actor
         from paxos_ray.durable.runtime.service import HostService
         from paxos_ray.durable.runtime.turn_loop import use_asyncios_loops
+        from paxos_ray.hosting.step_actor import RayStepProcesses
         from paxos_ray.retry import spawn
         from paxos_ray.system import raise_file_limit
         from paxos_ray.transport.ray_internals import replace_exit_actor
@@ -117,8 +118,9 @@ class Host:
         raise_file_limit()  # a thousand methods may have connections
         client = await in_thread(connect, island, self._credentials)
         deployment = await ask_island(client, (name, "actors.deployment", ([],)), is_query=True)
+        processes = RayStepProcesses(island, self._credentials, settings.relay_cpus)
         try:
-            self._service = await in_thread(HostService, client, name, id, deployment)
+            self._service = await in_thread(HostService, client, name, id, deployment, processes)
         except InvalidClass as error:
             return None, str(error)
         gc.freeze()  # modules and deployed code stay in use

@@ -25,7 +25,7 @@ from paxos_ray.transport.ray_calls import call_ray, find_named, names
 from paxos_ray.transport.ray_internals import actor_id
 from paxos_ray.wire.errors import NotAdmitted, TimedOut
 from paxos_ray.wire.reports import Holdings, Progress
-from paxos_ray.wire.settings import CITIZEN, COORDINATOR, DEPUTY, RECOVERY, STARTER
+from paxos_ray.wire.settings import CITIZEN, COORDINATOR, DEPUTY, HOST, RECOVERY, STARTER
 from paxos_ray.wire.signing import Credentials
 
 log = logging.getLogger("paxos_ray")
@@ -175,7 +175,7 @@ def kill_actors(
         if deadline.expired:
             raise TimedOut(f"island {island!r}: these actors are still running: {left}")
         # These create other actors, which the next round must find.
-        await_exit([actors[name] for name in own if name.startswith((COORDINATOR, STARTER))])
+        await_exit([actors[name] for name in own if name.startswith((COORDINATOR, STARTER, HOST))])
         time.sleep(_POLL_INTERVAL_S)
 
 

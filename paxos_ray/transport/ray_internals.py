@@ -136,11 +136,12 @@ _GCS_TIMEOUT_S = 30
 
 class ActorRecord(NamedTuple):
     """The `resources` that an actor asks for, its `node`, and the `address` of its process's gRPC
-    port, once it has a process."""
+    port, once it has a process. It `is_unsubmitted` until its creator has asked for that."""
 
     resources: Resources
     node: str
     address: RayAddress | None
+    is_unsubmitted: bool = False
 
 
 class ResourceUsage(NamedTuple):
@@ -162,7 +163,9 @@ async def actor_record(handle: Any) -> ActorRecord:
     found = await _gcs_client().async_get_all_actor_info(actor_id=id, timeout=_GCS_TIMEOUT_S)
     place = found[id].address
     address = (place.ip_address, place.port) if place.port else None
-    return ActorRecord(dict(found[id].required_resources), place.node_id.hex(), address)
+    resources = dict(found[id].required_resources)
+    is_unsubmitted = found[id].state == found[id].DEPENDENCIES_UNREADY
+    return ActorRecord(resources, place.node_id.hex(), address, is_unsubmitted)
 
 
 def resource_usage() -> ResourceUsage:

@@ -18,6 +18,7 @@ DEPUTY = "deputy"
 CITIZEN = "citizen/"
 HOST = "host/"
 STARTER = "starter/"
+STEP = "step/"
 RECOVERY = "recovery"
 DEFAULT_CPUS = 0.1
 """CPUs that a citizen requests by default on a cluster of several nodes, and that a coordinator or

@@ -32,7 +32,9 @@ from paxos_ray.coordinator.membership import placement
 from paxos_ray.coordinator.relaying.router import Router
 from paxos_ray.durable.activity import STALL_S
 from paxos_ray.durable.status import ActorsStatus, status_of
+from paxos_ray.durable.step_processes import ProcessSweeper
 from paxos_ray.hosting.host_actor import HostIntroduction
+from paxos_ray.hosting.step_actor import RayStepProcesses
 from paxos_ray.machines import OK, decode_replies
 from paxos_ray.machines.actors.answers import Summary, hosts_in
 from paxos_ray.machines.level import Feature
@@ -72,6 +74,9 @@ NO_ROOM_S = 15.0
 FIRST_START_S = 120.0
 """For this time, it is no alarm that a new, resumed or released group still waits for its hosts."""
 
+SWEEP_INTERVAL_S = 1.0
+"""The time between two searches for processes of detached steps that should have ended."""
+
 _SILENT = "its process does not answer"
 _UNKNOWN_TO_RAY = "Ray no longer has its process"
 _BEFORE_RECOVERY = "it ran before the recovery"
@@ -96,6 +101,10 @@ class HostSupervisor:
         self._inherited: set[str] = set()  # the hosts of an earlier launch of the island
         self._answered_at: dict[str, float] = {}  # of each host that has joined
         self._dismissing: asyncio.Task[None] | None = None
+        self._sweeper = ProcessSweeper(
+            RayStepProcesses(router.island, router.credentials), self._ask
+        )
+        self._sweeping: asyncio.Task[None] | None = None
         self.activity: dict[str, Fields] = {}
         """The plain `HostActivity` with which each host has last answered."""
         self._backoffs: dict[tuple[str, int], Backoff] = defaultdict(lambda: Backoff(0.25, 30.0))
@@ -141,6 +150,8 @@ class HostSupervisor:
                 self._inherited, is_new_launch = set(self._joined), False
             if self._dismissing is None or self._dismissing.done():
                 self._dismissing = spawn(self._leave_draining_nodes(groups))
+            if self._sweeper.is_due(groups) and (self._sweeping is None or self._sweeping.done()):
+                self._sweeping = spawn(self._sweep())
             self._follow_versions(groups)
             self._events.on_summaries(groups)
             is_settled = all(group["settled"] or group.get("held") for group in groups.values())
@@ -166,6 +177,12 @@ class HostSupervisor:
             for name, group in self._groups.items()
             if not group.settled and (name in starts or name in resumed or name not in served)
         }
+
+    async def _sweep(self) -> None:
+        with contextlib.suppress(Exception):  # the next poll tries again
+            await self._sweeper.sweep(time.time_ns() // 1_000_000)
+        await asyncio.sleep(SWEEP_INTERVAL_S)
+        self.wake()  # nothing polls after the last group was retired
 
     async def _leave_draining_nodes(self, groups: dict[str, Summary]) -> None:
         draining = {node.id for node in self._nodes.all if node.draining}

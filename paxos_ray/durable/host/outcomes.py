@@ -215,10 +215,12 @@ def _add_run(batch: Batch, turn: Turn, update: RunUpdate) -> None:
         spent=tuple(update.spent_keys),
         unread=update.unread,
         children=tuple(update.children),
+        orders=tuple(map(tuple, update.orders)),
     )
     batch.runs.append(row)
     batch.size += len(row.note) + len(row.reply) + ITEM_BYTES * len(row.spent)
     batch.size += sum(map(len, row.children))
+    batch.size += sum(ITEM_BYTES + len(order.payload) for order in update.orders)
     batch.size += sum(ITEM_BYTES + len(each) for each in row.entries + row.output)
     if turn.kind is TurnKind.ACTIVATION:
         untaken = turn.untaken(update)  # they must survive the loss of this host

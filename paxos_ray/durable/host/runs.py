@@ -160,7 +160,8 @@ class Runs:
         for actor in slot.actors.values():
             if actor.run is None or actor.turn is not None:
                 continue
-            not_begun = [each for each in actor.run.attempts if each not in self.steps.running]
+            waiting = (each for each in actor.run.attempts if each not in self.steps.running)
+            not_begun = [each for each in waiting if not each.is_detached]  # the store has those
             if not_begun:
                 entry = Entry(journal.HANDOVER, stopped=tuple(each.step.key for each in not_begun))
                 self._record(actor, RunUpdate(RUNNING, entries=[entry.pack()], is_put_off=True))
@@ -183,18 +184,22 @@ class Runs:
             self.growing.note(actor, run)
         for attempt in update.recorded:
             run.unrecorded.pop(attempt, None)
+        for attempt in update.saved:
+            actor.after_commits(partial(self.steps.note_saved, attempt))
+        for attempt in update.begin:
+            attempt.actor = actor
+            attempt.run_id = run.id
+            run.attempts[attempt] = None
+            if attempt.is_adopted:  # it may be stopped below, and has to be followed then
+                self.steps.adopt(attempt)
         if update.is_put_off or update.state not in (RUNNING, WAITING):
             self._unload(turn, run, update)
         else:
-            for attempt in update.begin:
-                attempt.actor = actor
-                attempt.run_id = run.id
-                run.attempts[attempt] = None
             for attempt in update.stop:
                 self.steps.stop(run, attempt)
-            if update.begin:
+            if new := [attempt for attempt in update.begin if not attempt.is_adopted]:
                 # If this commit is lost, no step may have had effects: rule "commit before step".
-                actor.after_commits(partial(self.steps.add, update.begin))
+                actor.after_commits(partial(self.steps.add, new))
 
     def _on_started(self, turn: Turn) -> None:
         actor = turn.actor

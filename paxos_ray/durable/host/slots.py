@@ -34,6 +34,7 @@ from paxos_ray.machines.actors.run_rows import (
     RunPage,
     RunRow,
 )
+from paxos_ray.machines.actors.step_rows import StepOrder
 
 
 class HostedCode(NamedTuple):
@@ -76,6 +77,8 @@ class RunUpdate(NamedTuple):
     spent_keys: Sequence[tuple[str, str]] = ()
     unread: int = UNCHANGED
     children: Sequence[str] = ()
+    orders: Sequence[StepOrder] = ()
+    saved: Sequence[Attempt] = ()
     recorded: Sequence[Attempt] = ()
     begin: Sequence[Attempt] = ()
     stop: Sequence[Attempt] = ()

@@ -13,10 +13,14 @@ from paxos_ray.durable.host.slots import ActiveRun, Actor, Slot
 from paxos_ray.durable.host.step_threads import StepThreads
 from paxos_ray.durable.host.step_times import StepTimes
 from paxos_ray.durable.host.stopped_attempts import StoppedAttempts
-from paxos_ray.durable.workflows.journal import FAILED_ATTEMPT, OUTPUT, RESULT, STARTED, Entry
+from paxos_ray.durable.workflows.journal import FAILED_ATTEMPT, PROGRESS, RESULT, STARTED, Entry
 from paxos_ray.durable.workflows.steps import Attempt, Event, error_entry, late_entry
 from paxos_ray.machines.errors import TurnCancelled
 from paxos_ray.wire.errors import TimedOut
+
+OUTAGE_S = 3.0
+"""If a host has had no answer about a detached attempt for this time, the attempt's process may not
+have reached the island either. So its silence begins anew."""
 
 
 class StepQueue:
@@ -57,28 +61,29 @@ class StepQueue:
     def add(self, attempts: Iterable[Attempt]) -> None:
         """The activation that has asked for these attempts is committed."""
         for attempt in attempts:
-            if attempt.step.blocks:
+            if attempt.step.blocks and not attempt.is_detached:
                 self.threads.add(attempt, attempt.actor.depth)
             else:
                 self._brief.append(attempt)
+
+    def adopt(self, attempt: Attempt) -> None:
+        """A detached attempt may be running already, so nothing holds it back."""
+        self._begin(attempt)
+        self._brief.append(attempt)
 
     def next(self) -> Attempt | None:
         """An attempt to begin now, or None."""
         while self.startable:
             attempt = self._brief.popleft() if self._brief else self.threads.take()
+            if attempt.is_adopted:
+                return attempt
             if not self._admit(attempt):
                 self.threads.remove(attempt)
                 continue
             if attempt.step.notes_start:
                 self._note_start(attempt)
                 continue
-            attempt.began = self.now
-            self.running[attempt] = None
-            self.threads.taken.setdefault(attempt, 0)
-            if not attempt.step.target.is_repeatable:  # so a handover waits for it
-                attempt.actor.slot.steps[attempt] = None
-            if attempt.step.options.timeout_s < inf:
-                self._limited[attempt] = None
+            self._begin(attempt)
             return attempt
         return None
 
@@ -92,17 +97,35 @@ class StepQueue:
     def report(self, attempt: Attempt, entry: Entry) -> None:
         """Give a run the outcome of an attempt, or a part of its output."""
         if attempt.is_over:  # it was stopped, or has timed out
-            if entry.kind != OUTPUT:
+            if entry.kind not in PROGRESS:
                 self.stopped.end(attempt, entry)
             return
-        if entry.kind == RESULT:
+        attempt.heard = self.now
+        if entry.kind == RESULT and not attempt.is_detached:
             self.times.add(attempt.method, self.now - attempt.began)
         run = attempt.actor.run
         run.events.append(Event(entry, attempt))
-        if entry.kind != OUTPUT:
+        if entry.kind not in PROGRESS:
             run.unrecorded[attempt] = entry
             self._remove(attempt)
         self._advance(attempt.actor)
+
+    def note_saved(self, attempt: Attempt) -> None:
+        """The checkpoint of an attempt is committed."""
+        attempt.heard = self.now
+        attempt.note_saved()
+
+    def observe(self, attempt: Attempt, reports: int, age_s: float) -> None:
+        """The store says that the function of a detached attempt has run for this time, and has
+        made this many reports. Only such an answer lets its time limits expire."""
+        if attempt.is_over:
+            return
+        if attempt.reports < 0:
+            attempt.began = self.now - age_s
+        if reports != attempt.reports or self.now - attempt.observed > OUTAGE_S:
+            attempt.heard = self.now
+        attempt.reports = reports
+        attempt.observed = self.now
 
     def stop(self, run: ActiveRun, attempt: Attempt) -> None:
         """The method does not want the outcome of an attempt."""
@@ -115,10 +138,15 @@ class StepQueue:
             self._note(attempt, late_entry(outcome))
 
     def stop_all(self, run: ActiveRun, continues: bool) -> None:
-        """Stop the attempts of a run. If it `continues`, a replay begins them again."""
+        """Stop the attempts of a run. If it `continues`, a replay begins them again, or adopts
+        those that are detached."""
         for attempt in (*run.unrecorded, *run.attempts):
-            attempt.is_replaced = continues
-            self.stop(run, attempt)
+            if continues and attempt.is_detached:
+                attempt.is_left = True
+                self._remove(attempt)
+            else:
+                attempt.is_replaced = continues
+                self.stop(run, attempt)
 
     def restart(self, run: ActiveRun, name: str) -> int:
         """Returns the number of running steps with this name or key. If that is 1, the step gets
@@ -137,11 +165,10 @@ class StepQueue:
     def tick(self, now: float) -> None:
         """End the attempts whose time is up, and release those that need not wait any more."""
         self.now = now
-        late = [each for each in self._limited if now - each.began > each.step.options.timeout_s]
-        for attempt in late:
-            limit_s = attempt.step.options.timeout_s
-            error = TimedOut(f"the step {attempt.method} was cancelled after {limit_s:g} s")
-            self._fail(attempt, error_entry(attempt.step, error))
+        for attempt in list(self._limited):
+            if attempt in self._limited and (limit := _exceeded_limit(attempt, now)):
+                error = TimedOut(f"the step {attempt.method} was cancelled after {limit}")
+                self._fail(attempt, error_entry(attempt.step, error))
         self.stopped.tick(now)
         held = [each for each in self.held if not each.is_over]
         self.held = []
@@ -150,6 +177,19 @@ class StepQueue:
                 self.held.append(attempt)
             else:
                 self.add([attempt])
+
+    def _begin(self, attempt: Attempt) -> None:
+        attempt.began = attempt.heard = self.now
+        self.running[attempt] = None
+        if attempt.is_detached:
+            attempt.observed = self.now
+        else:
+            self.threads.taken.setdefault(attempt, 0)
+            if not attempt.step.target.is_repeatable:  # so a handover waits for it
+                attempt.actor.slot.steps[attempt] = None
+        options = attempt.step.options
+        if options.timeout_s < inf or options.silence_s < inf:
+            self._limited[attempt] = None
 
     def _admit(self, attempt: Attempt) -> bool:
         """Returns whether an attempt may begin. If not, it is held back, refused or dropped."""
@@ -201,3 +241,14 @@ class StepQueue:
         self.threads.remove(attempt)
         for attempts in (actor.run.attempts, actor.slot.steps, self.running, self._limited):
             attempts.pop(attempt, None)
+
+
+def _exceeded_limit(attempt: Attempt, now: float) -> str:
+    """Describes the time limit that an attempt has exceeded; empty if there is none."""
+    options = attempt.step.options
+    known_until = min(now, attempt.observed)
+    if known_until - attempt.began > options.timeout_s:
+        return f"{options.timeout_s:g} s"
+    if known_until - attempt.heard > options.silence_s and attempt.on_saved is None:
+        return f"{options.silence_s:g} s without a checkpoint or output"
+    return ""

@@ -55,7 +55,9 @@ class StoppedAttempts:
         run.in_grace[attempt] = None
         if attempt.is_cleaned_up:
             run.to_clean_up[attempt] = None
-        if attempt.is_ray_task:
+        if attempt.is_detached:
+            attempt.began = now  # a handover does not wait for an attempt beyond a certain age
+        if attempt.is_ray_task or attempt.is_detached:
             run.ray_tasks[attempt.step.key] = attempt
         attempt.actor.slot.steps[attempt] = None
         self.deadlines[attempt] = now + attempt.step.options.grace_s

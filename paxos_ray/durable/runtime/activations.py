@@ -191,9 +191,11 @@ class Activations:
             self._replay(turn)
         loaded: LoadedRun = turn.instance.loaded
         with loaded.active(turn):
+            loaded.execution.can_detach = self._runner.level() >= Feature.LONG_STEPS
             mail = [each.entry for each in (turn, *turn.signals) if each.entry is not None]
             effects = loaded.execution.activate(mail, turn.run.events, self._runner.now_ms())
-            loaded.size += effects.size - sum(each.size for each in effects.messages)
+            message_bytes = sum(each.size for each in effects.messages)
+            loaded.size += effects.size - effects.order_bytes - message_bytes
             turn.item_bytes = min(RUN_BYTES + loaded.size, self._most_bytes)
             try:
                 self._check(turn, loaded, effects)
@@ -219,6 +221,7 @@ class Activations:
         loaded = self._load(turn, history)
         turn.instance = self._instance_of(loaded)
         loaded.size = turn.journal.size
+        loaded.execution.can_detach = self._runner.level() >= Feature.LONG_STEPS
         with loaded.active(turn):
             loaded.execution.replay(history, self._runner.now_ms())
 
@@ -316,6 +319,8 @@ def _with_effects(outcome: Outcome, effects: Effects) -> Outcome:
         entries=outcome.run.entries or effects.entries,  # a continuation has a new journal
         output=effects.output,
         spent_keys=effects.spent_keys,
+        orders=effects.orders,
+        saved=effects.saved,
         recorded=effects.recorded,
         begin=effects.begin,
         stop=effects.stop,

@@ -107,7 +107,8 @@ def _stall_by_step(host: Host) -> str:
             return (
                 f"a slot moves to another host when the step {step.method} of the run "
                 f"{step.run_id!r} of {decode_key(step.actor.key)!r} has ended, or has run "
-                "for drain_s. If that hangs, use `paxos-ray runs restart-step` or `runs cancel`"
+                "for drain_s. If that hangs, use `paxos-ray runs restart-step` or `runs cancel`. "
+                "Nothing waits for a step with step.options(detached=True)"
             )
     return ""
 
@@ -131,7 +132,8 @@ def _long_steps(host: Host) -> Iterator[Attempt]:
     for slot in host.slots.values():
         for step in slot.steps:
             age_s = host.turns.now - step.began
-            if age_s < activity.STALL_S or step.is_over or step.step.options.timeout_s < inf:
+            limit_s = min(step.step.options.timeout_s, step.step.options.silence_s)
+            if step.heard > host.turns.now - activity.STALL_S or step.is_over or limit_s < inf:
                 continue
             if times.is_unusual(step.method, age_s) and not _waits_for_actors(step):
                 yield step

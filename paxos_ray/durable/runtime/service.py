@@ -23,11 +23,13 @@ from paxos_ray.durable.port import ClientPort, ask_island
 from paxos_ray.durable.protocol import ActorName, Awaited, HostResponse, Request
 from paxos_ray.durable.runtime.activations import Activations
 from paxos_ray.durable.runtime.circles import SUSPECT_AFTER_S, circle_error, find_circle
+from paxos_ray.durable.runtime.detached import DetachedSteps
 from paxos_ray.durable.runtime.hints import Hints
 from paxos_ray.durable.runtime.monitor import activity_of
 from paxos_ray.durable.runtime.runner import Runner
 from paxos_ray.durable.runtime.step_runner import StepRunner
 from paxos_ray.durable.runtime.workers import Workers
+from paxos_ray.durable.step_processes import StepProcesses
 from paxos_ray.durable.workflows.journal import Entry
 from paxos_ray.durable.workflows.steps import Attempt
 from paxos_ray.handles.watch import Watch
@@ -73,6 +75,7 @@ class HostService:
         name: str,
         id: str,
         deployment: Deployed,
+        processes: StepProcesses,
         activations: Callable[[Runner, int], Activations] = Activations,
     ) -> None:
         self._client = client
@@ -98,6 +101,9 @@ class HostService:
             self._read_items,
         )
         self._steps = StepRunner(client, self._runner, self._report)
+        self._detached = DetachedSteps(
+            client, self._runner, deployment, processes, self._observe, self._report
+        )
         fields: Mapping[str, Any] = deployment
         settings = HostSettings(**{n: fields[n] for n in HostSettings._fields if n in fields})
         port = ClientPort(client, self._wake, self._lock)
@@ -208,7 +214,14 @@ class HostService:
         return Context().run(self._activations.run, turn)
 
     def _run_step(self, attempt: Attempt) -> Entry | None:
+        if attempt.is_detached:
+            self._detached.follow(attempt)
+            return None
         return self._steps.run(attempt)
+
+    def _observe(self, attempt: Attempt, reports: int, age_s: float) -> None:
+        with self._lock:
+            self.host.turns.runs.steps.observe(attempt, reports, age_s)
 
     def _read_items(self, turn: Turn, request: PageRequest) -> ItemsPage:
         """Wait for a page, in a thread of the turn. Raises `TurnCancelled`, `NoContext`."""

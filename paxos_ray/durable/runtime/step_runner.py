@@ -28,7 +28,7 @@ from paxos_ray.durable.runtime.turn_loop import new_loop
 from paxos_ray.durable.values import MESSAGE_BYTES, too_large
 from paxos_ray.durable.workflow_contexts import StepContext
 from paxos_ray.durable.workflows.execution import current_execution
-from paxos_ray.durable.workflows.journal import CANCEL, OUTPUT, RESULT, Entry
+from paxos_ray.durable.workflows.journal import CANCEL, RESULT, Entry
 from paxos_ray.durable.workflows.run import Run
 from paxos_ray.durable.workflows.steps import Attempt, error_entry
 from paxos_ray.handles.idempotency import current_step
@@ -36,6 +36,7 @@ from paxos_ray.handles.methods import Method
 from paxos_ray.machines.classes.results import failure_of, raised
 from paxos_ray.machines.context import current_context
 from paxos_ray.machines.errors import DoNotRetry, OperationFailed, TooLarge, format_error
+from paxos_ray.wire.errors import UpgradeNeeded
 
 _KILL_S: Final = 5.0  # how long Ray may take to kill a task
 
@@ -96,6 +97,9 @@ class StepRunner:
 
     def _run(self, attempt: Attempt) -> Entry | None:
         self._enter(attempt)
+        if attempt.step.options.detached and not attempt.is_detached:
+            refusal = UpgradeNeeded("a detached step needs a newer paxos_ray: renew the island")
+            return error_entry(attempt.step, refusal, is_final=True)
         try:
             result = _call(attempt.step.call)
             if inspect.isawaitable(result) and not isinstance(result, Run):
@@ -113,7 +117,7 @@ class StepRunner:
         if step.redone:  # its work may have been undone, so it must not count as a repetition
             id += f" {step.redone}"
         invocation = DetachedInvocation(attempt.actor.key, id, attempts=step.failures)
-        attempt.context = StepContext(self._runner, invocation, outer.run_id, attempt, self._emit)
+        attempt.context = StepContext(self._runner, invocation, outer.run_id, attempt, self._report)
         current_context.set(attempt.context)
         current_step.set(attempt.context)
         current_execution.set(None)
@@ -176,9 +180,6 @@ class StepRunner:
     def _timed(self, attempt: Attempt, entry: Entry) -> Entry:
         """No activation gives a late outcome its time."""
         return entry._replace(time_ms=self._runner.now_ms()) if attempt.is_over else entry
-
-    def _emit(self, attempt: Attempt, payload: bytes) -> None:
-        self._report(attempt, Entry(OUTPUT, payload=payload))
 
     def _success(self, attempt: Attempt, result: Any) -> Entry:
         code = self._runner.code

@@ -3,7 +3,7 @@
 from __future__ import annotations
 
 import inspect
-from collections.abc import Awaitable, Callable, Coroutine
+from collections.abc import Awaitable, Callable, Coroutine, Mapping
 from functools import partial
 from types import FunctionType
 from typing import Any, Final, ParamSpec, TypeVar, overload
@@ -11,6 +11,7 @@ from typing import Any, Final, ParamSpec, TypeVar, overload
 from paxos_ray.durable.collections.base import DurableCollection
 from paxos_ray.durable.workflows.execution import current_execution
 from paxos_ray.durable.workflows.step_identity import digest_of, target_of
+from paxos_ray.durable.workflows.step_orders import check_ray_options
 from paxos_ray.durable.workflows.steps import StepOptions
 from paxos_ray.machines.classes.decorators import WORKFLOW_MARK
 from paxos_ray.machines.errors import InvalidClass, NoContext
@@ -110,6 +111,8 @@ class StepCaller:
         kwargs = {keyword: _detached(value) for keyword, value in kwargs.items()}
         options = self._options
         target = target_of(function)
+        if options.ray_options and not options.detached:
+            raise InvalidArgument("ray_options are for a detached step: add detached=True")
         # Journals have this name and this digest: rule "step identity".
         name = (options.key or target.name)[:_MAX_NAME_LENGTH]
         digest = digest_of(options.key or (function, args, kwargs), execution.version)
@@ -130,6 +133,9 @@ class StepCaller:
         key: str | None = None,
         idempotency_keys: bool | None = None,
         grace_s: Duration | None = None,
+        silence_s: Duration | None = None,
+        detached: bool | None = None,
+        ray_options: Mapping[str, Any] | None = None,
     ) -> StepCaller:
         """A `step` with other options. Raises `InvalidArgument`.
 
@@ -142,13 +148,24 @@ class StepCaller:
         - `key`: a replay knows the step by this string, instead of by its name and its arguments.
         - `idempotency_keys`: whether its calls of handles get keys by themselves, as by default.
         - `grace_s`: how long a cancelled attempt is waited for, by default 30 s. Then it is
-          abandoned, and a Ray task is killed.
+          abandoned, and a Ray task or the process of a detached step is killed.
+        - `silence_s`: an attempt that neither saves a checkpoint nor emits anything for this time
+          is cancelled, and fails with `TimedOut`.
+        - `detached`: whether each attempt runs in a process of its own, which outlives hosts and
+          deployments. The function and its arguments are pickled, and it gets no context variables
+          of the method. The wait for resources counts towards no time limit. If the process dies,
+          the step runs again without using up an attempt. After five deaths in a row without a new
+          checkpoint, it raises `HostCrashed`.
+        - `ray_options`: the options of that process, as for a Ray actor: `{"num_gpus": 1}`. By
+          default it reserves as much as a host, which on one machine is nothing. If Ray rejects
+          them, the step raises `InvalidArgument`.
         """
         times = {
             "timeout_s": timeout_s,
             "pause_s": pause_s,
             "max_pause_s": max_pause_s,
             "grace_s": grace_s,
+            "silence_s": silence_s,
         }
         changed: dict[str, Any] = {
             name: seconds(name, value) for name, value in times.items() if value is not None
@@ -159,6 +176,10 @@ class StepCaller:
             changed["key"] = text("key", key)
         if idempotency_keys is not None:
             changed["idempotency_keys"] = flag("idempotency_keys", idempotency_keys)
+        if detached is not None:
+            changed["detached"] = flag("detached", detached)
+        if ray_options is not None:
+            changed["ray_options"] = check_ray_options(ray_options)
         if max_pause_s is None:  # the present maximum must not cut a longer `pause_s` short
             changed["max_pause_s"] = max(self._options.max_pause_s, changed.get("pause_s", 0))
         return StepCaller(self._options._replace(**changed))

@@ -5,7 +5,7 @@ from __future__ import annotations
 import asyncio
 import logging
 from collections import Counter, deque
-from collections.abc import Callable, Coroutine, Iterable, Sequence
+from collections.abc import Callable, Container, Coroutine, Iterable, Sequence
 from contextlib import suppress
 from contextvars import ContextVar, copy_context
 from dataclasses import dataclass, field
@@ -21,6 +21,7 @@ from paxos_ray.durable.workflows.identity_hints import new_fields_hint, warn_if_
 from paxos_ray.durable.workflows.inbox import Inbox
 from paxos_ray.durable.workflows.journal import EMITTED, Entry, OutputRow, name_in
 from paxos_ray.durable.workflows.loop import RunLoop
+from paxos_ray.durable.workflows.step_orders import order_to_begin, order_to_end
 from paxos_ray.durable.workflows.steps import (
     Attempt,
     DueSteps,
@@ -28,10 +29,12 @@ from paxos_ray.durable.workflows.steps import (
     Step,
     StepOptions,
     Target,
+    tag_of_step,
 )
 from paxos_ray.machines.actors.holders import STEP
 from paxos_ray.machines.actors.items import ITEM_BYTES
 from paxos_ray.machines.actors.keys import decode_key
+from paxos_ray.machines.actors.step_rows import CLEAR, SAVE, STOP, StepOrder
 from paxos_ray.machines.errors import NoContext, TooLarge, format_error
 
 log = logging.getLogger("paxos_ray")
@@ -76,7 +79,7 @@ class Workflow(Protocol):
 class Effects:
     """What an activation adds to its commit, which has `size` bytes and this many completed
     `steps`; the attempts whose outcomes it has `recorded`; and those to `begin` after the commit,
-    and to `stop`."""
+    and to `stop`. The checkpoints of the `saved` attempts are among its `orders`."""
 
     entries: list[bytes] = field(default_factory=list)
     output: list[bytes] = field(default_factory=list)
@@ -85,8 +88,17 @@ class Effects:
     begin: list[Attempt] = field(default_factory=list)
     stop: list[Attempt] = field(default_factory=list)
     spent_keys: list[tuple[str, str]] = field(default_factory=list)
+    orders: list[StepOrder] = field(default_factory=list)
+    saved: list[Attempt] = field(default_factory=list)
     steps: int = 0
     size: int = 0
+    order_bytes: int = 0  # the part of its size that does not stay in the journal
+
+    def order(self, order: StepOrder) -> None:
+        """Add an order."""
+        self.orders.append(order)
+        self.size += _size_of(order.payload)
+        self.order_bytes += _size_of(order.payload)
 
 
 class Execution:
@@ -110,6 +122,8 @@ class Execution:
         self.is_replaying = False
         self.is_closed = False
         self.is_cancelled = False
+        self.can_detach = False
+        """Whether the island has detached steps."""
         self.under_way = 0
         """The number of attempts that have no outcome yet."""
         self.futile_retry = ""
@@ -122,6 +136,7 @@ class Execution:
         self._redone: Counter[str] = Counter()
         self._patches: dict[str, bool] = {}
         self._with_output: set[str] = set()  # the steps whose last attempt has emitted something
+        self._with_checkpoint: set[str] = set()  # those that have saved one in a host
         self._effects = Effects()
         self._kind = ""  # of the present entry
         # what the method has done in response to the present entry
@@ -159,6 +174,7 @@ class Execution:
         """Bring the method to the end of its journal. Raises `Misfit`."""
         self._patches = dict.fromkeys(history.patches, True)
         self._with_output = history.with_output
+        self._with_checkpoint = history.with_checkpoint
         self._attempts = history.attempts.copy()
         self._redone = history.redone
         self.is_replaying = True
@@ -176,8 +192,9 @@ class Execution:
             errors = (each.name for each in reversed(history.entries) if each.kind == journal.ERROR)
             self.futile_retry = next(errors, "")
         late = self._late_results(history)
+        self._adopt_detached(history, late)
         for key, step in self._steps.items():
-            if key not in late:
+            if key not in late and step.attempt is None:
                 self._due.add(step)
         # Messages leave and attempts begin only with an entry: rule "resumed steps".
         is_any_step_due = any(not step.due_ms for step in self._steps.values())
@@ -186,7 +203,7 @@ class Execution:
         for key, result in late.items():
             if key in self._steps and not self.has_ended:
                 self._effects.steps += 1
-                self._let_go(self._steps[key])
+                self._let_go(self._steps[key], has_keys=True)
                 self._record(result, now_ms)
 
     def activate(self, mail: Sequence[Entry], events: deque[Event], now_ms: int) -> Effects:
@@ -236,8 +253,8 @@ class Execution:
         future = self.loop.create_future()
         is_new = not self.is_replaying
         step = Step(key, call, target, options, copy_context(), future, is_new)
-        if self.version >= 2:
-            step.seed = self.seed
+        step.seed = self.seed
+        step.holds = self.version >= 2
         if self._attempts:
             step.begun = self._attempts.pop(key, 0)
             step.redone = self._redone[key]
@@ -318,9 +335,15 @@ class Execution:
         step = attempt.step
         if step.attempt is not attempt:  # it was cancelled
             return
-        if entry.kind != journal.OUTPUT:
+        if entry.kind not in journal.PROGRESS:
             self._effects.recorded.append(attempt)
-        if entry.kind == journal.OUTPUT:
+        if entry.kind == journal.CHECKPOINT:
+            self._effects.order(StepOrder(SAVE, step.tag, attempt.number, entry.payload))
+            self._effects.saved.append(attempt)
+            if step.key not in self._with_checkpoint:
+                self._with_checkpoint.add(step.key)
+                self._record(Entry(journal.CHECKPOINT, step.key), now_ms)
+        elif entry.kind == journal.OUTPUT:
             self._add_output(OutputRow(step.key, entry.payload))
             if step.key not in self._with_output:
                 self._with_output.add(step.key)
@@ -336,8 +359,7 @@ class Execution:
             if step.is_new:
                 self._effects.spent_keys += attempt.keys
                 self._effects.size += ITEM_BYTES * len(attempt.keys)
-            if attempt.keys or not step.is_new:
-                self._let_go(step)
+            self._let_go(step, has_keys=bool(attempt.keys) or not step.is_new)
             self._record(entry, now_ms)
         else:
             # After an error the run may be retried, so the keys stay until `Run.delete`.
@@ -345,11 +367,14 @@ class Execution:
                 entry = entry._replace(kept_keys=tuple(attempt.keys))
             self._record(entry, now_ms)
 
-    def _let_go(self, step: Step) -> None:
+    def _let_go(self, step: Step, has_keys: bool) -> None:
         """A step will not run again: rule "lifetimes"."""
-        if tag := step.tag:
-            self._effects.spent_keys.append((STEP, tag))
+        if has_keys and step.holds:
+            self._effects.spent_keys.append((STEP, step.tag))
             self._effects.size += ITEM_BYTES
+        if step.key in self._with_checkpoint or (step.options.detached and self.can_detach):
+            self._with_checkpoint.discard(step.key)
+            self._effects.order(StepOrder(CLEAR, step.tag))
 
     def _take_signal(self, entry: Entry, now_ms: int) -> None:
         """After the method's end, it is still recorded: as unread, or for a retry."""
@@ -377,9 +402,7 @@ class Execution:
         effects = self._effects
         now_ms = max(now_ms, self.loop.now_ms)
         self._apply(entry, now_ms)
-        began: tuple[str, ...] = ()
-        if not self.has_ended:
-            began = tuple(map(self._begin, self._due.take(now_ms)))
+        began = [] if self.has_ended else list(map(self._begin, self._due.take(now_ms)))
         for _, content in self._sent:
             if isinstance(content, bytes):
                 self._add_output(OutputRow("", content))
@@ -390,7 +413,8 @@ class Execution:
             entry = entry._replace(payload=b"")
         packed = entry._replace(
             time_ms=now_ms,
-            began=began,
+            began=tuple([attempt.step.key for attempt in began]),
+            detached=tuple([attempt.step.key for attempt in began if attempt.is_detached]),
             stopped=tuple(self._stopped),
             sent=tuple([recipient for recipient, _ in self._sent]),
             patches=tuple(self._new_patches),
@@ -438,11 +462,11 @@ class Execution:
             raise self._missing_step(entry.name)
         self._end_attempt(step)
         if entry.kind == journal.FAILED_ATTEMPT:
-            step.failures = step.failures + 1
             step.due_ms = entry.due_ms
             step.is_new = False
-            if entry.is_restart:
-                step.restarts += 1
+            if not entry.is_lost:
+                step.failures += 1
+                step.restarts += entry.is_restart
             if not self.is_replaying:
                 self._due.add(step)
             return
@@ -457,21 +481,31 @@ class Execution:
         else:
             step.future.set_result((None, value))
 
-    def _begin(self, step: Step) -> str:
-        """Have the host begin an attempt after the commit. Returns the step's key."""
-        if step.key in self._with_output:  # followers must know that its earlier output is void
+    def _begin(self, step: Step) -> Attempt:
+        """Have the host begin an attempt after the commit."""
+        if step.key in self._with_output:
             self._with_output.remove(step.key)
-            self._add_output(OutputRow(step.key))
+            if step.key not in self._with_checkpoint:  # it starts over, so its output is void
+                self._add_output(OutputRow(step.key))
         step.prepare_call()
         step.begun += 1
+        attempt = self._add_attempt(step)
+        if step.options.detached and self.can_detach:
+            attempt.is_detached = True
+            self._effects.order(order_to_begin(attempt))
+        return attempt
+
+    def _add_attempt(self, step: Step) -> Attempt:
         step.attempt = Attempt(step, step.begun)
         self._effects.begin.append(step.attempt)
         self.under_way += 1
-        return step.key
+        return step.attempt
 
     def _end_attempt(self, step: Step) -> None:
         if step.attempt is not None:
             self.under_way -= 1
+            if step.attempt.is_detached:
+                self._effects.order(order_to_end(step.attempt))
         step.attempt = None
 
     def _add_output(self, row: OutputRow) -> None:
@@ -525,8 +559,23 @@ class Execution:
             identity, _, occurrence = key.rpartition(":")
             if self._occurrences[identity] < int(occurrence):
                 raise self._missing_step(key)
-            if key in self._steps:
+            if key in self._steps and not lost.is_detached:
                 self._steps[key].note_losses(lost, notes_start=self.version >= 2)
+
+    def _adopt_detached(self, history: History, late: Container[str]) -> None:
+        """Go on with the attempts that have outlived their host, even if new code does not detach
+        their steps. Stop those for which the method does not wait any more."""
+        for key, unfinished in history.unfinished.items():
+            if not unfinished.is_detached:
+                continue
+            if key in self._steps and key not in late:
+                attempt = self._add_attempt(self._steps[key])
+                attempt.is_detached = attempt.is_adopted = True
+                attempt.step.is_new = attempt.number == 1
+            else:
+                tag = tag_of_step(self.seed, key, history.redone[key])
+                self._effects.order(StepOrder(STOP, tag, history.attempts[key]))
+                self._stopped.append(key)
 
     def _late_results(self, history: History) -> dict[str, Entry]:
         """Those of the steps that the method waits for: rule "late outcomes". A step whose result

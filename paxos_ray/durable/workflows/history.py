@@ -13,10 +13,11 @@ from paxos_ray.durable.workflows.journal import ERROR, FAILED_ATTEMPT, RESULT, E
 
 class Unfinished(NamedTuple):
     """A step was running when a host died, this many times since its last outcome. It has last
-    begun at `time_ms`."""
+    begun at `time_ms`. If that attempt `is_detached`, it has outlived its host."""
 
     deaths: int
     time_ms: int
+    is_detached: bool = False
 
 
 class History:
@@ -28,6 +29,7 @@ class History:
         self.unfinished: dict[str, Unfinished] = {}
         self.with_output: set[str] = set()
         """The steps whose last attempt has emitted something."""
+        self.with_checkpoint: set[str] = set()
         self.sent: Counter[str] = Counter()
         self.patches: set[str] = set()
         self.known: set[str] = set()
@@ -54,7 +56,7 @@ class History:
             if note.number > self._void.get(key, 0) and key not in self.late:
                 self.late[key] = Entry(RESULT, key, note.payload, note.version, number=note.number)
         elif key in self.unfinished and note.number == self.attempts[key]:
-            deaths, time_ms = self.unfinished[key]
+            deaths, time_ms, _ = self.unfinished[key]
             if note.kind == journal.STARTED:
                 self.unfinished[key] = Unfinished(deaths + 1, time_ms)
             elif note.kind == journal.LEFT:
@@ -70,6 +72,8 @@ class History:
             self._last_errors.add(entry.name)
         elif entry.kind == journal.OUTPUT:
             self.with_output.add(entry.name)
+        elif entry.kind == journal.CHECKPOINT:
+            self.with_checkpoint.add(entry.name)
         elif entry.kind == journal.START:
             self._version, _ = journal.parse_seed(entry.name)
         elif entry.kind == journal.RETRY:
@@ -83,6 +87,8 @@ class History:
             self._last_errors.clear()
         for key in entry.began:
             self._begin(key, entry.time_ms)
+        for key in entry.detached:
+            self.unfinished[key] = self.unfinished[key]._replace(is_detached=True)
         for key in entry.stopped:
             self.unfinished.pop(key, None)
         if entry.sent:
@@ -135,6 +141,7 @@ class History:
             self._void[repeated] = self.attempts[repeated]
             if self.late.pop(repeated, None) is not None:
                 self.redone[repeated] += 1
+                self.with_checkpoint.discard(repeated)
 
 
 def _ends(entry: Entry, key: str) -> bool:

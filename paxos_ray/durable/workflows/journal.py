@@ -26,6 +26,7 @@ START: Final = "start"  # has the arguments, and the run's random seed as its na
 FAILED_ATTEMPT: Final = "failed attempt"  # of a step that is tried again
 NEXT_ATTEMPT: Final = "next attempt"  # the pause before it has ended
 OUTPUT: Final = "output"  # this attempt at a step has emitted something
+CHECKPOINT: Final = "checkpoint"  # this step has saved its first one
 RESUME: Final = "resume"  # a replay has ended, and steps begin again
 HANDOVER: Final = "handover"  # the host has left without beginning the `stopped` steps
 RETRY: Final = "retry"  # the run had failed. It goes back to the step `name`, if it has one
@@ -37,6 +38,9 @@ LEFT: Final = "left"  # an attempt still runs while its host leaves by plan
 UNREAD: Final = "unread"  # a signal came after the end. The store writes it: see `ActorRuns`
 NOTES: Final = frozenset((LATE, ABANDONED, STARTED, LEFT, UNREAD))
 """The kinds of entries that no activation adds. They can come at any time, even after the end."""
+
+PROGRESS: Final = OUTPUT, CHECKPOINT
+"""The kinds of entries that an attempt can report before its outcome."""
 
 EMITTED: Final = ""
 """Among the recipients in `Entry.sent`, for the method's own output."""
@@ -62,6 +66,8 @@ class Entry(NamedTuple):
     - `taken`: the numbers of the signals that the method has taken in response, from 1 on. The
       first entry after a retry has all that it has taken, since the replay may have taken others.
     - `is_batched`: the method gets this signal only together with the next entry.
+    - `detached`: those of the steps in `began` that run in processes of their own.
+    - `is_lost`: the attempt has not failed, but its process has died.
     """
 
     kind: str
@@ -81,10 +87,12 @@ class Entry(NamedTuple):
     number: int = 0
     taken: tuple[int, ...] = ()
     is_batched: bool = False
+    detached: tuple[str, ...] = ()
+    is_lost: bool = False
 
     def pack(self) -> bytes:
         """As it is stored."""
-        return pickle.dumps(tuple(self), 5)
+        return pickle.dumps(tuple(self) if self.detached or self.is_lost else self[:-2], 5)
 
     @classmethod
     def unpack(cls, packed: bytes) -> Self:

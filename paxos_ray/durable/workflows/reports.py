@@ -29,6 +29,7 @@ from paxos_ray.machines.values.paged_snapshot import Fields
 AttemptState = Literal["running", "completed", "failed", "cancelled", "abandoned", "lost"]
 
 _UNREAD: Final = "unread signal"
+_NO_EVENTS: Final = journal.BEGIN, journal.OUTPUT, journal.CHECKPOINT, journal.NEXT_ATTEMPT
 
 
 @dataclass(frozen=True, slots=True)
@@ -71,7 +72,7 @@ class RunStatus:
 @dataclass(slots=True)
 class StepAttempt:
     """One attempt at a step. It `began` when the method asked for it, and was `"lost"` if its host
-    ended first. A failed one has the traceback as its `error`.
+    ended first; for a detached step, its process. A failed one has the traceback as its `error`.
 
     One that `is_late` has completed or failed after it was cancelled or had timed out, so the
     method did not get its outcome. One that is `"abandoned"` was cancelled, and has not ended
@@ -179,7 +180,7 @@ def read_history(ask: Callable[..., Any], key: str, id: str) -> RunHistory:
     if status.has_ended:
         _end(steps, status.changed, "cancelled")
     elif status.state == PAUSED:
-        _end(steps, status.changed, "lost")
+        _end(reader.in_host(), status.changed, "lost")
     if status.unread_signals and status.state in (COMPLETED, CANCELLED):
         for signal in reader.unread.values():
             reader.events.append(replace(signal, kind=_UNREAD, time=status.changed, since=None))
@@ -198,6 +199,7 @@ class _Reader:
         self._deployment = deployment
         self._time = created  # of the last entry that an activation has added
         self._attempts: dict[str, list[StepAttempt]] = {}  # also those that were taken back
+        self._detached: set[str] = set()  # the steps whose last attempt is
         self._signals = 0
         self._knows_taken = False
         self._taken: dict[int, RunEvent] = {}
@@ -213,19 +215,23 @@ class _Reader:
         else:
             self._add_entry(entry)
 
+    def in_host(self) -> list[RunStep]:
+        """The steps that end with their host."""
+        return [step for key, step in self.steps.items() if key not in self._detached]
+
     def _add_entry(self, entry: Entry) -> None:
         time = time_of(entry.time_ms)
         if entry.kind in (journal.RESULT, journal.ERROR, journal.FAILED_ATTEMPT):
             self._add_outcome(entry, time)
         elif entry.kind == journal.SIGNAL:
             self.events.append(self._add_signal(entry))
-        elif entry.kind not in (journal.BEGIN, journal.OUTPUT, journal.NEXT_ATTEMPT):
+        elif entry.kind not in _NO_EVENTS:
             self.events.append(_event(entry, self._deployment))
         if entry.kind == journal.START:  # the entries of version 1 may not say what was `taken`
             version, _ = journal.parse_seed(entry.name)
             self._knows_taken = version >= 2
         elif entry.kind == journal.RESUME:
-            _end(self.steps.values(), time, "lost")
+            _end(self.in_host(), time, "lost")
         elif entry.kind == journal.RETRY:  # the attempts were stopped when the run failed
             _end(self.steps.values(), self._time, "cancelled")
         _end([self.steps[key] for key in entry.stopped if key in self.steps], time, "cancelled")
@@ -233,6 +239,8 @@ class _Reader:
             attempt = StepAttempt(time)
             self.steps.setdefault(key, RunStep(key, name_in(key))).attempts.append(attempt)
             self._attempts.setdefault(key, []).append(attempt)
+        self._detached.difference_update(entry.began)
+        self._detached.update(entry.detached)
         self._add_taken(entry)
         self._time = time
 
@@ -250,7 +258,7 @@ class _Reader:
         if step is None:  # the run has continued as new while its journal was read
             return
         if entry.kind != journal.RESULT:
-            _end([step], time, "failed", entry.error)
+            _end([step], time, "lost" if entry.is_lost else "failed", entry.error)
         elif not entry.number:
             step.result = _value(entry, self._deployment)
             _end([step], time, "completed")

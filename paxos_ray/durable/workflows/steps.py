@@ -87,12 +87,13 @@ class Step:
     begun: int = 0  # the number of its attempts in the journal
     redone: int = 0  # see `History.redone`
     notes_start: bool = False  # its next attempt waits for a note that it starts
-    seed: str = ""  # of its run, if that holds keys and children
+    seed: str = ""  # of its run
+    holds: bool = False  # whether its run holds keys and children
 
     @property
     def tag(self) -> str:
-        """Its part of a holder: see `actors.holders`. It is empty in a run that holds nothing."""
-        return self.seed and tag_of(f"{self.seed} {self.key} {self.redone}")
+        """Its part of a holder, and its name in the store: see `actors.holders`."""
+        return tag_of_step(self.seed, self.key, self.redone)
 
     @property
     def blocks(self) -> bool:
@@ -130,7 +131,7 @@ class Step:
             self.call = _give_up
             self.options = StepOptions()  # with one attempt, so that the error is final
         elif lost.deaths >= _PROMPT_LOSSES:
-            base_ms = 500 + crc32(ascii((self.key, *lost)).encode()) % 1_000
+            base_ms = 500 + crc32(ascii((self.key, lost.deaths, lost.time_ms)).encode()) % 1_000
             doublings = lost.deaths - _PROMPT_LOSSES
             self.due_ms = lost.time_ms + (base_ms << doublings)
 
@@ -145,11 +146,18 @@ class Attempt:
     actor: Any = None
     run_id: str = ""
     began: float = 0.0
+    heard: float = 0.0  # when it has last emitted something or saved a checkpoint
+    observed: float = inf  # for a detached one: when its host has last read that it runs
+    reports: int = -1  # likewise, see `AttemptRecord.reports`
+    on_saved: Callable[[], None] | None = None  # while it waits for its checkpoint's commit
+    is_detached: bool = False
+    is_adopted: bool = False  # it is detached, and was begun before the replay
+    is_gone: bool = False  # it is detached, and its process has ended
     is_over: bool = False  # its outcome has arrived, or is not wanted
     is_replaced: bool = False  # another one takes its place although it has not failed
     is_cleaned_up: bool = False  # it was stopped, and the run's next steps may undo it
     is_abandoned: bool = False  # it has outlasted its grace
-    is_left: bool = False  # see `journal.LEFT`
+    is_left: bool = False  # see `journal.LEFT`. A detached one goes on without this host
     has_noticed: bool = False  # that it was stopped
     is_ray_task: bool = False
     task: Any = None
@@ -161,6 +169,13 @@ class Attempt:
         """The name of its step."""
         return self.step.target.name
 
+    def note_saved(self) -> None:
+        """Its checkpoint is committed."""
+        on_saved = self.on_saved
+        self.on_saved = None
+        if on_saved is not None:
+            on_saved()
+
 
 class Event(NamedTuple):
     """Something for a run's next activation: an entry without its time, and the attempt that it
@@ -168,6 +183,11 @@ class Event(NamedTuple):
 
     entry: Entry
     attempt: Attempt
+
+
+def tag_of_step(seed: str, key: str, redone: int) -> str:
+    """See `Step.tag`."""
+    return tag_of(f"{seed} {key} {redone}")
 
 
 def error_entry(step: Step, error: BaseException, text: str = "", is_final: bool = False) -> Entry:

@@ -225,6 +225,7 @@ class Summary(HostsSummary, BacklogCounts, _Contents, _Hold):
     size: NotRequired[int]  # see `ActorStore.size_bytes`; from release 0.9 on
     runs: NotRequired[dict[str, int]]  # by state; likewise
     stuck: NotRequired[list[Fields]]  # the `RunRecord` of the latest paused and failed run
+    detached: NotRequired[int]  # the number of attempts at detached steps, if there are any
 
 
 def group_summary(name: str, backlog: BacklogCounts) -> Summary | None:

@@ -6,6 +6,7 @@ from itertools import starmap
 from typing import Final, Literal, NamedTuple, get_args
 
 from paxos_ray.machines.actors.items import are_pairs
+from paxos_ray.machines.actors.step_rows import ACTIONS, StepOrder
 from paxos_ray.machines.values.argument_kinds import ArgumentKind, rows_of
 from paxos_ray.machines.values.paged_snapshot import Fields
 
@@ -46,7 +47,7 @@ class RunRow(NamedTuple):
     is due at `wake_ms` of the wall clock, unless that is 0. The rest is as in `RunRecord`; the
     `steps` are added. The idempotency keys of their calls are `spent`, each with its object. So
     many signals in its journal are `unread`. A run that is continued goes on holding the
-    `children` with these ids."""
+    `children` with these ids. Each of the `orders` is a plain `StepOrder`."""
 
     slot: int
     key: str
@@ -62,14 +63,18 @@ class RunRow(NamedTuple):
     spent: tuple[tuple[str, str], ...] = ()
     unread: int = UNCHANGED
     children: tuple[str, ...] = ()
+    orders: tuple[Fields, ...] = ()
 
     def plain(self) -> Fields:
-        """As it is sent. Below `Feature.JOURNALS_2`, rows lack the last fields."""
-        return self[:_SHORT] if self[_SHORT:] == _LAST_DEFAULTS else tuple(self)
+        """As it is sent. At earlier feature levels, rows lack the last fields."""
+        if self[_SHORT:] == _LAST_DEFAULTS:
+            return self[:_SHORT]
+        return tuple(self) if self.orders else self[:-1]
 
 
 _SHORT: Final = RunRow._fields.index("unread")
 _LAST_DEFAULTS: Final = RunRow(0, "", "", "", "")[_SHORT:]
+_MISSING: Final = {_SHORT: _LAST_DEFAULTS, len(RunRow._fields) - 1: _LAST_DEFAULTS[-1:]}
 
 
 class RunRecord(NamedTuple):
@@ -120,6 +125,8 @@ def _is_valid(row: RunRow) -> bool:
         and {bytes}.issuperset(map(type, row.entries + row.output))
         and {str}.issuperset(map(type, row.children))
         and are_pairs(row.spent)
+        and _ORDERS.fits(list(row.orders))
+        and all(action in ACTIONS for action, *_ in row.orders)
     )
 
 
@@ -131,11 +138,10 @@ def run_rows(rows: list[Fields]) -> list[RunRow]:
 def _are_valid(rows: object) -> bool:
     if not isinstance(rows, list | tuple):
         return False
-    whole = [
-        row + _LAST_DEFAULTS if type(row) is tuple and len(row) == _SHORT else row for row in rows
-    ]
+    whole = [row + _MISSING.get(len(row), ()) if type(row) is tuple else row for row in rows]
     return _ROWS.fits(whole) and all(map(_is_valid, run_rows(whole)))
 
 
 _ROWS = rows_of(RunRow)
+_ORDERS = rows_of(StepOrder)
 RUNS: Final = ArgumentKind("a list of changes of runs", _are_valid)

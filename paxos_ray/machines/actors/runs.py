@@ -59,6 +59,8 @@ from paxos_ray.machines.actors.run_rows import (
     RunRow,
     topic,
 )
+from paxos_ray.machines.actors.step_rows import StepOrder
+from paxos_ray.machines.actors.steps import ActorSteps
 from paxos_ray.machines.actors.timer_runs import TimerRuns
 from paxos_ray.machines.context import Context
 from paxos_ray.machines.level import Feature
@@ -88,7 +90,8 @@ class ActorRuns:
 
     __slots__ = (
         *("_active", "_by_state", "_expiry", "_held", "_hosts", "_items", "_last", "_mail"),
-        *("_of_timers", "_open", "_runs", "_to_resume", "_unread", "island", "size_bytes"),
+        *("_of_timers", "_open", "_runs", "_to_resume", "_unread", "_size_bytes"),
+        *("island", "steps"),
     )
 
     island: IslandServices
@@ -99,16 +102,22 @@ class ActorRuns:
         self._items = items
         self._held = HeldRuns()
         self._of_timers = TimerRuns()
+        self.steps = ActorSteps()
         self._runs: Pages[tuple[str, str], Fields] = Pages()  # `RunRecord` by key and id
         self._expiry: Schedule[tuple[str, str]] = Schedule()
         self._unread: Pages[tuple[str, str], Fields] = Pages()  # the number of such signals, if any
         self._last = 0  # the number of the latest run
-        self.size_bytes = 0
+        self._size_bytes = 0
         # These follow from the records.
         self._by_state: Pages[tuple[str, int], tuple[str, str]] = Pages()  # and by number
         self._active: Pages[str, str] = Pages()  # the run that occupies each actor
         self._to_resume: Pages[tuple[int, str], str] = Pages()  # by slot and key
         self._open: Pages[str, None] = Pages()  # the holders of those that are not final
+
+    @property
+    def size_bytes(self) -> int:
+        """About the memory of the records of runs and steps."""
+        return self._size_bytes + self.steps.size_bytes
 
     def get(self, key: str, id: str) -> RunRecord | None:
         """A run, if it is known."""
@@ -182,7 +191,7 @@ class ActorRuns:
         payload = options if run.entries else run.payload
         queued = run._replace(state=QUEUED, note="", payload=payload, signals=())
         if context.level >= Feature.JOURNALS_2:  # see `_was_retried`
-            queued = queued._replace(changed_ms=max(_now_ms(context), run.created_ms + 1))
+            queued = queued._replace(changed_ms=max(wall_ms(context), run.created_ms + 1))
         self._replace(context, run, queued)
         self.send(context, run.key, run.id, run.method, payload)
         for signal in run.signals:
@@ -204,7 +213,11 @@ class ActorRuns:
         if run is None:
             run = self._new(context, row.key, row.id, row.method, digest=b"")
         journal, output = _collections(run)
+        for order in map(StepOrder._make, row.orders):
+            resets = self.steps.apply(run.key, run.id, order, wall_ms(context))
+            row = row._replace(output=row.output + resets)
         if row.state == CONTINUED:
+            self.steps.end_run(run.key, run.id, wall_ms(context), keeps_checkpoints=False)
             self._clear(run, journal)
             run = run._replace(entries=0)
             row = row._replace(state=RUNNING)
@@ -213,7 +226,7 @@ class ActorRuns:
         entries = self._append(run, journal, run.entries, row.entries)
         outputs = self._append(run, output, run.outputs, row.output)
         new = run._replace(
-            changed_ms=_now_ms(context),
+            changed_ms=wall_ms(context),
             state=row.state,
             note=row.note,
             steps=run.steps + row.steps,
@@ -230,6 +243,15 @@ class ActorRuns:
         self._mail.order_timer(context, timer)
         if row.output and row.state not in ENDED:  # when the run ends, `_replace` publishes this
             context.publish(topic(row.key, row.id), topic(row.key, row.id))
+
+    def add_output(self, context: Context, key: str, id: str, rows: tuple[bytes, ...]) -> None:
+        """Add the output of a detached step."""
+        run = self.get(key, id)
+        if run is not None and rows:
+            _, output = _collections(run)
+            outputs = self._append(run, output, run.outputs, rows)
+            self._replace(context, run, run._replace(outputs=outputs, changed_ms=wall_ms(context)))
+            context.publish(topic(key, id), topic(key, id))
 
     def before_attempt(self, context: Context, attempt: AttemptRow) -> AttemptRow:
         """End a run whose message is removed although it has not begun. It takes the place of a
@@ -258,7 +280,7 @@ class ActorRuns:
         # The payload of an ended run with a journal counts as its reply, and there is none. Without
         # a journal, the arguments stay for a retry.
         payload = b"" if run.entries else run.payload
-        now_ms = _now_ms(context)
+        now_ms = wall_ms(context)
         ended = run._replace(state=state, note=note, payload=payload, changed_ms=now_ms)
         self._replace(context, run, ended)
         return attempt._replace(outcome=HANDLED)
@@ -284,7 +306,7 @@ class ActorRuns:
             self._close(context, run)
         self._held.remove(run.key, run.id)
         self._unindex(run)
-        self.size_bytes -= _size(run)
+        self._size_bytes -= _size(run)
         del self._runs[run.key, run.id]
         self._expiry.cancel((run.key, run.id))
         self._set_unread(run, 0)
@@ -369,12 +391,13 @@ class ActorRuns:
     def _new(self, context: Context, key: str, id: str, method: str, digest: bytes) -> RunRecord:
         self._last += 1
         self._open[self.holder(key, id)] = None
-        now_ms = _now_ms(context)
+        now_ms = wall_ms(context)
         return RunRecord(key, id, self._last, method, digest, created_ms=now_ms, changed_ms=now_ms)
 
     def _close(self, context: Context, run: RunRecord) -> None:
         """A run can neither go on nor be retried any more."""
         self._of_timers.remove(run)
+        self.steps.end_run(run.key, run.id, wall_ms(context), keeps_checkpoints=False)
         holder = self.holder(run.key, run.id)
         self._open.pop(holder, None)
         self.island.release(context, holder)
@@ -400,9 +423,9 @@ class ActorRuns:
         """Store a record. If its state is new, update the indexes and the expiry, and publish the
         end of the run."""
         self._runs[new.key, new.id] = tuple(new)
-        self.size_bytes += _size(new)
+        self._size_bytes += _size(new)
         if old is not None:
-            self.size_bytes -= _size(old)
+            self._size_bytes -= _size(old)
             if old.state == new.state:
                 return
             self._unindex(old)
@@ -413,6 +436,7 @@ class ActorRuns:
             until = context.stamp + int(min(1000 * keep_s, _MAX_KEEP_MS))
             self._expiry.set((new.key, new.id), until, None, b"")
         elif new.state == FAILED:
+            self.steps.end_run(new.key, new.id, wall_ms(context), keeps_checkpoints=True)
             self._limit_failures(context, new)
         if new.state in ENDED:
             for key in (RUN_ENDED, topic(new.key, new.id)):
@@ -440,7 +464,8 @@ class ActorRuns:
         snapshot: dict[str, Any] = {"runs": (self._last, Frozen(self._runs), self._expiry.frozen())}
         if self._unread:  # snapshots of earlier feature levels must not have this key
             snapshot["unread signals"] = Frozen(self._unread)
-        return snapshot | self._held.snapshot() | self._of_timers.snapshot()
+        snapshot |= self._held.snapshot() | self._of_timers.snapshot()
+        return snapshot | self.steps.snapshot()
 
     def load(self, snapshot: Any) -> None:
         """See `Standard.load`."""
@@ -452,12 +477,13 @@ class ActorRuns:
             self._expiry.load(expiry, 1)
             for run in (RunRecord._make(fields) for _, fields in self._runs.items()):
                 self._index(run)
-                self.size_bytes += _size(run)
+                self._size_bytes += _size(run)
                 if run.state not in _FINAL:
                     self._open[self.holder(run.key, run.id)] = None
                 if run.state == FAILED:
                     self._of_timers.note_failure(run)
         self._held.load(snapshot)
+        self.steps.load(snapshot)
         if "unread signals" in snapshot:
             self._unread = load_rows(snapshot["unread signals"], 1)
 
@@ -466,7 +492,7 @@ class ActorRuns:
         parts = self._runs, self._by_state, self._active, self._to_resume, self._expiry
         return any(
             part.let_go()
-            for part in (*parts, self._unread, self._held, self._open, self._of_timers)
+            for part in (*parts, self._unread, self._held, self._open, self._of_timers, self.steps)
         )
 
 
@@ -491,6 +517,7 @@ def _size(run: RunRecord) -> int:
     return _RUN_BYTES + sum(map(len, (run.key, run.id, run.note, run.payload, *run.signals)))
 
 
-def _now_ms(context: Context) -> int:
+def wall_ms(context: Context) -> int:
+    """The time of the wall clock, according to the log."""
     offset_ms, _ = context.clock or (0, b"")
     return context.stamp + offset_ms

@@ -1,10 +1,10 @@
 """The store of a group of durable actors: their states as bytes, and all that hosts must not lose.
 
 It runs none of their code. Hosts do, and commit the outcomes; `durable.host.host` has the rules.
-This module has the states, and the methods for turns and messages; `HostMethods` and `RunMethods`
-have the others. The parts are `ActorHosts`, `ActorMail`, `ActorItems`, `ActorRuns`, `ActorCallers`
-and `Backlog`. Arguments and answers are plain values, whose fields are named in `rows` and
-`answers`.
+This module has the states, and the methods for turns and messages; `HostMethods`, `RunMethods` and
+`StepMethods` have the others. The parts are `ActorHosts`, `ActorMail`, `ActorItems`, `ActorRuns`,
+`ActorCallers` and `Backlog`. Arguments and answers are plain values, whose fields are named in
+`rows` and `answers`.
 """
 
 from __future__ import annotations
@@ -481,7 +481,7 @@ class ActorStore(HostMethods):
         are_alarms_current = self._alarms_version == self._hosts.version
         latest_paused = self.runs([PAUSED], before=maxsize, most=1)
         latest_failed = self.runs([FAILED], before=maxsize, most=1)
-        return {
+        summary: Summary = {  # type: ignore[typeddict-item]  # "detached" is optional
             **self._hosts.summary(),
             **self.backlog(),
             "actors": len(self._states),
@@ -494,6 +494,9 @@ class ActorStore(HostMethods):
             "runs": self._runs.counts(),
             "stuck": [*latest_paused, *latest_failed],
         }
+        if self._runs.steps.attempt_count:
+            summary["detached"] = self._runs.steps.attempt_count
+        return summary
 
     # -- calls: below all uses of the decorator `query`, which the method would hide -------------
 

@@ -381,7 +381,7 @@ class WorkflowIsland(ActorIsland):
 
     def pay(self, attempt: Attempt, job_id: int) -> None:
         """Make the call of a step. Its key expires at once unless the step holds it."""
-        tag = attempt.step.tag
+        tag = attempt.step.tag if attempt.step.holds else ""
         holder = holder_of_run(GROUP_ID, attempt.actor.key, attempt.run_id) + tag
         key = with_holder(tag, holder)
         attempt.keys.append((PAYMENTS, key))

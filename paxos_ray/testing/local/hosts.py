@@ -13,6 +13,7 @@ from typing import TYPE_CHECKING, Any
 from paxos_ray.client.client import Client
 from paxos_ray.client.event_loop import shared_loop
 from paxos_ray.client.interfaces import ProcessEnded
+from paxos_ray.durable.step_processes import ProcessSweeper
 from paxos_ray.machines.actors.answers import HostView, Summary, hosts_in
 from paxos_ray.machines.classes.results import report_error
 from paxos_ray.machines.errors import InvalidClass
@@ -21,6 +22,7 @@ from paxos_ray.machines.standard.backlog import OVER_QUOTA
 from paxos_ray.retry import Deadline, spawn
 from paxos_ray.testing.local.child_runs import wait_for_runs
 from paxos_ray.testing.local.plan import Plan
+from paxos_ray.testing.local.processes import LocalProcesses
 from paxos_ray.testing.local.server import CITIZEN, LocalServer
 from paxos_ray.wire.errors import PaxosError, TimedOut
 
@@ -46,6 +48,7 @@ class LocalHosts:
         self._server, self._new_client, self.plan = server, new_client, plan
         self.unheard_errors: list[str] = []
         self._client: Client | None = None
+        self.processes = LocalProcesses(new_client)
         self._tasks: dict[str, asyncio.Task[None]] = {}
         self._services: dict[str, LocalService] = {}
         self._held: dict[Done, str] = {}  # the host of each request that has no response yet
@@ -126,7 +129,7 @@ class LocalHosts:
         top = self._server.top
         if (steps := self._steps_if_idle()) is None:
             return False
-        if awaited := [each for each in steps if each.method not in hanging or not each.context]:
+        if awaited := [each for each in steps if each.method not in hanging or not _runs(each)]:
             hosts = [service.client for service in self._services.copy().values()]
             if not wait_for_runs(client, awaited, hosts) or self._has_hints_to_send():
                 return False
@@ -175,14 +178,24 @@ class LocalHosts:
             spawn(self._supervise(self._client))
 
     async def _supervise(self, client: Client) -> None:
+        from paxos_ray.durable.port import ask_island
+
+        sweeper = ProcessSweeper(self.processes, partial(ask_island, client))
+        sweeping: asyncio.Task[None] | None = None
         while self._server.running:
             groups = self._groups()
+            if sweeper.is_due(groups) and (sweeping is None or sweeping.done()):
+                sweeping = spawn(self._sweep(sweeper))
             wanted = {host.id: name for name, group in groups.items() for host in hosts_in(group)}
             for id in [id for id in self._tasks if id not in wanted]:
                 self._tasks.pop(id).cancel()
             for id in [id for id in wanted if id not in self._tasks]:
                 self._tasks[id] = spawn(self._serve(client, wanted[id], id))
             await asyncio.sleep(_POLL_INTERVAL_S)
+
+    async def _sweep(self, sweeper: ProcessSweeper) -> None:
+        with suppress(PaxosError):  # the actors were retired, or the island was shut down
+            await sweeper.sweep(self.now_ms())
 
     async def _serve(self, client: Client, name: str, id: str) -> None:
         from paxos_ray.durable.port import ask_island
@@ -193,7 +206,7 @@ class LocalHosts:
         with suppress(PaxosError):  # the actors were retired, or the island was shut down
             try:
                 deployment = self._server.query(name, "actors.deployment", [])
-                service = LocalService(own, name, id, deployment, self.plan)
+                service = LocalService(own, name, id, deployment, self.processes, self.plan)
                 service.full, self._services[id] = partial(self._full, service), service
                 await service.run(CITIZEN, os.getpid())
             except InvalidClass as refused:
@@ -206,3 +219,8 @@ class LocalHosts:
                 for done in [done for done, host in self._held.items() if host == id]:
                     self._respond(done, None, ProcessEnded("the host has ended"))
             await ask_island(client, (name, "actors.remove", (id, error)))
+
+
+def _runs(attempt: Attempt) -> bool:
+    """Whether the function of an attempt has been called."""
+    return attempt.reports >= 0 if attempt.is_detached else attempt.context is not None

@@ -117,6 +117,14 @@ class LocalIsland(IslandActors):
         expire, after `session_ms` of log time."""
         self._hosts.kill()
 
+    def kill_detached_steps(self) -> None:
+        """End the processes of all detached steps, as if they had died. The steps run again, with
+        their checkpoints. On this island such a process is a thread, which `kill_hosts` leaves
+        alone. The thread goes on until its step checks `is_cancelled`, or uses the island."""
+        processes = self._hosts.processes
+        for name in list(processes.clients):
+            processes.end(name)
+
     def end_session(self) -> None:
         """End this client's session, as if its process had been silent for too long: its locks and
         leases are released. As on a real island, the next write raises `OutcomeUnknown`, and those

@@ -24,12 +24,12 @@ class Plan:
     reload: bool = False
     replay: bool = True
     kills: list[Kills] = field(default_factory=list)
-    killed: set[str] = field(default_factory=set)  # the `call_id` of each such step
+    killed: set[str] = field(default_factory=set)  # the tag of each such step
     first_versions: dict[str, int] = field(default_factory=dict)  # of the code, by a run's seed
 
     def take_kill(self, attempt: Attempt) -> bool:
         """Whether the host of this attempt is to die now, instead of recording its outcome."""
-        name, id = attempt.method, attempt.context.call_id
+        name, id = attempt.method, attempt.step.tag
         for kills in self.kills:
             kills.seen.add(name)
             if id not in self.killed and (name in kills.names or not kills.names):

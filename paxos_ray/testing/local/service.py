@@ -14,7 +14,8 @@ from paxos_ray.client.client import Client
 from paxos_ray.durable.deployment_fields import Deployed
 from paxos_ray.durable.protocol import ActorName
 from paxos_ray.durable.runtime.service import HostService
-from paxos_ray.durable.workflows.journal import OUTPUT, Entry
+from paxos_ray.durable.step_processes import StepProcesses
+from paxos_ray.durable.workflows.journal import PROGRESS, Entry
 from paxos_ray.durable.workflows.steps import Attempt
 from paxos_ray.machines.actors.keys import slot_of
 from paxos_ray.machines.standard.backlog import OVER_QUOTA
@@ -33,14 +34,20 @@ class LocalService(HostService):
     """Create it in the task that runs it, with a client of its own."""
 
     def __init__(
-        self, client: Client, name: str, id: str, deployment: Deployed, plan: Plan
+        self,
+        client: Client,
+        name: str,
+        id: str,
+        deployment: Deployed,
+        processes: StepProcesses,
+        plan: Plan,
     ) -> None:
         activations = partial(LocalActivations, plan, deployment["version"])
-        super().__init__(client, name, id, deployment, activations)
+        super().__init__(client, name, id, deployment, processes, activations)
         self._plan, self._task, self._is_killed = plan, asyncio.current_task(), False
-        self.deadlines: dict[tuple[Attempt, bool], int] = {}
-        """When the `timeout_s` of each attempt under way ends, by the island's clock; and for those
-        that are stopped, their `grace_s`."""
+        self.deadlines: dict[tuple[Attempt, str, float], int] = {}
+        """When each time limit of an attempt ends, by the island's clock. A limit is known by its
+        option, and by the host's time at which it has begun."""
 
     @property
     def client(self) -> Client:
@@ -75,19 +82,24 @@ class LocalService(HostService):
 
     def _end_late_steps(self, now_ms: int) -> None:
         steps = self.host.turns.runs.steps
-        limits_s = {(each, False): each.step.options.timeout_s for each in steps.running}
-        limits_s |= {(each, True): each.step.options.grace_s for each in steps.stopped.deadlines}
+        limits = [(each, "timeout_s", each.began) for each in steps.running]
+        limits += [(each, "silence_s", each.heard) for each in steps.running]
+        limits += [(each, "grace_s", 0) for each in steps.stopped.deadlines]
         self.deadlines = {
-            name: self.deadlines.get(name, now_ms + ceil(1000 * limit_s))
-            for name, limit_s in limits_s.items()
-            if limit_s < inf
+            (each, option, since): self.deadlines.get(
+                (each, option, since), now_ms + ceil(1000 * s)
+            )
+            for each, option, since in limits
+            if (s := getattr(each.step.options, option)) < inf
         }
-        if late := [name for name, due_ms in self.deadlines.items() if due_ms <= now_ms]:
-            for attempt, is_stopped in late:
-                if is_stopped:
+        if late := [limit for limit, due_ms in self.deadlines.items() if due_ms <= now_ms]:
+            for attempt, option, _ in late:
+                if option == "grace_s":
                     steps.stopped.abandon(attempt)
-                else:
+                elif option == "timeout_s":
                     attempt.began = -inf
+                else:
+                    attempt.heard = -inf
             steps.tick(time.monotonic())
             self._wake()
 
@@ -98,7 +110,7 @@ class LocalService(HostService):
 
     @override
     def _report(self, attempt: Attempt, entry: Entry) -> None:
-        if entry.kind == OUTPUT or not self._dies_at(attempt):
+        if entry.kind in PROGRESS or not self._dies_at(attempt):
             super()._report(attempt, entry)
 
     def _dies_at(self, attempt: Attempt) -> bool:

@@ -1,0 +1,93 @@
+"""What the process of a detached step tells the store, and what it learns from the answers. It is a
+pure object, so the simulator runs it, too."""
+
+from __future__ import annotations
+
+from collections import deque
+from collections.abc import Callable
+
+from paxos_ray.durable.protocol import BATCH_BYTES
+from paxos_ray.durable.runtime.attempt_watch import name_of, pack_outcome
+from paxos_ray.durable.workflows.journal import CHECKPOINT, OUTPUT, Entry, OutputRow
+from paxos_ray.durable.workflows.steps import Attempt
+from paxos_ray.machines.actors.step_rows import CLAIMED, AttemptName, AttemptView
+from paxos_ray.machines.operations import Operation
+from paxos_ray.machines.values.paged_snapshot import Fields
+
+
+def claim(group: str, name: AttemptName, claimant: str, node: str, pid: int) -> Operation:
+    """The operation that comes before the function is called."""
+    return group, "actors.claim_attempt", (tuple(name), claimant, node, pid)
+
+
+def is_claimed_by(claimant: str, view: AttemptView | None) -> bool:
+    """Whether this process has the attempt, and has yet to finish it."""
+    return view is not None and (view.record.state, view.record.claimant) == (CLAIMED, claimant)
+
+
+class AttemptReports:
+    """For an attempt of the actors called `group` that the process `claimant` has claimed. Any
+    thread may add `entries`. Call `next`, and then `answer`, until the process `must_end`.
+    `interrupt` is told when the attempt is stopped."""
+
+    def __init__(
+        self, group: str, attempt: Attempt, claimant: str, interrupt: Callable[[Attempt], None]
+    ) -> None:
+        self._group = group
+        self._attempt = attempt
+        self._name = tuple(name_of(attempt))
+        self._claimant = claimant
+        self._interrupt = interrupt
+        self._count = 0
+        self._has_checkpoint = False  # in the report that is under way
+        self.entries: deque[Entry] = deque()
+        """The output, the checkpoints and the outcome that are still to be reported."""
+        self.is_island_full = False
+        self.must_end = False
+
+    def next(self) -> tuple[Operation, bool]:
+        """The next report, or a query if there is nothing to report; and whether it is a query."""
+        if not self.entries:
+            return (self._group, "actors.attempt", (self._name,)), True
+        output: list[bytes] = []
+        checkpoint = b""
+        outcome = b""
+        size = 0
+        while self.entries and size < BATCH_BYTES and not (checkpoint or outcome):
+            entry = self.entries.popleft()
+            size += len(entry.payload)
+            if entry.kind == OUTPUT:
+                output.append(OutputRow(self._attempt.step.key, entry.payload).pack())
+            elif entry.kind == CHECKPOINT:
+                checkpoint = entry.payload
+            else:
+                outcome = pack_outcome(self._attempt, entry)
+        self._count += 1
+        self._has_checkpoint = bool(checkpoint)
+        arguments = self._name, self._claimant, self._count, output, checkpoint, outcome
+        return (self._group, "actors.report_attempt", arguments), False
+
+    def answer(self, plain: Fields | None, now_ms: int) -> None:
+        """Take the store's answer."""
+        attempt = self._attempt
+        view = AttemptView.parse(plain)
+        has_checkpoint = self._has_checkpoint
+        self._has_checkpoint = False
+        # A recovery that has lost reports leaves a lower count, and the store takes no further one.
+        if (
+            view is None
+            or not is_claimed_by(self._claimant, view)
+            or view.record.reports < self._count
+        ):
+            attempt.is_over = attempt.is_replaced = attempt.is_abandoned = True
+            self.must_end = True
+            return
+        self.is_island_full = view.is_island_full
+        if view.record.stop_ms:
+            self.must_end = view.record.stop_ms <= now_ms
+            if not attempt.is_over:
+                attempt.is_replaced = view.record.is_replaced
+                attempt.is_over = True
+                self._interrupt(attempt)
+        elif has_checkpoint:
+            attempt.note_saved()

@@ -1,0 +1,143 @@
+"""A host's side of an attempt at a detached step: it starts the process, and waits for the outcome.
+
+It keeps nothing that the store lacks, so any later host can go on in its place. It waits only
+through `Ask` and `StepProcess`, so the simulator runs it, too.
+"""
+
+from __future__ import annotations
+
+import pickle
+from collections.abc import Awaitable, Callable
+from typing import Any, Final
+
+from paxos_ray.durable.step_processes import Ask, StepJob, StepProcess, StepProcesses
+from paxos_ray.durable.workflows.journal import CANCEL, FAILED_ATTEMPT, Entry
+from paxos_ray.durable.workflows.steps import Attempt, error_entry
+from paxos_ray.machines.actors.step_rows import (
+    ASKED,
+    CLAIMED,
+    FINISHED,
+    AttemptName,
+    AttemptRecord,
+    AttemptView,
+)
+from paxos_ray.machines.errors import HostCrashed, InvalidArguments
+from paxos_ray.wire.errors import InvalidArgument
+
+MAX_LOST_PROCESSES: Final = 5
+"""A step fails when this many of its processes in a row have died without a new checkpoint."""
+
+_NEVER_FOUND: Final = "Ray does not have its process any more"
+
+
+def pack_outcome(attempt: Attempt, entry: Entry) -> bytes:
+    """For the process: all that the host needs to know of a finished attempt."""
+    outcome = tuple(entry), list(attempt.keys), attempt.step.is_new, attempt.has_noticed
+    return pickle.dumps(outcome, 5)
+
+
+def name_of(attempt: Attempt) -> AttemptName:
+    """The name of an attempt in the store."""
+    return AttemptName(attempt.actor.key, attempt.run_id, attempt.step.tag, attempt.number)
+
+
+class AttemptWatch:
+    """Follows an attempt of the actors called `group`. `job` pickles its call, and raises
+    `InvalidArguments`. `observe` gets its record whenever that was read while its function runs."""
+
+    def __init__(
+        self,
+        group: str,
+        attempt: Attempt,
+        ask: Ask,
+        processes: StepProcesses,
+        job: Callable[[], Awaitable[StepJob]],
+        observe: Callable[[AttemptRecord], None],
+    ) -> None:
+        self._group = group
+        self._attempt = attempt
+        self._name = name_of(attempt)
+        self._ask = ask
+        self._processes = processes
+        self._process = processes.named(self._name.process)
+        self._job = job
+        self._observe = observe
+        self._has_started = False
+
+    async def outcome(self) -> Entry | None:
+        """That of the attempt, once its process is gone. None if this host has left it."""
+        attempt = self._attempt
+        try:
+            view = await self._follow()
+        except (InvalidArgument, InvalidArguments) as error:  # there is no process
+            return error_entry(attempt.step, error, is_final=True)
+        if attempt.is_left:
+            return None
+        await self._process.kill()
+        if view is None:
+            attempt.has_noticed = True
+            return self._lost(_NEVER_FOUND, losses=0) if not attempt.is_over else Entry(CANCEL)
+        attempt.is_gone = True
+        if attempt.is_over:
+            await self._change("forget_attempt", self._name)
+        if view.record.state != FINISHED:
+            attempt.has_noticed = True
+            return self._lost(view.record.outcome.decode(), view.losses)
+        fields, keys, is_new, attempt.has_noticed = pickle.loads(view.record.outcome)
+        attempt.keys += keys
+        attempt.step.is_new &= is_new
+        return Entry(*fields[: len(Entry._fields)])
+
+    async def _follow(self) -> AttemptView | None:
+        """Wait until the attempt has finished, is lost, or has no record any more."""
+        while not self._attempt.is_left:
+            view = await self._read(self._name)
+            if view is None or view.record.state not in (ASKED, CLAIMED):
+                return view
+            record = view.record
+            if record.state == CLAIMED:
+                self._observe(record)
+            elif view.earlier:
+                await self._wait_for_earlier(self._name._replace(number=view.earlier[0]))
+                continue
+            elif not self._has_started:
+                await self._start()
+            # A host that has lost its slot must not kill, so the store has to agree.
+            if record.stop_ms and self._attempt.is_abandoned:
+                await self._process.kill()
+            # The record was read first. So if it has a claim, that was of the missing process.
+            if how := await self._process.wait():
+                why = how.encode(errors="replace")
+                await self._change("give_up_attempt", self._name, record.state, why)
+        return None
+
+    async def _start(self) -> None:
+        self._has_started = True
+        if not (self._attempt.is_adopted and await self._process.exists()):
+            await self._process.start(
+                self._attempt.step.options.ray_options or {}, await self._job()
+            )
+
+    async def _wait_for_earlier(self, name: AttemptName) -> None:
+        """Two processes of one step must not run at once. The supervisor kills one that outlasts
+        its grace."""
+        process: StepProcess = self._processes.named(name.process)
+        if await process.wait():
+            await self._change("forget_attempt", name)
+
+    def _lost(self, how: str, losses: int) -> Entry:
+        step = self._attempt.step
+        if losses < MAX_LOST_PROCESSES:
+            return Entry(FAILED_ATTEMPT, step.key, error=how, is_restart=True, is_lost=True)
+        error = HostCrashed(
+            f"the step {step.target.name} was given up: {losses} of its processes in a row ended "
+            f"without an outcome or a new checkpoint. The last one: {how}"
+        )
+        return error_entry(step, error, is_final=True)
+
+    async def _read(self, name: AttemptName) -> AttemptView | None:
+        query = self._group, "actors.attempt", (tuple(name),)
+        return AttemptView.parse(await self._ask(query, True))
+
+    async def _change(self, method: str, name: AttemptName, *arguments: Any) -> None:
+        await self._ask((self._group, f"actors.{method}", (tuple(name), *arguments)), False)

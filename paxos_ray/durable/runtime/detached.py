@@ -1,0 +1,204 @@
+"""Runs the two sides of detached steps: `AttemptWatch` in a host, and the function in a process."""
+
+from __future__ import annotations
+
+import asyncio
+import logging
+import secrets
+import threading
+from collections.abc import Callable
+from contextlib import suppress
+from contextvars import Context
+from functools import partial
+from typing import Any, Final, NamedTuple, NoReturn
+
+from paxos_ray.client.client import Client
+from paxos_ray.client.event_loop import in_thread, shared_loop
+from paxos_ray.durable.deployment_fields import Deployed
+from paxos_ray.durable.port import ask_island
+from paxos_ray.durable.runtime.attempt_reports import AttemptReports, claim, is_claimed_by
+from paxos_ray.durable.runtime.attempt_watch import AttemptWatch, name_of
+from paxos_ray.durable.runtime.runner import Runner
+from paxos_ray.durable.runtime.step_runner import StepRunner
+from paxos_ray.durable.step_processes import StepJob, StepProcesses
+from paxos_ray.durable.workflows.journal import Entry, name_in
+from paxos_ray.durable.workflows.steps import Attempt, Step, StepOptions, Target, error_entry
+from paxos_ray.machines.actors.step_rows import AttemptRecord, AttemptView
+from paxos_ray.machines.context import current_context
+from paxos_ray.machines.errors import InvalidArguments, NoContext, format_error
+from paxos_ray.machines.standard.backlog import OVER_QUOTA
+from paxos_ray.retry import spawn
+from paxos_ray.wire.errors import PaxosError
+
+log = logging.getLogger("paxos_ray")
+
+_STEP_FIELDS: Final = "is_new", "failures", "restarts", "redone", "seed", "holds"
+_RETRY_DELAY_S: Final = 1.0
+
+
+class DetachedSteps:
+    """The attempts that a host follows. `observe` and `report` are as those of `StepQueue`."""
+
+    def __init__(
+        self,
+        client: Client,
+        runner: Runner,
+        deployment: Deployed,
+        processes: StepProcesses,
+        observe: Callable[[Attempt, int, float], None],
+        report: Callable[[Attempt, Entry], None],
+    ) -> None:
+        self._client = client
+        self._runner = runner
+        self._deployment = deployment
+        self._processes = processes
+        self._observe = observe
+        self._report = report
+
+    def follow(self, attempt: Attempt) -> None:
+        """Begin to follow an attempt. For any thread."""
+        shared_loop().call_soon_threadsafe(lambda: spawn(self._follow(attempt)), context=Context())
+
+    async def _follow(self, attempt: Attempt) -> None:
+        ask = partial(ask_island, self._client)
+        job = partial(in_thread, self._job_for, attempt)
+        observe = partial(self._on_record, attempt)
+        while not (attempt.is_left or self._client.closed):
+            watch = AttemptWatch(self._runner.name, attempt, ask, self._processes, job, observe)
+            try:
+                entry = await watch.outcome()
+            except Exception as error:  # noqa: BLE001 - Ray is away, or the actors were retired
+                log.debug("cannot follow the step %s: %s", attempt.method, error)
+                if attempt.actor.slot.forgotten:
+                    return
+                await asyncio.sleep(_RETRY_DELAY_S)
+                continue
+            if entry is not None:
+                self._report(attempt, entry)
+            return
+
+    def _on_record(self, attempt: Attempt, record: AttemptRecord) -> None:
+        self._observe(attempt, record.reports, (self._runner.now_ms() - record.since_ms) / 1000)
+
+    def _job_for(self, attempt: Attempt) -> StepJob:
+        step = attempt.step
+        options = step.options._replace(ray_options=None)
+        try:
+            call = self._runner.code.pack_value((step.call, step.target, options))
+        except BaseException as error:  # noqa: BLE001 - pickling can raise anything
+            raise InvalidArguments(
+                f"the step {attempt.method} is detached, but its function or its arguments cannot "
+                f"be pickled: {format_error(error)}. Create connections and locks in the function"
+            ) from None
+        fields = {name: getattr(step, name) for name in _STEP_FIELDS}
+        run_call_id = step.variables[current_context].call_id
+        name = name_of(attempt)
+        return StepJob(
+            self._runner.name, self._deployment, name, step.key, call, run_call_id, fields
+        )
+
+
+class _Run(NamedTuple):
+    """In place of the context of the step's run, and of the host's record of its actor."""
+
+    call_id: str
+    run_id: str
+    key: str
+
+
+class AttemptProcess:
+    """The work of a process for its `job`. It calls `end`, in any thread, when nothing is left to
+    do, or when its function must not go on. It asks for news every `poll_s` seconds."""
+
+    def __init__(
+        self, client: Client, job: StepJob, end: Callable[[], None], poll_s: float
+    ) -> None:
+        self._client = client
+        self._job = job
+        self._end = end
+        self._poll_s = poll_s
+        self._loop = shared_loop()
+        self._has_entries = asyncio.Event()
+        self._has_ended = threading.Event()
+        self._claimant = secrets.token_hex(8)
+        self._steps: StepRunner | None = None
+        self._attempt = _attempt_for(job)
+        self._reports = AttemptReports(job.group, self._attempt, self._claimant, self._interrupt)
+        client.is_in_host = True
+
+    def run(self, node: str, pid: int) -> None:
+        """Claim the attempt, and call its function in this thread. Returns after `end`."""
+        operation = claim(self._job.group, self._job.name, self._claimant, node, pid)
+        claiming = asyncio.run_coroutine_threadsafe(ask_island(self._client, operation), self._loop)
+        view = None
+        with suppress(PaxosError):  # the actors were retired, or the island was shut down
+            view = AttemptView.parse(claiming.result())
+        if not is_claimed_by(self._claimant, view):
+            self._end()
+            return
+        asyncio.run_coroutine_threadsafe(self._send_reports(), self._loop)
+        if (entry := self._call()) is not None:
+            self._report(self._attempt, entry)
+        self._has_ended.wait()
+        if self._steps is not None:
+            self._steps.close()
+
+    def _call(self) -> Entry | None:
+        job = self._job
+        step = self._attempt.step
+        try:
+            runner = Runner(self._client, job.group, job.deployment, self._full, _refuse, _refuse)
+            step.call, step.target, step.options = runner.code.load_value(
+                job.call, runner.code.generation
+            )
+        except BaseException as error:  # noqa: BLE001 - unpickling can raise anything
+            why = (
+                f"the process of the step {step.target.name} cannot load it: {format_error(error)}"
+            )
+            return error_entry(step, InvalidArguments(why), is_final=True)
+        self._steps = StepRunner(self._client, runner, self._report)
+        return self._steps.run(self._attempt)
+
+    def _full(self) -> dict[str, int]:
+        return {OVER_QUOTA: 1} if self._reports.is_island_full else {}
+
+    def _interrupt(self, attempt: Attempt) -> None:
+        if self._steps is not None:
+            self._steps.interrupt(attempt)
+
+    def _report(self, attempt: Attempt, entry: Entry) -> None:
+        self._reports.entries.append(entry)
+        self._loop.call_soon_threadsafe(self._has_entries.set)
+
+    async def _send_reports(self) -> None:
+        reports = self._reports
+        try:
+            while not reports.must_end:
+                self._has_entries.clear()
+                if not reports.entries:
+                    with suppress(TimeoutError):
+                        await asyncio.wait_for(self._has_entries.wait(), self._poll_s)
+                answer = await ask_island(self._client, *reports.next())
+                reports.answer(answer, self._client.link.hosts.now_ms())
+        finally:
+            attempt = self._attempt
+            attempt.is_over = attempt.is_abandoned = True
+            self._interrupt(attempt)
+            await in_thread(self._end)
+            self._has_ended.set()
+
+
+def _attempt_for(job: StepJob) -> Attempt:
+    """The attempt of a job, as yet without its call."""
+    name = job.name
+    run = _Run(job.run_call_id, name.id, name.key)
+    variables = Context()
+    variables.run(current_context.set, run)
+    no_future: Any = None
+    target = Target(name_in(job.step))
+    step = Step(job.step, _refuse, target, StepOptions(), variables, no_future, **job.fields)
+    return Attempt(step, name.number, run, name.id, is_detached=True)
+
+
+def _refuse(*_: object) -> NoReturn:
+    raise NoContext("the process of a detached step has no actor")

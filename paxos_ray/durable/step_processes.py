@@ -1,0 +1,87 @@
+"""The processes of detached steps, as hosts and their supervisor see them."""
+
+from __future__ import annotations
+
+from collections.abc import Awaitable, Callable, Mapping
+from typing import Any, NamedTuple, Protocol
+
+from paxos_ray.durable.deployment_fields import Deployed
+from paxos_ray.machines.actors.answers import Summary
+from paxos_ray.machines.actors.step_rows import AttemptName, AttemptRecord
+from paxos_ray.machines.operations import REGISTRY, Operation
+
+Ask = Callable[[Operation, bool], Awaitable[Any]]
+"""Applies an operation, or answers it if it is a query. It waits while the island is away."""
+
+
+class StepJob(NamedTuple):
+    """All that a process needs for an attempt at the `step` with this key, in the actors called
+    `group`. `call` is the pickle of the step's call, its target and its options, by the code of
+    `deployment`. `run_call_id` is that of the run, and `fields` are those of the `Step`."""
+
+    group: str
+    deployment: Deployed
+    name: AttemptName
+    step: str
+    call: bytes
+    run_call_id: str
+    fields: dict[str, Any]
+
+
+class StepProcess(Protocol):
+    """Whichever process has the name of one attempt."""
+
+    async def start(self, options: Mapping[str, Any], job: StepJob) -> None:
+        """Create it, unless it exists. Raises `InvalidArgument` if Ray rejects the options."""
+
+    async def exists(self) -> bool:
+        """Whether it runs, or waits for resources."""
+
+    async def wait(self) -> str:
+        """Wait a moment, or until it is gone. Returns how it has ended; empty if it has not."""
+
+    async def kill(self) -> None:
+        """End it, and wait until it is gone."""
+
+
+class StepProcesses(Protocol):
+    """Those of one island."""
+
+    def named(self, name: str) -> StepProcess:
+        """The one with this `AttemptName.process`."""
+
+    async def names(self) -> list[str]:
+        """Those of all that exist."""
+
+
+class ProcessSweeper:
+    """Kills the processes that have no record, or have outlasted their grace: rule "no process left
+    behind". Their hosts do that first, but may have died."""
+
+    def __init__(self, processes: StepProcesses, ask: Ask) -> None:
+        self._processes = processes
+        self._ask = ask
+        self._was_needed = True
+
+    def is_due(self, groups: Mapping[str, Summary]) -> bool:
+        """Whether there may be processes, given the summaries of all groups."""
+        return self._was_needed or any("detached" in group for group in groups.values())
+
+    async def sweep(self, now_ms: int) -> None:
+        """Look at all processes once."""
+        # A record is older than its process, so the processes must be listed first.
+        unwanted = dict.fromkeys(await self._processes.names())
+        groups: dict[str, Summary] = await self._ask((REGISTRY, "actors", ()), True)
+        with_records = [name for name, group in groups.items() if "detached" in group]
+        self._was_needed = bool(unwanted or with_records)
+        overdue = []
+        for group in with_records:
+            for name, record in await self._ask((group, "actors.attempts", ([],)), True):
+                if 0 < AttemptRecord._make(record).stop_ms <= now_ms:
+                    overdue.append((group, "actors.forget_attempt", (name,)))
+                else:
+                    unwanted.pop(AttemptName._make(name).process, None)
+        for process in unwanted:
+            await self._processes.named(process).kill()
+        for operation in overdue:
+            await self._ask(operation, False)

@@ -1,0 +1,59 @@
+"""The options of a detached step, and what its host tells the store about its attempts."""
+
+from __future__ import annotations
+
+from collections.abc import Mapping
+from typing import Any, Final
+
+from paxos_ray.durable.workflows.journal import OutputRow
+from paxos_ray.durable.workflows.steps import Attempt
+from paxos_ray.machines.actors.step_rows import ASK, DROP, REPLACE, STOP, StepOrder
+from paxos_ray.machines.values.checks import number
+from paxos_ray.wire.errors import InvalidArgument
+
+_RESOURCES: Final = {"num_cpus": "CPU", "num_gpus": "GPU", "memory": "memory"}
+_PLACEMENT: Final = "accelerator_type", "label_selector"
+_RETRIES: Final = "max_restarts", "max_task_retries", "max_retries", "retry_exceptions"
+_RESERVED: Final = "name", "namespace", "lifetime", "get_if_exists", "max_concurrency"
+_MAX_GRACE_S: Final = 1e9
+
+
+def check_ray_options(options: object) -> dict[str, Any]:
+    """A copy of the `ray_options` of a step. Raises `InvalidArgument`. Ray has further checks."""
+    if not (isinstance(options, Mapping) and all(type(name) is str for name in options)):
+        raise InvalidArgument(f'ray_options must be a dict like {{"num_gpus": 1}}, not {options!r}')
+    for name in options:
+        if name in _RETRIES:
+            raise InvalidArgument(f"the ray_options of a step cannot have {name}: use attempts")
+        if name in _RESERVED:
+            raise InvalidArgument(
+                f"the ray_options of a step cannot have {name}: paxos_ray sets it"
+            )
+    if not isinstance(options.get("resources") or {}, Mapping):
+        raise InvalidArgument('ray_options: resources must be a dict like {"TPU": 4}')
+    for name, amount in _amounts(options).items():
+        if not number(f"ray_options: the amount of {name}", amount) >= 0:
+            raise InvalidArgument(f"ray_options: the amount of {name} must not be below 0")
+    return dict(options)
+
+
+def order_to_begin(attempt: Attempt) -> StepOrder:
+    """For the commit that begins an attempt."""
+    step = attempt.step
+    options = step.options.ray_options or {}
+    needs = [f"{amount:g} {name}" for name, amount in _amounts(options).items() if amount]
+    needs += [f"{name} {options[name]!r}" for name in _PLACEMENT if options.get(name)]
+    reset = OutputRow(step.key).pack()
+    grace_ms = int(1000 * min(step.options.grace_s, _MAX_GRACE_S))
+    return StepOrder(ASK, step.tag, attempt.number, reset, step.key, ", ".join(needs), grace_ms)
+
+
+def order_to_end(attempt: Attempt) -> StepOrder:
+    """For the commit after which the method does not wait for an attempt any more."""
+    action = DROP if attempt.is_gone else REPLACE if attempt.is_replaced else STOP
+    return StepOrder(action, attempt.step.tag, attempt.number)
+
+
+def _amounts(options: Mapping[str, Any]) -> dict[str, Any]:
+    usual = {name: options.get(option) or 0 for option, name in _RESOURCES.items()}
+    return usual | dict(options.get("resources") or {})

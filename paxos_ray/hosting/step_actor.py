@@ -1,0 +1,171 @@
+"""The Ray actor that runs an attempt at a detached step, and how hosts start, watch and kill it."""
+
+from __future__ import annotations
+
+import asyncio
+import os
+import sys
+import time
+from collections.abc import Mapping
+from contextlib import suppress
+from typing import TYPE_CHECKING, Any, Final
+
+import ray
+from ray.exceptions import ActorDiedError, ActorUnavailableError, RayError
+
+from paxos_ray.client.event_loop import in_thread
+from paxos_ray.retry import Deadline
+from paxos_ray.transport import ray_shutdown
+from paxos_ray.transport.killed_actors import await_exit
+from paxos_ray.transport.ray_calls import call_ray, find_named, names
+from paxos_ray.transport.ray_internals import actor_record
+from paxos_ray.transport.starter import create_actor
+from paxos_ray.wire.errors import InvalidArgument
+from paxos_ray.wire.settings import STEP, namespace
+from paxos_ray.wire.signing import Credentials
+
+if TYPE_CHECKING:
+    from paxos_ray.durable.step_processes import StepJob
+
+POLL_S: Final = 0.5
+"""How often a process and its host read the record of their attempt."""
+
+_KILL_S: Final = 5.0  # a process ends by itself if Ray has not killed it within this time
+_SUBMISSION_S: Final = 30.0  # see `_RayProcess._is_stillborn`
+_MAX_REASON_LENGTH: Final = 2_000
+
+
+class DetachedStep:
+    """The actor. It calls its own `run`, since no host may be there when it gets its resources."""
+
+    def __init__(self, island: str, credentials: Credentials, job: StepJob) -> None:
+        self._arguments = island, credentials, job
+        self._actor = ray.get_runtime_context().current_actor
+        self._actor.run.remote()
+
+    def run(self) -> None:
+        """Run the attempt in the main thread, and end the process."""
+        try:
+            self._run()
+        finally:
+            self._end()
+
+    def wait(self) -> None:
+        """Once `run` has begun, a call of this waits for the end of the process."""
+
+    def _run(self) -> None:
+        from paxos_ray.durable.runtime.detached import AttemptProcess
+        from paxos_ray.transport.registry import connect
+
+        island, credentials, job = self._arguments
+        process = AttemptProcess(connect(island, credentials), job, self._end, POLL_S)
+        process.run(str(ray.get_runtime_context().get_node_id()), os.getpid())
+
+    def _end(self) -> None:
+        with suppress(Exception):  # a step may have closed them, and Ray may be away
+            ray_shutdown.leave()  # so that the locks of its session are free at once
+            sys.stdout.flush()
+            sys.stderr.flush()
+            ray.kill(self._actor)  # Ray would report any other end as a failure
+            time.sleep(_KILL_S)
+        os._exit(0)
+
+
+class RayStepProcesses:
+    """The `StepProcesses` of an island. By default, each reserves as many `cpus` as a host."""
+
+    def __init__(self, island: str, credentials: Credentials, cpus: float = 0) -> None:
+        self.island = island
+        self.credentials = credentials
+        self.cpus = cpus
+
+    @property
+    def prefix(self) -> str:
+        """That of their names. A restored island must not adopt the processes of the original."""
+        return f"{STEP}{self.credentials.root}/"
+
+    def named(self, name: str) -> _RayProcess:
+        """See `StepProcesses.named`."""
+        return _RayProcess(self, self.prefix + name)
+
+    async def names(self) -> list[str]:
+        """See `StepProcesses.names`."""
+        found = await in_thread(names, self.island)
+        return [name.removeprefix(self.prefix) for name in found if name.startswith(self.prefix)]
+
+
+class _RayProcess:
+    """A `StepProcess`."""
+
+    def __init__(self, processes: RayStepProcesses, name: str) -> None:
+        self._processes = processes
+        self._name = name
+        self._actor: Any = None
+        self._waiting: asyncio.Future[str] | None = None
+        self._submission: Deadline | None = None
+
+    async def start(self, options: Mapping[str, Any], job: StepJob) -> None:
+        processes = self._processes
+        options = {
+            "num_cpus": processes.cpus,
+            **options,
+            "name": self._name,
+            "namespace": namespace(processes.island),
+            "lifetime": "detached",
+            "get_if_exists": True,
+        }
+        arguments = processes.island, processes.credentials, job
+        try:
+            self._actor = await in_thread(call_ray, create_actor, DetachedStep, options, arguments)
+        except (AssertionError, TypeError, ValueError) as error:
+            if not await self.exists():  # another host may have been quicker
+                raise InvalidArgument(f"Ray rejects the ray_options of a step: {error}") from None
+
+    async def exists(self) -> bool:
+        if self._actor is None:
+            self._actor = await in_thread(find_named, self._name, self._processes.island)
+            self._submission = Deadline(_SUBMISSION_S)
+        return self._actor is not None
+
+    async def wait(self) -> str:
+        if not await self.exists():
+            return "Ray does not have its process any more"
+        if await self._is_stillborn():
+            await in_thread(call_ray, ray.kill, self._actor)
+        if self._waiting is None:
+            call = await in_thread(lambda: self._actor.wait.remote())
+            self._waiting = asyncio.ensure_future(_reason_of_end(call))
+        await asyncio.wait([self._waiting], timeout=POLL_S)
+        if not self._waiting.done():
+            return ""
+        reason = self._waiting.result()
+        self._waiting = None
+        if reason:
+            await in_thread(await_exit, [self._actor])
+            self._actor = None
+        return reason
+
+    async def kill(self) -> None:
+        if await self.exists():
+            await in_thread(call_ray, ray.kill, self._actor)
+            await in_thread(await_exit, [self._actor])
+
+    async def _is_stillborn(self) -> bool:
+        """If a host dies while it creates an actor, Ray may keep the name, but never start it."""
+        if self._submission is None or not self._submission.expired:
+            return False
+        self._submission = None
+        return (await actor_record(self._actor)).is_unsubmitted
+
+
+async def _reason_of_end(call: Any) -> str:
+    """Why the process of a call of `wait` is gone; empty if it may live."""
+    try:
+        await call
+    except ActorDiedError as error:
+        return str(error)[:_MAX_REASON_LENGTH]
+    except ActorUnavailableError:
+        await asyncio.sleep(POLL_S)
+    except RayError as error:  # it could not be scheduled, or its environment not be built
+        return str(error)[:_MAX_REASON_LENGTH]
+    return ""

@@ -1,0 +1,110 @@
+"""The methods of the store of durable actors for checkpoints, and for the processes of detached
+steps. Each of them can safely be repeated."""
+
+from __future__ import annotations
+
+from typing import Final
+
+from paxos_ray.machines.actors.run_methods import RunMethods
+from paxos_ray.machines.actors.runs import wall_ms
+from paxos_ray.machines.actors.step_rows import AttemptName, AttemptView
+from paxos_ray.machines.context import Context
+from paxos_ray.machines.level import Feature
+from paxos_ray.machines.standard.backlog import OVER_QUOTA
+from paxos_ray.machines.standard.method_spec import change, query, since
+from paxos_ray.machines.values.argument_kinds import (
+    BYTES,
+    NATURAL,
+    POSITIVE,
+    TEXT,
+    ArgumentKind,
+    list_of,
+    rows_of,
+)
+from paxos_ray.machines.values.paged_snapshot import Fields
+
+_NAMES: Final = rows_of(AttemptName)
+_NAME: Final = ArgumentKind("the name of an attempt", lambda value: _NAMES.fits([value]))
+_for_steps = since(Feature.LONG_STEPS)
+
+
+class StepMethods(RunMethods):
+    """A base of `ActorStore`. Each `name` is a plain `AttemptName`.
+    A process gets the answer of `attempt` to each of its changes."""
+
+    __slots__ = ()
+
+    @_for_steps
+    @query(key=TEXT, id=TEXT, tag=TEXT)
+    def last_checkpoint(self, key: str, id: str, tag: str) -> bytes:
+        """That of a step; empty if it has none."""
+        return self._runs.steps.progress(key, id, tag).checkpoint
+
+    @_for_steps
+    @query(name=_NAME)
+    def attempt(self, name: Fields) -> Fields | None:
+        """A plain `AttemptView`; None if the attempt has no record."""
+        steps = self._runs.steps
+        key, id, tag, number = name
+        record = steps.get(AttemptName._make(name))
+        if record is None:
+            return None
+        earlier = [other.number for other, _ in steps.attempts(key, id, tag)]
+        del earlier[earlier.index(number) :]
+        is_full = OVER_QUOTA in self.island.full()
+        return AttemptView(record, steps.progress(key, id, tag).losses, earlier, is_full).plain()
+
+    @_for_steps
+    @query(run=list_of(TEXT))
+    def attempts(self, run: list[str]) -> list[tuple[Fields, Fields]]:
+        """The names and the records, without outcomes, of the attempts in the `run` with this key
+        and id; of all in the group if that is empty."""
+        found = self._runs.steps.attempts(*run[:2])
+        return [(tuple(name), tuple(record._replace(outcome=b""))) for name, record in found]
+
+    @_for_steps
+    @change(name=_NAME, claimant=TEXT, node=TEXT, pid=NATURAL)
+    def claim_attempt(
+        self, context: Context, name: Fields, claimant: str, node: str, pid: int
+    ) -> Fields | None:
+        """See `ActorSteps.claim`."""
+        self._runs.steps.claim(AttemptName._make(name), claimant, node, pid, wall_ms(context))
+        return self.attempt(name)
+
+    @_for_steps
+    @change(
+        name=_NAME,
+        claimant=TEXT,
+        number=POSITIVE,
+        output=list_of(BYTES),
+        checkpoint=BYTES,
+        outcome=BYTES,
+    )
+    def report_attempt(
+        self,
+        context: Context,
+        name: Fields,
+        claimant: str,
+        number: int,
+        output: list[bytes],
+        checkpoint: bytes,
+        outcome: bytes,
+    ) -> Fields | None:
+        """See `ActorSteps.report`. The answer has no outcome."""
+        attempt = AttemptName._make(name)
+        if self._runs.steps.report(attempt, claimant, number, bool(output), checkpoint, outcome):
+            self._runs.add_output(context, attempt.key, attempt.id, tuple(output))
+        view = AttemptView.parse(self.attempt(name))
+        return view and view._replace(record=view.record._replace(outcome=b"")).plain()
+
+    @_for_steps
+    @change(name=_NAME, state=TEXT, why=BYTES)
+    def give_up_attempt(self, context: Context, name: Fields, state: str, why: bytes) -> None:
+        """See `ActorSteps.give_up`."""
+        self._runs.steps.give_up(AttemptName._make(name), state, why)
+
+    @_for_steps
+    @change(name=_NAME)
+    def forget_attempt(self, context: Context, name: Fields) -> None:
+        """See `ActorSteps.forget`."""
+        self._runs.steps.forget(AttemptName._make(name))

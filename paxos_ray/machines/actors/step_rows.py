@@ -1,0 +1,110 @@
+"""The rows and answers that concern checkpoints and detached steps. See `rows` for their form."""
+
+from __future__ import annotations
+
+from typing import Final, NamedTuple
+
+ASK: Final = "ask"
+STOP: Final = "stop"
+REPLACE: Final = "replace"
+DROP: Final = "drop"
+SAVE: Final = "save"
+CLEAR: Final = "clear"
+ACTIONS: Final = ASK, STOP, REPLACE, DROP, SAVE, CLEAR
+"""See `StepOrder`."""
+
+ASKED: Final = "asked"  # it has no process yet, or that has not claimed it
+CLAIMED: Final = "claimed"
+FINISHED: Final = "finished"  # its process has committed its outcome
+LOST: Final = "lost"  # it was given up
+
+
+class StepOrder(NamedTuple):
+    """What an activation does to the attempt `number` at the step with this `tag`.
+
+    - `ASK`: it is to run in a process, as the `step` with this key, with these `resources`. If
+      earlier attempts have left output but no checkpoint, the `payload` is added to the output.
+    - `STOP`: its outcome is not wanted, and its process has `grace_ms` to end.
+    - `REPLACE`: likewise, although it has not failed, and another attempt follows.
+    - `DROP`: its process is gone, and the journal has its outcome.
+    - `SAVE`: it runs in the host, and the `payload` is its checkpoint.
+    - `CLEAR`: the step will not run again, so it needs no checkpoint.
+    """
+
+    action: str
+    tag: str
+    number: int = 0
+    payload: bytes = b""
+    step: str = ""
+    resources: str = ""
+    grace_ms: int = 0
+
+
+class AttemptName(NamedTuple):
+    """The attempt `number` at the step with this `tag`, in the run `id` of the actor `key`."""
+
+    key: str
+    id: str
+    tag: str
+    number: int
+
+    @property
+    def process(self) -> str:
+        """The name of its process within the island. The tag is unique, even among runs."""
+        return f"{self.tag}-{self.number}"
+
+
+class AttemptRecord(NamedTuple):
+    """An attempt at a detached step. Its times are of the wall clock.
+
+    - `step`, `resources`, `grace_ms`: see `StepOrder`.
+    - `since_ms`: when it was asked for, and later when it was claimed.
+    - `claimant`, `node`, `pid`: the random id of the process that has claimed it, and its place.
+    - `reports`: how many of that process's reports have been applied.
+    - `stop_ms`: when its grace ends; 0 while it is wanted.
+    - `outcome`: that of its function, or why it is lost.
+    """
+
+    step: str
+    resources: str
+    grace_ms: int
+    since_ms: int
+    state: str = ASKED
+    claimant: str = ""
+    node: str = ""
+    pid: int = 0
+    reports: int = 0
+    stop_ms: int = 0
+    is_replaced: bool = False
+    outcome: bytes = b""
+
+
+class StepProgress(NamedTuple):
+    """What the attempts at a step leave to the next: a pickled `checkpoint`, how many processes
+    were lost since it was saved, and whether a process has emitted something."""
+
+    checkpoint: bytes = b""
+    losses: int = 0
+    has_output: bool = False
+
+
+class AttemptView(NamedTuple):
+    """An attempt as its host and its process see it: its `record`, the `losses` of its step, and
+    the numbers of that step's `earlier` attempts whose processes may still exist."""
+
+    record: AttemptRecord
+    losses: int
+    earlier: list[int]
+    is_island_full: bool
+
+    def plain(self) -> tuple[object, ...]:
+        """As it is sent."""
+        return tuple(self._replace(record=tuple(self.record)))  # type: ignore[arg-type]
+
+    @classmethod
+    def parse(cls, plain: tuple[object, ...] | None) -> AttemptView | None:
+        """The inverse of `plain`; None for an attempt that the store does not have."""
+        if plain is None:
+            return None
+        view = cls._make(plain)
+        return view._replace(record=AttemptRecord._make(view.record))
