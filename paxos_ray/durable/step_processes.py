@@ -67,11 +67,12 @@ class ProcessSweeper:
         """Whether there may be processes, given the summaries of all groups."""
         return self._was_needed or any("detached" in group for group in groups.values())
 
-    async def sweep(self, now_ms: int) -> None:
+    async def sweep(self, groups: Mapping[str, Summary], now_ms: int) -> None:
         """Look at all processes once."""
         # A record is older than its process, so the processes must be listed first.
         unwanted = dict.fromkeys(await self._processes.names())
-        groups: dict[str, Summary] = await self._ask((REGISTRY, "actors", ()), True)
+        if unwanted:
+            groups = await self._ask((REGISTRY, "actors", ()), True)
         with_records = [name for name, group in groups.items() if "detached" in group]
         self._was_needed = bool(unwanted or with_records)
         overdue = []

@@ -40,7 +40,7 @@ def job_class(label="first") -> type:
     class Job:
         @workflow
         async def fit(self, folder, **options):
-            return await step.options(detached=True, **options)(train, folder)
+            return await step.options(detached=True, key="train", **options)(train, folder)
 
         @workflow
         async def wait_for_task(self, folder):
@@ -143,7 +143,7 @@ def test_a_restored_copy_has_its_own_process_and_a_shutdown_ends_it(
     run = jobs["copied"].fit.start(tmp_path)
     until(lambda: starts(tmp_path))
     island.backup(tmp_path / "backup")
-    restored = paxos_ray.restore(name, tmp_path / "backup", 1, parliament_floor=1)
+    restored = paxos_ray.restore(name, tmp_path / "backup", 1, parliament_floor=1, hold=False)
     original, copy = until(lambda: len(starts(tmp_path)) == 2 and starts(tmp_path))
     restored.shutdown()
     until(lambda: has_ended(copy))
@@ -152,6 +152,7 @@ def test_a_restored_copy_has_its_own_process_and_a_shutdown_ends_it(
     assert run.result(SOON_S) == ("first", None, True)
 
 
+@pytest.mark.filterwarnings("ignore::paxos_ray.SharedDisk")
 def test_a_checkpoint_survives_a_restart_of_a_stored_island(name: str, tmp_path: Path) -> None:
     options = {"parliament_floor": 1, "storage": tmp_path / "storage"}
     island = paxos_ray.launch(name, 1, **options)

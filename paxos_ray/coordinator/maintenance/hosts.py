@@ -151,7 +151,7 @@ class HostSupervisor:
             if self._dismissing is None or self._dismissing.done():
                 self._dismissing = spawn(self._leave_draining_nodes(groups))
             if self._sweeper.is_due(groups) and (self._sweeping is None or self._sweeping.done()):
-                self._sweeping = spawn(self._sweep())
+                self._sweeping = spawn(self._sweep(groups))
             self._follow_versions(groups)
             self._events.on_summaries(groups)
             is_settled = all(group["settled"] or group.get("held") for group in groups.values())
@@ -178,9 +178,9 @@ class HostSupervisor:
             if not group.settled and (name in starts or name in resumed or name not in served)
         }
 
-    async def _sweep(self) -> None:
+    async def _sweep(self, groups: dict[str, Summary]) -> None:
         with contextlib.suppress(Exception):  # the next poll tries again
-            await self._sweeper.sweep(time.time_ns() // 1_000_000)
+            await self._sweeper.sweep(groups, time.time_ns() // 1_000_000)
         await asyncio.sleep(SWEEP_INTERVAL_S)
         self.wake()  # nothing polls after the last group was retired
 

@@ -195,7 +195,7 @@ class LocalHosts:
 
     async def _sweep(self, sweeper: ProcessSweeper) -> None:
         with suppress(PaxosError):  # the actors were retired, or the island was shut down
-            await sweeper.sweep(self.now_ms())
+            await sweeper.sweep(self._groups(), self.now_ms())
 
     async def _serve(self, client: Client, name: str, id: str) -> None:
         from paxos_ray.durable.port import ask_island
