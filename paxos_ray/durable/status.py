@@ -8,6 +8,7 @@ from dataclasses import dataclass, field
 from operator import add
 
 from paxos_ray.durable.activity import HostActivity, MethodStats, RunningTurn, stall_alarms
+from paxos_ray.durable.workflows.journal import name_in
 from paxos_ray.machines.actors.answers import (
     HostSummary,
     Summary,
@@ -17,6 +18,7 @@ from paxos_ray.machines.actors.answers import (
 )
 from paxos_ray.machines.actors.keys import SLOTS, ActorKey, decode_key
 from paxos_ray.machines.actors.run_rows import PAUSED, RunRecord
+from paxos_ray.machines.actors.step_rows import AttemptName, AttemptRecord
 from paxos_ray.machines.standard.backlog import MAX_WAITING_BYTES, BacklogCounts
 from paxos_ray.machines.values.paged_snapshot import Fields
 from paxos_ray.machines.values.reprs import last_exception
@@ -167,6 +169,7 @@ def alarms_of(
     if (group := group_summary(name, summary)) is not None:
         yield from _host_alarms(whose, name, group, is_starting)
         yield from _run_alarms(island, whose, name, group)
+        yield from _step_alarms(whose, name, group)
     if dead := summary["dead"]:
         words = ["messages", "dead", island]
         if name:
@@ -215,6 +218,22 @@ def _run_alarms(island: str, whose: str, name: str, summary: Summary) -> Iterato
             f"`{_show_command(island, name, key, run.id)}`, then {remedy}"
         )
         yield f"{run.state} runs of {whose}", line
+
+
+def _step_alarms(whose: str, name: str, summary: Summary) -> Iterator[Alarm]:
+    if "without_node" not in summary:
+        return
+    count, plain_name, fields = summary["without_node"]
+    attempt = AttemptName._make(plain_name)
+    record = AttemptRecord._make(fields)
+    oldest = f"It is the oldest of {count:,} steps without a node. " if count > 1 else ""
+    line = (
+        f"the step {name_in(record.step)} of the run {attempt.id!r} of "
+        f"{name}[{decode_key(attempt.key)!r}] waits for a node with {record.resources}, and the "
+        f"cluster has none. {oldest}Unless `ray status` shows that an autoscaler is adding such a "
+        "node, add one, or cancel the run and correct the step's ray_options"
+    )
+    yield f"steps of {whose} without a node", line
 
 
 def _show_command(island: str, name: str, key: ActorKey, id: str) -> str:

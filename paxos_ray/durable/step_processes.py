@@ -7,7 +7,7 @@ from typing import Any, NamedTuple, Protocol
 
 from paxos_ray.durable.deployment_fields import Deployed
 from paxos_ray.machines.actors.answers import Summary
-from paxos_ray.machines.actors.step_rows import AttemptName, AttemptRecord
+from paxos_ray.machines.actors.step_rows import ASKED, AttemptName, AttemptRecord
 from paxos_ray.machines.operations import REGISTRY, Operation
 
 Ask = Callable[[Operation, bool], Awaitable[Any]]
@@ -26,6 +26,14 @@ class StepJob(NamedTuple):
     call: bytes
     run_call_id: str
     fields: dict[str, Any]
+
+
+class Unclaimed(NamedTuple):
+    """An attempt of the actors called `group` whose process has not begun."""
+
+    group: str
+    name: AttemptName
+    record: AttemptRecord
 
 
 class StepProcess(Protocol):
@@ -67,8 +75,8 @@ class ProcessSweeper:
         """Whether there may be processes, given the summaries of all groups."""
         return self._was_needed or any("detached" in group for group in groups.values())
 
-    async def sweep(self, groups: Mapping[str, Summary], now_ms: int) -> None:
-        """Look at all processes once."""
+    async def sweep(self, groups: Mapping[str, Summary], now_ms: int) -> list[Unclaimed]:
+        """Look at all processes once. Returns the attempts that have not begun."""
         # A record is older than its process, so the processes must be listed first.
         unwanted = dict.fromkeys(await self._processes.names())
         if unwanted:
@@ -76,9 +84,13 @@ class ProcessSweeper:
         with_records = [name for name, group in groups.items() if "detached" in group]
         self._was_needed = bool(unwanted or with_records)
         overdue = []
+        unclaimed = []
         for group in with_records:
-            for name, record in await self._ask((group, "actors.attempts", ([],)), True):
-                if 0 < AttemptRecord._make(record).stop_ms <= now_ms:
+            for name, fields in await self._ask((group, "actors.attempts", ([],)), True):
+                record = AttemptRecord._make(fields)
+                if record.state == ASKED:
+                    unclaimed.append(Unclaimed(group, AttemptName._make(name), record))
+                if 0 < record.stop_ms <= now_ms:
                     overdue.append((group, "actors.forget_attempt", (name,)))
                 else:
                     unwanted.pop(AttemptName._make(name).process, None)
@@ -86,3 +98,4 @@ class ProcessSweeper:
             await self._processes.named(process).kill()
         for operation in overdue:
             await self._ask(operation, False)
+        return unclaimed

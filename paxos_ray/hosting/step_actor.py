@@ -18,7 +18,7 @@ from paxos_ray.retry import Deadline
 from paxos_ray.transport import ray_shutdown
 from paxos_ray.transport.killed_actors import await_exit
 from paxos_ray.transport.ray_calls import call_ray, find_named, names
-from paxos_ray.transport.ray_internals import actor_record
+from paxos_ray.transport.ray_internals import ActorRecord, actor_record
 from paxos_ray.transport.starter import create_actor
 from paxos_ray.wire.errors import InvalidArgument
 from paxos_ray.wire.settings import STEP, namespace
@@ -59,7 +59,7 @@ class DetachedStep:
 
         island, credentials, job = self._arguments
         process = AttemptProcess(connect(island, credentials), job, self._end, POLL_S)
-        process.run(str(ray.get_runtime_context().get_node_id()), os.getpid())
+        process.run(str(ray.util.get_node_ip_address()), os.getpid())
 
     def _end(self) -> None:
         with suppress(Exception):  # a step may have closed them, and Ray may be away
@@ -149,6 +149,10 @@ class _RayProcess:
         if await self.exists():
             await in_thread(call_ray, ray.kill, self._actor)
             await in_thread(await_exit, [self._actor])
+
+    async def request(self) -> ActorRecord | None:
+        """What it asks of Ray; None if it does not exist."""
+        return await actor_record(self._actor) if await self.exists() else None
 
     async def _is_stillborn(self) -> bool:
         """If a host dies while it creates an actor, Ray may keep the name, but never start it."""

@@ -10,7 +10,7 @@ import inspect
 import logging
 import os
 import tempfile
-from collections.abc import Callable, Collection
+from collections.abc import Callable, Collection, Mapping
 from functools import update_wrapper
 from typing import Any, NamedTuple, TypeVar
 
@@ -136,12 +136,23 @@ _GCS_TIMEOUT_S = 30
 
 class ActorRecord(NamedTuple):
     """The `resources` that an actor asks for, its `node`, and the `address` of its process's gRPC
-    port, once it has a process. It `is_unsubmitted` until its creator has asked for that."""
+    port, once it has a process. It `is_unsubmitted` until its creator has asked for that.
+    `labels` is its label selector."""
 
     resources: Resources
     node: str
     address: RayAddress | None
     is_unsubmitted: bool = False
+    labels: Mapping[str, str] = {}
+
+
+class Demand(NamedTuple):
+    """Requests that wait for these `resources`, and select nodes by the `labels` of these names.
+    They are feasible if some node could serve them when it is empty."""
+
+    resources: Resources
+    labels: set[str]
+    is_feasible: bool
 
 
 class ResourceUsage(NamedTuple):
@@ -165,7 +176,8 @@ async def actor_record(handle: Any) -> ActorRecord:
     address = (place.ip_address, place.port) if place.port else None
     resources = dict(found[id].required_resources)
     is_unsubmitted = found[id].state == found[id].DEPENDENCIES_UNREADY
-    return ActorRecord(resources, place.node_id.hex(), address, is_unsubmitted)
+    labels = dict(found[id].label_selector)
+    return ActorRecord(resources, place.node_id.hex(), address, is_unsubmitted, labels)
 
 
 def resource_usage() -> ResourceUsage:
@@ -178,6 +190,20 @@ def resource_usage() -> ResourceUsage:
         {node: resources for node, resources in free.items() if node not in leaving},
         [dict(demand.shape) for demand in demands if demand.num_ready_requests_queued],
     )
+
+
+def waiting_demands() -> list[Demand]:
+    """The demands that `ray status` lists. No public function returns them."""
+    usage = _gcs_client().get_all_resource_usage(timeout=_GCS_TIMEOUT_S).resource_usage_data
+    return [
+        Demand(
+            dict(demand.shape),
+            {each.label_key for one in demand.label_selectors for each in one.label_constraints},
+            is_feasible=bool(demand.num_ready_requests_queued),
+        )
+        for demand in usage.resource_load_by_shape.resource_demands
+        if demand.num_ready_requests_queued or demand.num_infeasible_requests_queued
+    ]
 
 
 # -- runtime environments ---------------------------------------------------------------------

@@ -12,10 +12,11 @@ from paxos_ray.cli.commands.actor_lookup import key_json
 from paxos_ray.cli.commands.data import value_json
 from paxos_ray.cli.output.render import fields_json
 from paxos_ray.cli.ui import texts
+from paxos_ray.machines.actors.step_phases import describe_phase
 from paxos_ray.machines.values.reprs import last_exception
 
 if TYPE_CHECKING:
-    from paxos_ray import RunEvent, RunHistory, RunStatus, RunStep
+    from paxos_ray import RunEvent, RunHistory, RunStatus, RunStep, StepAttempt
 
 _UNITS_S = {"days": 86_400, "h": 3_600, "min": 60}
 _EVENT_NAMES = {
@@ -45,6 +46,13 @@ def remark(run: RunStatus) -> str:
     if run.state == "queued":
         return "waits for its actor"
     return f"waits for {run.waits_for}" if run.waits_for else last_exception(run.error or "")
+
+
+def phase_text(attempt: StepAttempt) -> str:
+    """What the process of a detached attempt is doing; empty if there is none."""
+    if attempt.phase is None:
+        return ""
+    return describe_phase(attempt.phase, attempt.resources, attempt.address, attempt.pid)
 
 
 def status_row(run: RunStatus) -> list[object]:
@@ -101,11 +109,14 @@ def history_lines(group: str, history: RunHistory) -> Iterator[str]:
 def _step_lines(step: RunStep) -> Iterator[str]:
     for number, attempt in enumerate(step.attempts, 1):
         name = f"step {step.name}" if number == 1 else f"  attempt {number}"
-        line = f"  {moment(attempt.began)}  {name}, {attempt.state}"
+        line = f"  {moment(attempt.began)}  {name}, "
+        line += phase_text(attempt) if attempt.phase and not attempt.ended else attempt.state
         if attempt.is_late:
             line += " late"
         if attempt.ended is not None:
             line += f" after {duration(attempt.ended - attempt.began)}"
+        if attempt.phase == "stopping":
+            line += f", {phase_text(attempt)}"
         if attempt.state == "completed":
             line += f": {texts.literal(step.result, 200)}"
         elif attempt.state in ("running", "abandoned"):

@@ -14,7 +14,14 @@ from math import ceil
 from typing import Any, NamedTuple
 
 import paxos_ray
-from paxos_ray.cli.commands.run_output import duration, event_name, event_value, in_order, moment
+from paxos_ray.cli.commands.run_output import (
+    duration,
+    event_name,
+    event_value,
+    in_order,
+    moment,
+    phase_text,
+)
 from paxos_ray.cli.ui import texts
 from paxos_ray.cli.ui.sheets import PAGE_ROWS, TRACEBACK_LENGTH, Choice
 from paxos_ray.machines.values.reprs import last_exception
@@ -87,9 +94,13 @@ def _step_row(number: int, step: paxos_ray.RunStep) -> Row:
         if attempt.state == "completed":
             late = "late: " if attempt.is_late else ""
             bars[index] = bars[index]._replace(text=late + texts.literal(step.result))
+        elif attempt.phase:
+            text = f"{phase_text(attempt)}\n{bars[index].text}"
+            bars[index] = bars[index]._replace(text=text.strip())
     is_unusual = len(bars) > 1 or step.attempts[0].is_late
     tone = _STEP_TONES.get(step.state, "good")
-    if is_unusual and step.state != "failed":
+    lacks_node = step.attempts[-1].phase == "waiting for a node"
+    if lacks_node or (is_unusual and step.state != "failed"):
         tone = "warning"
     return Row(number, "step", texts.plain(step.name, 200), tone, bars)
 

@@ -28,6 +28,7 @@ from paxos_ray.coordinator.maintenance.host_environments import (
 )
 from paxos_ray.coordinator.maintenance.host_events import HostEvents
 from paxos_ray.coordinator.maintenance.host_room import host_in_the_way
+from paxos_ray.coordinator.maintenance.step_shortages import ShortageWatch
 from paxos_ray.coordinator.membership import placement
 from paxos_ray.coordinator.relaying.router import Router
 from paxos_ray.durable.activity import STALL_S
@@ -101,9 +102,9 @@ class HostSupervisor:
         self._inherited: set[str] = set()  # the hosts of an earlier launch of the island
         self._answered_at: dict[str, float] = {}  # of each host that has joined
         self._dismissing: asyncio.Task[None] | None = None
-        self._sweeper = ProcessSweeper(
-            RayStepProcesses(router.island, router.credentials), self._ask
-        )
+        processes = RayStepProcesses(router.island, router.credentials)
+        self._sweeper = ProcessSweeper(processes, self._ask)
+        self._shortages = ShortageWatch(processes, self._ask)
         self._sweeping: asyncio.Task[None] | None = None
         self.activity: dict[str, Fields] = {}
         """The plain `HostActivity` with which each host has last answered."""
@@ -180,7 +181,8 @@ class HostSupervisor:
 
     async def _sweep(self, groups: dict[str, Summary]) -> None:
         with contextlib.suppress(Exception):  # the next poll tries again
-            await self._sweeper.sweep(groups, time.time_ns() // 1_000_000)
+            now_ms = time.time_ns() // 1_000_000
+            await self._shortages.check(await self._sweeper.sweep(groups, now_ms), now_ms)
         await asyncio.sleep(SWEEP_INTERVAL_S)
         self.wake()  # nothing polls after the last group was retired
 

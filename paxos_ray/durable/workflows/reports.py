@@ -24,6 +24,8 @@ from paxos_ray.machines.actors.run_rows import (
     RunRecord,
     RunState,
 )
+from paxos_ray.machines.actors.step_phases import Phase, Whereabouts, whereabouts_of
+from paxos_ray.machines.actors.step_rows import AttemptName, AttemptRecord
 from paxos_ray.machines.values.paged_snapshot import Fields
 
 AttemptState = Literal["running", "completed", "failed", "cancelled", "abandoned", "lost"]
@@ -76,13 +78,27 @@ class StepAttempt:
 
     One that `is_late` has completed or failed after it was cancelled or had timed out, so the
     method did not get its outcome. One that is `"abandoned"` was cancelled, and has not ended
-    within its `grace_s`."""
+    within its `grace_s`.
+
+    An attempt at a detached step has a `phase` until its process is gone:
+
+    - `"starting"`: Ray creates its process, and installs its `runtime_env`.
+    - `"waiting for resources"`: the `resources`, such as `"1 GPU"`, are not free.
+    - `"waiting for a node"`: after 30 s, no node has these at all. This raises an alarm.
+    - `"waiting for the former attempt"`: the process of that has not ended yet.
+    - `"running"`: in the process `pid`, on the node with this `address`.
+    - `"stopping"`: likewise, but it was cancelled, and is killed after its `grace_s`.
+    - `"ended"`: its host has not yet taken note of its end."""
 
     began: datetime
     ended: datetime | None = None
     state: AttemptState = "running"
     error: str | None = None
     is_late: bool = False
+    phase: Phase | None = None
+    resources: str | None = None
+    address: str | None = None
+    pid: int | None = None
 
 
 @dataclass(slots=True)
@@ -181,6 +197,11 @@ def read_history(ask: Callable[..., Any], key: str, id: str) -> RunHistory:
         _end(steps, status.changed, "cancelled")
     elif status.state == PAUSED:
         _end(reader.in_host(), status.changed, "lost")
+    if reader.has_detached:
+        rows = ask("attempts", [key, id])
+        attempts = ((AttemptName._make(name), AttemptRecord._make(each)) for name, each in rows)
+        for whereabouts in whereabouts_of(attempts):
+            reader.add_whereabouts(whereabouts)
     if status.unread_signals and status.state in (COMPLETED, CANCELLED):
         for signal in reader.unread.values():
             reader.events.append(replace(signal, kind=_UNREAD, time=status.changed, since=None))
@@ -196,6 +217,7 @@ class _Reader:
         self.steps: dict[str, RunStep] = {}
         self.events: list[RunEvent] = []
         self.unread: dict[int, RunEvent] = {}  # by the numbers of the signals
+        self.has_detached = False
         self._deployment = deployment
         self._time = created  # of the last entry that an activation has added
         self._attempts: dict[str, list[StepAttempt]] = {}  # also those that were taken back
@@ -214,6 +236,17 @@ class _Reader:
             self._add_note(entry)
         else:
             self._add_entry(entry)
+
+    def add_whereabouts(self, found: Whereabouts) -> None:
+        attempts = self._attempts.get(found.step, ())
+        if not 0 < found.number <= len(attempts):  # it has begun since the journal was read
+            return
+        attempt = attempts[found.number - 1]
+        if found.is_wanted == (attempt.state == "running"):  # else it is of another journal
+            attempt.phase = found.phase
+            attempt.resources = found.resources or None
+            attempt.address = found.address or None
+            attempt.pid = found.pid or None
 
     def in_host(self) -> list[RunStep]:
         """The steps that end with their host."""
@@ -241,6 +274,7 @@ class _Reader:
             self._attempts.setdefault(key, []).append(attempt)
         self._detached.difference_update(entry.began)
         self._detached.update(entry.detached)
+        self.has_detached |= bool(entry.detached)
         self._add_taken(entry)
         self._time = time
 

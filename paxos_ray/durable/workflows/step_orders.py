@@ -3,16 +3,17 @@
 from __future__ import annotations
 
 from collections.abc import Mapping
+from math import inf
 from typing import Any, Final
 
 from paxos_ray.durable.workflows.journal import OutputRow
 from paxos_ray.durable.workflows.steps import Attempt
 from paxos_ray.machines.actors.step_rows import ASK, DROP, REPLACE, STOP, StepOrder
-from paxos_ray.machines.values.checks import number
+from paxos_ray.machines.values.checks import number, text
+from paxos_ray.machines.values.reprs import byte_size
 from paxos_ray.wire.errors import InvalidArgument
 
 _RESOURCES: Final = {"num_cpus": "CPU", "num_gpus": "GPU", "memory": "memory"}
-_PLACEMENT: Final = "accelerator_type", "label_selector"
 _RETRIES: Final = "max_restarts", "max_task_retries", "max_retries", "retry_exceptions"
 _RESERVED: Final = "name", "namespace", "lifetime", "get_if_exists", "max_concurrency"
 _MAX_GRACE_S: Final = 1e9
@@ -32,26 +33,39 @@ def check_ray_options(options: object) -> dict[str, Any]:
     if not isinstance(options.get("resources") or {}, Mapping):
         raise InvalidArgument('ray_options: resources must be a dict like {"TPU": 4}')
     for name, amount in _amounts(options).items():
+        text("ray_options: the name of a resource", name)
         if not number(f"ray_options: the amount of {name}", amount) >= 0:
             raise InvalidArgument(f"ray_options: the amount of {name} must not be below 0")
     return dict(options)
+
+
+def describe_needs(amounts: Mapping[str, float], labels: Mapping[str, str]) -> str:
+    """Ray's resources and a label selector, such as `1 GPU, the label zone=a`."""
+    needs = [_describe_amount(name, amount) for name, amount in sorted(amounts.items()) if amount]
+    needs += [f"the label {name}={value}" for name, value in sorted(labels.items())]
+    return ", ".join(needs)
 
 
 def order_to_begin(attempt: Attempt) -> StepOrder:
     """For the commit that begins an attempt."""
     step = attempt.step
     options = step.options.ray_options or {}
-    needs = [f"{amount:g} {name}" for name, amount in _amounts(options).items() if amount]
-    needs += [f"{name} {options[name]!r}" for name in _PLACEMENT if options.get(name)]
+    needs = describe_needs(_amounts(options), {})
     reset = OutputRow(step.key).pack()
     grace_ms = int(1000 * min(step.options.grace_s, _MAX_GRACE_S))
-    return StepOrder(ASK, step.tag, attempt.number, reset, step.key, ", ".join(needs), grace_ms)
+    return StepOrder(ASK, step.tag, attempt.number, reset, step.key, needs, grace_ms)
 
 
 def order_to_end(attempt: Attempt) -> StepOrder:
     """For the commit after which the method does not wait for an attempt any more."""
     action = DROP if attempt.is_gone else REPLACE if attempt.is_replaced else STOP
     return StepOrder(action, attempt.step.tag, attempt.number)
+
+
+def _describe_amount(name: str, amount: float) -> str:
+    if name == "memory" and amount < inf:
+        return f"{byte_size(int(amount))} of memory"
+    return name if name.startswith("accelerator_type:") else f"{amount:g} {name}"
 
 
 def _amounts(options: Mapping[str, Any]) -> dict[str, Any]:

@@ -25,6 +25,7 @@ from paxos_ray.machines.actors.run_rows import (
     RunRow,
 )
 from paxos_ray.machines.actors.runs import ActorRuns
+from paxos_ray.machines.actors.step_phases import describe_attempts, whereabouts_of
 from paxos_ray.machines.context import Context
 from paxos_ray.machines.errors import IdempotencyConflict, UnknownMethod, UnknownRun, WrongRunState
 from paxos_ray.machines.level import Feature
@@ -255,6 +256,11 @@ class RunMethods(Standard):
             self._runs.hold(holder, key, id)
 
     def _for_programs(self, run: RunRecord, payload: bytes) -> Fields:
+        steps = self._runs.steps
+        if steps.attempt_count and run.state in (RUNNING, WAITING):
+            attempts = list(whereabouts_of(steps.attempts(run.key, run.id)))
+            if attempts:
+                run = run._replace(note=f"{run.note}; {describe_attempts(attempts)}")
         if run.state in (RUNNING, WAITING) and OVER_QUOTA in self.island.full():
             held = "no step begins" if run.state == RUNNING else "it may be held up"
             run = run._replace(note=f"{run.note}; {held} while the island is full")

@@ -104,6 +104,12 @@ class StepMethods(RunMethods):
         self._runs.steps.give_up(AttemptName._make(name), state, why)
 
     @_for_steps
+    @change(name=_NAME, shortage=TEXT, resources=TEXT)
+    def note_shortage(self, context: Context, name: Fields, shortage: str, resources: str) -> None:
+        """See `ActorSteps.note_shortage`."""
+        self._runs.steps.note_shortage(AttemptName._make(name), shortage, resources)
+
+    @_for_steps
     @change(name=_NAME)
     def forget_attempt(self, context: Context, name: Fields) -> None:
         """See `ActorSteps.forget`."""

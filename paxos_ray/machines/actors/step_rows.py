@@ -18,6 +18,9 @@ CLAIMED: Final = "claimed"
 FINISHED: Final = "finished"  # its process has committed its outcome
 LOST: Final = "lost"  # it was given up
 
+IN_USE: Final = "in use"  # Ray has queued the process until its resources are free
+MISSING: Final = "missing"  # no node has them, and it has waited for long
+
 
 class StepOrder(NamedTuple):
     """What an activation does to the attempt `number` at the step with this `tag`.
@@ -59,10 +62,12 @@ class AttemptRecord(NamedTuple):
 
     - `step`, `resources`, `grace_ms`: see `StepOrder`.
     - `since_ms`: when it was asked for, and later when it was claimed.
-    - `claimant`, `node`, `pid`: the random id of the process that has claimed it, and its place.
+    - `claimant`, `node`, `pid`: the random id of the process that has claimed it, the address of
+      its node, and its id there.
     - `reports`: how many of that process's reports have been applied.
     - `stop_ms`: when its grace ends; 0 while it is wanted.
     - `outcome`: that of its function, or why it is lost.
+    - `shortage`: why its process has not got its `resources`; empty if it does not wait for them.
     """
 
     step: str
@@ -77,6 +82,7 @@ class AttemptRecord(NamedTuple):
     stop_ms: int = 0
     is_replaced: bool = False
     outcome: bytes = b""
+    shortage: str = ""
 
 
 class StepProgress(NamedTuple):

@@ -18,6 +18,7 @@ from paxos_ray.machines.actors.step_rows import (
     DROP,
     FINISHED,
     LOST,
+    MISSING,
     REPLACE,
     SAVE,
     AttemptName,
@@ -55,6 +56,19 @@ class ActorSteps:
         """Those of the group, of a run or of a step."""
         for name, fields in self._attempts.items(*_range_of(prefix)):
             yield AttemptName._make(name), AttemptRecord._make(fields)
+
+    def without_node(self) -> tuple[int, Fields, Fields] | None:
+        """How many attempts need resources that no node has, and the plain name and record of the
+        oldest. None if there is none."""
+        found = [
+            (name, record)
+            for name, record in self.attempts()
+            if record.state == ASKED and record.shortage == MISSING
+        ]
+        if not found:
+            return None
+        name, record = min(found, key=lambda each: each[1].since_ms)
+        return len(found), tuple(name), tuple(record)
 
     def progress(self, key: str, id: str, tag: str) -> StepProgress:
         """That of a step."""
@@ -100,6 +114,12 @@ class ActorSteps:
         if record is not None and record.stop_ms:
             self._put(name, None)
 
+    def note_shortage(self, name: AttemptName, shortage: str, resources: str) -> None:
+        """Record what the process of an attempt waits for, unless it has begun meanwhile."""
+        record = self.get(name)
+        if record is not None and record.state == ASKED:
+            self._put(name, record._replace(shortage=shortage, resources=resources))
+
     def end_run(self, key: str, id: str, now_ms: int, keeps_checkpoints: bool) -> None:
         """Stop all attempts of a run. One that can be retried keeps its checkpoints."""
         if not (self._attempts or self._progress):
@@ -117,7 +137,7 @@ class ActorSteps:
         record = self.get(name)
         if record is not None and record.state == ASKED:
             claimed = record._replace(state=CLAIMED, claimant=claimant, since_ms=now_ms)
-            self._put(name, claimed._replace(node=node, pid=pid))
+            self._put(name, claimed._replace(node=node, pid=pid, shortage=""))
 
     def report(
         self,

@@ -496,6 +496,8 @@ class ActorStore(HostMethods):
         }
         if self._runs.steps.attempt_count:
             summary["detached"] = self._runs.steps.attempt_count
+            if without_node := self._runs.steps.without_node():
+                summary["without_node"] = without_node
         return summary
 
     # -- calls: below all uses of the decorator `query`, which the method would hide -------------

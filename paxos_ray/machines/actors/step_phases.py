@@ -1,0 +1,90 @@
+"""What the attempts at detached steps are doing, for people and programs that look at a run."""
+
+from __future__ import annotations
+
+from collections import Counter
+from collections.abc import Iterable, Iterator, Sequence
+from typing import Final, Literal, NamedTuple
+
+from paxos_ray.machines.actors.step_rows import (
+    ASKED,
+    CLAIMED,
+    IN_USE,
+    MISSING,
+    AttemptName,
+    AttemptRecord,
+)
+
+Phase = Literal[
+    "starting",
+    "waiting for resources",
+    "waiting for a node",
+    "waiting for the former attempt",
+    "running",
+    "stopping",
+    "ended",
+]
+"""See `StepAttempt`."""
+
+_MAX_PLACES: Final = 3  # with more attempts, a run's status only counts those that run
+_MAX_PHRASES: Final = 5
+
+
+class Whereabouts(NamedTuple):
+    """Those of the attempt `number` at the `step` with this key. It `is_wanted` by its run."""
+
+    step: str
+    number: int
+    is_wanted: bool
+    phase: Phase
+    resources: str
+    address: str
+    pid: int
+
+
+def whereabouts_of(attempts: Iterable[tuple[AttemptName, AttemptRecord]]) -> Iterator[Whereabouts]:
+    """Those of a run's attempts, which come in the order of their names."""
+    tags = set()
+    for name, record in attempts:
+        phase = _phase_of(record, has_earlier=name.tag in tags)
+        tags.add(name.tag)
+        place = record.resources, record.node, record.pid
+        yield Whereabouts(record.step, name.number, not record.stop_ms, phase, *place)
+
+
+def describe_phase(
+    phase: Phase, resources: str | None, address: str | None, pid: int | None
+) -> str:
+    """Such as `running in process 12 on 10.0.0.3`."""
+    if phase == "waiting for resources":
+        return f"{phase} ({resources})"
+    if phase == "waiting for a node":
+        return f"{phase} with {resources}"
+    if phase == "waiting for the former attempt":
+        return f"{phase}'s process to end"
+    return f"{phase} in process {pid} on {address}" if pid and phase != "ended" else phase
+
+
+def describe_attempts(attempts: Sequence[Whereabouts]) -> str:
+    """For the status of their run."""
+    has_places = len(attempts) <= _MAX_PLACES
+    counts = Counter(
+        describe_phase(each.phase, each.resources, each.address, each.pid if has_places else None)
+        for each in attempts
+    )
+    if len(attempts) == 1:
+        return f"detached: {next(iter(counts))}"
+    phrases = [f"{count:,} {phrase}" for phrase, count in counts.most_common(_MAX_PHRASES)]
+    return f"detached: {', '.join(phrases)}{', …' if len(counts) > _MAX_PHRASES else ''}"
+
+
+def _phase_of(record: AttemptRecord, has_earlier: bool) -> Phase:
+    if record.state == CLAIMED:
+        return "stopping" if record.stop_ms else "running"
+    if record.state != ASKED:
+        return "ended"
+    if has_earlier:
+        return "waiting for the former attempt"
+    if record.shortage == IN_USE:
+        return "waiting for resources"
+    return "waiting for a node" if record.shortage == MISSING else "starting"
