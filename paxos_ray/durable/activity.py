@@ -57,15 +57,18 @@ class HostActivity(_HostFields):
     - `methods`: the figures of each method that has run, since the host has started.
     - `stall`: why waiting work has not moved for long, unless a turn is the reason; else empty.
     - `is_leaving`: whether it has slots to hand over, and waits for their turns to end.
-    - `steps`: the number of the steps of workflows that are under way.
+    - `steps`: the number of the steps of workflows that are under way. `detached_steps` of them
+      are detached, including those that wait for resources.
     """
 
     steps: int = 0  # no part of the tuple, which programs may unpack
+    detached_steps: int = 0  # likewise
 
-    def with_steps(self, steps: int) -> Self:
-        """A copy with this number of steps."""
+    def with_steps(self, steps: int, detached_steps: int = 0) -> Self:
+        """A copy with these numbers of steps."""
         changed = type(self)(*self)
         changed.steps = steps
+        changed.detached_steps = detached_steps
         return changed
 
     def plain(self) -> Fields:
@@ -73,7 +76,7 @@ class HostActivity(_HostFields):
         turns = [(encode_key(key), *rest) for key, *rest in self.turns]
         methods = {name: tuple(stats) for name, stats in self.methods.items()}
         fields = {**self._asdict(), "turns": turns, "methods": methods}
-        return *fields.values(), self.steps
+        return *fields.values(), self.steps, self.detached_steps
 
     @classmethod
     def parse(cls, fields: Fields) -> Self:
@@ -82,8 +85,8 @@ class HostActivity(_HostFields):
         named["turns"] = tuple(RunningTurn(decode_key(key), *rest) for key, *rest in named["turns"])
         named["methods"] = {name: MethodStats(*each) for name, each in named["methods"].items()}
         appended = fields[len(cls._fields) :]
-        steps = appended[0] if appended else 0  # hosts of earlier releases do not send it
-        return cls(**named).with_steps(steps)
+        steps, detached_steps, *_ = *appended, 0, 0  # hosts of earlier releases do not send them
+        return cls(**named).with_steps(steps, detached_steps)
 
 
 def stall_alarms(name: str, hosts: Iterable[HostActivity]) -> Iterator[tuple[str, str]]:

@@ -57,8 +57,9 @@ _WARN_AFTER_S = 10.0
 _WAITING_WARNING = (
     "waiting for the old hosts of %r to finish their methods and steps (%d left). Each may take up "
     "to drain_s, by default ten minutes. To find those that hang, see activity() and "
-    "runs('running')"
+    "runs('running')%s"
 )
+_DETACHED_HINT = ". A deployment does not wait for a step with step.options(detached=True)"
 
 log = logging.getLogger("paxos_ray")
 
@@ -273,7 +274,7 @@ class Actors(Messages, Generic[T]):
         host of `version`, by default the current one, cannot start."""
         next_reminder = Deadline(0)
         next_check = Deadline(1)
-        running = 0  # the turns and steps that leaving hosts wait for
+        turns = steps = 0  # those that leaving hosts wait for
         warning: Deadline | None = Deadline(_WARN_AFTER_S)
         with display(f"hosts of {self.name!r}", progress) as show:
             while True:
@@ -286,34 +287,40 @@ class Actors(Messages, Generic[T]):
                     next_reminder = Deadline(_REMINDER_INTERVAL_S)
                 hosts = status_of(self.name, summary).hosts
                 ready = sum(host.pid is not None and not host.outdated for host in hosts)
-                if next_check.expired:
-                    running = self._count_awaited_work(summary)
+                is_late = deadline.expired
+                if is_late or next_check.expired:
+                    turns, steps = self._count_awaited_work(summary)
                     next_check = Deadline(1)
                 state = f"{ready} of {summary['wanted']} are ready"
+                running = turns + steps
+                hint = _DETACHED_HINT if steps else ""
                 if running:
-                    show(f"{state}, and {running:,} turns still run in others")
+                    work = "methods and steps" if steps else "turns"
+                    show(f"{state}, and {running:,} {work} still run in others")
                     if warning is not None and warning.expired:
-                        log.warning(_WAITING_WARNING, self.name, running)
+                        log.warning(_WAITING_WARNING, self.name, running, hint)
                         warning = None
                     if awaits_turns:
                         deadline = Deadline(HOSTS_TIMEOUT_S)
                 else:
                     show(state)
-                if deadline.expired:
-                    raise self._hosts_timed_out(state, running)
+                if is_late and deadline.expired:
+                    raise self._hosts_timed_out(state, running, hint)
                 time.sleep(_POLL_INTERVAL_S)
 
-    def _count_awaited_work(self, summary: Summary) -> int:
-        """The number of turns and steps that run in hosts which have slots to hand over."""
+    def _count_awaited_work(self, summary: Summary) -> tuple[int, int]:
+        """The numbers of turns and of steps that run in hosts which have slots to hand over."""
         owners = [host.id for host in hosts_in(summary) if host.slots]
         activities = ask_activity(self._client, owners, None, _HOST_ANSWER_S).values()
-        return sum(host.running + host.steps for host in activities if host.is_leaving)
+        leaving = [host for host in activities if host.is_leaving]
+        steps = sum(host.steps - host.detached_steps for host in leaving)
+        return sum(host.running for host in leaving), steps
 
-    def _hosts_timed_out(self, state: str, running: int) -> TimedOut:
+    def _hosts_timed_out(self, state: str, running: int, hint: str) -> TimedOut:
         if running:
             return TimedOut(
-                f"the hosts of {self.name!r} change when their running turns have ended, "
-                "or have reached drain_s. See activity(), and cancel those that hang"
+                f"the hosts of {self.name!r} change when their running turns and steps have ended, "
+                f"or have reached drain_s. See activity(), and cancel those that hang{hint}"
             )
         return TimedOut(
             f"the hosts of {self.name!r} are still starting: {state}. Check that the "

@@ -39,6 +39,7 @@ def activity_of(host: Host, package: str, key: str | None) -> HostActivity:
         for turn in listed
     )
     not_begun = scheduler.ready, scheduler.held, turns.isolation.waiting, _left_waiting(host)
+    steps = turns.runs.steps.running
     return HostActivity(
         running=len(scheduler.running),
         turns=tuple(described),
@@ -52,7 +53,7 @@ def activity_of(host: Host, package: str, key: str | None) -> HostActivity:
         },
         stall=_stall_of(host),
         is_leaving=host.is_leaving,
-    ).with_steps(len(turns.runs.steps.running))
+    ).with_steps(len(steps), sum(step.is_detached for step in steps))
 
 
 def _left_waiting(host: Host) -> dict[Actor, float]:
