@@ -4,6 +4,7 @@ from __future__ import annotations
 
 import asyncio
 import pickle
+import time
 from collections import deque
 from collections.abc import Coroutine, Generator, Iterator
 from concurrent.futures import Future, wait
@@ -57,6 +58,7 @@ from paxos_ray.machines.level import Feature
 from paxos_ray.machines.operations import Operation
 from paxos_ray.machines.pickling.changed_classes import unpack_result
 from paxos_ray.machines.values.checks import Duration, flag, integer, text
+from paxos_ray.retry import Deadline
 from paxos_ray.wire.errors import InvalidArgument, TimedOut
 
 R = TypeVar("R")
@@ -65,6 +67,7 @@ T = TypeVar("T")
 MAX_ID_LENGTH: Final = 256
 
 _KEYS_PER_WRITE: Final = 1_000
+_RESTART_DELAY_S: Final = 0.1
 
 _pickled_ids: ContextVar[set[str] | None] = ContextVar("paxos_ray pickled runs", default=None)
 
@@ -197,7 +200,8 @@ class Run(Identified, Generic[R]):
         `TimedOut`, `UpgradeNeeded`.
 
         A restart does not use up any of the step's `attempts`, and the method does not notice it. A
-        thread cannot be interrupted, so it may still finish its work beside the new attempt. This
+        thread cannot be interrupted, so it may still finish its work beside the new attempt. A
+        detached step begins again when its process has ended, at the latest after `grace_s`. This
         call has no idempotency key, so repeating it restarts the step again.
 
         It first reads the run's status. Like any read, that waits while this process has too many
@@ -207,12 +211,13 @@ class Run(Identified, Generic[R]):
         feature_level.require(self._client, Feature.RESTARTED_STEPS, limit_s)
         if self.status(timeout_s=timeout_s).state != RUNNING:
             return False
-        payload = pickle.dumps((self.id, name), 5)
-        response = Response[int](CALL_BYTES)
-        self._client.flow_control.force(CALL_BYTES)  # calls behind the run may take all capacity
-        call = Call(self._actor, RESTART_STEP, payload, response)
-        ActorCaller.of(self._client, self.group).add(call)
-        count = response.result(limit_s)
+        deadline = Deadline(limit_s)
+        count = self._restart(name, limit_s)
+        while not count and self._runs_detached(name):  # a new host has yet to replay the run
+            if deadline.expired:
+                raise TimedOut(f"the step {name!r} was not restarted: no host has taken up its run")
+            time.sleep(_RESTART_DELAY_S)
+            count = self._restart(name, limit_s)
         if count > 1:
             raise InvalidArgument(
                 f"{count:,} steps named {name!r} are running, so none was restarted. Pass the id "
@@ -235,6 +240,21 @@ class Run(Identified, Generic[R]):
     @property
     def _identity(self) -> tuple[str, ...]:
         return self._client.island, self.group, self._actor, self.id
+
+    def _restart(self, name: str, limit_s: float | None) -> int:
+        """See `StepQueue.restart`."""
+        payload = pickle.dumps((self.id, name), 5)
+        response = Response[int](CALL_BYTES)
+        self._client.flow_control.force(CALL_BYTES)  # calls behind the run may take all capacity
+        call = Call(self._actor, RESTART_STEP, payload, response)
+        ActorCaller.of(self._client, self.group).add(call)
+        return response.result(limit_s)
+
+    def _runs_detached(self, name: str) -> bool:
+        history = self.history()
+        named = (step for step in history.steps if name in (step.name, step.id))
+        has_process = any(step.attempts[-1].phase == "running" for step in named)
+        return has_process and history.status.state == RUNNING
 
     async def _result_async(self) -> R:
         is_needed = False
