@@ -39,6 +39,7 @@ _STEP_TONES = {
     "running": "accent",
     "cancelled": "neutral",
 }
+_WAITING_PHASES = "waiting for resources", "waiting for a node", "waiting for the former attempt"
 _REPLAY = (
     "A host replayed the journal, as after a crash, a deployment or a retry. Only the steps "
     "without an outcome began again."
@@ -96,7 +97,8 @@ def _step_row(number: int, step: paxos_ray.RunStep) -> Row:
             bars[index] = bars[index]._replace(text=late + texts.literal(step.result))
         elif attempt.phase:
             text = f"{phase_text(attempt)}\n{bars[index].text}"
-            bars[index] = bars[index]._replace(text=text.strip())
+            state = "wait" if attempt.phase in _WAITING_PHASES else attempt.state
+            bars[index] = bars[index]._replace(state=state, text=text.strip())
     is_unusual = len(bars) > 1 or step.attempts[0].is_late
     tone = _STEP_TONES.get(step.state, "good")
     lacks_node = step.attempts[-1].phase == "waiting for a node"

@@ -75,7 +75,7 @@ def describe_attempts(attempts: Sequence[Whereabouts]) -> str:
     if len(attempts) == 1:
         return f"detached: {next(iter(counts))}"
     phrases = [f"{count:,} {phrase}" for phrase, count in counts.most_common(_MAX_PHRASES)]
-    return f"detached: {', '.join(phrases)}{', …' if len(counts) > _MAX_PHRASES else ''}"
+    return f"detached: {'; '.join(phrases)}{'; …' if len(counts) > _MAX_PHRASES else ''}"
 
 
 def _phase_of(record: AttemptRecord, has_earlier: bool) -> Phase:

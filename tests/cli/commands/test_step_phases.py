@@ -103,7 +103,7 @@ def test_a_step_is_shown_from_its_start_to_its_end(shop, jobs, command, cluster_
     note_shortage(shop, run, IN_USE)
     assert command("ls").out.endswith("train; detached: waiting for resources (1 GPU)\n")
     assert "step train, waiting for resources (1 GPU), id " in command("show", "a", "r").out
-    assert (alarms(shop), row_of(run).tone) == ([], "accent")
+    assert (alarms(shop), row_of(run).tone, row_of(run).bars[0].state) == ([], "accent", "wait")
 
     note_shortage(shop, run, MISSING)
     assert run.status().waits_for.endswith("waiting for a node with 1 GPU")

@@ -168,6 +168,6 @@ def test_the_timeline_shows_attempts_waits_and_a_crash(
         for summary in browser.find_elements("css selector", ".timeline summary"):
             summary.click()
         assert "ConnectionError: the bank does not answer" in text_of(browser)
-        assert "Attempt 1: lost with its host. 140 ms" in text_of(browser)
+        assert "Attempt 1: lost with its process. 140 ms" in text_of(browser)
         set_screen(browser, 400, 800)
         assert browser.execute_script("return document.documentElement.scrollWidth") <= 400

@@ -9,7 +9,7 @@ const LEGEND = {
   completed: "completed",
   running: "running",
   failed: "failed",
-  lost: "lost with its host",
+  lost: "lost with its process",
   cancelled: "cancelled",
   abandoned: "abandoned",
   wait: "wait",
@@ -88,7 +88,7 @@ function row({ number: place, kind, name, tone, duration, outcome, attempts, bar
       bars.map((bar) => mark(bar.state, bar)),
     ),
     html("span", { class: "took muted" }, duration),
-    html("code", { class: "outcome" }, outcome),
+    html("code", { class: "outcome", title: outcome }, outcome),
   );
   return html(
     "details",
