@@ -31,6 +31,7 @@ from ray._private import serialization
 
 from paxos_ray import NestedCall
 from paxos_ray.durable.inspection import load_without_code
+from paxos_ray.durable.runtime.awaited_references import report_cancelled_waits
 from paxos_ray.durable.runtime.turn_loop import _TurnLoop
 from paxos_ray.durable.states.class_table import ClassTable
 from paxos_ray.durable.states.state_pickling import StateLoader, named_functions, reduce_slotted
@@ -86,6 +87,20 @@ def test_the_running_loop_can_be_replaced_for_a_while() -> None:
     outer.run()
     assert running == [inner, outer]
     assert asyncio._get_running_loop() is None
+
+
+def test_a_loop_sees_which_wrapped_future_is_cancelled() -> None:
+    cancelled: list[str] = []
+
+    async def main() -> None:
+        report_cancelled_waits(asyncio.get_running_loop(), cancelled.append)
+        source: Any = concurrent.futures.Future()
+        source.object_ref = "reference"
+        asyncio.wrap_future(source).cancel()
+        await asyncio.sleep(0)
+
+    asyncio.run(main())
+    assert cancelled == ["reference"]
 
 
 def test_a_handle_runs_its_callback_in_its_context_and_reports_its_error() -> None:

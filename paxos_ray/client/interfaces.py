@@ -159,6 +159,9 @@ class Hosts(Protocol):
     def knows_actor(self, handle: Any) -> bool:
         """Whether the Ray actor of this handle is, or was, one of the hosts' cluster."""
 
+    def is_detached(self, handle: Any) -> bool:
+        """Whether the Ray actor of this handle is known to outlive the process that created it."""
+
     def is_task(self, awaitable: Any) -> bool:
         """Whether what a step has returned is an ObjectRef."""
 

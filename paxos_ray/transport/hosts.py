@@ -17,7 +17,7 @@ from paxos_ray.transport.environments import RayEnvironments
 from paxos_ray.transport.line_rpc import Done
 from paxos_ray.transport.peer import Peer
 from paxos_ray.transport.ray_calls import call_ray, named
-from paxos_ray.transport.ray_internals import is_known_actor
+from paxos_ray.transport.ray_internals import is_detached_actor, is_known_actor
 from paxos_ray.transport.starter import Connect
 from paxos_ray.wire.errors import InvalidArgument
 from paxos_ray.wire.settings import HOST
@@ -71,6 +71,12 @@ class RayHosts:
     def knows_actor(self, handle: Any) -> bool:
         """See `Hosts.knows_actor`."""
         return is_known_actor(handle)
+
+    def is_detached(self, handle: Any) -> bool:
+        """See `Hosts.is_detached`."""
+        with contextlib.suppress(Exception):  # Ray's control service is away
+            return is_detached_actor(handle)
+        return False
 
     def is_task(self, awaitable: Any) -> bool:
         """See `Hosts.is_task`."""

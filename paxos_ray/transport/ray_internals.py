@@ -10,6 +10,7 @@ import inspect
 import logging
 import os
 import tempfile
+import time
 from collections.abc import Callable, Collection
 from functools import update_wrapper
 from typing import Any, NamedTuple, TypeVar
@@ -18,6 +19,7 @@ import ray
 from ray._private.state import actors, state
 from ray.util import client, client_connect
 
+from paxos_ray.retry import Deadline
 from paxos_ray.wire.reports import RayAddress
 
 T = TypeVar("T")
@@ -55,6 +57,8 @@ def ray_client_id() -> str | None:
 
 # -- actors and processes ---------------------------------------------------------------------
 
+_REGISTRATION_S = 1.0
+
 
 def actor_id(handle: Any) -> str:
     """The id of an actor, in hex. Ray's errors name a dead actor by it, but a handle has no public
@@ -67,6 +71,15 @@ def is_known_actor(handle: Any) -> bool:
     """Whether this cluster has a record of the actor. Calls of any other wait for ever, and Ray's
     public list of actors needs the dashboard."""
     return bool(actors(actor_id(handle)))
+
+
+def is_detached_actor(handle: Any) -> bool:
+    """Whether an actor has `lifetime="detached"`, which its handle does not show. Ray registers an
+    actor without a name in the background, so this waits a moment for its record."""
+    deadline = Deadline(_REGISTRATION_S)
+    while not (record := actors(actor_id(handle))) and not deadline.expired:
+        time.sleep(_REGISTRATION_S / 100)
+    return bool(record and record["IsDetached"])
 
 
 class _NoActor:

@@ -7,6 +7,7 @@ from collections import deque
 from collections.abc import Callable, Iterable, Mapping
 from functools import partial
 from math import inf
+from typing import Final
 
 from paxos_ray.durable.host.handover import Handover
 from paxos_ray.durable.host.slots import ActiveRun, Actor, Slot
@@ -17,6 +18,11 @@ from paxos_ray.durable.workflows.journal import FAILED_ATTEMPT, OUTPUT, RESULT, 
 from paxos_ray.durable.workflows.steps import Attempt, Event, error_entry, late_entry
 from paxos_ray.machines.errors import TurnCancelled
 from paxos_ray.wire.errors import TimedOut
+
+_RAY_TASK_ADVICE: Final = (
+    ". That includes any time in which Ray has waited for resources, or for a busy actor. To limit "
+    "only the running time, use step.options(detached=True, ray_options=...) with a plain function"
+)
 
 
 class StepQueue:
@@ -140,7 +146,8 @@ class StepQueue:
         late = [each for each in self._limited if now - each.began > each.step.options.timeout_s]
         for attempt in late:
             limit_s = attempt.step.options.timeout_s
-            error = TimedOut(f"the step {attempt.method} was cancelled after {limit_s:g} s")
+            why = f"the step {attempt.method} was cancelled after {limit_s:g} s"
+            error = TimedOut(why + _RAY_TASK_ADVICE if attempt.is_ray_task else why)
             self._fail(attempt, error_entry(attempt.step, error))
         self.stopped.tick(now)
         held = [each for each in self.held if not each.is_over]

@@ -17,10 +17,12 @@ from typing import Any, Final, NamedTuple
 from paxos_ray.client.client import Client
 from paxos_ray.client.home import AtHome
 from paxos_ray.client.response import Response
+from paxos_ray.durable.code.task_errors import TASK_MARK, as_task_error, cause_of
 from paxos_ray.durable.collections.owner import current_collections
 from paxos_ray.durable.handles import ActorMethod
 from paxos_ray.durable.host.step_threads import MAX_STEP_THREADS
 from paxos_ray.durable.invocation import DetachedInvocation
+from paxos_ray.durable.runtime.awaited_references import report_cancelled_waits
 from paxos_ray.durable.runtime.loops import discard
 from paxos_ray.durable.runtime.misuse import for_user
 from paxos_ray.durable.runtime.runner import Runner
@@ -28,24 +30,28 @@ from paxos_ray.durable.runtime.turn_loop import new_loop
 from paxos_ray.durable.values import MESSAGE_BYTES, too_large
 from paxos_ray.durable.workflow_contexts import StepContext
 from paxos_ray.durable.workflows.execution import current_execution
-from paxos_ray.durable.workflows.journal import CANCEL, OUTPUT, RESULT, Entry
+from paxos_ray.durable.workflows.journal import CANCEL, ERROR, OUTPUT, RESULT, Entry
 from paxos_ray.durable.workflows.run import Run
-from paxos_ray.durable.workflows.steps import Attempt, error_entry
+from paxos_ray.durable.workflows.steps import Attempt, decided, error_entry
 from paxos_ray.handles.idempotency import current_step
 from paxos_ray.handles.methods import Method
 from paxos_ray.machines.classes.results import failure_of, raised
 from paxos_ray.machines.context import current_context
 from paxos_ray.machines.errors import DoNotRetry, OperationFailed, TooLarge, format_error
+from paxos_ray.machines.level import Feature
 
 _KILL_S: Final = 5.0  # how long Ray may take to kill a task
 
 
 class _Awaiting(NamedTuple):
-    """The `task` of an attempt, what that awaits, and the `threads` that it has started."""
+    """The `task` of an `attempt`, what that awaits, the `threads` that it has started, and the
+    `ray_tasks` that were cancelled with it."""
 
+    attempt: Attempt
     task: asyncio.Task[None]
     awaitable: Any
     threads: set[Future[Any]]
+    ray_tasks: set[Any]
 
 
 _awaiting: ContextVar[_Awaiting | None] = ContextVar("paxos_ray awaiting", default=None)
@@ -138,7 +144,7 @@ class StepRunner:
 
     async def _await(self, attempt: Attempt, awaitable: Any) -> None:
         task: Any = asyncio.current_task()
-        awaiting = _Awaiting(task, awaitable, set())
+        awaiting = _Awaiting(attempt, task, awaitable, set(), set())
         _awaiting.set(awaiting)
         attempt.task = awaiting
         attempt.is_ray_task = self._client.link.hosts.is_task(awaitable)
@@ -155,6 +161,8 @@ class StepRunner:
                 attempt.has_noticed = True
             entry = Entry(CANCEL) if attempt.has_noticed else self._failure(attempt, error)
         finally:
+            if awaiting.ray_tasks:
+                await self._end_ray_tasks(awaiting)
             attempt.task = None
         if attempt.is_over and (threads := awaiting.threads.copy()):
             await asyncio.gather(*map(asyncio.wrap_future, threads), return_exceptions=True)
@@ -164,7 +172,7 @@ class StepRunner:
         """Cancel the work of an attempt if that is possible, and else wait for it. In the loop."""
         if attempt.task is None:
             return
-        task, awaitable, _ = attempt.task
+        task, awaitable = attempt.task.task, attempt.task.awaitable
         if attempt.is_ray_task:
             self._client.link.hosts.cancel_task(awaitable, force=attempt.is_abandoned)
             if attempt.is_abandoned:  # the method of a Ray actor cannot be killed
@@ -172,6 +180,27 @@ class StepRunner:
         elif not _is_plain_call(attempt, awaitable):
             attempt.has_noticed = True
             task.cancel()
+
+    def _cancel_ray_task(self, reference: Any) -> None:
+        """A coroutine has stopped waiting for an ObjectRef. If that is because of its own timeout,
+        it may wait again."""
+        awaiting = _awaiting.get()
+        hosts = self._client.link.hosts
+        if awaiting is None or reference in awaiting.ray_tasks or not hosts.is_task(reference):
+            return
+        if awaiting.attempt.is_over and awaiting.attempt.task is awaiting:
+            awaiting.ray_tasks.add(reference)
+            # Ray drops a cancellation while an earlier one is on its way, also one with force.
+            hosts.cancel_task(reference, force=awaiting.attempt.is_abandoned)
+
+    async def _end_ray_tasks(self, awaiting: _Awaiting) -> None:
+        """Wait for the cancelled tasks of a coroutine, and kill those that outlast its grace."""
+        references = awaiting.ray_tasks.copy()
+        if not awaiting.attempt.is_abandoned:
+            with suppress(asyncio.CancelledError):  # it is abandoned now
+                await asyncio.gather(*references, return_exceptions=True)
+        for reference in references:
+            self._client.link.hosts.cancel_task(reference, force=True)
 
     def _timed(self, attempt: Attempt, entry: Entry) -> Entry:
         """No activation gives a late outcome its time."""
@@ -196,13 +225,18 @@ class StepRunner:
     def _failure(self, attempt: Attempt, error: BaseException) -> Entry:
         with AtHome(self._client):
             error = for_user(error, actor=None)
+            cause = cause_of(error)
             text = failure_of(raised(error))
-            if type(error).__name__.startswith("RayTaskError"):  # its class is made on the spot
-                error = getattr(error, "cause", error)
+            error = error if cause is None else cause
             is_final = BaseExceptionGroup("", [error]).subgroup((DoNotRetry, TooLarge)) is not None
             entry = error_entry(attempt.step, error, text, is_final)
+        if not attempt.is_over:
+            entry = decided(attempt.step, entry, error if cause is None else as_task_error(cause))
         if len(entry.payload) > MESSAGE_BYTES:  # the method gets only its text
-            return entry._replace(payload=b"")
+            entry = entry._replace(payload=b"")
+        # Hosts of earlier releases ignore the mark, so their replays would take another path.
+        if cause is not None and entry.kind == ERROR and self._runner.level() >= Feature.LONG_STEPS:
+            entry = entry._replace(payload=entry.payload + TASK_MARK)
         return entry
 
     def _shared_loop(self) -> asyncio.AbstractEventLoop:
@@ -210,6 +244,7 @@ class StepRunner:
         if self._loop is None:
             self._loop = new_loop()
             self._loop.set_default_executor(_Threads(MAX_STEP_THREADS, "asyncio"))
+            report_cancelled_waits(self._loop, self._cancel_ray_task)
             name = "paxos_ray steps"
             threading.Thread(target=_serve, args=[self._loop], name=name, daemon=True).start()
         return self._loop

@@ -17,7 +17,9 @@ from paxos_ray.client.home import AtHome
 from paxos_ray.durable.code.class_survey import survey_of
 from paxos_ray.durable.code.deployment import ACTOR_CLASS, functions_of
 from paxos_ray.durable.code.late_imports import changed_file_alarms
+from paxos_ray.durable.code.ray_handles import RESULT_WARNING, is_ray_handle
 from paxos_ray.durable.code.shared_values import GlobalValueWatch, SharedValueWatch
+from paxos_ray.durable.code.task_errors import TASK_MARK, as_task_error
 from paxos_ray.durable.collections.base import DurableCollection, being_pickled
 from paxos_ray.durable.collections.owner import current_collections, touched_items
 from paxos_ray.durable.deployment_fields import Deployment, Migration, layouts_of
@@ -207,6 +209,11 @@ class ActorClass:
         """The pickle of a step's result. Raises anything, unless it can be loaded again."""
 
         def reduce(part: Any) -> tuple[Any, ...] | None:
+            if is_ray_handle(type(part)):
+                self.reducer.needs_loader = True
+                if not self._client.link.hosts.is_detached(part):
+                    self._warn(RESULT_WARNING)
+                return None
             return None if isinstance(part, DurableCollection) else self.reducer.reduce(part)
 
         return plain_pickle(value) or self._checked_pickle(value, reduce)
@@ -225,6 +232,8 @@ class ActorClass:
         if error is None:
             last_line = traceback.rpartition("\n")[2]
             error = OperationFailed(last_line)
+        if packed.endswith(TASK_MARK):
+            error = as_task_error(error)
         error.__cause__ = RemoteTraceback(traceback)
         return error
 

@@ -10,6 +10,7 @@ from typing import Any, Final, ParamSpec, TypeVar, overload
 
 from paxos_ray.durable.collections.base import DurableCollection
 from paxos_ray.durable.workflows.execution import current_execution
+from paxos_ray.durable.workflows.retry_on import RetryOn, checked_retry_on
 from paxos_ray.durable.workflows.step_identity import digest_of, target_of
 from paxos_ray.durable.workflows.steps import StepOptions
 from paxos_ray.machines.classes.decorators import WORKFLOW_MARK
@@ -59,6 +60,10 @@ class StepCaller:
     that differ from their defaults. So it can gain a field with a default, but changing a default
     can pause a run. A default factory must be the class of an empty container or of such a record.
     In runs that release 0.9.0 has begun, all fields count, and arrays count only by their type.
+
+    The error of a Ray task is an instance of both `RayTaskError` and the task's own class. Unlike
+    in Ray, it has the `args` and the text of the task's exception, and is pickled as that. An error
+    that was recorded before feature level 15 is only of the task's class, also in a replay.
 
     If the host of a step dies again and again, the step waits before its fourth start, and longer
     each time. After ten hosts it raises `HostCrashed`.
@@ -130,13 +135,20 @@ class StepCaller:
         key: str | None = None,
         idempotency_keys: bool | None = None,
         grace_s: Duration | None = None,
+        retry_on: RetryOn | None = None,
     ) -> StepCaller:
         """A `step` with other options. Raises `InvalidArgument`.
 
         - `attempts`: how often it is tried if it raises; by default once. `DoNotRetry` ends them.
           Each attempt gets the lists, dicts and sets among its arguments as the first one got them.
           Other objects, and the variables of a closure, are shared between attempts.
-        - `timeout_s`: an attempt that takes longer is cancelled, and fails with `TimedOut`.
+        - `retry_on`: only these errors get further attempts: an exception class, a tuple of them,
+          or a quick function that gets the exception and returns whether to try again. That
+          includes the `TimedOut` of `timeout_s`. An exception group is tried again if its class is
+          named, or if all its members are chosen. If the function raises, the step fails with its
+          own error. An attempt that was lost with its host is always made again.
+        - `timeout_s`: an attempt that takes longer is cancelled, and fails with `TimedOut`. For a
+          Ray task, the time in which it waits for resources counts.
         - `pause_s`: the time before the second attempt, by default 0.1 s. It doubles with each
           further one, up to `max_pause_s`, by default a minute.
         - `key`: a replay knows the step by this string, instead of by its name and its arguments.
@@ -155,6 +167,8 @@ class StepCaller:
         }
         if attempts is not None:
             changed["attempts"] = integer("attempts", attempts, 1)
+        if retry_on is not None:
+            changed["retry_on"] = checked_retry_on(retry_on)
         if key is not None:
             changed["key"] = text("key", key)
         if idempotency_keys is not None:

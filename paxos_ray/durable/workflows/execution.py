@@ -28,6 +28,7 @@ from paxos_ray.durable.workflows.steps import (
     Step,
     StepOptions,
     Target,
+    decided,
 )
 from paxos_ray.machines.actors.holders import STEP
 from paxos_ray.machines.actors.items import ITEM_BYTES
@@ -318,6 +319,7 @@ class Execution:
         step = attempt.step
         if step.attempt is not attempt:  # it was cancelled
             return
+        entry = decided(step, entry)
         if entry.kind != journal.OUTPUT:
             self._effects.recorded.append(attempt)
         if entry.kind == journal.OUTPUT:

@@ -17,10 +17,11 @@ from zlib import crc32
 from paxos_ray.durable.workflows.first_arguments import FirstArguments
 from paxos_ray.durable.workflows.history import Unfinished
 from paxos_ray.durable.workflows.journal import ERROR, FAILED_ATTEMPT, LATE, RESULT, Entry
+from paxos_ray.durable.workflows.retry_on import refusal_of
 from paxos_ray.handles.idempotency import StepKeys
 from paxos_ray.machines.actors.holders import tag_of
 from paxos_ray.machines.errors import HostCrashed, format_error
-from paxos_ray.machines.pickling.exceptions import pack_raised
+from paxos_ray.machines.pickling.exceptions import pack_raised, raised_here
 
 MAX_LOSSES: Final = 10
 """A step is given up when this many hosts in a row have died while it ran."""
@@ -171,12 +172,28 @@ class Event(NamedTuple):
 
 
 def error_entry(step: Step, error: BaseException, text: str = "", is_final: bool = False) -> Entry:
-    """The entry for an attempt that has failed."""
+    """The entry for an attempt that has failed. If `retry_on` still has to decide about another
+    attempt, it has a payload: see `decided`."""
     text = text or format_error(error)
     used_attempts = step.failures - step.restarts + 1
     if is_final or used_attempts >= step.options.attempts:
         return Entry(ERROR, step.key, pack_raised(error), error=text)
-    return Entry(FAILED_ATTEMPT, step.key, error=text)
+    payload = b"" if step.options.retry_on is None else pack_raised(error)
+    return Entry(FAILED_ATTEMPT, step.key, payload, error=text)
+
+
+def decided(step: Step, entry: Entry, error: BaseException | None = None) -> Entry:
+    """An `error_entry` after `retry_on` has seen its error, by default the one in its payload. This
+    runs users' code, so a host leaves its own errors, such as `TimedOut`, to the activation."""
+    if entry.kind != FAILED_ATTEMPT or step.options.retry_on is None:
+        return entry
+    if error is None and (error := raised_here(entry.payload)) is None:
+        return entry
+    # It is not called in a replay, so it must not draw from the run's random numbers.
+    refusal = Context().run(refusal_of, step.options.retry_on, error)
+    if refusal is None:
+        return entry._replace(payload=b"")
+    return entry._replace(kind=ERROR, error=entry.error + refusal)
 
 
 def late_entry(outcome: Entry) -> Entry:

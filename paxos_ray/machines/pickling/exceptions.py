@@ -203,14 +203,26 @@ def _remade(
     error = _new(_combined_class(kind), args)
     error.args = args
     vars(error).update(attributes)
-    for name, value in members.items():
-        with suppress(AttributeError, TypeError):  # some are read-only
-            object.__setattr__(error, name, value)
+    _set_members(error, members)
     with suppress(BaseException):  # the class may need an attribute that could not be pickled
         if str(error) == text:
             return error
     vars(error)[_TEXT] = text
     return error
+
+
+def view_as(cls: type[BaseException], error: BaseException) -> BaseException:
+    """An instance of a subclass of the error's class, which shares the error's attributes."""
+    view = _new(cls, error.args)
+    view.__dict__ = vars(error)
+    _set_members(view, {**_members(error), "args": error.args})
+    return view
+
+
+def _set_members(error: BaseException, members: dict[str, Any]) -> None:
+    for name, value in members.items():
+        with suppress(AttributeError, TypeError):  # some are read-only
+            object.__setattr__(error, name, value)
 
 
 def _new(cls: type[BaseException], args: tuple[Any, ...]) -> BaseException:

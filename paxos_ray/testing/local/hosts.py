@@ -71,6 +71,10 @@ class LocalHosts:
         """See `Hosts.knows_actor`. This island has no cluster that it could outlive."""
         return True
 
+    def is_detached(self, handle: Any) -> bool:
+        """See `Hosts.is_detached`. The hosts of this island are no processes that could end."""
+        return True
+
     def is_task(self, awaitable: Any) -> bool:
         """This island does not know Ray, so its tasks run on when their steps are cancelled."""
         return False

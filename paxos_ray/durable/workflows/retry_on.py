@@ -1,0 +1,44 @@
+"""The option `retry_on` of steps. Applying it runs users' code, so a host does that without its
+lock."""
+
+from __future__ import annotations
+
+from collections.abc import Callable
+from inspect import iscoroutinefunction
+from typing import Any, TypeAlias
+
+from paxos_ray.machines.errors import format_error
+from paxos_ray.wire.errors import InvalidArgument
+
+RetryOn: TypeAlias = type[BaseException] | tuple[type[BaseException], ...] | Callable[[Any], object]
+
+
+def checked_retry_on(retry_on: Any) -> Any:
+    """The same value. Raises `InvalidArgument` unless it is a `RetryOn`."""
+    if isinstance(retry_on, type | tuple):
+        classes = retry_on if isinstance(retry_on, tuple) else (retry_on,)
+        is_valid = all(isinstance(cls, type) and issubclass(cls, BaseException) for cls in classes)
+    else:
+        is_valid = callable(retry_on) and not iscoroutinefunction(retry_on)
+    if not is_valid:
+        raise InvalidArgument(
+            "retry_on takes an exception class, a tuple of them, or a function without `async` "
+            "that gets the exception and returns whether to try again"
+        )
+    return retry_on
+
+
+def refusal_of(retry_on: RetryOn, error: BaseException) -> str | None:
+    """None if an error is worth another attempt. Otherwise what to add to its text."""
+    try:
+        return None if _is_chosen(retry_on, error) else ""
+    except BaseException as fault:  # noqa: BLE001 - the step's own error matters more
+        return f"\nThe step is not tried again, since retry_on has raised {format_error(fault)}"
+
+
+def _is_chosen(retry_on: RetryOn, error: BaseException) -> bool:
+    if isinstance(retry_on, type | tuple) and isinstance(error, retry_on):
+        return True
+    if isinstance(error, BaseExceptionGroup):
+        return all(_is_chosen(retry_on, each) for each in error.exceptions)
+    return not isinstance(retry_on, type | tuple) and bool(retry_on(error))
