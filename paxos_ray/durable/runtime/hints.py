@@ -4,36 +4,57 @@ from __future__ import annotations
 
 import asyncio
 from collections.abc import Callable, Mapping
-from contextlib import suppress
 from functools import partial
 from typing import Final
 
 from paxos_ray.client.client import Client
 from paxos_ray.durable.protocol import ActorName
 from paxos_ray.machines.actors.keys import slot_of
+from paxos_ray.machines.errors import format_error
+from paxos_ray.retry import spawn
+from paxos_ray.wire.errors import PaxosError
 
 INTERVAL_S: Final = 0.1
-"""The pause between two rounds of hints."""
+"""The least pause between two rounds of hints."""
 
 
 class Hints:
-    """`awaited` returns the actors to hurry, each with its depth."""
+    """`awaited` returns the actors to hurry, each with its depth. Use it in the host's loop."""
 
-    def __init__(self, client: Client, awaited: Callable[[], Mapping[ActorName, int]]) -> None:
+    def __init__(
+        self,
+        client: Client,
+        awaited: Callable[[], Mapping[ActorName, int]],
+        warn: Callable[[str], None],
+    ) -> None:
         self._client = client
         self._awaited = awaited
+        self._warn = warn
+        self._round: asyncio.Task[None] | None = None
         self._unanswered: set[str] = set()  # hints must not pile up at a host that is frozen
 
-    async def run(self) -> None:
-        """Send hints until this is cancelled."""
-        while True:
-            await asyncio.sleep(INTERVAL_S)
-            by_group: dict[str, dict[str, int]] = {}
-            for (group, key), depth in self._awaited().items():
-                by_group.setdefault(group, {})[key] = depth
-            for group, depths in by_group.items():
-                with suppress(Exception):  # the next round tries again
-                    await self._send(group, depths)
+    def tick(self) -> None:
+        """Begin a round of hints if there are any, and the last round has ended."""
+        if (self._round is None or self._round.done()) and (awaited := self._awaited()):
+            self._round = spawn(self._send_round(awaited))
+
+    def close(self) -> None:
+        """End the present round."""
+        if self._round is not None:
+            self._round.cancel()
+
+    async def _send_round(self, awaited: Mapping[ActorName, int]) -> None:
+        by_group: dict[str, dict[str, int]] = {}
+        for (group, key), depth in awaited.items():
+            by_group.setdefault(group, {})[key] = depth
+        for group, depths in by_group.items():
+            try:
+                await self._send(group, depths)
+            except PaxosError:  # as in an outage, or if the group was deleted
+                pass
+            except Exception as error:  # noqa: BLE001 - the other groups still get theirs
+                self._warn(f"a host cannot hurry the actors {group!r}: {format_error(error)}")
+        await asyncio.sleep(INTERVAL_S)
 
     async def _send(self, group: str, depths: Mapping[str, int]) -> None:
         response = await self._client.read_async((group, "actors.routes", ()))

@@ -112,10 +112,10 @@ class HostService:
         """Join the hosts of the actors, and serve until the island gives this one up, or ends."""
         join = self._name, "actors.join", (self.host.id, self._version, node, pid)
         tasks = []
+        hints = Hints(self._client, self.awaited_actors, self._runner.warn)
         try:
             self._has_joined = await ask_island(self._client, join)
             tasks.append(spawn(self._follow_events()))
-            tasks.append(spawn(Hints(self._client, self.awaited_actors).run()))
             while self._has_joined and self.host.ended is None and not self._client.closed:
                 with self._lock:
                     self.host.turns.scheduler.note_blocked(self._is_blocked)
@@ -126,9 +126,11 @@ class HostService:
                     if len(turns.abandoned) + len(turns.runs.steps.abandoned) > MAX_ABANDONED:
                         self._runner.warn(_ABANDONED_WARNING)
                         return
+                hints.tick()
                 await asyncio.sleep(TICK_S)
         finally:
             self._has_joined = False
+            hints.close()
             for task in tasks:
                 task.cancel()
             with self._lock:
