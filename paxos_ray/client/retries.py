@@ -22,7 +22,7 @@ from paxos_ray.client.event_loop import in_thread
 from paxos_ray.client.interfaces import ConnectionLost, Link, ProcessEnded, ProcessLost
 from paxos_ray.client.leader_calls import LeaderCall, LeaderCalls
 from paxos_ray.retry import spawn
-from paxos_ray.wire.errors import NoQuorum, NotAdmitted, Overloaded, TimedOut
+from paxos_ray.wire.errors import RELAY_RESTARTING, NoQuorum, NotAdmitted, Overloaded, TimedOut
 
 log = logging.getLogger("paxos_ray")
 
@@ -74,7 +74,8 @@ class Retries:
                 if self.no_quorum > 1:
                     client.interrupt(error)
         elif not disconnected and not isinstance(error, TimedOut | Overloaded):
-            log.warning("island %s: %s", link.island, error)
+            if RELAY_RESTARTING not in str(error):  # that is planned, as in `renew`
+                log.warning("island %s: %s", link.island, error)
 
     def retry_overdue(self, lost: bool = False) -> None:
         """Retry the calls that are overdue; or all calls, at once, if the link changes to another

@@ -10,6 +10,9 @@ from paxos_ray.core.position import Position
 from paxos_ray.released_names import keep_names
 from paxos_ray.wire.urls import redact_text, redact_url
 
+RELAY_RESTARTING = "the relay is restarting"
+"""In the error with which a relay refuses calls before it ends. Only its text reaches a client."""
+
 
 class IslandError(PaxosError):
     """Base class of the errors that concern a whole island, not a single citizen or object."""

@@ -13,7 +13,7 @@ from ray.exceptions import ActorUnavailableError
 from paxos_ray.machines.errors import Malformed
 from paxos_ray.wire import messages
 from paxos_ray.wire.codec import reply_version, seal
-from paxos_ray.wire.errors import NotAdmitted, Overloaded, TimedOut
+from paxos_ray.wire.errors import RELAY_RESTARTING, NotAdmitted, Overloaded, TimedOut
 from paxos_ray.wire.fields import BASELINE_VERSION
 from paxos_ray.wire.messages import CallResult, RelayedCall
 from paxos_ray.wire.settings import Limits
@@ -304,7 +304,7 @@ class LeaderQueue:
 
 def _restarting_error() -> ActorUnavailableError:
     """Ray's error for an actor that is restarting. Clients of all releases react to it."""
-    return ActorUnavailableError("the relay is restarting", None)
+    return ActorUnavailableError(RELAY_RESTARTING, None)
 
 
 def _number(call: QueuedCall) -> int:
