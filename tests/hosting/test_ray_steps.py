@@ -97,6 +97,14 @@ def job_class() -> type:
                 return isinstance(error, paxos_ray.NoContext), str(error)
 
         @workflow
+        async def fail_detached(self):
+            retrying = step.options(attempts=2, retry_on=lambda error: "context" in str(error))
+            try:
+                await retrying.options(detached=True)(lambda: ray.get(ask_for_context.remote()))
+            except RayTaskError as error:
+                return isinstance(error, paxos_ray.NoContext)
+
+        @workflow
         async def create(self, **options):
             made = await step(warnings_of_creating, options)
             await step(ray.kill, made["model"])
@@ -163,6 +171,12 @@ def test_context_in_a_task_names_detached_steps(job):
     is_no_context, text = job.use_context.start().result(SOON_S)
     assert is_no_context
     assert "detached=True" in text
+
+
+def test_a_detached_step_has_the_same_errors_and_attempts(job):
+    run = job.fail_detached.start()
+    assert run.result(SOON_S)
+    assert len(run.steps()[0].attempts) == 2
 
 
 def test_a_step_that_returns_an_actor_gets_a_warning_unless_that_is_detached(job, trace):

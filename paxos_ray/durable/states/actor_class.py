@@ -205,13 +205,13 @@ class ActorClass:
         loader.drop_removed()
         return instance
 
-    def pack_value(self, value: Any) -> bytes:
-        """The pickle of a step's result. Raises anything, unless it can be loaded again."""
+    def pack_value(self, value: Any, is_result: bool = True) -> bytes:
+        """The pickle of a step's result or call. Raises anything, unless it can be loaded again."""
 
         def reduce(part: Any) -> tuple[Any, ...] | None:
             if is_ray_handle(type(part)):
                 self.reducer.needs_loader = True
-                if not self._client.link.hosts.is_detached(part):
+                if is_result and not self._client.link.hosts.is_detached(part):
                     self._warn(RESULT_WARNING)
                 return None
             return None if isinstance(part, DurableCollection) else self.reducer.reduce(part)
