@@ -58,6 +58,15 @@ def actors(
 
 
 @app.command()
+def detached_steps(json: Json = None, trials: int = 3) -> None:
+    """Only that part of `workflows` which has detached steps."""
+    from benchmarks.detached_steps import measure
+
+    console = Console(file=sys.stdout)  # still prints while the output of Ray is hidden
+    _finish(measure(console, trials), console, json)
+
+
+@app.command()
 def workflows(json: Json = None, trials: int = 3, waiting: int = 100_000) -> None:
     """Workflows, compared with DBOS and with plain Ray: steps, tokens, replays, and runs that are
     `--waiting`.

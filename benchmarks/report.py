@@ -86,6 +86,13 @@ TARGETS = {
         Target("workflows.rate_over_dbos", "steps of 500 runs ÷ DBOS, rates", "×", 20, False),
         Target("workflows.tasks_over_ray", "5,000 Ray tasks as steps ÷ ray.get", "×", 1.5, True),
         Target("workflows.long_over_short", "a step among 50,000 ÷ among 500", "×", 1.2, True),
+        Target("workflows.detached_starts", "starts through 20 kills, 5 deployments", "", 1, True),
+        Target(
+            "workflows.deployment_beside_over_none", "deployment beside 20 ÷ none", "×", 1.2, True
+        ),
+        Target(
+            "workflows.detached_step_over_actor", "empty detached step ÷ new actor", "×", 1.5, True
+        ),
         Target("workflows.resume_s", "host killed → next step after 10,000", "s", 2, True),
         Target("workflows.awaiting_threads", "threads, 5,000 runs await a step", "", 49, True),
         Target("workflows.waiting_threads", "threads, many runs wait for a signal", "", 49, True),

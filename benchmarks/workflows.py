@@ -20,6 +20,7 @@ import ray
 from rich.console import Console
 
 import paxos_ray
+from benchmarks import detached_steps
 from benchmarks.actors import compare, failover_ms, plain_ms
 from benchmarks.bare_chain import Plain
 from benchmarks.counters import CITIZENS, local_ray
@@ -110,6 +111,8 @@ def measure(console: Console, trials: int, waiting: int) -> Report:
             _beside_dbos(report, trials, jobs, Dbos(stack, directory).chains_s)
         with part("Ray tasks and tokens"):
             _beside_ray(report, trials, jobs)
+        with part("detached steps"):
+            detached_steps.add_figures(report, trials, island)
         with part("a long run"):
             _long_run(report, jobs)
         with part("a run whose host is killed"):

@@ -128,11 +128,14 @@ def chaos(
         bool,
         typer.Option("--cut-ports", help="Also cut only the lines of a node, or all but these."),
     ] = False,
+    trainings: Annotated[
+        bool, typer.Option("--trainings", help="Also run detached steps, and kill their processes.")
+    ] = False,
 ) -> None:
     """Start a cluster, launch an island on it, and run `paxos-ray chaos` with the further options.
     If `rpc` is among the faults, some of the cluster's calls get lost."""
     try:
-        code = nemesis.run(nodes, citizens, faults, context.args, cut_ports)
+        code = nemesis.run(nodes, citizens, faults, context.args, cut_ports, trainings)
     except NoNamespaces as error:
         _fail(str(error))
     raise typer.Exit(code)

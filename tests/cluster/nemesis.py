@@ -73,11 +73,29 @@ def cutting_ports(cluster: Cluster) -> Iterator[None]:
     sys.stderr.write(f"only lines, or only Ray's connections, were cut {cutting.result()} times\n")
 
 
+@contextmanager
+def training(cluster: Cluster, codes: list[int]) -> Iterator[None]:
+    """A context in which `trainings` runs on the head. Its exit code is added to `codes`."""
+    line = [*cluster.inside(HEAD), sys.executable, "-m", "tests.cluster.trainings", ISLAND]
+    pipe = subprocess.PIPE
+    with subprocess.Popen(line, env=cluster.environment, stdin=pipe, stdout=pipe) as program:
+        program.stdout.readline()  # its hosts run
+        yield
+        program.communicate()
+    codes.append(program.returncode)
+
+
 def run(
-    nodes: int, citizens: int, faults: str, arguments: Sequence[str], ports: bool = False
+    nodes: int,
+    citizens: int,
+    faults: str,
+    arguments: Sequence[str],
+    ports: bool = False,
+    trainings: bool = False,
 ) -> int:
     """Start a cluster and an island, and run `paxos-ray chaos` with `faults` and `arguments`.
-    With `ports`, see `cutting_ports`. Returns the exit code. Raises `NoNamespaces`."""
+    With `ports`, see `cutting_ports`, and with `trainings`, `training`. Returns the exit code.
+    Raises `NoNamespaces`."""
     # Imported here, since it imports all of Ray: every command of the driver would wait for that.
     from paxos_ray.chaos.faults import RPC, RPC_EXAMPLE
 
@@ -85,13 +103,16 @@ def run(
     loses = {"all", "rpc"} & set(faults.split(","))
     with Cluster.up(nodes, {RPC: RPC_EXAMPLE} if loses else {}) as cluster:
         options = (f"--citizens={citizens}", f"--address={cluster.address}", PATIENT)
-        code = _command(cluster, "launch", ISLAND, *options, "--ports={}-{}".format(*PORTS))
-        if not code:
-            with cutting_ports(cluster) if ports else nullcontext():
+        codes = [_command(cluster, "launch", ISLAND, *options, "--ports={}-{}".format(*PORTS))]
+        if not any(codes):
+            with (
+                training(cluster, codes) if trainings else nullcontext(),
+                cutting_ports(cluster) if ports else nullcontext(),
+            ):
                 chosen = (f"--faults={faults}", f"--driver={DRIVER}", *arguments)
-                code = _command(cluster, "chaos", ISLAND, *chosen)
+                codes.append(_command(cluster, "chaos", ISLAND, *chosen))
     sys.stderr.write(f"took {time.monotonic() - began:.0f} s in all\n")
-    return code
+    return next(filter(None, codes), 0)
 
 
 def _command(cluster: Cluster, *line: str) -> int:
