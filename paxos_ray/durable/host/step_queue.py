@@ -7,6 +7,7 @@ from collections import deque
 from collections.abc import Callable, Iterable, Mapping
 from functools import partial
 from math import inf
+from typing import Final
 
 from paxos_ray.durable.host.handover import Handover
 from paxos_ray.durable.host.slots import ActiveRun, Actor, Slot
@@ -21,6 +22,11 @@ from paxos_ray.wire.errors import TimedOut
 OUTAGE_S = 3.0
 """If a host has had no answer about a detached attempt for this time, the attempt's process may not
 have reached the island either. So its silence begins anew."""
+
+_RAY_TASK_ADVICE: Final = (
+    ". That includes any time in which Ray has waited for resources, or for a busy actor. To limit "
+    "only the running time, use step.options(detached=True, ray_options=...) with a plain function"
+)
 
 
 class StepQueue:
@@ -167,7 +173,8 @@ class StepQueue:
         self.now = now
         for attempt in list(self._limited):
             if attempt in self._limited and (limit := _exceeded_limit(attempt, now)):
-                error = TimedOut(f"the step {attempt.method} was cancelled after {limit}")
+                why = f"the step {attempt.method} was cancelled after {limit}"
+                error = TimedOut(why + _RAY_TASK_ADVICE if attempt.is_ray_task else why)
                 self._fail(attempt, error_entry(attempt.step, error))
         self.stopped.tick(now)
         held = [each for each in self.held if not each.is_over]
