@@ -19,7 +19,8 @@ from paxos_ray.core.position import Position
 from paxos_ray.machines import LEVEL, STANDARD, Replica, encode_pass, encode_raise, value_of
 from paxos_ray.machines.actors.holders import tag_of, with_holder
 from paxos_ray.machines.actors.rows import AFTER, HANDLED, Mail
-from paxos_ray.machines.actors.run_rows import WAITING, RunRow
+from paxos_ray.machines.actors.run_rows import RUNNING, WAITING, RunRow
+from paxos_ray.machines.actors.step_rows import ASK, STOP, StepOrder
 from paxos_ray.machines.classes.deployed_class import PYTHON, pack_for_deployment
 from paxos_ray.machines.classes.upgrade import Successor
 from paxos_ray.machines.level import Feature
@@ -169,6 +170,26 @@ def holders(shop: Shop) -> None:
     assert "held keys" in shop.replica.snapshot()
 
 
+def steps(shop: Shop) -> None:
+    """Let a run have a detached step with a checkpoint, and one that is stopped."""
+    actors(shop)
+    store = Store(shop)
+    host, epoch = store.fetch("epoch", SLOT)
+
+    def commit(number: int, *orders: StepOrder) -> None:
+        run = RunRow(SLOT, KEY, "id", "add", RUNNING, orders=tuple(map(tuple, orders)))
+        store.change(
+            "commit_with_items", (host, [(SLOT, epoch, number)], *[[]] * 7), [], [run.plain()]
+        )
+
+    commit(2, *(StepOrder(ASK, tag, 1, b"", "train:0:1", "1 GPU", 30_000) for tag in "ab"))
+    for tag in "ab":
+        store.change("claim_attempt", (KEY, "id", tag, 1), tag, "node", 7)
+    store.change("report_attempt", (KEY, "id", "a", 1), "a", 1, [b"loss"], b"epoch", b"")
+    commit(3, StepOrder(STOP, "b", 1))
+    assert store.ask("last_checkpoint", KEY, "id", "a") == b"epoch"
+
+
 def held(shop: Shop) -> None:
     """Hold an island with timers and messages."""
     actors(shop)
@@ -225,7 +246,7 @@ def main() -> None:
     """Write the file."""
     written = {}
     fills = standard, timers, clock, keys, actors, histories, held, full, leaving, items, holders
-    for fill in fills:
+    for fill in (*fills, steps):
         shop = Shop(ScriptedLog())
         shop.log.append(encode_raise(LEVEL, ()))
         fill(shop)

@@ -9,6 +9,7 @@ import pytest
 
 from paxos_ray import testing
 from paxos_ray.machines.classes.deployed_class import PYTHON
+from tests.released import trainings
 from tests.released.groups import adopt
 from tests.released.journals import FOLDER, RESULTS
 from tests.released.shop import HERE
@@ -39,3 +40,13 @@ def test_runs_of_version_2_are_replayed_without_repeating_anything():
             assert run.steps() == steps
         island.advance(0)  # for any messages
         assert island.counter("sales").value() == 0
+
+
+def test_steps_go_on_from_their_checkpoints_and_outcomes():
+    stored = pickle.loads((trainings.FOLDER / "trainings.pickle").read_bytes())
+    with testing.island() as island:
+        group = adopt(island, "trainings", stored)
+        results = {name: group.run(name, name).result(SOON_S) for name in trainings.RESULTS}
+        assert results == trainings.RESULTS
+        assert island.counter("starts").value() == 0
+        assert [item.value for item in group.run("detached", "detached").follow()] == ["begun"]

@@ -481,7 +481,7 @@ class ActorStore(HostMethods):
         are_alarms_current = self._alarms_version == self._hosts.version
         latest_paused = self.runs([PAUSED], before=maxsize, most=1)
         latest_failed = self.runs([FAILED], before=maxsize, most=1)
-        summary: Summary = {  # type: ignore[typeddict-item]  # "detached" is optional
+        summary: Summary = {
             **self._hosts.summary(),
             **self.backlog(),
             "actors": len(self._states),
@@ -493,9 +493,10 @@ class ActorStore(HostMethods):
             "size": self.size_bytes,
             "runs": self._runs.counts(),
             "stuck": [*latest_paused, *latest_failed],
+            "detached": self._runs.steps.attempt_count,
         }
-        if self._runs.steps.attempt_count:
-            summary["detached"] = self._runs.steps.attempt_count
+        if not summary["detached"]:
+            del summary["detached"]
         return summary
 
     # -- calls: below all uses of the decorator `query`, which the method would hide -------------
