@@ -84,7 +84,7 @@ class DetachedSteps:
         step = attempt.step
         options = step.options._replace(ray_options=None)
         try:
-            call = self._runner.code.pack_value((step.call, step.target, options))
+            call = self._runner.code.pack_value((step.call, step.target, options), is_result=False)
         except BaseException as error:  # noqa: BLE001 - pickling can raise anything
             raise InvalidArguments(
                 f"the step {attempt.method} is detached, but its function or its arguments cannot "
