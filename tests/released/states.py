@@ -20,7 +20,7 @@ from paxos_ray.machines import LEVEL, STANDARD, Replica, encode_pass, encode_rai
 from paxos_ray.machines.actors.holders import tag_of, with_holder
 from paxos_ray.machines.actors.rows import AFTER, HANDLED, Mail
 from paxos_ray.machines.actors.run_rows import RUNNING, WAITING, RunRow
-from paxos_ray.machines.actors.step_rows import ASK, STOP, StepOrder
+from paxos_ray.machines.actors.step_rows import ASK, MISSING, STOP, StepOrder
 from paxos_ray.machines.classes.deployed_class import PYTHON, pack_for_deployment
 from paxos_ray.machines.classes.upgrade import Successor
 from paxos_ray.machines.level import Feature
@@ -171,7 +171,7 @@ def holders(shop: Shop) -> None:
 
 
 def steps(shop: Shop) -> None:
-    """Let a run have a detached step with a checkpoint, and one that is stopped."""
+    """Let a run have a detached step with a checkpoint, one that is stopped, and one that waits."""
     actors(shop)
     store = Store(shop)
     host, epoch = store.fetch("epoch", SLOT)
@@ -182,7 +182,8 @@ def steps(shop: Shop) -> None:
             "commit_with_items", (host, [(SLOT, epoch, number)], *[[]] * 7), [], [run.plain()]
         )
 
-    commit(2, *(StepOrder(ASK, tag, 1, b"", "train:0:1", "1 GPU", 30_000) for tag in "ab"))
+    commit(2, *(StepOrder(ASK, tag, 1, b"", "train:0:1", "1 GPU", 30_000) for tag in "abc"))
+    store.change("note_shortage", (KEY, "id", "c", 1), MISSING, "1 GPU")
     for tag in "ab":
         store.change("claim_attempt", (KEY, "id", tag, 1), tag, "node", 7)
     store.change("report_attempt", (KEY, "id", "a", 1), "a", 1, [b"loss"], b"epoch", b"")
