@@ -30,6 +30,8 @@ PUBLIC = {"paxos_ray", "paxos_ray.chaos", "paxos_ray.simulation", "paxos_ray.sys
 PUBLIC |= {"paxos_ray.durable.viewer", "paxos_ray.island.samples"}
 # Sizes are written as in alarms, and control characters as in logs.
 PUBLIC |= {"paxos_ray.machines.values.reprs"}
+# The phases of detached steps are worded as in the status of a run.
+PUBLIC |= {"paxos_ray.machines.actors.step_phases"}
 
 # The subpackages of a layer, from the lowest up. One may import those before it.
 SUBPACKAGES = {

@@ -8,7 +8,6 @@ from dataclasses import dataclass, field
 from operator import add
 
 from paxos_ray.durable.activity import HostActivity, MethodStats, RunningTurn, stall_alarms
-from paxos_ray.durable.workflows.journal import name_in
 from paxos_ray.machines.actors.answers import (
     HostSummary,
     Summary,
@@ -18,7 +17,7 @@ from paxos_ray.machines.actors.answers import (
 )
 from paxos_ray.machines.actors.keys import SLOTS, ActorKey, decode_key
 from paxos_ray.machines.actors.run_rows import PAUSED, RunRecord
-from paxos_ray.machines.actors.step_rows import AttemptName, AttemptRecord
+from paxos_ray.machines.actors.step_rows import AttemptName, AttemptRecord, name_in
 from paxos_ray.machines.standard.backlog import MAX_WAITING_BYTES, BacklogCounts
 from paxos_ray.machines.values.paged_snapshot import Fields
 from paxos_ray.machines.values.reprs import last_exception

@@ -6,6 +6,8 @@ import pickle
 from collections.abc import Sequence
 from typing import Final, NamedTuple, Self
 
+from paxos_ray.machines.actors.step_rows import name_in as name_in
+
 MAX_JOURNAL_BYTES: Final = 256 << 20
 """The limit for the journal and the output of a run together."""
 
@@ -128,9 +130,3 @@ def ends_with_retry(packed: Sequence[bytes]) -> bool:
     """Whether nothing but notes has happened to a run since it was retried."""
     kinds = (Entry.unpack(each).kind for each in reversed(packed))
     return next(kind for kind in kinds if kind not in NOTES) == RETRY
-
-
-def name_in(key: str) -> str:
-    """The name of the step with this key, which also has its digest and its occurrence."""
-    name, _, _ = key.rsplit(":", 2)
-    return name

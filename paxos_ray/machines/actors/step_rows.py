@@ -114,3 +114,9 @@ class AttemptView(NamedTuple):
             return None
         view = cls._make(plain)
         return view._replace(record=AttemptRecord._make(view.record))
+
+
+def name_in(key: str) -> str:
+    """The name of the step with this key, which also has its digest and its occurrence."""
+    name, _, _ = key.rsplit(":", 2)
+    return name

@@ -481,7 +481,7 @@ class ActorStore(HostMethods):
         are_alarms_current = self._alarms_version == self._hosts.version
         latest_paused = self.runs([PAUSED], before=maxsize, most=1)
         latest_failed = self.runs([FAILED], before=maxsize, most=1)
-        summary: Summary = {
+        summary: Summary = {  # type: ignore[typeddict-item]  # "without_node" is optional
             **self._hosts.summary(),
             **self.backlog(),
             "actors": len(self._states),
