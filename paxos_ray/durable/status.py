@@ -220,9 +220,10 @@ def _run_alarms(island: str, whose: str, name: str, summary: Summary) -> Iterato
 
 
 def _step_alarms(whose: str, name: str, summary: Summary) -> Iterator[Alarm]:
-    if "without_node" not in summary:
+    without_node = summary.get("without_node")
+    if without_node is None:
         return
-    count, plain_name, fields = summary["without_node"]
+    count, plain_name, fields = without_node
     attempt = AttemptName._make(plain_name)
     record = AttemptRecord._make(fields)
     oldest = f"It is the oldest of {count:,} steps without a node. " if count > 1 else ""

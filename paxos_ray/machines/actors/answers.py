@@ -226,7 +226,7 @@ class Summary(HostsSummary, BacklogCounts, _Contents, _Hold):
     runs: NotRequired[dict[str, int]]  # by state; likewise
     stuck: NotRequired[list[Fields]]  # the `RunRecord` of the latest paused and failed run
     detached: NotRequired[int]  # the number of attempts at detached steps, if there are any
-    without_node: NotRequired[tuple[int, Fields, Fields]]  # see `ActorSteps.without_node`
+    without_node: NotRequired[tuple[int, Fields, Fields] | None]  # see `ActorSteps.without_node`
 
 
 def group_summary(name: str, backlog: BacklogCounts) -> Summary | None:

@@ -481,7 +481,7 @@ class ActorStore(HostMethods):
         are_alarms_current = self._alarms_version == self._hosts.version
         latest_paused = self.runs([PAUSED], before=maxsize, most=1)
         latest_failed = self.runs([FAILED], before=maxsize, most=1)
-        summary: Summary = {  # type: ignore[typeddict-item]  # "without_node" is optional
+        summary: Summary = {
             **self._hosts.summary(),
             **self.backlog(),
             "actors": len(self._states),
@@ -494,11 +494,10 @@ class ActorStore(HostMethods):
             "runs": self._runs.counts(),
             "stuck": [*latest_paused, *latest_failed],
             "detached": self._runs.steps.attempt_count,
+            "without_node": self._runs.steps.without_node(),
         }
         if not summary["detached"]:
-            del summary["detached"]
-        elif without_node := self._runs.steps.without_node():
-            summary["without_node"] = without_node
+            del summary["detached"], summary["without_node"]
         return summary
 
     # -- calls: below all uses of the decorator `query`, which the method would hide -------------
