@@ -70,6 +70,16 @@ def workflows(json: Json = None, trials: int = 3, waiting: int = 100_000) -> Non
 
 
 @app.command()
+def run_values(json: Json = None, trials: int = 3, results: int = 50) -> None:
+    """Only that part of `workflows` which has large values. Each of the `--results` takes 300 MB of
+    disk."""
+    from benchmarks.run_values import measure
+
+    console = Console(file=sys.stdout)  # still prints while the output of Ray is hidden
+    _finish(measure(console, trials, results), console, json)
+
+
+@app.command()
 def archive(json: Json = None, seconds: float = 30.0, per_s: int = 1000, trials: int = 3) -> None:
     """How far the archive is behind while clients write, and what it costs them.
 

@@ -25,6 +25,7 @@ from benchmarks.bare_chain import Plain
 from benchmarks.counters import CITIZENS, local_ray
 from benchmarks.peers.dbos import Dbos
 from benchmarks.report import Report
+from benchmarks.run_values import add_figures
 
 RUNS, STEPS_EACH = 500, 10
 SHORT, LONG = 500, 50_000
@@ -115,6 +116,8 @@ def measure(console: Console, trials: int, waiting: int) -> Report:
         with part("a run whose host is killed"):
             _resume(report, trials, jobs)
         island.retire("jobs")
+        with part("large values"):
+            add_figures(report, trials, island)
         with part("runs that wait"):
             _waiting(report, trials, island, waiting)
     return report

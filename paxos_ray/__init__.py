@@ -75,6 +75,7 @@ if TYPE_CHECKING:  # the names that `_WHERE` lists, for type checkers
     from paxos_ray.durable.workflows.reports import StepAttempt as StepAttempt
     from paxos_ray.durable.workflows.run import Run as Run
     from paxos_ray.durable.workflows.run import RunFollower as RunFollower
+    from paxos_ray.durable.workflows.stored import Stored as Stored
     from paxos_ray.handles.barrier import Barrier as Barrier
     from paxos_ray.handles.barrier import Inside as Inside
     from paxos_ray.handles.counter import Counter as Counter
@@ -236,6 +237,7 @@ _WHERE = {
     "durable.transient": "transient",
     "durable.typed_methods": "typed_method",
     "durable.workflows.api": "StepCaller step workflow",
+    "durable.workflows.stored": "Stored",
     "durable.workflow_contexts": "RunContext StepContext",
     "durable.workflows.reports": "RunEvent RunHistory RunOutput RunStatus RunStep StepAttempt",
     "durable.workflows.run": "Run RunFollower",

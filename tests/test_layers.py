@@ -41,7 +41,15 @@ SUBPACKAGES = {
 # public classes lie directly in the package, at several heights, since pickles have their modules.
 DURABLE = (
     # the data that callers, hosts and the store share
-    *("protocol", "values", "effects", "invocation", "deployment_fields", "transient"),
+    *(
+        "protocol",
+        "values",
+        "large_values",
+        "effects",
+        "invocation",
+        "deployment_fields",
+        "transient",
+    ),
     *("activity", "status", "inspection", "stored_items"),
     # the caller's side of the protocol
     *("port", "run_waiting", "pending_calls", "caller", "context_base"),

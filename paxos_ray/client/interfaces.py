@@ -162,6 +162,10 @@ class Hosts(Protocol):
     def is_task(self, awaitable: Any) -> bool:
         """Whether what a step has returned is an ObjectRef."""
 
+    def begin_task(self, function: Callable[..., Any], *args: Any) -> Any:
+        """Run a function that moves a large value as a Ray task, and return its ObjectRef; None if
+        the island does not know Ray."""
+
     def cancel_task(self, reference: Any, force: bool) -> None:
         """Cancel the task of an ObjectRef. Ray cannot interrupt a system call, so only `force` is
         sure to end it."""

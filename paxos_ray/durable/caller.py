@@ -12,11 +12,12 @@ from functools import partial
 from typing import Any
 
 from paxos_ray.client.client import Client
-from paxos_ray.client.event_loop import Waker, shared_loop
+from paxos_ray.client.event_loop import Waker, in_thread, shared_loop
 from paxos_ray.client.home import AtHome
 from paxos_ray.client.response import Response
 from paxos_ray.client.session import deliver
 from paxos_ray.durable.deployment_fields import About
+from paxos_ray.durable.large_values import content_of, expand
 from paxos_ray.durable.pending_calls import Call, PendingCalls
 from paxos_ray.durable.port import ClientPort
 from paxos_ray.durable.protocol import (
@@ -28,6 +29,7 @@ from paxos_ray.durable.protocol import (
     decode_reply,
 )
 from paxos_ray.durable.run_waiting import reply_of
+from paxos_ray.machines.classes.results import value_of
 from paxos_ray.retry import spawn
 
 CHECK_INTERVAL_S = 0.05
@@ -160,6 +162,13 @@ class ActorCaller:
     async def _await_run(self, response: Response[Any], key: str, id: str) -> None:
         try:
             reply = await reply_of(self._client, self._name, key, id)
-            self._deliver(response, reply)
+            if content_of(reply) is None:
+                self._deliver(response, reply)
+            else:
+                response.set_result(await in_thread(partial(self._read_large, reply)))
         except Exception as error:  # noqa: BLE001 - the caller gets it
             response.set_error(error)
+
+    def _read_large(self, reply: bytes) -> Any:
+        with AtHome(self._client):
+            return value_of(decode_reply(expand(self._client, reply)))

@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import asyncio
 from collections.abc import Mapping
 from contextlib import suppress
 from typing import Any, Literal, Self, TypeVar
@@ -19,9 +20,16 @@ from paxos_ray.client.tracing import trace
 from paxos_ray.durable.caller import ActorCaller
 from paxos_ray.durable.context_base import CallingContext
 from paxos_ray.durable.deployment_fields import About
+from paxos_ray.durable.large_values import (
+    RunName,
+    ending_on_error,
+    lend_arguments,
+    placeholder,
+    refusal,
+)
 from paxos_ray.durable.pending_calls import Call
 from paxos_ray.durable.protocol import STOPPING, ActorName, Keyed
-from paxos_ray.durable.values import pack_arguments
+from paxos_ray.durable.values import MESSAGE_BYTES, pack_arguments, too_large
 from paxos_ray.durable.workflows.run import Run, checked_id
 from paxos_ray.handles.idempotency import IdempotencyKey, current_step
 from paxos_ray.handles.messages import TIMEOUT_S
@@ -156,12 +164,19 @@ class ActorMethod(ObjectMethod):
         if self._run_id is None and isinstance(context, CallingContext):  # its method may run again
             id = context.id_for((self, args, kwargs))
         holder = context.holder_on(client.island) if isinstance(context, CallingContext) else ""
+        loan = None
+        if len(payload) > MESSAGE_BYTES:
+            loan = lend_arguments(client, self._method, payload)
+            payload = placeholder(loan.content, is_call=True)
 
         def operation(is_committed: bool) -> Operation:
             arguments = self._actor, id, self._method, payload, digest, is_committed
+            start: Operation = self._object, "actors.start_run", arguments
             if holder:
-                return self._object, "actors.start_child", (*arguments, holder)
-            return self._object, "actors.start_run", arguments
+                start = self._object, "actors.start_child", (*arguments, holder)
+            if loan is None:
+                return start
+            return RunName(self._object, self._actor, id).keeping(loan.content, start)
 
         message = Message(
             island=client.island,
@@ -173,7 +188,10 @@ class ActorMethod(ObjectMethod):
         )
         is_sent = send_with_turn(client, message)
         if not is_sent:
-            response = self._admit((self._object, self._method, (payload,)), self.patience_s)
+            with ending_on_error(loan):
+                response = self._admit((self._object, self._method, (payload,)), self.patience_s)
+            if loan is not None:
+                loan.end_with(response)
             if (step := current_step.get()) is not None:  # its id serves as its key
                 response.may_repeat = step.may_repeat
             start = operation(is_committed=False)
@@ -200,7 +218,7 @@ class ActorMethod(ObjectMethod):
                 args, kwargs = self.references.resolved(args, kwargs, self.patience_s or None)
             except ArgumentFailed as failed:
                 raise failed.error from None
-        payload = pack_arguments(self._client, self._method, args, kwargs)
+        payload = pack_arguments(self._client, self._method, args, kwargs, may_be_large=True)
         if self._run_id is None:
             return payload, b""
         parameters = self._description_field("signatures").get(self._method, ([], {}))
@@ -241,7 +259,10 @@ class ActorMethod(ObjectMethod):
             raise InvalidArgument("run_id is for start: write options(run_id=…).start(…).result()")
         is_replicated = in_replicated_method()
         client = None if is_replicated else self._client
-        payload = pack_arguments(client, self._method, args, kwargs)
+        payload = pack_arguments(client, self._method, args, kwargs, may_be_large=not is_replicated)
+        if not is_replicated and len(payload) > MESSAGE_BYTES:
+            if self._method not in (about(self._client, self._object).get("workflows") or ()):
+                raise too_large(f"the arguments of {self._method} have", len(payload))
         # In a long pickle, the longer texts that `warn_of_nested` looks for are found faster.
         if not is_replicated and (len(payload) > _SHORT_PICKLE_BYTES or b"ray" in payload):
             self.references.warn_of_nested(self._method, payload, args, kwargs)
@@ -258,10 +279,20 @@ class ActorMethod(ObjectMethod):
         return super()._with_key(own, operation, args, kwargs)
 
     def _send(self, operation: Operation, patience_s: float | None) -> Response[Any]:
-        return self._add(operation, self._admit(operation, patience_s))
+        if len(_payload_of(operation)) <= MESSAGE_BYTES:
+            return self._add(operation, self._admit(operation, patience_s))
+        loan = lend_arguments(self._client, self._method, _payload_of(operation))
+        name, method, (*key, _) = operation
+        operation = name, method, (*key, placeholder(loan.content, is_call=True))
+        with ending_on_error(loan):
+            response = self._add(operation, self._admit(operation, patience_s))
+        loan.end_with(response)
+        return response
 
     async def _send_async(self, operation: Operation) -> Response[Any]:
         refuse_nested_call(self._client.island)
+        if len(_payload_of(operation)) > MESSAGE_BYTES:
+            return await asyncio.to_thread(self._send, operation, self.patience_s)
         weight = CALL_BYTES + len(_payload_of(operation))
         flow_control = self._client.flow_control
         has_entered = flow_control.enter(weight)
@@ -330,6 +361,9 @@ class ActorMethod(ObjectMethod):
 
     def _for_store(self, method: str, operation: Operation, size: int) -> Operation:
         payload = _payload_of(operation)
+        if len(payload) > MESSAGE_BYTES and not in_replicated_method():
+            subject = f"the arguments of {self._method}"
+            raise refusal(subject, payload, "Use start instead of send, in a program or a step")
         keyed = _key_of(operation)
         stored = self._object, method, (self._actor, self._method, payload, self._delay_ms, size)
         if keyed is None:

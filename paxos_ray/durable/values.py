@@ -45,9 +45,11 @@ def pack_arguments(
     args: tuple[Any, ...],
     kwargs: dict[str, Any],
     known: Catalogue | None = None,
+    *,
+    may_be_large: bool = False,
 ) -> bytes:
     """The pickled arguments of a call of an actor on the island of `client`. Raises
-    `InvalidArguments`, `TooLarge`."""
+    `InvalidArguments`, and `TooLarge` unless they `may_be_large`."""
     try:
         arguments = args, kwargs
         if not kwargs and ATOMS.issuperset(map(type, args)):
@@ -59,14 +61,14 @@ def pack_arguments(
         why = f"the arguments of {method} cannot be pickled: {format_error(error)}"
         raise InvalidArguments(why) from error
     size = argument_size(payload, args, kwargs)
-    if size > MESSAGE_BYTES:
+    if size > MESSAGE_BYTES and not may_be_large:
         raise too_large(f"the arguments of {method} have", size)
     return payload
 
 
-def too_large(subject: str, size: int) -> TooLarge:
-    """The error for a value above `MESSAGE_BYTES`. `subject` ends with its verb."""
+def too_large(subject: str, size: int, limit: int = MESSAGE_BYTES) -> TooLarge:
+    """The error for a value above its `limit`. `subject` ends with its verb."""
     return TooLarge(
-        f"{subject} {size:,} bytes, and the limit is {MESSAGE_BYTES:,}: put large values into a "
+        f"{subject} {size:,} bytes, and the limit is {limit:,}: put large values into a "
         "large_map, and pass their keys"
     )

@@ -16,6 +16,7 @@ from paxos_ray.durable.context import ActorContext, ActorGroup
 from paxos_ray.durable.effects import Outgoing
 from paxos_ray.durable.inspection import time_of
 from paxos_ray.durable.invocation import Invocation
+from paxos_ray.durable.large_values import check_size
 from paxos_ray.durable.protocol import ActorName, Origin
 from paxos_ray.durable.values import pack_arguments
 from paxos_ray.durable.workflows.execution import ContinueAsNew, Execution
@@ -141,7 +142,8 @@ class RunContext(_ContextOfRun):
         client = self._group.island._client  # noqa: SLF001 - of this package
         children: set[str] = set()
         with noting_runs(children):
-            arguments = pack_arguments(client, method, args, kwargs)
+            arguments = pack_arguments(client, method, args, kwargs, may_be_large=True)
+        check_size(f"the arguments of {method}", len(arguments))
         raise ContinueAsNew(arguments, children)
 
     def _check_arguments(self, method: str, args: Any, kwargs: Any) -> None:

@@ -28,6 +28,12 @@ MAX_KNOWN = 1_024
 _SURVEY_TIMEOUT_S = 1.0
 
 
+# Actors may hold all CPUs, and wait for it. The memory limits the number of its workers instead.
+@ray.remote(num_cpus=0, memory=256 << 20)
+def _move_value(function: Callable[..., Any], *args: Any) -> Any:
+    return function(*args)
+
+
 class HostPeer(CitizenPeer):
     """A host. The caller itself repeats the calls of a line that is lost, perhaps at another."""
 
@@ -75,6 +81,10 @@ class RayHosts:
     def is_task(self, awaitable: Any) -> bool:
         """See `Hosts.is_task`."""
         return isinstance(awaitable, ray.ObjectRef)
+
+    def begin_task(self, function: Callable[..., Any], *args: Any) -> Any:
+        """See `Hosts.begin_task`."""
+        return call_ray(_move_value.remote, function, *args)
 
     def cancel_task(self, reference: Any, force: bool) -> None:
         """See `Hosts.cancel_task`."""

@@ -13,11 +13,13 @@ from hashlib import blake2b
 from typing import Any, NamedTuple, Self
 from urllib.parse import unquote
 
+from paxos_ray.machines.actors import run_values
 from paxos_ray.machines.pickling.by_value import pack_in_parts
 
-REFERENCES_MAP = "large values"
+REFERENCES_MAP = run_values.REFERENCES_MAP
 """The name of the map that refers to the `Content` of each large value. Values without a reference
-are deleted. A key consists of the name of the `LargeMap` and the key in it, see `prefix_of`."""
+are deleted. A key consists of the name of the `LargeMap` and the key in it, see `prefix_of`. In the
+keys of runs, the name is empty."""
 
 PIECE_BYTES = 8 << 20
 """The size of a piece."""
@@ -78,7 +80,10 @@ def split_key(key: str) -> tuple[str, str]:
 def format_keys(keys: Iterable[str], max_keys: int = 100) -> str:
     """Format these keys of `REFERENCES_MAP` for a message to users. Lists the first `max_keys`."""
     ordered = sorted(keys)
-    named = [f"{key!r} of large map {name!r}" for name, key in map(split_key, ordered[:max_keys])]
+    named = [
+        f"{key!r} of large map {name!r}" if name else "a value of a workflow's run"
+        for name, key in map(split_key, ordered[:max_keys])
+    ]
     more = f" and {len(ordered) - max_keys:,} more" if len(ordered) > max_keys else ""
     return ", ".join(named) + more
 

@@ -349,7 +349,6 @@ def test_the_keys_of_finished_steps_are_freed(island, start, call):
         ("context().actors['b'].add(1)", paxos_ray.NestedCall),
         ("await asyncio.Event().wait()", paxos_ray.NestedCall),
         ("await step(threading.Lock)", paxos_ray.OperationFailed),
-        ("await step(bytes, 5 << 20)", paxos_ray.TooLarge),
         ("await step(hang('x'))", paxos_ray.InvalidArgument),
         ("await step(lambda: step(note, 1))", paxos_ray.NoContext),
         ("await step(self.add, 1)", paxos_ray.NoContext),

@@ -20,6 +20,7 @@ from paxos_ray.machines import LEVEL, STANDARD, Replica, encode_pass, encode_rai
 from paxos_ray.machines.actors.holders import tag_of, with_holder
 from paxos_ray.machines.actors.rows import AFTER, HANDLED, Mail
 from paxos_ray.machines.actors.run_rows import WAITING, RunRow
+from paxos_ray.machines.actors.run_values import REFERENCES_MAP
 from paxos_ray.machines.classes.deployed_class import PYTHON, pack_for_deployment
 from paxos_ray.machines.classes.upgrade import Successor
 from paxos_ray.machines.level import Feature
@@ -169,6 +170,16 @@ def holders(shop: Shop) -> None:
     assert "held keys" in shop.replica.snapshot()
 
 
+def run_values(shop: Shop) -> None:
+    """Let a run keep a large value."""
+    actors(shop)
+    reference = [1, "ab" * 20, 5 << 20, 8 << 20]
+    shop.send((REFERENCES_MAP, "map.put", ("/lent/id", reference, None, True)))
+    start = "actors.start_run", (KEY, "id", "add", b"", bytes(16), True)
+    Store(shop).change("keep_value", KEY, "id", reference[1], reference, *start)
+    assert shop.replica.query(REFERENCES_MAP, "map.count") == 2
+
+
 def held(shop: Shop) -> None:
     """Hold an island with timers and messages."""
     actors(shop)
@@ -225,7 +236,7 @@ def main() -> None:
     """Write the file."""
     written = {}
     fills = standard, timers, clock, keys, actors, histories, held, full, leaving, items, holders
-    for fill in fills:
+    for fill in (*fills, run_values):
         shop = Shop(ScriptedLog())
         shop.log.append(encode_raise(LEVEL, ()))
         fill(shop)

@@ -13,10 +13,13 @@ from functools import cache, partial
 from queue import SimpleQueue
 from typing import Any, Final
 
+from paxos_ray.durable import large_values
 from paxos_ray.durable.collections.owner import current_collections
+from paxos_ray.durable.effects import Outgoing
 from paxos_ray.durable.host.runs import paused
 from paxos_ray.durable.host.slots import STARTS, Outcome, RunUpdate, Turn, TurnKind
 from paxos_ray.durable.invocation import DetachedInvocation
+from paxos_ray.durable.large_values import LARGE_BYTES, RunName
 from paxos_ray.durable.protocol import NO_RESULT, encode_run_id
 from paxos_ray.durable.runtime.interfaces import WorkflowClass, WorkflowRunner
 from paxos_ray.durable.runtime.misuse import encode_raised, for_user
@@ -167,9 +170,26 @@ class Activations:
             entry = Entry(journal.RETRY, options.get("from_step", ""))
         else:
             entry = self._start_entry(turn.payload)
+        if (
+            content := large_values.content_of(entry.payload)
+        ) is not None:  # a caller only lends it
+            keeping = Outgoing(self._name_of(turn).keeping(content), 0, len(entry.payload))
+            outcome = outcome._replace(messages=[*outcome.messages, keeping])
         packed = entry._replace(time_ms=self._runner.now_ms()).pack()
         update = RunUpdate(RUNNING, entries=[packed])
         return outcome._replace(reply=encode_run_id(turn.actor.key, turn.run_id), run=update)
+
+    def _name_of(self, turn: Turn) -> RunName:
+        return RunName(self._runner.name, turn.actor.key, turn.run_id)
+
+    def _payload_for(self, turn: Turn, pickled: bytes, is_call: bool) -> bytes:
+        """The result of a run, or its next arguments, as they go into the log."""
+        if len(pickled) <= MESSAGE_BYTES:
+            return pickled
+        client = self._runner.island._client  # noqa: SLF001 - of this package
+        subject = f"the {'arguments' if is_call else 'result'} of {turn.method}"
+        content = large_values.keep(client, self._name_of(turn), pickled, subject)
+        return large_values.placeholder(content, is_call)
 
     def _start_entry(self, arguments: bytes) -> Entry:
         version = journal.VERSION if self._runner.level() >= Feature.JOURNALS_2 else 1
@@ -234,7 +254,8 @@ class Activations:
         if execution.main is not None and execution.main.done():
             if (order := _continuation(execution.main)) is not None:
                 return self._continued(turn, loaded, order)
-            update = RunUpdate(COMPLETED, reply=self._runner.pack_result(execution.main.result()))
+            result = self._runner.pack_result(execution.main.result(), LARGE_BYTES)
+            update = RunUpdate(COMPLETED, reply=self._payload_for(turn, result, is_call=False))
             if loaded.context.deletes:
                 return Outcome(NO_RESULT, state=b"", run=update)
             outcome = self._runner.states.outcome(
@@ -265,7 +286,8 @@ class Activations:
         execution = loaded.execution
         if self._runner.level() < Feature.JOURNALS_2:
             raise UpgradeNeeded("continue_as_new needs a newer paxos_ray: renew the island")
-        start = self._start_entry(order.arguments)._replace(number=execution.continuations + 1)
+        arguments = self._payload_for(turn, order.arguments, is_call=True)
+        start = self._start_entry(arguments)._replace(number=execution.continuations + 1)
         entries = [start._replace(time_ms=execution.loop.now_ms).pack()]
         for signal in execution.inbox.unread():
             kept = Entry(signal.kind, signal.name, signal.payload, time_ms=signal.time_ms)

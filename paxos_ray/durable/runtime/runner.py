@@ -322,23 +322,23 @@ class Runner:
                 actor = result
         return actor
 
-    def pack_result(self, result: Any) -> bytes:
-        """The reply for a result. Raises `OperationFailed`, `TooLarge`."""
+    def pack_result(self, result: Any, limit: int = MESSAGE_BYTES) -> bytes:
+        """The reply for a result, within `limit` bytes. Raises `OperationFailed`, `TooLarge`."""
         buffer = None
         try:
             reply = plain_pickle(result)
             if reply is None:
                 # A collection is loaded while it is pickled, and can be of any size.
-                buffer = LimitedBuffer(MESSAGE_BYTES) if current_collections.get() else None
+                buffer = LimitedBuffer(limit) if current_collections.get() else None
                 with AtHome(self._client):
                     reply = pack(result, reduce=self._reduce_result, buffer=buffer)
         except BaseException as error:  # noqa: BLE001 - pickling can raise anything
             if buffer is not None and buffer.is_exceeded:
-                raise too_large("the call was undone: its result has over", MESSAGE_BYTES) from None
+                raise too_large("the call was undone: its result has over", limit, limit) from None
             why = f"the call was undone: its result cannot be pickled: {format_error(error)}"
             raise OperationFailed(why) from None
-        if len(reply) > MESSAGE_BYTES:
-            raise too_large("the call was undone: its result has", len(reply))
+        if len(reply) > limit:
+            raise too_large("the call was undone: its result has", len(reply), limit)
         return reply
 
     def _reduce_result(self, value: Any) -> tuple[Any, ...] | None:

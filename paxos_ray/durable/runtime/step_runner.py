@@ -24,8 +24,9 @@ from paxos_ray.durable.invocation import DetachedInvocation
 from paxos_ray.durable.runtime.loops import discard
 from paxos_ray.durable.runtime.misuse import for_user
 from paxos_ray.durable.runtime.runner import Runner
+from paxos_ray.durable.runtime.step_values import StepValues
 from paxos_ray.durable.runtime.turn_loop import new_loop
-from paxos_ray.durable.values import MESSAGE_BYTES, too_large
+from paxos_ray.durable.values import MESSAGE_BYTES
 from paxos_ray.durable.workflow_contexts import StepContext
 from paxos_ray.durable.workflows.execution import current_execution
 from paxos_ray.durable.workflows.journal import CANCEL, OUTPUT, RESULT, Entry
@@ -71,6 +72,7 @@ class StepRunner:
         self._client = client
         self._runner = runner
         self._report = report
+        self._values = StepValues(client, runner)
         self._no_collections = runner.states.new_collections()
         self._loop: asyncio.AbstractEventLoop | None = None
         self._is_closed = False
@@ -79,7 +81,7 @@ class StepRunner:
     def run(self, attempt: Attempt) -> Entry | None:
         """Begin an attempt. Returns its outcome, or None if that will be reported."""
         entry = attempt.step.variables.copy().run(self._run, attempt)
-        return entry and self._timed(attempt, entry)
+        return entry and self._ended(attempt, entry)
 
     def interrupt(self, attempt: Attempt) -> None:
         """An attempt is stopped, or abandoned. For any thread."""
@@ -97,13 +99,14 @@ class StepRunner:
     def _run(self, attempt: Attempt) -> Entry | None:
         self._enter(attempt)
         try:
-            result = _call(attempt.step.call)
+            result = _call(self._values.call_of(attempt))
             if inspect.isawaitable(result) and not isinstance(result, Run):
                 self._pass_to_loop(attempt, result)
                 return None
         except BaseException as error:  # noqa: BLE001 - the method gets it, whatever it is
             return self._failure(attempt, error)
-        return self._success(attempt, result)
+        entry = self._success(attempt, result)
+        return self._store(attempt, entry) if self._values.must_store(attempt, entry) else entry
 
     def _enter(self, attempt: Attempt) -> None:
         """Replace the variables of the workflow's method by those of the step."""
@@ -142,6 +145,7 @@ class StepRunner:
         _awaiting.set(awaiting)
         attempt.task = awaiting
         attempt.is_ray_task = self._client.link.hosts.is_task(awaitable)
+        stored = None
         try:
             # If it was stopped before it had a task, `interrupt` has found nothing to cancel.
             if attempt.is_over:
@@ -149,16 +153,20 @@ class StepRunner:
                 if inspect.iscoroutine(awaitable):  # it could do its work without noticing
                     awaitable.close()
                     await asyncio.sleep(0)  # raises the `CancelledError`
-            entry = self._success(attempt, await awaitable)
+            if attempt.is_ray_task and attempt.step.options.by_reference:
+                stored = await self._values.store_by_task(attempt, awaitable)
+            entry = stored or self._success(attempt, await awaitable)
         except BaseException as error:  # noqa: BLE001 - the method gets it, whatever it is
             if attempt.is_over and attempt.is_ray_task:
                 attempt.has_noticed = True
             entry = Entry(CANCEL) if attempt.has_noticed else self._failure(attempt, error)
         finally:
             attempt.task = None
+        if stored is None and self._values.must_store(attempt, entry):
+            entry = await asyncio.to_thread(self._store, attempt, entry)
         if attempt.is_over and (threads := awaiting.threads.copy()):
             await asyncio.gather(*map(asyncio.wrap_future, threads), return_exceptions=True)
-        self._report(attempt, self._timed(attempt, entry))
+        self._report(attempt, self._ended(attempt, entry))
 
     def _cancel(self, attempt: Attempt) -> None:
         """Cancel the work of an attempt if that is possible, and else wait for it. In the loop."""
@@ -173,8 +181,9 @@ class StepRunner:
             attempt.has_noticed = True
             task.cancel()
 
-    def _timed(self, attempt: Attempt, entry: Entry) -> Entry:
+    def _ended(self, attempt: Attempt, entry: Entry) -> Entry:
         """No activation gives a late outcome its time."""
+        attempt.context = None  # this cycle would keep large arguments and results in memory
         return entry._replace(time_ms=self._runner.now_ms()) if attempt.is_over else entry
 
     def _emit(self, attempt: Attempt, payload: bytes) -> None:
@@ -184,14 +193,17 @@ class StepRunner:
         code = self._runner.code
         subject = f"the result of the step {attempt.method}"
         try:
-            payload = code.pack_value(result)
+            payload = self._values.pack(attempt, result)
         except BaseException as error:  # noqa: BLE001 - pickling can raise anything
             refusal = OperationFailed(f"{subject} cannot be pickled: {format_error(error)}")
             return error_entry(attempt.step, refusal, is_final=True)
-        if len(payload) > MESSAGE_BYTES:
-            excess = too_large(f"{subject} has", len(payload))
-            return error_entry(attempt.step, excess, is_final=True)
         return Entry(RESULT, attempt.step.key, payload, code.generation)
+
+    def _store(self, attempt: Attempt, entry: Entry) -> Entry:
+        try:
+            return self._values.store(attempt, entry)
+        except BaseException as error:  # noqa: BLE001 - the method gets it, whatever it is
+            return self._failure(attempt, error)
 
     def _failure(self, attempt: Attempt, error: BaseException) -> Entry:
         with AtHome(self._client):

@@ -11,6 +11,7 @@ import pickle
 from collections.abc import Callable, Mapping
 from contextlib import suppress
 from typing import Any, TypeVar
+from weakref import WeakValueDictionary
 
 from paxos_ray.client.client import Client
 from paxos_ray.client.home import AtHome
@@ -21,6 +22,7 @@ from paxos_ray.durable.code.shared_values import GlobalValueWatch, SharedValueWa
 from paxos_ray.durable.collections.base import DurableCollection, being_pickled
 from paxos_ray.durable.collections.owner import current_collections, touched_items
 from paxos_ray.durable.deployment_fields import Deployment, Migration, layouts_of
+from paxos_ray.durable.large_values import content_of, expand
 from paxos_ray.durable.states.class_table import ClassTable
 from paxos_ray.durable.states.state_pickling import (
     StateLoader,
@@ -62,12 +64,26 @@ T = TypeVar("T")
 _PICKLING = ("__getstate__", "__reduce__", "__reduce_ex__", "__getnewargs__", "__slots__")
 
 
+class FreshValue:
+    """The large pickle that a step of this host has just stored. It saves reading that back."""
+
+    def __init__(self, pickled: bytes) -> None:
+        self._pickled = pickled
+
+    def take(self) -> bytes:
+        """The pickle; empty from the second time on."""
+        pickled, self._pickled = self._pickled, b""
+        return pickled
+
+
 class ActorClass:
     """The code of a deployment, loaded. Raises `InvalidClass` if that fails. `warn` is told of
     values in states that will change their meaning."""
 
     def __init__(self, client: Client, deployment: Deployment, warn: Callable[[str], None]) -> None:
         self._client = client
+        self.fresh_values: WeakValueDictionary[bytes, FreshValue] = WeakValueDictionary()
+        """By their placeholders. Their attempts hold them."""
         self._deployment = deployment
         self._warn = warn
         self.name = deployment["class"]
@@ -131,6 +147,7 @@ class ActorClass:
     def arguments(self, payload: bytes) -> tuple[tuple[Any, ...], dict[str, Any]]:
         """The arguments of a call. Raises `InvalidArguments`."""
         try:
+            payload = expand(self._client, payload)
             if not needs_loader(payload):
                 return pickle.loads(payload)  # type: ignore[no-any-return]
             with AtHome(self._client):
@@ -212,7 +229,10 @@ class ActorClass:
         return plain_pickle(value) or self._checked_pickle(value, reduce)
 
     def load_value(self, packed: bytes, version: int) -> Any:
-        """The inverse of `pack_value`. Raises whatever unpickling raises."""
+        """The inverse of `pack_value`. Raises whatever unpickling raises, and `ValueLost`."""
+        if content_of(packed) is not None:
+            fresh = self.fresh_values.get(packed)
+            packed = (fresh and fresh.take()) or expand(self._client, packed)
         if not needs_loader(packed):
             return pickle.loads(packed)
         with AtHome(self._client):

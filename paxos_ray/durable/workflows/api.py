@@ -8,10 +8,12 @@ from functools import partial
 from types import FunctionType
 from typing import Any, Final, ParamSpec, TypeVar, overload
 
+from paxos_ray.durable.code.code_reader import remote_name
 from paxos_ray.durable.collections.base import DurableCollection
 from paxos_ray.durable.workflows.execution import current_execution
 from paxos_ray.durable.workflows.step_identity import digest_of, target_of
 from paxos_ray.durable.workflows.steps import StepOptions
+from paxos_ray.durable.workflows.stored import Stored
 from paxos_ray.machines.classes.decorators import WORKFLOW_MARK
 from paxos_ray.machines.errors import InvalidClass, NoContext
 from paxos_ray.machines.values.checks import Duration, flag, integer, seconds, text
@@ -92,7 +94,8 @@ class StepCaller:
 
         It can be any function or coroutine function, the `remote` of a Ray task or actor method, or
         a method of a handle of an island. Raises `NoContext` outside a workflow's method,
-        `InvalidArgument`, and `OperationFailed` or `TooLarge` if the result cannot be stored."""
+        `InvalidArgument`, and `OperationFailed`, `TooLarge` or `StorageError` if the result cannot
+        be stored."""
         execution = current_execution.get()
         if execution is None:
             raise NoContext(
@@ -118,6 +121,8 @@ class StepCaller:
             target = target._replace(name=name)
         if not options.idempotency_keys:  # only its key makes the call of a handle safe to repeat
             target = target._replace(is_repeatable=False)
+        if Stored in map(type, (*args, *kwargs.values())) and not remote_name(function):
+            target = target._replace(blocks=True)  # its thread reads their values first
         return execution.step(identity, partial(function, *args, **kwargs), target, options)
 
     def options(
@@ -130,6 +135,7 @@ class StepCaller:
         key: str | None = None,
         idempotency_keys: bool | None = None,
         grace_s: Duration | None = None,
+        by_reference: bool | None = None,
     ) -> StepCaller:
         """A `step` with other options. Raises `InvalidArgument`.
 
@@ -143,6 +149,7 @@ class StepCaller:
         - `idempotency_keys`: whether its calls of handles get keys by themselves, as by default.
         - `grace_s`: how long a cancelled attempt is waited for, by default 30 s. Then it is
           abandoned, and a Ray task is killed.
+        - `by_reference`: the method gets a `Stored` in place of the result, to pass to other steps.
         """
         times = {
             "timeout_s": timeout_s,
@@ -159,6 +166,8 @@ class StepCaller:
             changed["key"] = text("key", key)
         if idempotency_keys is not None:
             changed["idempotency_keys"] = flag("idempotency_keys", idempotency_keys)
+        if by_reference is not None:
+            changed["by_reference"] = flag("by_reference", by_reference)
         if max_pause_s is None:  # the present maximum must not cut a longer `pause_s` short
             changed["max_pause_s"] = max(self._options.max_pause_s, changed.get("pause_s", 0))
         return StepCaller(self._options._replace(**changed))

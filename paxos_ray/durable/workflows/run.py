@@ -21,10 +21,11 @@ from paxos_ray.client.program_end import result_of, result_of_async
 from paxos_ray.client.response import Response
 from paxos_ray.durable.caller import ActorCaller
 from paxos_ray.durable.context_base import CallingContext
+from paxos_ray.durable.large_values import RunName, content_of, expand, lend_arguments, placeholder
 from paxos_ray.durable.pending_calls import Call
 from paxos_ray.durable.protocol import RESTART_STEP, ActorName, decode_reply
 from paxos_ray.durable.run_waiting import read_until, reply_of
-from paxos_ray.durable.values import pack_arguments
+from paxos_ray.durable.values import MESSAGE_BYTES, pack_arguments
 from paxos_ray.durable.workflows.journal import OutputRow
 from paxos_ray.durable.workflows.reports import (
     RunHistory,
@@ -58,6 +59,7 @@ from paxos_ray.machines.operations import Operation
 from paxos_ray.machines.pickling.changed_classes import unpack_result
 from paxos_ray.machines.values.checks import Duration, flag, integer, text
 from paxos_ray.wire.errors import InvalidArgument, TimedOut
+from paxos_ray.wire.large_values import Content
 
 R = TypeVar("R")
 T = TypeVar("T")
@@ -90,8 +92,7 @@ class Run(Identified, Generic[R]):
         return f"Run({self.id!r} of {self.group}[{self.key!r}])"
 
     def __reduce__(self) -> tuple[Any, ...]:
-        if (ids := _pickled_ids.get()) is not None:
-            ids.add(self.id)
+        note_pickled(self.id)
         return Run, (self._client, self.group, self.key, self.id)
 
     def __eq__(self, other: object) -> bool:
@@ -116,7 +117,9 @@ class Run(Identified, Generic[R]):
             waited = wait([reply], limit_s)
             if not waited.done:
                 self._check_ended(limit_s)
-            return self._value(result_of(reply))
+            return self._value(
+                result_of(reply), None if limit_s is None else max(limit_s, ANSWER_S)
+            )
         finally:
             reply.cancel()
 
@@ -147,14 +150,21 @@ class Run(Identified, Generic[R]):
         `WrongRunState` if the run has ended; `TooLarge`, `TooManyMessages`, `IslandFull`."""
         name = text("a signal's name", name)
         key = IdempotencyKey.checked(idempotency_key, None)
-        packed_value = pack_arguments(self._client, "signal", (value,), {})
-        payload = pickle.dumps((name, packed_value), 5)
+        packed_value = pack_arguments(self._client, "signal", (value,), {}, may_be_large=True)
         step = current_step.get()
         if key is None and step is not None:  # the step may run again
             key = step.key_for((self, (name, value), {}))
         if key is not None:  # a key counts only for this run
             key = key.within(topic(self._actor, f"{len(self.id)}:{self.id}"))
-        self._notify(SIGNAL_RUN, payload, key, name, value)
+        if len(packed_value) <= MESSAGE_BYTES:
+            self._notify(SIGNAL_RUN, pickle.dumps((name, packed_value), 5), key, name, value)
+            return
+        loan = lend_arguments(self._client, "signal", packed_value)
+        try:
+            payload = pickle.dumps((name, placeholder(loan.content, is_call=True)), 5)
+            self._notify(SIGNAL_RUN, payload, key, name, value, content=loan.content)
+        finally:
+            loan.end()
 
     def cancel(self, *, force: bool = False) -> bool:
         """Raise `asyncio.CancelledError` in the method, once, and cancel the steps that it waits
@@ -242,7 +252,10 @@ class Run(Identified, Generic[R]):
             query = self.group, "actors.run", (self._actor, self.id, False)
             response = await self._client.read_async(query)
             is_needed = not status_of(await response).has_ended
-        return self._value(await result_of_async(self._reply(is_needed)))
+        reply = await result_of_async(self._reply(is_needed))
+        if content_of(reply) is None:
+            return self._value(reply)
+        return await asyncio.to_thread(self._value, reply)
 
     def _reply(self, is_needed: bool) -> Future[bytes]:
         """Its actor `is_needed` if a step waits for this run, and that has not ended."""
@@ -256,7 +269,8 @@ class Run(Identified, Generic[R]):
         reply.add_done_callback(lambda _: wait_of_step.set_result(None))
         return reply
 
-    def _value(self, reply: bytes) -> R:
+    def _value(self, reply: bytes, limit_s: float | None = None) -> R:
+        reply = expand(self._client, reply, limit_s)
         with AtHome(self._client):
             value: R = value_of(decode_reply(reply))
         return value
@@ -275,10 +289,19 @@ class Run(Identified, Generic[R]):
                 detail += f": it waits for {status.waits_for}"
         raise TimedOut(f"{self!r} has not ended within {limit_s:g} s{detail}")
 
-    def _notify(self, order: str, payload: bytes, key: IdempotencyKey | None, *args: Any) -> bool:
+    def _notify(
+        self,
+        order: str,
+        payload: bytes,
+        key: IdempotencyKey | None,
+        *args: Any,
+        content: Content | None = None,
+    ) -> bool:
         def operation(is_committed: bool) -> Operation:
             arguments = self._actor, self.id, order, payload, is_committed
-            plain = self.group, "actors.notify_run", arguments
+            plain: Operation = self.group, "actors.notify_run", arguments
+            if content is not None:
+                plain = RunName(self.group, self._actor, self.id).keeping(content, plain)
             return plain if key is None else key.attach(plain, ([], {}), args, {})
 
         message = Message(
@@ -372,9 +395,16 @@ class RunFollower:
         return RunOutput(self.offset, value, row.step or None, is_reset=not row.payload)
 
 
+def note_pickled(id: str) -> None:
+    """See `noting_runs`."""
+    if (ids := _pickled_ids.get()) is not None:
+        ids.add(id)
+
+
 @contextmanager
 def noting_runs(ids: set[str]) -> Iterator[None]:
-    """Within this, `ids` gets those of the runs whose handles are pickled."""
+    """Within this, `ids` gets those of the runs whose handles are pickled, and the digest of each
+    `Stored`."""
     token = _pickled_ids.set(ids)
     try:
         yield

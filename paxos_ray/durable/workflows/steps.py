@@ -154,6 +154,7 @@ class Attempt:
     is_ray_task: bool = False
     task: Any = None
     context: Any = None
+    result: Any = None  # a `FreshValue`
     keys: StepKeys = field(default_factory=StepKeys)
 
     @property

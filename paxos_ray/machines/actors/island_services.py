@@ -5,6 +5,7 @@ from __future__ import annotations
 from collections.abc import Sequence
 from typing import Any, Protocol
 
+from paxos_ray.machines.actors.run_values import RunValues
 from paxos_ray.machines.context import ClockSetting, Context
 from paxos_ray.machines.operations import Operation
 
@@ -21,6 +22,9 @@ class IslandServices(Protocol):
 
     is_held: bool
     """See `Replica.hold`."""
+
+    values: RunValues
+    """The large values that runs keep."""
 
     def send(self, operation: Operation, delay_ms: int, size: int) -> None:
         """Deliver a message after the present operation."""

@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 from collections.abc import Sequence
+from itertools import chain
 from typing import Any, Final
 
 from paxos_ray.machines.actors.holders import STEP, holder_in, id_of_keyed_run, tag_of
@@ -36,6 +37,7 @@ from paxos_ray.machines.values.argument_kinds import (
     BYTES,
     FLAG,
     NATURAL,
+    PLAIN,
     POSITIVE,
     TEXT,
     ArgumentKind,
@@ -47,6 +49,11 @@ _ORDER: Final = ArgumentKind(
     "a signal or a cancellation", lambda value: value in (SIGNAL_RUN, CANCEL_RUN, END_RUN)
 )
 _KEY: Final = ArgumentKind("an object and a key", lambda value: are_pairs([value]))
+_WITH_VALUE: Final = ArgumentKind(
+    "a change that can bring a large value",
+    lambda value: value in ("", "actors.start_run", "actors.start_child", "actors.notify_run"),
+)
+_ARGUMENTS: Final = ArgumentKind("a tuple", lambda value: type(value) is tuple)
 _for_runs = since(Feature.WORKFLOWS)
 
 
@@ -173,6 +180,27 @@ class RunMethods(Standard):
             return None
         return run.number, run.entries
 
+    @since(Feature.RUN_VALUES)
+    @change(
+        key=TEXT, id=TEXT, digest=TEXT, reference=PLAIN, method=_WITH_VALUE, arguments=_ARGUMENTS
+    )
+    def keep_value(
+        self,
+        context: Context,
+        key: str,
+        id: str,
+        digest: str,
+        reference: Any,
+        method: str,
+        arguments: Fields,
+    ) -> Any:
+        """Make the change `method`, if there is one, and return its result. Then let the run keep
+        a large value, unless the run is gone."""
+        result = self.apply(method, arguments, context) if method else None
+        if self._runs.get(key, id) is not None:
+            self.island.values.keep(context, self._runs.holder(key, id), digest, reference)
+        return result
+
     @_for_runs
     @change(keys=list_of(_KEY))
     def free_keys(self, context: Context, keys: Sequence[tuple[str, str]]) -> None:
@@ -234,7 +262,10 @@ class RunMethods(Standard):
                 if not is_settled.get(holder):
                     self.island.close(holder)
         if row.state == CONTINUED:
-            self.island.release(context, self._runs.holder(row.key, row.id), row.children)
+            holder = self._runs.holder(row.key, row.id)
+            self.island.release(context, holder, row.children)
+            payloads = chain(row.entries, self._runs.waiting_signals(row.key, row.id))
+            self.island.values.drop_unused(context, holder, row.children, payloads)
         self._runs.apply(context, row)
 
     def _hold_called_runs(

@@ -46,7 +46,7 @@ class RunRow(NamedTuple):
     is due at `wake_ms` of the wall clock, unless that is 0. The rest is as in `RunRecord`; the
     `steps` are added. The idempotency keys of their calls are `spent`, each with its object. So
     many signals in its journal are `unread`. A run that is continued goes on holding the
-    `children` with these ids."""
+    `children` with these ids, and the large values with these digests."""
 
     slot: int
     key: str

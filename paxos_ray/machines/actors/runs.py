@@ -134,6 +134,12 @@ class ActorRuns:
         """Whether the run of a holder is one of these, and can go on or be retried."""
         return holder[:RUN_HOLDER_LENGTH] in self._open
 
+    def waiting_signals(self, key: str, id: str) -> Iterator[bytes]:
+        """The payloads of the signals that are on their way to a run."""
+        for _, mail in self._mail.waiting(slot_of(key)):
+            if (mail.method, mail.key, mail.id) == (SIGNAL_RUN, key, id):
+                yield mail.payload
+
     def counts(self) -> dict[str, int]:
         """The number of runs in each state that has any."""
         if not self._runs:
@@ -283,6 +289,7 @@ class ActorRuns:
         if run.state not in _FINAL:
             self._close(context, run)
         self._held.remove(run.key, run.id)
+        self.island.values.drop(context, self.holder(run.key, run.id))
         self._unindex(run)
         self.size_bytes -= _size(run)
         del self._runs[run.key, run.id]

@@ -7,10 +7,11 @@ like a call without a session, unless it has to wait in `ObjectMessages`.
 from __future__ import annotations
 
 from collections import deque
-from collections.abc import Callable, Sequence
+from collections.abc import Callable, Mapping, Sequence
 from typing import Any, Final
 
 from paxos_ray.machines.actors.holders import TAG_LENGTH, holder_in
+from paxos_ray.machines.actors.run_values import RunValues
 from paxos_ray.machines.actors.store import ActorStore
 from paxos_ray.machines.classes.results import failure_of
 from paxos_ray.machines.context import ClockSetting, Context
@@ -38,10 +39,12 @@ class MessageRouter:
 
     __slots__ = (
         *("_alarms", "_keys", "clock", "extra_calls", "is_held", "quota", "sent", "stores"),
-        "waiting",
+        *("values", "waiting"),
     )
 
-    def __init__(self, keys: IdempotencyKeys, alarms: Alarms) -> None:
+    def __init__(
+        self, keys: IdempotencyKeys, alarms: Alarms, objects: Mapping[str, object]
+    ) -> None:
         self._keys = keys
         self._alarms = alarms
         self.clock: ClockSetting | None = None
@@ -51,6 +54,7 @@ class MessageRouter:
         self.sent: deque[Message] = deque()
         """The messages of the present entry. It is empty between entries."""
         self.stores: dict[str, ActorStore] = {}
+        self.values = RunValues(objects)
         self.waiting = ObjectMessages()
 
     def add_store(self, name: str, store: ActorStore) -> None:

@@ -82,7 +82,7 @@ class ObjectRegistry:
         self._alarms = Alarms()
         self.failures = Failures()
         self.keys = IdempotencyKeys()
-        self.messages = MessageRouter(self.keys, self._alarms)
+        self.messages = MessageRouter(self.keys, self._alarms, self._machines)
         self.services = services
         self.changed: dict[str, None] | None = None
         """Gets the names of objects that may have changed, while there is a `StateMeter`."""
@@ -299,6 +299,7 @@ class ObjectRegistry:
                 has_code = name in self._deployed or name in self.messages.stores
                 if (store := self.messages.stores.get(name)) is not None:
                     self.messages.release(context, store.holder)
+                    self.messages.values.drop(context, store.holder)
                 self._retire(name)
                 self.keys.retire(name)
                 if context.level >= Feature.RETIRED_TARGETS:

@@ -147,7 +147,7 @@ class _Runner:
     def pack_arguments(self, method: str, args: tuple[Any, ...]) -> bytes:
         return pickle.dumps(args[0], 5)
 
-    def pack_result(self, result: int) -> bytes:
+    def pack_result(self, result: int, limit: int) -> bytes:
         return b"%d" % result
 
 

@@ -75,6 +75,9 @@ class LocalHosts:
         """This island does not know Ray, so its tasks run on when their steps are cancelled."""
         return False
 
+    def begin_task(self, function: Any, *args: Any) -> None:
+        """See `is_task`."""
+
     def cancel_task(self, reference: Any, force: bool) -> None:
         """See `is_task`."""
 

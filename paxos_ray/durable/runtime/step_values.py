@@ -1,0 +1,145 @@
+"""The large arguments and results of steps. Those of a Ray task that are passed by reference are
+read and stored by further Ray tasks, so that they never enter the host."""
+
+from __future__ import annotations
+
+from collections.abc import Callable
+from contextlib import suppress
+from functools import partial
+from typing import Any
+
+from paxos_ray.client import feature_level
+from paxos_ray.client.client import Client
+from paxos_ray.client.home import AtHome
+from paxos_ray.durable import large_values
+from paxos_ray.durable.code.code_reader import remote_name
+from paxos_ray.durable.large_values import RunName
+from paxos_ray.durable.runtime.runner import Runner
+from paxos_ray.durable.states.actor_class import FreshValue
+from paxos_ray.durable.values import MESSAGE_BYTES, plain_pickle
+from paxos_ray.durable.workflows.journal import RESULT, Entry
+from paxos_ray.durable.workflows.steps import Attempt
+from paxos_ray.durable.workflows.stored import Stored
+from paxos_ray.machines.actors.holders import holder_of_run
+from paxos_ray.machines.actors.run_values import key_of_value
+from paxos_ray.machines.errors import OperationFailed, TurnCancelled, format_error
+from paxos_ray.machines.level import Feature
+from paxos_ray.machines.pickling.by_value import pack
+from paxos_ray.machines.pickling.converted import reduce_converted
+
+
+class StepValues:
+    """For the steps of `runner`. Its methods need the context of the attempt."""
+
+    def __init__(self, client: Client, runner: Runner) -> None:
+        self._client = client
+        self._runner = runner
+
+    def call_of(self, attempt: Attempt) -> Callable[[], Any]:
+        """Its call, with values in place of `Stored` arguments. It blocks, unless the step is a Ray
+        task. Raises `ValueLost`, `UpgradeNeeded`, `TurnCancelled`."""
+        step = attempt.step
+        call = step.call
+        if step.options.by_reference:  # before the work is done
+            require = partial(feature_level.require, self._client, Feature.RUN_VALUES)
+            large_values.with_patience(require)
+        if type(call) is not partial:
+            return call
+        if Stored not in map(type, (*call.args, *call.keywords.values())):
+            return call
+        replace = partial(self._value_of, is_for_ray=bool(remote_name(call.func)))
+        args = list(map(replace, call.args))
+        keywords = {name: replace(value) for name, value in call.keywords.items()}
+        if attempt.is_over:
+            attempt.has_noticed = True
+            raise TurnCancelled(f"the step {attempt.method} was stopped before it began")
+        return partial(call.func, *args, **keywords)
+
+    def pack(self, attempt: Attempt, result: Any) -> bytes:
+        """The pickle of a result, of any size. Raises whatever pickling raises."""
+        if attempt.step.options.by_reference:
+            return _pack_for_anybody(self._client, result)
+        return self._runner.code.pack_value(result)
+
+    def must_store(self, attempt: Attempt, entry: Entry) -> bool:
+        """Whether an outcome has a result of `pack` that needs `store`."""
+        is_large = len(entry.payload) > MESSAGE_BYTES
+        return entry.kind == RESULT and (is_large or attempt.step.options.by_reference)
+
+    def store(self, attempt: Attempt, entry: Entry) -> Entry:
+        """Store a result, and return the entry that refers to it. It blocks. Raises `TooLarge`,
+        `StorageError`."""
+        keeper = self._keeper(attempt)
+        code = self._runner.code
+        if attempt.step.options.by_reference:
+            return entry._replace(payload=code.pack_value(keeper.keep(entry.payload)))
+        content = large_values.keep(self._client, keeper.run, entry.payload, keeper.subject)
+        payload = large_values.placeholder(content)
+        attempt.result = code.fresh_values[payload] = FreshValue(entry.payload)
+        return entry._replace(payload=payload)
+
+    async def store_by_task(self, attempt: Attempt, reference: Any) -> Entry | None:
+        """Wait for a Ray task, and have another one store its result. Returns None if either has
+        failed, since only the first one's `reference` has its error as it is."""
+        outcome = None
+        with suppress(Exception):
+            begin = self._client.link.hosts.begin_task
+            outcome = await begin(_keep_value, self._keeper(attempt), reference)
+        if outcome is None:
+            return None
+        if isinstance(outcome, Exception):
+            raise outcome
+        code = self._runner.code
+        return Entry(RESULT, attempt.step.key, code.pack_value(outcome), code.generation)
+
+    def _value_of(self, argument: Any, is_for_ray: bool) -> Any:
+        if type(argument) is not Stored:
+            return argument
+        hosts = self._client.link.hosts
+        if is_for_ray and (reference := hosts.begin_task(_read_value, argument)) is not None:
+            return reference
+        (value,), _ = self._runner.code.arguments(argument._read())  # noqa: SLF001 - not for users
+        return value
+
+    def _keeper(self, attempt: Attempt) -> _Keeper:
+        run = RunName(self._runner.name, attempt.actor.key, attempt.context.run_id)
+        holder = holder_of_run(self._runner.id, run.key, run.id)
+        return _Keeper(self._client, run, holder, f"the result of the step {attempt.method}")
+
+
+class _Keeper:
+    """Stores a result by reference, in any process."""
+
+    def __init__(self, client: Client, run: RunName, holder: str, subject: str) -> None:
+        self.client = client
+        self.run = run
+        self.subject = subject
+        self._holder = holder
+
+    def keep(self, pickled: bytes) -> Stored[Any]:
+        content = large_values.keep(self.client, self.run, pickled, self.subject)
+        return Stored(self.client, content.size, key_of_value(self._holder, content.id))
+
+
+def _pack_for_anybody(client: Client, value: Any) -> bytes:
+    """As the argument of a call: it has the code of its classes, which a program may lack."""
+    arguments: Any = (value,), {}
+    with AtHome(client):
+        return plain_pickle(arguments) or pack(arguments, reduce=reduce_converted)
+
+
+def _keep_value(keeper: _Keeper, value: Any) -> Stored[Any] | Exception:
+    """A Ray task. It returns its own errors, to set them apart from those of its argument."""
+    try:
+        pickled = _pack_for_anybody(keeper.client, value)
+    except Exception as error:  # noqa: BLE001 - pickling can raise anything
+        return OperationFailed(f"{keeper.subject} cannot be pickled: {format_error(error)}")
+    try:
+        return keeper.keep(pickled)
+    except Exception as error:  # noqa: BLE001 - the method gets it
+        return error
+
+
+def _read_value(stored: Stored[Any]) -> Any:
+    """A Ray task."""
+    return large_values.with_patience(stored.get)

@@ -1,0 +1,84 @@
+"""`Stored`, the result of a step that is passed by reference."""
+
+from __future__ import annotations
+
+from typing import Any, Generic, TypeVar
+
+from paxos_ray.client.client import Client
+from paxos_ray.client.home import AtHome
+from paxos_ray.client.live_iterator import limit_of
+from paxos_ray.durable import large_values
+from paxos_ray.durable.workflows.run import note_pickled
+from paxos_ray.handles.identified import Identified
+from paxos_ray.machines.actors.run_values import REFERENCES_MAP
+from paxos_ray.machines.pickling.changed_classes import unpack_result
+from paxos_ray.machines.values.checks import Duration
+from paxos_ray.retry import Deadline
+from paxos_ray.wire.errors import ValueLost
+
+T_co = TypeVar("T_co", covariant=True)
+
+
+class Stored(Identified, Generic[T_co]):
+    """Stands for the result of a step with `by_reference=True`, which takes `size` bytes at each
+    voter. It is small, so a replay reads none of them.
+
+    As an argument of a step it is replaced by its value, as Ray does with an `ObjectRef`. Inside an
+    argument, such as a list, it is not: call `get` there. It counts by its `digest`, both for `==`
+    and when a replay recognizes a step.
+
+    The value lives as long as the run whose step has made it. `continue_as_new` keeps it only if
+    this object is in the arguments, or in the actor's attributes outside of its collections. You
+    can pass this object to any process or run, and keep it in a state, but that does not keep the
+    value. To keep it for longer, put it into a `large_map`."""
+
+    __slots__ = ("_client", "_key", "size")
+
+    def __init__(self, client: Client, size: int, key: str) -> None:
+        self._client = client
+        self._key = key
+        self.size = size
+
+    def __repr__(self) -> str:
+        return f"Stored({self.size:,} bytes, {self.digest[:8]})"
+
+    def __reduce__(self) -> tuple[Any, ...]:
+        note_pickled(self.digest)
+        return Stored, (self._client, self.size, self._key)
+
+    def __eq__(self, other: object) -> bool:
+        return isinstance(other, Stored) and self.digest == other.digest
+
+    def __hash__(self) -> int:
+        return hash(self.digest)
+
+    def _identifiers(self) -> tuple[object, ...]:
+        return (self.digest,)
+
+    @property
+    def digest(self) -> str:
+        """That of the value's bytes, in hex."""
+        return self._key.rpartition("/")[2]
+
+    def get(self, *, timeout_s: Duration | None = None) -> T_co:
+        """A new copy of the value. It blocks, so a coroutine needs `asyncio.to_thread`, and a
+        workflow's method `await step(stored.get)`. Raises `ValueLost` if its run is gone;
+        `TimedOut`, `NoQuorum`."""
+        pickled = self._read(limit_of(timeout_s))
+        with AtHome(self._client):
+            (value,), _ = unpack_result(pickled)
+        return value  # type: ignore[no-any-return]
+
+    def _read(self, limit_s: float | None = None) -> bytes:
+        """The pickle of the value as the only argument of a call."""
+        deadline = Deadline(limit_s)
+        query = REFERENCES_MAP, "map.get", (self._key,)
+        reference = self._client.read(query, limit_s).result(limit_s)
+        if reference is None:
+            raise ValueLost(
+                f"{self!r} has no value any more: its run was deleted, has expired (see "
+                "keep_runs_s of island.actors), or has continued as new without it. Put values "
+                "that must outlive their run into a large_map"
+            )
+        content = large_values.readable(reference)
+        return large_values.read(self._client, content, deadline.timeout_s())
