@@ -183,6 +183,7 @@ class Runs:
             self.growing.note(actor, run)
         for attempt in update.recorded:
             run.unrecorded.pop(attempt, None)
+            attempt.context = None  # this cycle would keep large arguments and results in memory
         if update.is_put_off or update.state not in (RUNNING, WAITING):
             self._unload(turn, run, update)
         else:

@@ -81,7 +81,7 @@ class StepRunner:
     def run(self, attempt: Attempt) -> Entry | None:
         """Begin an attempt. Returns its outcome, or None if that will be reported."""
         entry = attempt.step.variables.copy().run(self._run, attempt)
-        return entry and self._ended(attempt, entry)
+        return entry and self._timed(attempt, entry)
 
     def interrupt(self, attempt: Attempt) -> None:
         """An attempt is stopped, or abandoned. For any thread."""
@@ -166,7 +166,7 @@ class StepRunner:
             entry = await asyncio.to_thread(self._store, attempt, entry)
         if attempt.is_over and (threads := awaiting.threads.copy()):
             await asyncio.gather(*map(asyncio.wrap_future, threads), return_exceptions=True)
-        self._report(attempt, self._ended(attempt, entry))
+        self._report(attempt, self._timed(attempt, entry))
 
     def _cancel(self, attempt: Attempt) -> None:
         """Cancel the work of an attempt if that is possible, and else wait for it. In the loop."""
@@ -181,9 +181,8 @@ class StepRunner:
             attempt.has_noticed = True
             task.cancel()
 
-    def _ended(self, attempt: Attempt, entry: Entry) -> Entry:
+    def _timed(self, attempt: Attempt, entry: Entry) -> Entry:
         """No activation gives a late outcome its time."""
-        attempt.context = None  # this cycle would keep large arguments and results in memory
         return entry._replace(time_ms=self._runner.now_ms()) if attempt.is_over else entry
 
     def _emit(self, attempt: Attempt, payload: bytes) -> None:
