@@ -217,6 +217,30 @@ def test_a_replay_reads_no_value_that_is_passed_by_reference(island, start, move
     assert stored.get().name == "rope"
 
 
+def test_a_detached_step_takes_and_returns_large_values(start, keys):
+    run = start(f"""
+        detached = step.options(detached=True)
+        size = await detached.options(by_reference=True)(int, {SIZE})
+        return len(await detached(bytes, size))
+    """)
+    assert run.result(SOON_S) == SIZE
+    assert keys() == 2
+
+
+def test_a_retry_uses_a_large_result_that_came_late(island, start):
+    run = start(f"""
+        slow = lambda: note(hold("work")) * {SIZE // 4}
+        return len(await step.options(timeout_s=1)(slow))
+    """)
+    outside.wait("work")
+    island.advance(2_000, hanging="<lambda>")
+    reaches(run, "failed")
+    outside.release("work")
+    run.retry()
+    assert run.result(SOON_S) == SIZE
+    assert outside.notes == ["work"]
+
+
 def test_a_stored_counts_by_its_digest(start):
     run = start("""
         a, b, c = [await step.options(by_reference=True)(str, each) for each in "xxy"]

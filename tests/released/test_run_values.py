@@ -25,7 +25,7 @@ def test_a_run_with_large_values_goes_on():
         keys = Map(island._client, REFERENCES_MAP)
         for key, reference in references.items():
             keys.put(key, reference)
-        run = adopt(island, "jobs", group).run("a", "open")
+        run = adopt(island, "jobs", pickle.loads(group)).run("a", "open")
         run.signal("go")
         assert run.result(SOON_S) == (6 << 20, 5 << 20, 7 << 20, 12, "by reference")
         assert [len(step.attempts) for step in run.steps()] == [1, 1, 1, 1]

@@ -183,8 +183,8 @@ class Runs:
         if update.entries or update.output:
             self.growing.note(actor, run)
         for attempt in update.recorded:
-            run.unrecorded.pop(attempt, None)
-            attempt.context = None  # this cycle would keep large arguments and results in memory
+            if run.unrecorded.pop(attempt, None) is not None:
+                attempt.context = None  # this cycle would keep large values in memory
         for attempt in update.saved:
             actor.after_commits(partial(self.steps.note_saved, attempt))
         for attempt in update.begin:

@@ -29,7 +29,7 @@ from paxos_ray.machines.pickling.converted import reduce_converted
 
 
 class StepValues:
-    """For the steps of `runner`. Its methods need the context of the attempt."""
+    """For the steps of `runner`. Call its methods in the context of the attempt."""
 
     def __init__(self, client: Client, runner: Runner) -> None:
         self._client = client
@@ -102,7 +102,7 @@ class StepValues:
         return value
 
     def _keeper(self, attempt: Attempt) -> _Keeper:
-        run = RunName(self._runner.name, attempt.actor.key, attempt.context.run_id)
+        run = RunName(self._runner.name, attempt.actor.key, attempt.run_id)
         holder = holder_of_run(self._runner.id, run.key, run.id)
         return _Keeper(self._client, run, holder, f"the result of the step {attempt.method}")
 
