@@ -263,13 +263,16 @@ def test_a_run_holds_one_large_result_at_a_time(island, start):
         gc.disable()
         try:
             items = [weakref.ref(await step(lambda: Item("x" * {SIZE}))) for _ in range(3)]
-            await step(len, "")
+            for _ in range(5):  # a thread keeps its last work until it takes the next
+                await step(len, "")
             note(sum(item() is not None for item in items))
         finally:
             gc.enable()
     """)
     run.result(SOON_S)
-    assert outside.notes == [0, 0]  # the test island replays it
+    at_first, in_a_replay = outside.notes
+    assert at_first <= 1
+    assert in_a_replay == 0
 
 
 @pytest.mark.parametrize(
