@@ -29,6 +29,7 @@ from paxos_ray.durable.workflows.steps import (
     Step,
     StepOptions,
     Target,
+    decided,
     tag_of_step,
 )
 from paxos_ray.machines.actors.holders import STEP
@@ -335,6 +336,7 @@ class Execution:
         step = attempt.step
         if step.attempt is not attempt:  # it was cancelled
             return
+        entry = decided(step, entry)
         if entry.kind not in journal.PROGRESS:
             self._effects.recorded.append(attempt)
         if entry.kind == journal.CHECKPOINT:

@@ -74,6 +74,10 @@ class LocalHosts:
         """See `Hosts.knows_actor`. This island has no cluster that it could outlive."""
         return True
 
+    def is_detached(self, handle: Any) -> bool:
+        """See `Hosts.is_detached`. The hosts of this island are no processes that could end."""
+        return True
+
     def is_task(self, awaitable: Any) -> bool:
         """This island does not know Ray, so its tasks run on when their steps are cancelled."""
         return False
@@ -198,7 +202,7 @@ class LocalHosts:
 
     async def _sweep(self, sweeper: ProcessSweeper) -> None:
         with suppress(PaxosError):  # the actors were retired, or the island was shut down
-            await sweeper.sweep(self.now_ms())
+            await sweeper.sweep(self._groups(), self.now_ms())
 
     async def _serve(self, client: Client, name: str, id: str) -> None:
         from paxos_ray.durable.port import ask_island
