@@ -78,7 +78,7 @@ class EventsGone(EntryGone):
 class ValueLost(IslandError, LookupError):
     """A key refers to a large value that no responding citizen has. Too many citizens were lost
     before others had copies, all copies are damaged, or the island was restored without the value.
-    Put the value again, or delete its key."""
+    Put the value again, or delete its key. `Stored.get` also raises it once its run is gone."""
 
 
 class ProcessForked(IslandError, RuntimeError):
