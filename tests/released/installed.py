@@ -28,10 +28,13 @@ CLIENT = Path(__file__).with_name("client.py")
 LIMIT_S = 150
 ENDS_S = 20
 
-NEWEST_WHEEL = max(
-    Path(__file__).parent.glob("*/*.whl"),
-    key=lambda wheel: [int(number) for number in wheel.parent.name.split(".")],
-)
+
+def version_of(release: Path) -> tuple[int, ...]:
+    """The numbers in the name of a release's folder. As a string, 0.10.0 is less than 0.3.0."""
+    return tuple(int(number) for number in release.name.split("."))
+
+
+NEWEST_WHEEL = max(Path(__file__).parent.glob("*/*.whl"), key=lambda path: version_of(path.parent))
 
 
 @cache

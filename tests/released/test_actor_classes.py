@@ -15,13 +15,15 @@ from paxos_ray.citizen.actor import CitizenActor
 from paxos_ray.citizen.endpoints import CONCURRENCY_GROUPS
 from paxos_ray.coordinator.coordinator import CoordinatorActor
 from paxos_ray.transport.ray_calls import as_remote
-from tests.released.installed import unpacked
+from tests.released.installed import unpacked, version_of
 from tests.support.forked_program import run_program
 
 pytestmark = pytest.mark.slow
 
 WHEELS = [
-    path for path in sorted(Path(__file__).parent.glob("*/*.whl")) if path.parent.name >= "0.3"
+    path
+    for path in sorted(Path(__file__).parent.glob("*/*.whl"))
+    if version_of(path.parent) >= (0, 3)
 ]
 
 LOAD = """

@@ -18,22 +18,23 @@ from paxos_ray.machines.classes.results import value_of
 from paxos_ray.machines.operations import encode_pass
 from paxos_ray.machines.pickling.by_value import pack
 from paxos_ray.storage.file import SUFFIX, CitizenFile
+from tests.released.installed import version_of
 from tests.released.shop import HERE, LARGE_VALUES, SUMMARY, shop_module
 from tests.support.old_enums import needs_enums_by_value
 
 RELEASES = [path.parent for path in sorted(HERE.glob("*/stored"))]
+STORED = [path for path in sorted(HERE.glob("*/stored/*")) if path.is_dir()]
 
 pytestmark = [
     pytest.mark.skipif(PYTHON != "3.11", reason="the stored code is for Python 3.11"),
     pytest.mark.filterwarnings("ignore::paxos_ray.SharedDisk", "ignore::paxos_ray.FewCitizens"),
-    pytest.mark.parametrize("release", RELEASES, ids=lambda path: path.name),
 ]
 
 
 @pytest.mark.slow
-@pytest.mark.parametrize("form", ["crashed", "stopped", "backup", "archive"])
-def test_the_island_goes_on(release: Path, form: str, name: str, tmp_path: Path) -> None:
-    stored = release / "stored" / form
+@pytest.mark.parametrize("stored", STORED, ids=lambda path: f"{path.name}-{path.parts[-3]}")
+def test_the_island_goes_on(stored: Path, name: str, tmp_path: Path) -> None:
+    release, form = stored.parents[1], stored.name
     has_values = (release.name, form) != ("0.3.0", "archive")  # that release archived only keys
     if form in ("crashed", "stopped"):
         shutil.copytree(stored / "shop", tmp_path / name)
@@ -67,6 +68,7 @@ def test_the_island_goes_on(release: Path, form: str, name: str, tmp_path: Path)
 
 
 @needs_enums_by_value
+@pytest.mark.parametrize("release", RELEASES, ids=lambda path: path.name)
 def test_the_log_replays_to_the_same_state_and_its_timers_fire(
     release: Path, tmp_path: Path
 ) -> None:
@@ -75,7 +77,7 @@ def test_the_log_replays_to_the_same_state_and_its_timers_fire(
     file = CitizenFile(path)
     pieces, entries = list(file.pieces()), file.read().entries
     file.close()
-    if release.name < "0.6":  # later ones pickle exceptions by their public names
+    if version_of(release) < (0, 6):  # later ones pickle exceptions by their public names
         for module in (b"machines.context", b"machines.errors", b"machines.exceptions"):
             assert module in b"".join(pieces), "the checkpoint refers to this module by name"
 
