@@ -68,3 +68,8 @@ def next_epoch(numbers: Iterable[int]) -> int:
     """The number of the first government of an island that is founded anew; `numbers` are all known
     numbers of ballots and governments."""
     return (max(numbers, default=0) // EPOCH + 1) * EPOCH
+
+
+def begins_epoch(position: Position) -> bool:
+    """Whether this is the first entry of an island that was founded anew."""
+    return position.entry == 0 and position.government % EPOCH == 0

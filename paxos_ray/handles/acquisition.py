@@ -11,6 +11,7 @@ from paxos_ray.client.client import Client
 from paxos_ray.client.response import Response
 from paxos_ray.client.streams.event_buffer import Change
 from paxos_ray.core.position import Position
+from paxos_ray.core.retirement import EPOCH
 from paxos_ray.handles.background import await_answer, call_until_answered, in_background
 from paxos_ray.handles.standard import StandardCall, StandardObject
 from paxos_ray.handles.steps import (
@@ -240,6 +241,7 @@ def _final_status(
     if answer[1] is None:
         return answer, WAITING
     session, began, status = _session_of(spec.handle.client), time.monotonic(), WAITING
+    epoch = _epoch_of(spec.handle.client)
     if (yield from has_time()):
         try:
             status = yield from _wait_for_grant(spec, answer)
@@ -247,6 +249,8 @@ def _final_status(
             if isinstance(error, NoQuorum):
                 raise
     is_certain = not spec.ends_with_session or time.monotonic() - began < SESSION_LEAST_MS / 1000
+    # A recovery may have lost the request, and given its number to another one.
+    is_certain = is_certain and _epoch_of(spec.handle.client) == epoch
     if status is OBJECT_RETIRED or (status.state == "held" and is_certain and confirm is None):
         return answer, status
     # The session may have ended in the meantime, which a client only learns from its next write.
@@ -298,6 +302,11 @@ def _session_of(client: Client) -> Position | None:
     """The name of the client's session; None before it has one, and when it has ended."""
     session = client.session
     return None if session is None else session.name
+
+
+def _epoch_of(client: Client) -> int:
+    """A number that rises with the client's first answer after a recovery."""
+    return 0 if client.seen is None else client.seen.government // EPOCH
 
 
 def _withdraw(spec: RequestSpec[Any], response: Response[Any], at_once: bool) -> None:

@@ -44,6 +44,7 @@ class Watch(LiveIterator[Change]):
     before them:
 
     - `EventsGone`: the reader was too slow, or began too early, and the next events were dropped.
+      Or the island was recovered or restored, which may have undone earlier events.
     - `IslandShutDown`: the island was shut down before the watch began.
     - `InvalidArgument`: `after` is beyond the end of the log.
     - `TimedOut`: there was no event within `timeout_s`. You can continue afterwards.

@@ -9,6 +9,7 @@ from contextlib import contextmanager
 
 from paxos_ray.core.log import NOTHING
 from paxos_ray.core.position import Position
+from paxos_ray.core.retirement import begins_epoch
 from paxos_ray.machines.context import MISSED, Event
 from paxos_ray.machines.replica.event_buffer import (
     AHEAD,
@@ -89,7 +90,13 @@ class EventFeed:
 
     def append(self, position: Position, events: Sequence[Event]) -> None:
         """Add the events of an entry, and wake the calls that wait for them. See
-        `MAX_MATCHED_EVENTS`."""
+        `MAX_MATCHED_EVENTS`.
+
+        No watch gets past a recovery or a restore. Its reader may have seen the effects of entries
+        that are lost, and no event says that these are undone."""
+        if begins_epoch(position):
+            self.restart(position)
+            return
         with self._lock:
             top = self.ring.top
             self.ring.append(position, events)

@@ -13,6 +13,7 @@ import pytest
 import paxos_ray
 from paxos_ray import (
     Counter,
+    EventsGone,
     Island,
     NameTaken,
     NoQuorum,
@@ -81,6 +82,7 @@ def test_an_island_is_recovered_from_a_single_survivor(name: str, tmp_path: Path
         assert counter.increment.remote(1).result(SOON_S) == number
     island.settled(timeout_s=SOON_S)
     before = island.status()
+    changes = island.map("stock").watch(timeout_s=SOON_S)
     with pytest.raises(RecoveryRefused, match="a majority of the parliament is alive"):
         island.recover(accept_loss=True, abandon_silent=True)
     (survivor,) = kill_but(island, 1)
@@ -106,6 +108,8 @@ def test_an_island_is_recovered_from_a_single_survivor(name: str, tmp_path: Path
     # session, so all are applied once, in order.
     assert [response.result(SOON_S) for response in waiting] == [51, 52, 53]
     assert counter.value(timeout_s=SOON_S) == 53
+    with pytest.raises(EventsGone):
+        next(changes)
     for number in range(54, 60):
         assert counter.increment.remote(1).result(SOON_S) == number
     after = await_status(island, is_whole)
