@@ -70,6 +70,15 @@ def workflows(json: Json = None, trials: int = 3, waiting: int = 100_000) -> Non
 
 
 @app.command()
+def large_put(json: Json = None, trials: int = 5) -> None:
+    """One part of `workflows`: `large_map.put` of 200 MB, compared with three synced files."""
+    from benchmarks.large_put import measure
+
+    console = Console(file=sys.stdout)  # still prints while the output of Ray is hidden
+    _finish(measure(console, trials), console, json)
+
+
+@app.command()
 def archive(json: Json = None, seconds: float = 30.0, per_s: int = 1000, trials: int = 3) -> None:
     """How far the archive is behind while clients write, and what it costs them.
 

@@ -91,6 +91,7 @@ TARGETS = {
         Target("workflows.waiting_threads", "threads, many runs wait for a signal", "", 49, True),
         Target("workflows.waiting_failover_over_none", "failover with them ÷ not", "×", 1.2, True),
         Target("workflows.token_over_plain", "emitted → follower ÷ plain call", "×", 10, True),
+        Target("workflows.large_put_over_files", "put 200 MB ÷ 3 synced files", "×", 1.5, True),
         Target("actors.call_over_plain", "a durable actor's call ÷ plain, p50", "×", 2, True),
         Target("actors.stored_call_over_plain", "the same on a stored island", "×", 3, True),
         Target("actors.message_over_plain", "a message between actors ÷ plain", "×", 2, True),

@@ -23,6 +23,7 @@ import paxos_ray
 from benchmarks.actors import compare, failover_ms, plain_ms
 from benchmarks.bare_chain import Plain
 from benchmarks.counters import CITIZENS, local_ray
+from benchmarks.large_put import beside_files
 from benchmarks.peers.dbos import Dbos
 from benchmarks.report import Report
 
@@ -117,6 +118,8 @@ def measure(console: Console, trials: int, waiting: int) -> Report:
         island.retire("jobs")
         with part("runs that wait"):
             _waiting(report, trials, island, waiting)
+        with part("a large value"):
+            beside_files(report, trials, island, directory)
     return report
 
 
