@@ -120,6 +120,15 @@ def sync_to_disk(path: Path) -> None:
         os.close(file)
 
 
+def start_writeback(path: Path, offset: int, size: int) -> None:
+    """Let the disk begin to write a part of a file that was just changed, so that a later
+    `sync_to_disk` has less to wait for. Only Linux does this."""
+    if LINUX:
+        with suppress(OSError), path.open("rb") as file:
+            # Changed pages stay in the cache in spite of this advice.
+            os.posix_fadvise(file.fileno(), offset, size, os.POSIX_FADV_DONTNEED)
+
+
 class Mount(NamedTuple):
     """A mounted filesystem."""
 

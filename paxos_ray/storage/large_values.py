@@ -21,7 +21,7 @@ from pathlib import Path
 from paxos_ray.retry import Deadline
 from paxos_ray.storage.disk_space import usable_bytes
 from paxos_ray.storage.locations import make_directory
-from paxos_ray.system import sync_to_disk
+from paxos_ray.system import start_writeback, sync_to_disk
 from paxos_ray.wire.errors import StorageError
 from paxos_ray.wire.large_values import PIECE_BYTES, Content, digest_of
 
@@ -112,14 +112,17 @@ class ValueFiles:
         """Write a piece of a value that is not complete yet. Raises `StorageError` if the rest of
         the value does not fit on the disk without its reserve."""
         draft = self._draft(content.id)
+        offset = number * content.piece_bytes
         with self._as_storage_error(), self._one_writer():
             written = draft.stat().st_size if draft.exists() else 0
             if usable_bytes(self._folder.parent) < max(len(piece), content.size - written):
                 raise OSError(errno.ENOSPC, os.strerror(errno.ENOSPC))
             make_directory(self._folder, self._sync)
             with open(os.open(draft, os.O_WRONLY | os.O_CREAT, 0o600), "wb") as file:
-                file.seek(number * content.piece_bytes)
+                file.seek(offset)
                 file.write(piece)
+        if self._sync:
+            start_writeback(draft, offset, len(piece))
 
     def written(self, content: Content) -> Iterator[bytes]:
         """All pieces of a value that is not complete yet."""
