@@ -101,6 +101,7 @@ TARGETS = {
         Target("workflows.result_over_put", "a step's 200 MB ÷ large_map.put", "×", 1.3, True),
         Target("workflows.reference_host_mb", "host grows, 50 × 100 MB pass by", "MB", 100, True),
         Target("workflows.reference_replay", "their replay ÷ with small results", "×", 1.5, True),
+        Target("workflows.large_put_over_files", "put 200 MB ÷ 3 synced files", "×", 1.5, True),
         Target("actors.call_over_plain", "a durable actor's call ÷ plain, p50", "×", 2, True),
         Target("actors.stored_call_over_plain", "the same on a stored island", "×", 3, True),
         Target("actors.message_over_plain", "a message between actors ÷ plain", "×", 2, True),
