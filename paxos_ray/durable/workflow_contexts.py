@@ -37,6 +37,7 @@ from paxos_ray.handles.idempotency import DEFAULT_TTL_MS, IdempotencyKey
 from paxos_ray.handles.sending import Call, Message
 from paxos_ray.machines.actors.holders import holder_of_run, with_holder
 from paxos_ray.machines.actors.items import ITEM_BYTES
+from paxos_ray.machines.actors.step_rows import AttemptView
 from paxos_ray.machines.classes.call_digest import call_digest
 from paxos_ray.machines.errors import (
     CircularCall,
@@ -262,7 +263,8 @@ class StepContext(_ContextOfRun):
     @property
     def last_checkpoint(self) -> Any:
         """A copy of the value of the step's last `checkpoint`, in this attempt or an earlier one;
-        None if there is none."""
+        None if there is none. Raises `TurnCancelled` if the step is cancelled, and its checkpoint
+        may have been dropped."""
         attempt = self._attempt
         if self._checkpoint is None:
             has_none = attempt.number == 1 or self._group.level() < Feature.LONG_STEPS
@@ -310,11 +312,20 @@ class StepContext(_ContextOfRun):
         return pickle.dumps((payload, code.generation), 5)
 
     def _read_checkpoint(self) -> bytes:
-        step = self._invocation.actor_key, self.run_id, self._attempt.step.tag
-        query = self._group.name, "actors.last_checkpoint", step
-        client = self._group.island._client  # noqa: SLF001 - of this package
-        packed: bytes = client.read(query).result()
+        attempt = self._attempt
+        step = self._invocation.actor_key, self.run_id, attempt.step.tag
+        packed: bytes = self._ask("last_checkpoint", *step)
+        if not packed:  # a stopped attempt must not start over
+            if attempt.is_detached:  # its process learns of that only now and then
+                view = AttemptView.parse(self._ask("attempt", (*step, attempt.number)))
+                if view is None or view.record.stop_ms:
+                    attempt.has_noticed = True
+            self._check_wanted()
         return packed
+
+    def _ask(self, method: str, *arguments: Any) -> Any:
+        client = self._group.island._client  # noqa: SLF001 - of this package
+        return client.read((self._group.name, f"actors.{method}", arguments)).result()
 
     def _check_wanted(self) -> None:
         if self.is_cancelled:

@@ -344,3 +344,29 @@ def test_a_bad_checkpoint_changes_nothing(jobs, error):
         return context().last_checkpoint
 
     assert start(jobs, save).result(10) == 1
+
+
+@pytest.mark.parametrize("is_detached", [True, False])
+def test_a_cancelled_attempt_is_not_told_that_it_has_no_checkpoint(local, jobs, is_detached):
+    """It would start over, and could overwrite the files of the earlier attempts."""
+
+    def resume():
+        if context().attempt == 1:
+            context().checkpoint(7)
+            raise ConnectionError
+        started()
+        while not island_map("gates").get("open"):
+            pass
+        try:
+            seen = context().last_checkpoint
+        except paxos_ray.TurnCancelled:
+            seen = "cancelled"
+        island_map("seen").put("value", seen)
+
+    run = start(jobs, resume, detached=is_detached, attempts=2, pause_s=1e-6)
+    until(lambda: starts(local))
+    run.cancel()
+    until(lambda: run.status().has_ended)
+    local.map("gates").put("open", True)
+    until(lambda: local.map("seen").count())
+    assert local.map("seen").get("value") == "cancelled"
