@@ -107,6 +107,7 @@ class StepQueue:
                 self.stopped.end(attempt, entry)
             return
         attempt.heard = self.now
+        attempt.reports += 1
         if entry.kind == RESULT and not attempt.is_detached:
             self.times.add(attempt.method, self.now - attempt.began)
         run = attempt.actor.run

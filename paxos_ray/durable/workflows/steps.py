@@ -148,8 +148,8 @@ class Attempt:
     run_id: str = ""
     began: float = 0.0
     heard: float = 0.0  # when it has last emitted something or saved a checkpoint
+    reports: int = -1  # rises each time; for a detached one, see `AttemptRecord.reports`
     observed: float = inf  # for a detached one: when its host has last read that it runs
-    reports: int = -1  # likewise, see `AttemptRecord.reports`
     on_saved: Callable[[], None] | None = None  # while it waits for its checkpoint's commit
     is_detached: bool = False
     is_adopted: bool = False  # it is detached, and was begun before the replay

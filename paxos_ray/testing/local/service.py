@@ -47,7 +47,7 @@ class LocalService(HostService):
         self._plan, self._task, self._is_killed = plan, asyncio.current_task(), False
         self.deadlines: dict[tuple[Attempt, str, float], int] = {}
         """When each time limit of an attempt ends, by the island's clock. A limit is known by its
-        option, and by the host's time at which it has begun."""
+        option, and by a number that changes when it begins anew."""
 
     @property
     def client(self) -> Client:
@@ -83,7 +83,7 @@ class LocalService(HostService):
     def _end_late_steps(self, now_ms: int) -> None:
         steps = self.host.turns.runs.steps
         limits = [(each, "timeout_s", each.began) for each in steps.running]
-        limits += [(each, "silence_s", each.heard) for each in steps.running]
+        limits += [(each, "silence_s", each.reports) for each in steps.running]
         limits += [(each, "grace_s", 0) for each in steps.stopped.deadlines]
         self.deadlines = {
             (each, option, since): self.deadlines.get(
