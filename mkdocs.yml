@@ -69,6 +69,7 @@ nav:
       - actors.md
       - collections.md
       - workflows.md
+      - ray-steps.md
       - objects.md
       - classes.md
       - determinism.md

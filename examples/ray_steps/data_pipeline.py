@@ -1,0 +1,62 @@
+"""A Ray Data pipeline under a detached step, which goes on while its host is killed.
+
+    pip install 'ray[data]'
+    python examples/ray_steps/data_pipeline.py
+
+The rows stay in files and in Ray's object store. The journal has only the name of a folder.
+"""
+
+import uuid
+from pathlib import Path
+
+import numpy as np
+from local import attempts_at, kill_the_host, run_examples
+
+import paxos_ray
+
+
+def add_fare(batch: dict[str, np.ndarray]) -> dict[str, np.ndarray]:
+    """Stands for costly work."""
+    return {**batch, "fare": 3 + 2 * batch["distance"]}
+
+
+def price_trips(source: Path, folder: Path) -> Path:
+    """The step's process owns the pipeline's tasks, so they end when it does."""
+    import ray.data
+
+    # Each attempt has its own folder, so that the files of a lost one are never read.
+    target = folder / f"priced-{uuid.uuid4().hex}"
+    trips = ray.data.read_parquet(str(source))
+    paxos_ray.context().emit("the pipeline begins")
+    trips.map_batches(add_fare).write_parquet(str(target))
+    return target
+
+
+class Pipeline:
+    """A durable actor for each dataset."""
+
+    @paxos_ray.workflow
+    async def price(self, source: Path, folder: Path) -> Path:
+        """The step reserves no CPU, since it only waits for tasks that need them."""
+        return await paxos_ray.step.options(detached=True)(price_trips, source, folder)
+
+
+def main(island: paxos_ray.Island, folder: Path) -> None:
+    """Kill the host, and check that the pipeline ran once and wrote each row once."""
+    import pandas as pd
+
+    source = folder / "trips.parquet"
+    pd.DataFrame({"distance": range(1_000)}).to_parquet(source)
+    pipelines = island.actors("pipelines", Pipeline, hosts=1, progress=False)
+    run = pipelines["trips"].price.start(source, folder)
+    print(next(run.follow()).value)
+    kill_the_host(pipelines)
+
+    fares = pd.read_parquet(run.result())["fare"]
+    print(len(fares), "trips have a fare")
+    assert sorted(fares) == [3 + 2 * distance for distance in range(1_000)]
+    assert attempts_at(run, "price_trips") == ["completed"]
+
+
+if __name__ == "__main__":
+    run_examples(main)

@@ -1,0 +1,13 @@
+"""Runs all examples of this folder on one Ray and one island. Each checks its own outcome.
+
+pip install 'ray[data,tune]' scikit-learn
+python examples/ray_steps/tour.py
+"""
+
+import data_pipeline
+import inference
+import training
+import tuning
+from local import run_examples
+
+run_examples(training.main, inference.main, data_pipeline.main, tuning.main)

@@ -1,0 +1,92 @@
+"""Training that continues at its epoch after its process is killed, and outlives a killed host.
+
+    pip install scikit-learn
+    python examples/ray_steps/training.py
+
+The driver follows the loss, and stops the training when that is low enough.
+"""
+
+import os
+import pickle
+import signal
+from itertools import count
+from pathlib import Path
+from typing import NamedTuple
+
+from local import attempts_at, kill_the_host, run_examples
+
+import paxos_ray
+
+
+class Progress(NamedTuple):
+    """What the training emits after each epoch."""
+
+    epoch: int
+    loss: float
+    pid: int
+
+
+def train(folder: Path) -> Path:
+    """Train until the run's id is in the map `stop`, and return the file with the model."""
+    # Imported here, so that only the step's process pays for it, and not the host.
+    from sklearn.datasets import load_digits
+    from sklearn.neural_network import MLPClassifier
+
+    context = paxos_ray.context()
+    stop = context.island.map("stop")
+    images, digits = load_digits(return_X_y=True)
+    done = context.last_checkpoint or 0
+    model = MLPClassifier(hidden_layer_sizes=[16], random_state=0)
+    if done:
+        model = pickle.loads((folder / f"{done}.model").read_bytes())
+
+    for epoch in count(done + 1):
+        model.partial_fit(images / 16, digits, classes=range(10))
+        # Each epoch has its own file, so a crash cannot damage the one that the checkpoint names.
+        file = folder / f"{epoch}.model"
+        file.write_bytes(pickle.dumps(model))
+        context.emit(Progress(epoch, float(model.loss_), os.getpid()))
+        context.checkpoint(epoch)
+        (folder / f"{epoch - 1}.model").unlink(missing_ok=True)
+        if stop.get(context.run_id):
+            return file
+
+
+class Trainer:
+    """A durable actor for each model."""
+
+    @paxos_ray.workflow
+    async def fit(self, folder: Path) -> Path:
+        """A real model would ask for `num_gpus`."""
+        long_step = paxos_ray.step.options(
+            detached=True, ray_options={"num_cpus": 1}, attempts=3, silence_s=600
+        )
+        return await long_step(train, folder)
+
+
+def main(island: paxos_ray.Island, folder: Path) -> None:
+    """Kill the training's process and then its host, and check that each epoch counts once."""
+    trainers = island.actors("trainers", Trainer, hosts=1, progress=False)
+    run = trainers["digits"].fit.start(folder)
+    live = (output.value for output in run.follow())
+
+    before = next(progress for progress in live if progress.epoch == 5)
+    os.kill(before.pid, signal.SIGKILL)
+    print(f"the process was killed; epoch 5 had a loss of {before.loss:.2f}")
+    after = next(progress for progress in live if progress.pid != before.pid)
+    print("another process continues with epoch", after.epoch)
+    assert after.epoch >= 5
+
+    kill_the_host(trainers)
+    next(progress for progress in live if progress.loss < 0.5)
+    island.map("stop").put(run.id, True)
+    model = pickle.loads(run.result().read_bytes())
+    *_, last = (output.value for output in run.follow())
+    print(f"stopped after epoch {last.epoch}, with a loss of {last.loss:.2f}")
+    assert last.pid == after.pid
+    assert len(model.loss_curve_) == last.epoch
+    assert attempts_at(run, "train") == ["lost", "completed"]
+
+
+if __name__ == "__main__":
+    run_examples(main)
