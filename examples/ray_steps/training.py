@@ -9,7 +9,6 @@ The driver follows the loss, and stops the training when that is low enough.
 import os
 import pickle
 import signal
-from itertools import count
 from pathlib import Path
 from typing import NamedTuple
 
@@ -35,12 +34,13 @@ def train(folder: Path) -> Path:
     context = paxos_ray.context()
     stop = context.island.map("stop")
     images, digits = load_digits(return_X_y=True)
-    done = context.last_checkpoint or 0
+    epoch = context.last_checkpoint or 0
     model = MLPClassifier(hidden_layer_sizes=[16], random_state=0)
-    if done:
-        model = pickle.loads((folder / f"{done}.model").read_bytes())
+    if epoch:
+        model = pickle.loads((folder / f"{epoch}.model").read_bytes())
 
-    for epoch in count(done + 1):
+    while True:
+        epoch += 1
         model.partial_fit(images / 16, digits, classes=range(10))
         # Each epoch has its own file, so a crash cannot damage the one that the checkpoint names.
         file = folder / f"{epoch}.model"
