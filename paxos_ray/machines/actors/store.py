@@ -494,9 +494,10 @@ class ActorStore(HostMethods):
             "runs": self._runs.counts(),
             "stuck": [*latest_paused, *latest_failed],
             "detached": self._runs.steps.attempt_count,
+            "without_node": self._runs.steps.without_node(),
         }
         if not summary["detached"]:
-            del summary["detached"]
+            del summary["detached"], summary["without_node"]
         return summary
 
     # -- calls: below all uses of the decorator `query`, which the method would hide -------------
