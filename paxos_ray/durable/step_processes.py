@@ -3,7 +3,7 @@
 from __future__ import annotations
 
 from collections.abc import Awaitable, Callable, Mapping
-from typing import Any, NamedTuple, Protocol
+from typing import Any, Final, NamedTuple, Protocol
 
 from paxos_ray.durable.deployment_fields import Deployed
 from paxos_ray.machines.actors.answers import Summary
@@ -12,6 +12,10 @@ from paxos_ray.machines.operations import REGISTRY, Operation
 
 Ask = Callable[[Operation, bool], Awaitable[Any]]
 """Applies an operation, or answers it if it is a query. It waits while the island is away."""
+
+IDLE_SWEEP_MS: Final = 30_000
+"""How often the processes are listed while none is known. An attempt may have come and gone between
+two sweeps, or an old host may have created its process late."""
 
 
 class StepJob(NamedTuple):
@@ -61,11 +65,11 @@ class ProcessSweeper:
     def __init__(self, processes: StepProcesses, ask: Ask) -> None:
         self._processes = processes
         self._ask = ask
-        self._was_needed = True
+        self._due_ms = 0
 
-    def is_due(self, groups: Mapping[str, Summary]) -> bool:
+    def is_due(self, groups: Mapping[str, Summary], now_ms: int) -> bool:
         """Whether there may be processes, given the summaries of all groups."""
-        return self._was_needed or any("detached" in group for group in groups.values())
+        return self._due_ms <= now_ms or any("detached" in group for group in groups.values())
 
     async def sweep(self, groups: Mapping[str, Summary], now_ms: int) -> None:
         """Look at all processes once."""
@@ -74,7 +78,7 @@ class ProcessSweeper:
         if unwanted:
             groups = await self._ask((REGISTRY, "actors", ()), True)
         with_records = [name for name, group in groups.items() if "detached" in group]
-        self._was_needed = bool(unwanted or with_records)
+        self._due_ms = 0 if unwanted or with_records else now_ms + IDLE_SWEEP_MS
         overdue = []
         for group in with_records:
             for name, record in await self._ask((group, "actors.attempts", ([],)), True):

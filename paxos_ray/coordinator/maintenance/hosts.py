@@ -150,7 +150,8 @@ class HostSupervisor:
                 self._inherited, is_new_launch = set(self._joined), False
             if self._dismissing is None or self._dismissing.done():
                 self._dismissing = spawn(self._leave_draining_nodes(groups))
-            if self._sweeper.is_due(groups) and (self._sweeping is None or self._sweeping.done()):
+            is_due = self._sweeper.is_due(groups, time.time_ns() // 1_000_000)
+            if is_due and (self._sweeping is None or self._sweeping.done()):
                 self._sweeping = spawn(self._sweep(groups))
             self._follow_versions(groups)
             self._events.on_summaries(groups)

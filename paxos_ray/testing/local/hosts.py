@@ -188,7 +188,7 @@ class LocalHosts:
         sweeping: asyncio.Task[None] | None = None
         while self._server.running:
             groups = self._groups()
-            if sweeper.is_due(groups) and (sweeping is None or sweeping.done()):
+            if sweeper.is_due(groups, self.now_ms()) and (sweeping is None or sweeping.done()):
                 sweeping = spawn(self._sweep(sweeper))
             wanted = {host.id: name for name, group in groups.items() for host in hosts_in(group)}
             for id in [id for id in self._tasks if id not in wanted]:
