@@ -85,7 +85,9 @@ class Runs:
         """The island's feature level, as far as the host knows it."""
         self._workflows = code.workflows
         self._report_unread = code.report_unread
-        self.steps = StepQueue(turns.advance, turns.handovers, code.interrupt_step, self._note)
+        self.steps = StepQueue(
+            turns.advance, turns.handovers, code.interrupt_step, self._note, code.await_processes
+        )
         self.growing = GrowingRuns(lambda: self.steps.is_island_full, turns.advance)
 
     def may_start(self, turn: Turn) -> bool:

@@ -45,6 +45,8 @@ class HostedCode(NamedTuple):
     - `workflows`: the methods that start runs.
     - `interrupt_turn`, `interrupt_step`: are told of each turn and attempt that has begun, and
       whose outcome is not wanted.
+    - `await_processes`: gets each attempt that `follows_process`. When those of the earlier
+      attempts are gone, it has to give it to `StepQueue.add` again.
     - `report_unread`: see `Notices.unread_signals`.
     """
 
@@ -53,6 +55,7 @@ class HostedCode(NamedTuple):
     workflows: Container[str] = ()
     interrupt_turn: Callable[[Turn], None] = lambda _: None
     interrupt_step: Callable[[Attempt], None] = lambda _: None
+    await_processes: Callable[[Attempt], None] = lambda _: None
     report_unread: Callable[[str, str, list[str]], None] = lambda *_: None
 
 

@@ -32,7 +32,7 @@ _RAY_TASK_ADVICE: Final = (
 class StepQueue:
     """Take attempts with `next`, and call their functions in a thread. Then call `finish`, and if
     there is something to await, later `report`. `advance` is told of each actor with an event. For
-    `interrupt` and `note` see `StoppedAttempts`."""
+    `interrupt` and `note` see `StoppedAttempts`, and for `await_processes` see `HostedCode`."""
 
     def __init__(
         self,
@@ -40,10 +40,12 @@ class StepQueue:
         handovers: Mapping[Slot, Handover],
         interrupt: Callable[[Attempt], None],
         note: Callable[..., None],
+        await_processes: Callable[[Attempt], None],
     ) -> None:
         self._advance = advance
         self._handovers = handovers
         self._note = note
+        self._await_processes = await_processes
         self.stopped = StoppedAttempts(note, interrupt, self.add, advance)
         self.now = 0.0
         self.is_island_full = False
@@ -67,7 +69,10 @@ class StepQueue:
     def add(self, attempts: Iterable[Attempt]) -> None:
         """The activation that has asked for these attempts is committed."""
         for attempt in attempts:
-            if attempt.step.blocks and not attempt.is_detached:
+            if attempt.follows_process:
+                attempt.follows_process = False
+                self._await_processes(attempt)
+            elif attempt.step.blocks and not attempt.is_detached:
                 self.threads.add(attempt, attempt.actor.depth)
             else:
                 self._brief.append(attempt)

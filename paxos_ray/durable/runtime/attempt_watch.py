@@ -88,6 +88,15 @@ class AttemptWatch:
         attempt.step.is_new &= is_new
         return Entry(*fields[: len(Entry._fields)])
 
+    async def await_processes(self) -> None:
+        """For an attempt in the host: wait until the earlier attempts have no process."""
+        query = self._group, "actors.attempts", ([self._name.key, self._name.id],)
+        for fields, _ in await self._ask(query, True):
+            other = AttemptName._make(fields)
+            if other.tag == self._name.tag and other.number < self._name.number:
+                while not self._attempt.is_over and await self._read(other):
+                    await self._wait_for_earlier(other)
+
     async def _follow(self) -> AttemptView | None:
         """Wait until the attempt has finished, is lost, or has no record any more."""
         while not self._attempt.is_left:

@@ -37,7 +37,8 @@ _RETRY_DELAY_S: Final = 1.0
 
 
 class DetachedSteps:
-    """The attempts that a host follows. `observe` and `report` are as those of `StepQueue`."""
+    """The attempts that a host follows. `observe`, `report` and `add` are as those of
+    `StepQueue`."""
 
     def __init__(
         self,
@@ -47,6 +48,7 @@ class DetachedSteps:
         processes: StepProcesses,
         observe: Callable[[Attempt, int, float], None],
         report: Callable[[Attempt, Entry], None],
+        add: Callable[[Attempt], None],
     ) -> None:
         self._client = client
         self._runner = runner
@@ -54,9 +56,11 @@ class DetachedSteps:
         self._processes = processes
         self._observe = observe
         self._report = report
+        self._add = add
 
     def follow(self, attempt: Attempt) -> None:
-        """Begin to follow an attempt. For any thread."""
+        """Begin to follow an attempt; or if it is not detached, the processes of the earlier ones.
+        For any thread."""
         shared_loop().call_soon_threadsafe(lambda: spawn(self._follow(attempt)), context=Context())
 
     async def _follow(self, attempt: Attempt) -> None:
@@ -66,6 +70,10 @@ class DetachedSteps:
         while not (attempt.is_left or self._client.closed):
             watch = AttemptWatch(self._runner.name, attempt, ask, self._processes, job, observe)
             try:
+                if not attempt.is_detached:
+                    await watch.await_processes()
+                    self._add(attempt)
+                    return
                 entry = await watch.outcome()
             except Exception as error:  # noqa: BLE001 - Ray is away, or the actors were retired
                 log.debug("cannot follow the step %s: %s", attempt.method, error)

@@ -102,7 +102,7 @@ class HostService:
         )
         self._steps = StepRunner(client, self._runner, self._report)
         self._detached = DetachedSteps(
-            client, self._runner, deployment, processes, self._observe, self._report
+            client, self._runner, deployment, processes, self._observe, self._report, self._add
         )
         fields: Mapping[str, Any] = deployment
         settings = HostSettings(**{n: fields[n] for n in HostSettings._fields if n in fields})
@@ -208,6 +208,7 @@ class HostService:
             workflows=self._runner.code.workflows,
             interrupt_turn=self._runner.interrupt,
             interrupt_step=self._steps.interrupt,
+            await_processes=self._detached.follow,
             report_unread=self._runner.report_unread,
         )
 
@@ -220,6 +221,11 @@ class HostService:
             self._detached.follow(attempt)
             return None
         return self._steps.run(attempt)
+
+    def _add(self, attempt: Attempt) -> None:
+        with self._lock:
+            self.host.turns.runs.steps.add([attempt])
+        self._wake()
 
     def _observe(self, attempt: Attempt, reports: int, age_s: float) -> None:
         with self._lock:

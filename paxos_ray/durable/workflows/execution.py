@@ -35,7 +35,7 @@ from paxos_ray.durable.workflows.steps import (
 from paxos_ray.machines.actors.holders import STEP
 from paxos_ray.machines.actors.items import ITEM_BYTES
 from paxos_ray.machines.actors.keys import decode_key
-from paxos_ray.machines.actors.step_rows import CLEAR, SAVE, STOP, StepOrder
+from paxos_ray.machines.actors.step_rows import CLEAR, RESET, SAVE, STOP, StepOrder
 from paxos_ray.machines.errors import NoContext, TooLarge, format_error
 
 log = logging.getLogger("paxos_ray")
@@ -138,6 +138,7 @@ class Execution:
         self._patches: dict[str, bool] = {}
         self._with_output: set[str] = set()  # the steps whose last attempt has emitted something
         self._with_checkpoint: set[str] = set()  # those that have saved one in a host
+        self._ever_detached: set[str] = set()  # see `History`
         self._effects = Effects()
         self._kind = ""  # of the present entry
         # what the method has done in response to the present entry
@@ -176,6 +177,7 @@ class Execution:
         self._patches = dict.fromkeys(history.patches, True)
         self._with_output = history.with_output
         self._with_checkpoint = history.with_checkpoint
+        self._ever_detached = history.ever_detached
         self._attempts = history.attempts.copy()
         self._redone = history.redone
         self.is_replaying = True
@@ -374,8 +376,9 @@ class Execution:
         if has_keys and step.holds:
             self._effects.spent_keys.append((STEP, step.tag))
             self._effects.size += ITEM_BYTES
-        if step.key in self._with_checkpoint or (step.options.detached and self.can_detach):
+        if step.key in self._with_checkpoint or step.key in self._ever_detached:
             self._with_checkpoint.discard(step.key)
+            self._ever_detached.discard(step.key)
             self._effects.order(StepOrder(CLEAR, step.tag))
 
     def _take_signal(self, entry: Entry, now_ms: int) -> None:
@@ -485,17 +488,29 @@ class Execution:
 
     def _begin(self, step: Step) -> Attempt:
         """Have the host begin an attempt after the commit."""
-        if step.key in self._with_output:
-            self._with_output.remove(step.key)
-            if step.key not in self._with_checkpoint:  # it starts over, so its output is void
-                self._add_output(OutputRow(step.key))
+        is_detached = step.options.detached and self.can_detach
+        self._reset_output(step, is_detached)
         step.prepare_call()
         step.begun += 1
         attempt = self._add_attempt(step)
-        if step.options.detached and self.can_detach:
+        if is_detached:
             attempt.is_detached = True
+            self._ever_detached.add(step.key)
             self._effects.order(order_to_begin(attempt))
+        elif step.key in self._ever_detached:
+            attempt.follows_process = True
         return attempt
+
+    def _reset_output(self, step: Step, is_detached: bool) -> None:
+        """A step without a checkpoint starts over, so its output is void. Only the store knows what
+        its processes have emitted and saved."""
+        has_output = step.key in self._with_output
+        self._with_output.discard(step.key)
+        if step.key in self._ever_detached:
+            if has_output or not is_detached:
+                self._effects.order(StepOrder(RESET, step.tag, payload=OutputRow(step.key).pack()))
+        elif has_output and step.key not in self._with_checkpoint:
+            self._add_output(OutputRow(step.key))
 
     def _add_attempt(self, step: Step) -> Attempt:
         step.attempt = Attempt(step, step.begun)

@@ -30,6 +30,8 @@ class History:
         self.with_output: set[str] = set()
         """The steps whose last attempt has emitted something."""
         self.with_checkpoint: set[str] = set()
+        self.ever_detached: set[str] = set()
+        """The steps that have had an attempt in a process of its own."""
         self.sent: Counter[str] = Counter()
         self.patches: set[str] = set()
         self.known: set[str] = set()
@@ -56,11 +58,11 @@ class History:
             if note.number > self._void.get(key, 0) and key not in self.late:
                 self.late[key] = Entry(RESULT, key, note.payload, note.version, number=note.number)
         elif key in self.unfinished and note.number == self.attempts[key]:
-            deaths, time_ms, _ = self.unfinished[key]
+            deaths, time_ms, is_detached = self.unfinished[key]
             if note.kind == journal.STARTED:
-                self.unfinished[key] = Unfinished(deaths + 1, time_ms)
+                self.unfinished[key] = Unfinished(deaths + 1, time_ms, is_detached)
             elif note.kind == journal.LEFT:
-                self.unfinished[key] = Unfinished(deaths - 1, time_ms)
+                self.unfinished[key] = Unfinished(deaths - 1, time_ms, is_detached)
 
     def _add(self, entry: Entry) -> None:
         if entry.kind in (RESULT, ERROR, FAILED_ATTEMPT):
@@ -88,6 +90,7 @@ class History:
         for key in entry.began:
             self._begin(key, entry.time_ms)
         for key in entry.detached:
+            self.ever_detached.add(key)
             self.unfinished[key] = self.unfinished[key]._replace(is_detached=True)
         for key in entry.stopped:
             self.unfinished.pop(key, None)

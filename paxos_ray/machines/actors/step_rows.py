@@ -10,7 +10,8 @@ REPLACE: Final = "replace"
 DROP: Final = "drop"
 SAVE: Final = "save"
 CLEAR: Final = "clear"
-ACTIONS: Final = ASK, STOP, REPLACE, DROP, SAVE, CLEAR
+RESET: Final = "reset"
+ACTIONS: Final = ASK, STOP, REPLACE, DROP, SAVE, CLEAR, RESET
 """See `StepOrder`."""
 
 ASKED: Final = "asked"  # it has no process yet, or that has not claimed it
@@ -29,6 +30,8 @@ class StepOrder(NamedTuple):
     - `DROP`: its process is gone, and the journal has its outcome.
     - `SAVE`: it runs in the host, and the `payload` is its checkpoint.
     - `CLEAR`: the step will not run again, so it needs no checkpoint.
+    - `RESET`: the step has had attempts both in hosts and in processes, and runs again. Unless it
+      has a checkpoint, the `payload` is added to the output.
     """
 
     action: str

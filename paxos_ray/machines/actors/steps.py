@@ -19,6 +19,7 @@ from paxos_ray.machines.actors.step_rows import (
     FINISHED,
     LOST,
     REPLACE,
+    RESET,
     SAVE,
     AttemptName,
     AttemptRecord,
@@ -69,8 +70,10 @@ class ActorSteps:
         if order.action == ASK:
             self._put(name, AttemptRecord(order.step, order.resources, order.grace_ms, now_ms))
             if progress.has_output and not progress.checkpoint:
-                self._set_progress(name, progress._replace(has_output=False))
-                return (order.payload,)
+                return self._reset(name, progress, order.payload)
+        elif order.action == RESET:
+            if not progress.checkpoint:
+                return self._reset(name, progress, order.payload)
         elif order.action == SAVE:
             self._set_progress(name, StepProgress(order.payload))
         elif order.action == CLEAR:
@@ -147,6 +150,10 @@ class ActorSteps:
         return True
 
     # -- records --------------------------------------------------------------------------------
+
+    def _reset(self, name: AttemptName, progress: StepProgress, row: bytes) -> tuple[bytes]:
+        self._set_progress(name, progress._replace(has_output=False))
+        return (row,)
 
     def _stop(self, name: AttemptName, record: AttemptRecord, now_ms: int) -> None:
         if record.state in (ASKED, LOST):  # no function runs, and none can begin without a record
