@@ -82,10 +82,12 @@ class ProcessSweeper:
         overdue = []
         for group in with_records:
             for name, record in await self._ask((group, "actors.attempts", ([],)), True):
+                process = AttemptName._make(name).process
                 if 0 < AttemptRecord._make(record).stop_ms <= now_ms:
+                    unwanted[process] = None  # it may be newer than the listing
                     overdue.append((group, "actors.forget_attempt", (name,)))
                 else:
-                    unwanted.pop(AttemptName._make(name).process, None)
+                    unwanted.pop(process, None)
         for process in unwanted:
             await self._processes.named(process).kill()
         for operation in overdue:
