@@ -9,6 +9,7 @@ from tests.mutants import (
     disks,
     election,
     forgetting,
+    long_steps,
     network,
     promises,
     reads,
@@ -31,6 +32,7 @@ AREAS = {
     "Disks": disks,
     "Durable actors": actors,
     "Workflows": workflows,
+    "Detached steps and checkpoints": long_steps,
 }
 
 MUTANTS: dict[str, Mutant] = {

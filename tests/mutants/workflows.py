@@ -59,8 +59,8 @@ def outcomes_reach_the_method_together(patch: pytest.MonkeyPatch) -> None:
 @mutant(COMMITTED, run=workflows)
 def step_before_its_commit(patch: pytest.MonkeyPatch) -> None:
     """Commit before step: a step begins as soon as the method has asked for it."""
-    rule = "actor.after_commits(partial(self.steps.add, update.begin))"
-    plant(patch, Runs, "recorded", rule, "self.steps.add(update.begin)")
+    rule = "actor.after_commits(partial(self.steps.add, new))"
+    plant(patch, Runs, "recorded", rule, "self.steps.add(new)")
 
 
 @mutant(PROGRESS, run=workflows)
@@ -162,7 +162,7 @@ def entries_of_a_refused_commit_stored(patch: pytest.MonkeyPatch) -> None:
 @mutant(ATTEMPTS, run=workflows)
 def replay_forgets_failed_attempts(patch: pytest.MonkeyPatch) -> None:
     """A step gets all its attempts anew in each replay."""
-    plant(patch, Execution, "_apply_outcome", "failures + 1", "failures + (not self.is_replaying)")
+    plant(patch, Execution, "_apply_outcome", "failures += 1", "failures += not self.is_replaying")
 
 
 @mutant(OUTPUT, run=workflows)
@@ -174,7 +174,7 @@ def output_of_a_lost_attempt_stays(patch: pytest.MonkeyPatch) -> None:
 @mutant(HANDOVER, run=workflows)
 def handover_ignores_steps(patch: pytest.MonkeyPatch) -> None:
     """A slot leaves its host while steps are under way."""
-    plant(patch, StepQueue, "next", "attempt.actor.slot.steps[attempt] = None", "pass")
+    plant(patch, StepQueue, "_begin", "attempt.actor.slot.steps[attempt] = None", "pass")
 
 
 @mutant(PATH, run=workflows)

@@ -95,7 +95,11 @@ class ActorIsland:
 
     def change(self, method: str, *arguments: Any) -> Any:
         """Change the store at once, as the coordinator or an operator."""
-        return self._session.apply((GROUP, f"actors.{method}", arguments))
+        return self.apply((GROUP, f"actors.{method}", arguments))
+
+    def apply(self, operation: Operation) -> Any:
+        """Apply an operation at once."""
+        return self._session.apply(operation)
 
     def ask(self, method: str, *arguments: Any, name: str = GROUP) -> Any:
         """Read the store at once, or the object `name`."""
@@ -112,6 +116,9 @@ class ActorIsland:
             for id, payload in self.dead_payloads(self._last_dead).items():
                 self._last_dead = id
                 self.ledger.died(payload)
+
+    def check_operation(self, method: str, arguments: tuple[Any, ...]) -> None:
+        """Called after each operation that is no commit."""
 
     def check_items(self, is_at_rest: bool) -> None:
         """See `check_stored`."""
@@ -157,6 +164,8 @@ class Session:
         if method == "actors.commit":
             accepted = CommitResult._make(result).accepted
             self._island.check_commit(Commit.parse(arguments), accepted, run_rows(runs))
+        else:
+            self._island.check_operation(method, arguments)
         return result
 
 
@@ -241,6 +250,6 @@ class Process:
         self.clock.after(self.island.delay("late read"), self._read, query, done)
 
     def _read(self, query: Operation, done: Done) -> None:
-        _, method, arguments = query
-        answer = self.island.ask(method, *arguments)
+        name, method, arguments = query
+        answer = self.island.ask(method, *arguments, name=name)
         self.after(self.island.delay("late read"), done, answer, None)

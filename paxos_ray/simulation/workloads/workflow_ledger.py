@@ -40,7 +40,9 @@ from paxos_ray.machines.actors.run_rows import (
     RunRow,
     topic,
 )
+from paxos_ray.machines.actors.step_rows import ASK, RESET, AttemptName, StepOrder
 from paxos_ray.machines.context import Event
+from paxos_ray.machines.errors import UnknownRun
 from paxos_ray.machines.operations import MAX_TTL_MS, with_key
 from paxos_ray.simulation.workloads.actor_island import ActorIsland
 from paxos_ray.simulation.workloads.actor_ledger import (
@@ -52,6 +54,7 @@ from paxos_ray.simulation.workloads.actor_ledger import (
     Job,
     Ledger,
 )
+from paxos_ray.simulation.workloads.step_ledger import FENCED, StepLedger
 from paxos_ray.simulation.world.monitor import Violation
 
 WORKFLOW: Final = "work"
@@ -82,10 +85,12 @@ LEFT: Final = "nothing is left"
 
 
 class StepResult(NamedTuple):
-    """The result of the step `name`. It has emitted these `tokens`, which no other attempt has."""
+    """The result of the step `name`. It has emitted these `tokens`, which no other attempt has.
+    If it `is_resumed` from a checkpoint, the first of them are from before that."""
 
     name: str
     tokens: tuple[int, ...]
+    is_resumed: bool = False
 
 
 class Observation(NamedTuple):
@@ -161,7 +166,7 @@ class RunHistory:
         """An attempt has done its work."""
         del self.running[attempt]
         is_followed = attempt.is_over and attempt.number and not attempt.is_abandoned
-        if is_planned and is_followed and not attempt.has_noticed:
+        if is_planned and is_followed and not (attempt.has_noticed or _is_passed_on(attempt)):
             self.owed.add((attempt.step.key, attempt.number))
 
     def add_output(self, packed: bytes) -> int:
@@ -196,7 +201,8 @@ class RunHistory:
                 if step.outcome != journal.RESULT:
                     step.outcome, step.failures, step.due_ms, step.is_under_way = "", 0, 0, False
         if entry.kind in (journal.CANCEL, journal.ERROR):
-            self.awaited |= {(key, self.steps[key].attempts): CLEANUP for key in entry.stopped}
+            stopped = (key for key in entry.stopped if self.steps[key].is_under_way)
+            self.awaited |= {(key, self.steps[key].attempts): CLEANUP for key in stopped}
         for key in entry.began:
             step = self.steps[key]
             step.attempts += 1
@@ -216,7 +222,7 @@ class RunHistory:
         if claim not in step.allowed:
             name = ATTEMPTS if epoch in dict(step.allowed) else COMMITTED
             raise Violation(name, f"{key} of {self.job} begins as {claim}, not {step.allowed}")
-        if attempt.step.failures >= attempt.step.options.attempts:
+        if attempt.step.failures - attempt.step.restarts >= attempt.step.options.attempts:
             raise Violation(ATTEMPTS, f"{key} of {self.job} has had all its attempts")
         if step.is_under_way and not may_repeat:
             raise Violation(
@@ -225,7 +231,7 @@ class RunHistory:
         for other in self.running:  # nothing can wait for those of a host that was given up
             is_known = other.actor.slot is attempt.actor.slot or not may_repeat
             rule = self.awaited.get((other.step.key, other.number))
-            if rule and is_known and not other.is_abandoned:
+            if rule and is_known and not (other.is_abandoned or _is_passed_on(other)):
                 raise Violation(rule, f"{key} of {self.job} overtakes {other.step.key}")
         self.running[attempt] = None
         step.allowed.remove(claim)
@@ -234,14 +240,16 @@ class RunHistory:
     def _add_outcome(self, entry: Entry, step: StepHistory) -> None:
         step.is_under_way = False
         if entry.kind == journal.FAILED_ATTEMPT:
-            step.failures, step.due_ms = step.failures + 1, entry.due_ms
+            step.failures, step.due_ms = step.failures + (not entry.is_lost), entry.due_ms
             return
         step.outcome = entry.kind
         if entry.kind == journal.RESULT and not entry.number:  # a late one may lack output
             result = StepResult._make(pickle.loads(entry.payload))
             if result.name in self.results:
                 raise Violation(RECORDED, f"{result.name} of {self.job} has two results")
-            if tuple(step.tokens) != result.tokens:
+            # What a lost attempt has emitted after its last checkpoint stays, too.
+            kept = [each for each in step.tokens if each in result.tokens or not result.is_resumed]
+            if tuple(kept) != result.tokens:
                 raise Violation(OUTPUT, f"followers of {self.job} have {step.tokens} for {result}")
             self.results.add(result.name)
 
@@ -250,6 +258,11 @@ class RunHistory:
         if any(each.method == order.method and each >= order for each in self.orders):
             raise Violation(SIGNALS, f"{self.job} gets {order} after {self.orders}")
         self.orders.append(order)
+
+
+def _is_passed_on(attempt: Attempt) -> bool:
+    """Whether its host has left it, so that the next one adopts it."""
+    return attempt.is_detached and attempt.is_left
 
 
 class WorkflowLedger(Ledger):
@@ -351,6 +364,7 @@ class WorkflowIsland(ActorIsland):
         self._signals: Counter[int] = Counter()  # how many each of them has accepted
         super().__init__(random, ledger, delay_ms, on_event, note)
         self.contents = None
+        self.steps = StepLedger(self.ask)
 
     def runs(self) -> list[RunRecord]:
         """All runs in the store."""
@@ -413,7 +427,8 @@ class WorkflowIsland(ActorIsland):
         super().check_commit(commit, accepted, runs)
         epochs = {each.slot: each.epoch for each in commit.slots if each.slot in accepted}
         rows = [row for row in runs if row.slot in epochs]
-        due = [(notice,) for row in rows for notice in self.ledger.add_row(row, epochs[row.slot])]
+        due = [(notice,) for row in rows for notice in self._add_row(row, epochs[row.slot])]
+        self.steps.check_checkpoints()
         sent = [m.arguments for m in commit.messages if m.target == NOTICES and m.slot in epochs]
         if sent != due:
             raise Violation(SENT, f"a commit sends {sent}, but its activations have sent {due}")
@@ -435,6 +450,42 @@ class WorkflowIsland(ActorIsland):
                 is_gone = any(row.state == CONTINUED and row.key == run.key for row in rows)
                 if history is None or not (order in history.orders or is_gone):
                     raise Violation(SIGNALS, f"the run {run.id} of {run.key} never gets {order}")
+
+    def check_operation(self, method: str, arguments: tuple[Any, ...]) -> None:
+        """See `ActorIsland.check_operation`."""
+        if method == "actors.claim_attempt":
+            self.steps.claim(AttemptName._make(arguments[0]))
+        elif method == "actors.delete_run":
+            self.steps.release(*arguments[:2])
+        elif method == "actors.give_up_attempt":
+            self.steps.give_up(AttemptName._make(arguments[0]))
+        elif method == "actors.report_attempt":
+            plain, _, number, output, checkpoint, outcome = arguments
+            name = AttemptName._make(plain)
+            history = self.ledger.latest[name.key, name.id]
+            if self.steps.report(name, number, checkpoint, outcome):
+                for packed in output:
+                    history.add_output(packed)
+            elif output and self._new_output(name.key, name.id):
+                raise Violation(FENCED, f"the store takes the output of {name}")
+
+    def _add_row(self, row: RunRow, epoch: int) -> list[int]:
+        notices = self.ledger.add_row(row, epoch)
+        self.steps.add_row(row)
+        for order in map(StepOrder._make, row.orders):  # the store may void the output of a step
+            if order.action in (ASK, RESET) and self._new_output(row.key, row.id)[:1] == [
+                order.payload
+            ]:
+                self.ledger.latest[row.key, row.id].add_output(order.payload)
+        return notices
+
+    def _new_output(self, key: str, id: str) -> list[bytes]:
+        """The rows of a run's output that the ledger does not have."""
+        known = len(self.ledger.latest[key, id].output)
+        try:
+            return RunPage._make(self.ask("run_page", key, id, True, known)).rows
+        except UnknownRun:
+            return []
 
     def _history_of(self, run: RunRecord) -> RunHistory | None:
         """None if the run has not begun, even if an earlier one with its id has."""

@@ -5,12 +5,14 @@ from __future__ import annotations
 import asyncio
 from collections.abc import Sequence
 from typing import Any, Final, NamedTuple
+from zlib import crc32
 
 from paxos_ray.durable.workflow_contexts import RunContext
 from paxos_ray.durable.workflows.api import StepCaller, step
 from paxos_ray.durable.workflows.execution import ContinueAsNew
 from paxos_ray.handles.sending import Message
 from paxos_ray.machines.context import current_context
+from paxos_ray.machines.errors import HostCrashed
 from paxos_ray.simulation.workloads.workflow_ledger import (
     NOTICES,
     OWN_RESULT,
@@ -29,7 +31,7 @@ ISLAND: Final = "simulated"
 MISFIT: Final = "misfit"
 """The name of the step that code asks for if it does not fit."""
 
-STEP_ERRORS: Final = ConnectionError, TimedOut
+STEP_ERRORS: Final = ConnectionError, TimedOut, HostCrashed
 """Those with which a step can fail."""
 
 _PATIENT: Final = step.options(attempts=3, pause_s=0.02, timeout_s=0.2, grace_s=0.1)
@@ -38,12 +40,13 @@ _DAY_S: Final = 86_400
 
 class Code(NamedTuple):
     """The code in a host. It goes through a set in this `order`. Unless it `fits`, it asks for
-    other steps than the recorded ones."""
+    other steps than the recorded ones. The number `long_steps`, if not 0, chooses options."""
 
     order: str
     fits: bool
     is_patched: bool
     migrates: bool
+    long_steps: int = 0
 
 
 class Work(NamedTuple):
@@ -167,10 +170,17 @@ class SimulatedActor:
         name += "+" * self._continuations
         if not self._code.fits and name in self.history.results:
             name, caller, self.fits = MISFIT, step, False
+        if self._code.long_steps:
+            caller = self._with_long_options(caller, name, may_fail)
         outcome: Any = await caller(Work, self.history.job.id, name, may_fail)
         if (result := StepResult._make(outcome)).name != name:
             self._fail(OWN_RESULT, f"gets {result} for the step {name}")
         return outcome
+
+    def _with_long_options(self, caller: StepCaller, name: str, may_fail: bool) -> StepCaller:
+        choice = crc32(f"{self._code.long_steps} {name}".encode())
+        caller = caller.options(detached=choice % 3 > 0, grace_s=(0.05, 1, 30)[choice // 3 % 3])
+        return caller.options(attempts=3, pause_s=0.02, silence_s=0.2) if may_fail else caller
 
     def _observe(self, value: object, sends: bool = False, signals: Sequence[int] = ()) -> None:
         context, path = self._context, self.history.path

@@ -4,6 +4,7 @@ from __future__ import annotations
 
 import pickle
 from collections.abc import Callable, Mapping
+from functools import partial
 from types import SimpleNamespace
 from typing import Any, Final, NamedTuple
 
@@ -17,12 +18,14 @@ from paxos_ray.durable.host.slots import Actor, HostedCode, Outcome, Turn, TurnK
 from paxos_ray.durable.pending_calls import Call
 from paxos_ray.durable.protocol import NO_RESULT, Keyed, Origin, encode_error
 from paxos_ray.durable.runtime.activations import Activations, LoadedRun
+from paxos_ray.durable.runtime.attempt_watch import AttemptWatch, name_of
 from paxos_ray.durable.runtime.interfaces import WorkflowRunner
 from paxos_ray.durable.runtime.storing import Instance
 from paxos_ray.durable.workflows.journal import OUTPUT, RESULT, Entry
 from paxos_ray.durable.workflows.steps import Attempt, error_entry
 from paxos_ray.machines.actors.items import ItemsPage, PageRequest
 from paxos_ray.machines.actors.run_rows import COMPLETED, FAILED, PAUSED
+from paxos_ray.machines.actors.step_rows import AttemptRecord
 from paxos_ray.machines.errors import InvalidArguments
 from paxos_ray.machines.level import LEVEL
 from paxos_ray.machines.pickling.exceptions import raised_here
@@ -30,9 +33,13 @@ from paxos_ray.machines.standard.backlog import MAX_WAITING
 from paxos_ray.simulation.workloads.actor_collections import new_collections
 from paxos_ray.simulation.workloads.actor_ledger import GROUP, QUERY, RECEIPTS, WALL_OFFSET_MS, Run
 from paxos_ray.simulation.workloads.actor_processes import KEY_TTL_MS, CallerProcess, HostProcess
+from paxos_ray.simulation.workloads.coroutines import ask, drive
+from paxos_ray.simulation.workloads.long_steps import LongStep
+from paxos_ray.simulation.workloads.step_processes import RayClient, SimulatedRay, job_for
 from paxos_ray.simulation.workloads.workflow_ledger import (
     PATH,
     WORKFLOW,
+    RunHistory,
     StepResult,
     WorkflowIsland,
 )
@@ -185,9 +192,17 @@ class WorkflowHost(HostProcess):
         settings: HostSettings,
         batch_bytes: int,
         code: Code,
+        ray: SimulatedRay,
     ) -> None:
+        self.hosted = self.hosted._replace(
+            interrupt_step=self._on_stop,
+            await_processes=lambda attempt: drive(self._admit(attempt)),
+        )
         super().__init__(island, id, version, settings, batch_bytes)
         runner = _Runner(island, code, version)
+        self._now_ms = runner.now_ms
+        self._has_long_steps = bool(code.long_steps)
+        self._processes = RayClient(ray, self)
         self.host.turns.runs.level = LEVEL
         self._steps = self.host.turns.runs.steps
         self._activations = _Activations(island, runner, settings.cache_bytes)
@@ -246,12 +261,68 @@ class WorkflowHost(HostProcess):
 
     def _begin(self, attempt: Attempt) -> None:
         """A step goes on when it is cancelled, as one in a thread does."""
-        ledger, random, step = self.island.ledger, self.island.random, attempt.step
+        ledger, step = self.island.ledger, attempt.step
         work: Work = step.call()
         self.island.note(self.name, "begins", work, step.key)
-        ledger.histories[work.job_id].begin(attempt, may_repeat=not ledger.is_planned)
+        history = ledger.histories[work.job_id]
+        if attempt.is_adopted:
+            ledger.counts["adopted attempt"] += 1
+            history.running[attempt] = None
+        else:
+            history.begin(attempt, may_repeat=not ledger.is_planned)
         if work.name == MISFIT:
             raise Violation(PATH, f"a replay that does not fit begins {step.key}")
+        if self._has_long_steps:
+            drive(self._run_long(attempt, history))
+        else:
+            self._begin_short(attempt, work)
+
+    async def _run_long(self, attempt: Attempt, history: RunHistory) -> None:
+        island = self.island
+        if island.ledger.happens("step is restarted"):
+            self.after(island.random.randrange(150), self._restart, attempt)
+        if island.ledger.happens("host dies during a step"):
+            self.after(
+                island.random.randrange(100), island.random.choice((self.kill, self.give_up))
+            )
+        entry: Entry | None
+        if attempt.is_detached:
+            self._steps.finish(attempt, None)
+            entry = await self._watch(attempt).outcome()
+        else:
+            self._processes.ray.check_alone(name_of(attempt))
+            entry = await LongStep(
+                island, self, attempt, partial(self._steps.report, attempt)
+            ).run()
+        if entry is None:
+            del history.running[attempt]
+        else:
+            history.end(attempt, island.ledger.is_planned)
+            self._steps.finish(attempt, entry)
+
+    def _on_stop(self, attempt: Attempt) -> None:
+        if attempt.is_detached and self.island.ledger.happens("host dies after a stop"):
+            self.after(self.island.delay(), self.kill)
+
+    async def _admit(self, attempt: Attempt) -> None:
+        self.island.ledger.counts["step returns to its host"] += 1
+        await self._watch(attempt).await_processes()
+        self._steps.add([attempt])
+
+    def _watch(self, attempt: Attempt) -> AttemptWatch:
+        job = partial(job_for, attempt)
+        observe = partial(self._observe, attempt)
+        return AttemptWatch(GROUP, attempt, partial(ask, self), self._processes, job, observe)
+
+    def _observe(self, attempt: Attempt, record: AttemptRecord) -> None:
+        self._steps.observe(attempt, record.reports, (self._now_ms() - record.since_ms) / 1000)
+
+    def _restart(self, attempt: Attempt) -> None:
+        if not attempt.is_over:
+            self._steps.restart(attempt.actor.run, attempt.step.key)
+
+    def _begin_short(self, attempt: Attempt, work: Work) -> None:
+        ledger, random, step = self.island.ledger, self.island.random, attempt.step
         self.island.pay(attempt, work.job_id)
         if ledger.happens("step kills its host"):
             self.kill()

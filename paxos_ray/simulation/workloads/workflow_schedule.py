@@ -28,6 +28,8 @@ from paxos_ray.simulation.schedules.schedule import Summary
 from paxos_ray.simulation.workloads import actor_schedule
 from paxos_ray.simulation.workloads.actor_ledger import CALL, MESSAGE, QUERY
 from paxos_ray.simulation.workloads.actor_schedule import FAULTS, FAULTS_MS, ActorSchedule
+from paxos_ray.simulation.workloads.coroutines import drive
+from paxos_ray.simulation.workloads.step_processes import SimulatedRay, supervise
 from paxos_ray.simulation.workloads.workflow_ledger import (
     LEFT,
     WORKFLOW,
@@ -51,11 +53,29 @@ RATES: Final = {
 }
 """These add to those of the workload `actors`, or replace them."""
 
+LONG_RATES: Final = {
+    "step is restarted": 0.5,
+    "host dies during a step": 0.4,
+    "host dies after a stop": 1.0,
+    "process dies": 0.6,
+    "process seems dead": 0.6,
+    "process freezes": 0.3,
+    "process waits for resources": 0.8,
+    "late creation": 0.5,
+    "late exit": 0.5,
+    "repeated operation": 0.5,
+}
+"""These add to them in the schedules with long steps: those with checkpoints, which may be
+detached."""
+
 ORDERS: Final = {SIGNAL_RUN: 6, CANCEL_RUN: 2, END_RUN: 1, "retry_run": 6, "delete_run": 2}
 """What the operator does to runs, with its weight."""
 
 _PLANNED: Final = "scale", "new version", "new version", "dismiss"
-_LOSES_STEPS: Final = "session ends", "kill its host", "step kills its host", "cancel"
+_LOSES_STEPS: Final = (
+    *("session ends", "kill its host", "step kills its host", "cancel"),
+    *("host dies during a step", "host dies after a stop"),
+)
 
 
 class WorkflowSchedule(ActorSchedule):
@@ -75,6 +95,15 @@ class WorkflowSchedule(ActorSchedule):
         self._misfit, self._migration = random.choice((0, 2)), random.choice((0, 2))
         self._first_patched = random.randint(2, 3)
         self._workflow_hosts: list[WorkflowHost] = []
+        self._ray = SimulatedRay(self._island)
+        self._long_steps = [0]  # see `Code`; each host has one of them
+        if self._has_long_steps:
+            self._long_steps = [random.randint(1, 99) for _ in range(random.randint(1, 2))]
+            drive(supervise(self._ray))
+
+    @property
+    def _has_long_steps(self) -> bool:
+        return self.seed % 4 >= 2
 
     def run(self) -> Summary:
         """See `ActorSchedule.run`."""
@@ -86,6 +115,8 @@ class WorkflowSchedule(ActorSchedule):
 
     def _new_island(self, delay_ms: int, note: Callable[[str], None] | None) -> WorkflowIsland:
         rates, is_planned = self._draw_rates(actor_schedule.RATES | RATES), self.seed % 3 == 0
+        if self._has_long_steps:
+            rates |= self._draw_rates(LONG_RATES)
         if is_planned:
             rates |= dict.fromkeys(_LOSES_STEPS, 0)
         del self._keys[self._random.randint(1, 2) :]  # so that the few jobs meet
@@ -98,8 +129,11 @@ class WorkflowSchedule(ActorSchedule):
             fits=version != self._misfit,
             is_patched=version >= self._first_patched,
             migrates=version == self._migration,
+            long_steps=self._long_steps[len(self._hosts) % len(self._long_steps)],
         )
-        host = WorkflowHost(self._island, id, version, self._settings, self._batch_bytes, code)
+        host = WorkflowHost(
+            self._island, id, version, self._settings, self._batch_bytes, code, self._ray
+        )
         self._workflow_hosts.append(host)
         return host
 
@@ -144,6 +178,8 @@ class WorkflowSchedule(ActorSchedule):
             return f"a run does not end: {runs[-1]}"
         if any(host.alive and host.has_runs for host in self._workflow_hosts):
             return "a host keeps a part of a run that has ended"
+        if self._ray.has_processes or (self._ray.created and self._island.ask("attempts", [])):
+            return "a process of a detached step is left, or its record"
         return super()._unfinished()
 
     def _help(self, run: RunRecord) -> None:

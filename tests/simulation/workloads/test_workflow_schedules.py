@@ -10,7 +10,12 @@ import pytest
 from paxos_ray.simulation import Tally, Workload, run_schedule
 from paxos_ray.simulation.workloads.actor_schedule import FAULTS
 from paxos_ray.simulation.workloads.workflow_processes import WAYS
-from paxos_ray.simulation.workloads.workflow_schedule import ORDERS, RATES, WorkflowSchedule
+from paxos_ray.simulation.workloads.workflow_schedule import (
+    LONG_RATES,
+    ORDERS,
+    RATES,
+    WorkflowSchedule,
+)
 
 
 def tally_of(seeds: range) -> Tally:
@@ -33,7 +38,8 @@ def test_many_schedules_hold_and_have_all_faults() -> None:
     wanted = [*RATES, *FAULTS, *ORDERS, *(f"run by {way}" for way in WAYS), "snapshot"]
     wanted += "run paused", "queued run cancelled", "entry handover", "entry next attempt"
     wanted += "entry late", "entry abandoned", "entry started", "run continued", "unread signal"
-    wanted.append("repeated call of a step")
+    wanted += "repeated call of a step", "adopted attempt", "step goes on from a checkpoint"
+    wanted += *LONG_RATES, "step returns to its host"
     assert [name for name in wanted if not deeds[name]] == []
 
 

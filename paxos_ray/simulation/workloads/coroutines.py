@@ -1,0 +1,53 @@
+"""Coroutines in simulated processes. They have no event loop: the virtual clock resumes them."""
+
+from __future__ import annotations
+
+import types
+from collections.abc import Callable, Coroutine, Generator
+from functools import partial
+from typing import Any
+
+from paxos_ray.machines.operations import Operation
+from paxos_ray.simulation.workloads.actor_island import Process
+
+
+def drive(coroutine: Coroutine[Any, Any, None], value: object = None) -> None:
+    """Run a coroutine until it waits."""
+    try:
+        begin = coroutine.send(value)
+    except StopIteration:
+        return
+    begin(partial(drive, coroutine))
+
+
+@types.coroutine
+def until(begin: Callable[[Callable[..., None]], object]) -> Generator[Any, Any, Any]:
+    """Call `begin` with a function. Wait for the one call of that, and return its argument."""
+    return (yield begin)
+
+
+async def sleep(process: Process, time_ms: int) -> None:
+    """It takes longer if the process is frozen, and never returns if that dies."""
+    await until(partial(process.after, time_ms))
+
+
+async def ask(process: Process, operation: Operation, is_query: bool) -> Any:
+    """The `Ask` of a process. A change may be applied again much later."""
+
+    def submit(resume: Callable[..., None]) -> None:
+        def done(result: object, error: Exception | None) -> None:
+            if error is None:
+                resume(result)
+            else:
+                submit(resume)
+
+        if is_query:
+            process.read(operation, done)
+        else:
+            process.write(operation, 0, done)
+
+    result = await until(submit)
+    island = process.island
+    if not is_query and island.ledger.happens("repeated operation"):
+        island.clock.after(island.random.choice((1, 30, 300)), island.apply, operation)
+    return result

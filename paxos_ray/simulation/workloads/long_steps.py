@@ -1,0 +1,90 @@
+"""The function of a simulated step that saves checkpoints. It runs in a host or in a process."""
+
+from __future__ import annotations
+
+import pickle
+from collections.abc import Callable
+from functools import partial
+from typing import Final
+
+from paxos_ray.durable.runtime.attempt_watch import name_of
+from paxos_ray.durable.workflows.journal import CHECKPOINT, OUTPUT, RESULT, Entry
+from paxos_ray.durable.workflows.steps import Attempt, error_entry
+from paxos_ray.machines.errors import TurnCancelled
+from paxos_ray.simulation.workloads.actor_island import Process
+from paxos_ray.simulation.workloads.actor_ledger import GROUP
+from paxos_ray.simulation.workloads.coroutines import ask, sleep
+from paxos_ray.simulation.workloads.step_ledger import Checkpoint
+from paxos_ray.simulation.workloads.workflow_ledger import StepResult, WorkflowIsland
+from paxos_ray.simulation.workloads.workflow_methods import Work
+
+_CHECK_INTERVAL_MS: Final = 20
+
+
+class LongStep:
+    """An attempt in this `process`. It uses `report` as a `StepContext` does."""
+
+    def __init__(
+        self,
+        island: WorkflowIsland,
+        process: Process,
+        attempt: Attempt,
+        report: Callable[[Entry], None],
+    ) -> None:
+        self._island = island
+        self._process = process
+        self._attempt = attempt
+        self._name = name_of(attempt)
+        self._report = report
+
+    async def run(self) -> Entry:
+        """Returns its outcome."""
+        attempt = self._attempt
+        work: Work = attempt.step.call()
+        self._island.pay(attempt, work.job_id)
+        try:
+            entry = Entry(RESULT, attempt.step.key, pickle.dumps(tuple(await self._work(work)), 5))
+        except (ConnectionError, TurnCancelled) as error:
+            # The size of a traceback differs between installations.
+            entry = error_entry(attempt.step, type(error)(work.name))
+        if attempt.is_over:  # it may have been replaced, and its run may be gone
+            self._island.pay(attempt, work.job_id)
+        return entry
+
+    async def _work(self, work: Work) -> StepResult:
+        random, happens = self._island.random, self._island.ledger.happens
+        last = await self._last_checkpoint()
+        tokens = last.tokens
+        for stage in range(last.stages, last.stages + random.randint(1, 2)):
+            if random.random() < 0.6:
+                self._check_wanted()
+                tokens += (random.getrandbits(30),)
+                self._report(Entry(OUTPUT, payload=b"%d" % tokens[-1]))
+            if random.random() < 0.4:
+                key = self._attempt.step.key
+                await self._save(Checkpoint(self._name.number, stage + 1, key, tokens))
+            await sleep(self._process, random.choice((0, 5, 40)) + 600 * happens("slow step"))
+        if work.may_fail and happens("step fails"):
+            raise ConnectionError(work.name)
+        return StepResult(work.name, tokens, is_resumed=last.number > 0)
+
+    async def _last_checkpoint(self) -> Checkpoint:
+        if self._name.number == 1:
+            return Checkpoint.unpack(b"")
+        query = GROUP, "actors.last_checkpoint", self._name[:3]
+        last = Checkpoint.unpack(await ask(self._process, query, True))
+        self._island.ledger.counts["step goes on from a checkpoint"] += last.number > 0
+        return last
+
+    async def _save(self, checkpoint: Checkpoint) -> None:
+        self._check_wanted()
+        self._attempt.on_saved = partial(self._island.steps.acknowledge, self._name, checkpoint)
+        self._report(Entry(CHECKPOINT, payload=checkpoint.pack()))
+        while self._attempt.on_saved is not None:
+            self._check_wanted()
+            await sleep(self._process, _CHECK_INTERVAL_MS)
+
+    def _check_wanted(self) -> None:
+        if self._attempt.is_over:
+            self._attempt.has_noticed = True
+            raise TurnCancelled("the step was cancelled")

@@ -1,0 +1,266 @@
+"""The processes of detached steps, the Ray that has them, and the supervisor that sweeps them.
+
+A process may be created late, wait for resources, freeze or die. Ray may also forget one that runs
+on, as when its node is cut off.
+"""
+
+from __future__ import annotations
+
+from collections.abc import Callable, Mapping
+from dataclasses import fields
+from functools import partial
+from types import SimpleNamespace
+from typing import Any, Final
+
+from paxos_ray.durable.runtime.attempt_reports import AttemptReports, claim, is_claimed_by
+from paxos_ray.durable.runtime.attempt_watch import name_of
+from paxos_ray.durable.step_processes import ProcessSweeper, StepJob
+from paxos_ray.durable.workflows.journal import Entry
+from paxos_ray.durable.workflows.steps import Attempt, Step
+from paxos_ray.machines.actors.step_rows import AttemptName, AttemptView
+from paxos_ray.simulation.workloads.actor_island import Process
+from paxos_ray.simulation.workloads.actor_ledger import GROUP, WALL_OFFSET_MS
+from paxos_ray.simulation.workloads.coroutines import ask, drive, sleep, until
+from paxos_ray.simulation.workloads.long_steps import LongStep
+from paxos_ray.simulation.workloads.step_ledger import ALONE, OUTCOMES
+from paxos_ray.simulation.workloads.workflow_ledger import WorkflowIsland
+from paxos_ray.simulation.world.monitor import Violation
+
+POLL_MS: Final = 150
+"""How often a process and its host read the record of their attempt."""
+
+_SWEEP_INTERVAL_MS: Final = 400
+
+
+async def job_for(attempt: Attempt) -> StepJob:
+    """Nothing is pickled: the fields of the step have its call."""
+    step = {field.name: getattr(attempt.step, field.name) for field in fields(Step)}
+    no_deployment: Any = {}
+    return StepJob(GROUP, no_deployment, name_of(attempt), attempt.step.key, b"", "", step)
+
+
+class _Signal:
+    """Something that coroutines wait for, for a limited time."""
+
+    def __init__(self) -> None:
+        self._waiting: dict[Callable[[], None], Process] = {}
+
+    async def wait(self, process: Process) -> None:
+        def begin(resume: Callable[[], None]) -> None:
+            self._waiting[resume] = process
+            process.clock.after(POLL_MS, self._wake, resume)
+
+        await until(begin)
+
+    def set(self) -> None:
+        for resume in list(self._waiting):
+            self._wake(resume)
+
+    def _wake(self, resume: Callable[[], None]) -> None:
+        if (process := self._waiting.pop(resume, None)) is not None:
+            process.after(0, resume)
+
+
+class StepActor(Process):
+    """The process for a `job`. It does what `AttemptProcess` does, without threads."""
+
+    island: WorkflowIsland
+
+    def __init__(self, ray: SimulatedRay, job: StepJob) -> None:
+        super().__init__(ray.island, f"process {len(ray.created)}")
+        self.job = job
+        self.has_begun = False
+        self.gone = _Signal()
+        self._ray = ray
+        self._has_entries = _Signal()
+        self._history = self.island.steps.attempts[job.name]
+        actor = SimpleNamespace(key=job.name.key)
+        step = Step(**job.fields)
+        self._attempt = Attempt(step, job.name.number, actor, job.name.id, is_detached=True)
+        self._reports = AttemptReports(GROUP, self._attempt, self.name, lambda _: None)
+
+    def end(self) -> None:
+        """End it. Ray notices that a little later."""
+        if self.alive:
+            self.alive = False
+            self.island.note(self.name, "ends")
+            self.clock.after(self.island.delay("late exit"), self._ray.forget, self)
+
+    def suffer(self, fault: str) -> None:
+        """Have one of the `PROCESS_FAULTS`."""
+        self.island.note("fault:", fault, self.name)
+        if fault == "process freezes":
+            self.freeze(self.island.random.choice((100, 1_500)))
+        elif self.alive:
+            self._history.has_died = True
+            if fault == "process dies":
+                self.end()
+            else:
+                self._ray.forget(self)
+
+    async def run(self) -> None:
+        """Wait for resources, claim the attempt, and send reports until the end."""
+        island, name = self.island, self.job.name
+        await sleep(self, island.delay())
+        if island.ledger.happens("process waits for resources"):
+            await sleep(self, island.random.choice((50, 300)))
+            if self._ray.has(self) and island.ask("attempt", tuple(name)) is None:
+                return  # they never come, so somebody has to kill it
+        answer = await ask(self, claim(GROUP, name, self.name, "node", 0), False)
+        if is_claimed_by(self.name, AttemptView.parse(answer)):
+            drive(self._call())
+            await self._send_reports()
+        self.end()
+
+    async def _call(self) -> None:
+        self.island.note(self.name, "begins", self.job.step, self.job.name)
+        self.island.steps.begin(self.job.name)
+        self._ray.check_alone(self.job.name)
+        self.has_begun = True
+        self._report(await LongStep(self.island, self, self._attempt, self._report).run())
+        self._history.has_returned = True
+
+    def _report(self, entry: Entry) -> None:
+        self._reports.entries.append(entry)
+        self._has_entries.set()
+
+    async def _send_reports(self) -> None:
+        reports = self._reports
+        while not reports.must_end:
+            if self._history.has_outcome:
+                raise Violation(OUTCOMES, f"the process of {self.job.name} outlasts its outcome")
+            if not reports.entries:
+                await self._has_entries.wait(self)
+            answer = await ask(self, *reports.next())
+            reports.answer(answer, WALL_OFFSET_MS + self.clock.now)
+
+
+PROCESS_FAULTS: Final = "process dies", "process seems dead", "process freezes"
+"""What can happen to a process at any time."""
+
+
+class SimulatedRay:
+    """Has the processes that are `named`, of all that were `created`."""
+
+    def __init__(self, island: WorkflowIsland) -> None:
+        self.island = island
+        self.named: dict[str, StepActor] = {}
+        self.created: list[StepActor] = []
+        self.creations = 0
+        """The number of those that are on their way."""
+
+    @property
+    def has_processes(self) -> bool:
+        """Whether any is left, even one that it has forgotten."""
+        return bool(self.creations or self.named) or any(each.alive for each in self.created)
+
+    def has(self, actor: StepActor) -> bool:
+        """Whether it takes a process for alive."""
+        return self.named.get(actor.job.name.process) is actor
+
+    def check_alone(self, name: AttemptName) -> None:
+        """The function of an attempt begins. It must not have the process of an earlier one."""
+        for other in (each.job.name for each in self.named.values() if each.has_begun):
+            if other.tag == name.tag and other.number < name.number:
+                raise Violation(ALONE, f"{name} begins beside the process of {other}")
+
+    def create(self, job: StepJob) -> StepActor:
+        """Returns the process that has the job's name afterwards."""
+        island = self.island
+        self.creations -= 1
+        if job.name.process not in self.named:
+            actor = self.named[job.name.process] = StepActor(self, job)
+            self.created.append(actor)
+            island.note(actor.name, "is created for", job.name)
+            drive(actor.run())
+            for fault in filter(island.ledger.happens, PROCESS_FAULTS):
+                island.clock.after(
+                    island.delay() * island.random.randint(0, 8), actor.suffer, fault
+                )
+        return self.named[job.name.process]
+
+    def kill(self, actor: StepActor) -> None:
+        """A process that it has forgotten is out of its reach."""
+        if self.has(actor):
+            actor.end()
+
+    def forget(self, actor: StepActor) -> None:
+        """Free the name of a process, and tell those that wait for it."""
+        if self.has(actor):
+            del self.named[actor.job.name.process]
+            actor.gone.set()
+
+
+class RayClient:
+    """The `StepProcesses` of a host or of the supervisor."""
+
+    def __init__(self, ray: SimulatedRay, caller: Process) -> None:
+        self.ray = ray
+        self.caller = caller
+
+    def named(self, name: str) -> _NamedProcess:
+        """See `StepProcesses.named`."""
+        return _NamedProcess(self, name)
+
+    async def names(self) -> list[str]:
+        """See `StepProcesses.names`."""
+        names: list[str] = await self.call(lambda: list(self.ray.named))
+        return names
+
+    async def call(self, action: Callable[[], object], late: str = "late read") -> Any:
+        """Have Ray do something, even if the caller dies meanwhile."""
+        island = self.ray.island
+
+        def arrive(resume: Callable[..., None]) -> None:
+            self.caller.after(island.delay(), resume, action())
+
+        return await until(partial(island.clock.after, island.delay(late), arrive))
+
+
+class _NamedProcess:
+    """A `StepProcess`. As with Ray, a handle stays that of one process, even if its name moves."""
+
+    def __init__(self, client: RayClient, name: str) -> None:
+        self._client = client
+        self._ray = client.ray
+        self._name = name
+        self._actor: StepActor | None = None
+
+    async def start(self, options: Mapping[str, Any], job: StepJob) -> None:
+        self._ray.creations += 1
+        self._actor = await self._client.call(partial(self._ray.create, job), "late creation")
+
+    async def exists(self) -> bool:
+        if self._actor is None:
+            self._actor = await self._client.call(partial(self._ray.named.get, self._name))
+        return self._actor is not None
+
+    async def wait(self) -> str:
+        await self.exists()
+        if self._actor is not None and self._ray.has(self._actor):
+            await self._actor.gone.wait(self._client.caller)
+            if self._ray.has(self._actor):
+                return ""
+        self._actor = None
+        return "it is gone"
+
+    async def kill(self) -> None:
+        await self.exists()
+        if (actor := self._actor) is not None:
+            await self._client.call(partial(self._ray.kill, actor))
+            while self._ray.has(actor):
+                await actor.gone.wait(self._client.caller)
+
+
+async def supervise(ray: SimulatedRay) -> None:
+    """Sweep the processes for ever, as the coordinator does. Its clock may be ahead."""
+    island = ray.island
+    supervisor = Process(island, "supervisor")
+    sweeper = ProcessSweeper(RayClient(ray, supervisor), partial(ask, supervisor))
+    offset_ms = WALL_OFFSET_MS + island.random.choice((0, 1_000))
+    while True:
+        await sleep(supervisor, _SWEEP_INTERVAL_MS)
+        groups = {GROUP: island.ask("summary")}
+        now_ms = offset_ms + island.clock.now
+        if sweeper.is_due(groups, now_ms):
+            await sweeper.sweep(groups, now_ms)

@@ -1,0 +1,127 @@
+"""The rules of detached steps, and of checkpoints."""
+
+from __future__ import annotations
+
+import pytest
+
+from paxos_ray.durable.host.runs import Runs
+from paxos_ray.durable.runtime.attempt_reports import AttemptReports
+from paxos_ray.durable.runtime.attempt_watch import AttemptWatch
+from paxos_ray.durable.step_processes import ProcessSweeper
+from paxos_ray.durable.workflows.execution import Execution
+from paxos_ray.durable.workflows.history import History
+from paxos_ray.machines.actors.runs import ActorRuns
+from paxos_ray.machines.actors.steps import ActorSteps
+from paxos_ray.simulation.workloads.step_ledger import (
+    ALONE,
+    CHECKPOINTS,
+    CLAIMS,
+    FENCED,
+    OUTCOMES,
+    WATCHED,
+)
+from paxos_ray.simulation.workloads.workflow_ledger import LEFT, OUTPUT
+from tests.core.harness import plant
+from tests.mutants.mutant import PROGRESS, mutant
+from tests.mutants.workflows import workflows
+
+
+@mutant(CLAIMS, run=workflows)
+def attempt_claimed_too_late(patch: pytest.MonkeyPatch) -> None:
+    """Claimed attempts: a process gets an attempt that was claimed or given up before."""
+    plant(patch, ActorSteps, "claim", " and record.state == ASKED", "")
+
+
+@mutant(FENCED, run=workflows)
+def lost_process_still_reports(patch: pytest.MonkeyPatch) -> None:
+    """Fenced reports: the store takes those of a process that only seemed dead."""
+    rule = "(record.state, record.claimant) != (CLAIMED, claimant)"
+    plant(patch, ActorSteps, "report", rule, "record.claimant != claimant")
+
+
+@mutant(FENCED, run=workflows)
+def stopped_process_still_reports(patch: pytest.MonkeyPatch) -> None:
+    """Fenced reports: the store takes the checkpoints and the output of a stopped attempt."""
+    plant(patch, ActorSteps, "report", "if record.stop_ms", "if False")
+
+
+@mutant(FENCED, run=workflows)
+def report_applied_twice(patch: pytest.MonkeyPatch) -> None:
+    """Fenced reports: the store applies a late copy of a report."""
+    plant(patch, ActorSteps, "report", "number != record.reports + 1", "False")
+
+
+@mutant(OUTCOMES, run=workflows)
+def process_ends_before_its_outcome(patch: pytest.MonkeyPatch) -> None:
+    """Outcomes without a host: a process ends as soon as its function has returned."""
+    rule = "self.is_island_full = view.is_island_full"
+    bug = "self.must_end = any(entry.kind not in (OUTPUT, CHECKPOINT) for entry in self.entries)"
+    plant(patch, AttemptReports, "answer", rule, bug)
+
+
+@mutant(OUTCOMES, run=workflows)
+def process_waits_for_a_host(patch: pytest.MonkeyPatch) -> None:
+    """Outcomes without a host: a process stays after its outcome, until a host kills it."""
+    rule = "not is_claimed_by(self._claimant, view)"
+    plant(patch, AttemptReports, "answer", rule, "view.record.state == 'lost'")
+
+
+@mutant(WATCHED, run=workflows)
+def healthy_step_begins_again(patch: pytest.MonkeyPatch) -> None:
+    """Watched processes: a replay takes a detached attempt for lost with its host."""
+    patch.setattr(Execution, "_adopt_detached", lambda *_: None)
+
+
+@mutant(WATCHED, run=workflows)
+def given_up_after_its_outcome(patch: pytest.MonkeyPatch) -> None:
+    """Watched processes: an attempt whose process is gone is lost, even if it has an outcome."""
+    plant(patch, ActorSteps, "give_up", "record.state != state or ", "")
+
+
+@mutant(WATCHED, run=workflows)
+def note_hides_a_process(patch: pytest.MonkeyPatch) -> None:
+    """Watched processes: a step that was once lost in a host is not adopted when it is detached."""
+    plant(patch, History, "_add_note", "deaths + 1, time_ms, is_detached", "deaths + 1, time_ms")
+
+
+@mutant(ALONE, run=workflows)
+def next_attempt_beside_the_former(patch: pytest.MonkeyPatch) -> None:
+    """A new host starts the process of an attempt while that of the former one is in its grace."""
+    plant(patch, AttemptWatch, "_follow", "elif view.earlier", "elif False")
+
+
+@mutant(PROGRESS, run=workflows)
+def unwanted_process_stays(patch: pytest.MonkeyPatch) -> None:
+    """No process left behind: the supervisor does not kill one that has no record."""
+    plant(patch, ProcessSweeper, "sweep", "for process in unwanted", "for process in ()")
+
+
+@mutant(PROGRESS, run=workflows)
+def record_outlives_its_process(patch: pytest.MonkeyPatch) -> None:
+    """No process left behind: only a host removes the record of a stopped attempt."""
+    plant(patch, ProcessSweeper, "sweep", "for operation in overdue", "for operation in ()")
+
+
+@mutant(CHECKPOINTS, run=workflows)
+def checkpoint_acknowledged_early(patch: pytest.MonkeyPatch) -> None:
+    """A step in a host goes on before its checkpoint is committed."""
+    rule = "actor.after_commits(partial(self.steps.note_saved, attempt))"
+    plant(patch, Runs, "recorded", rule, "self.steps.note_saved(attempt)")
+
+
+@mutant(CHECKPOINTS, run=workflows)
+def failed_run_loses_its_checkpoints(patch: pytest.MonkeyPatch) -> None:
+    """The checkpoints of a run go when it fails, although it can be retried."""
+    plant(patch, ActorRuns, "_replace", "keeps_checkpoints=True", "keeps_checkpoints=False")
+
+
+@mutant(LEFT, run=workflows)
+def checkpoint_outlives_its_run(patch: pytest.MonkeyPatch) -> None:
+    """The checkpoint of a cancelled step stays in the store."""
+    plant(patch, ActorRuns, "_close", "keeps_checkpoints=False", "keeps_checkpoints=True")
+
+
+@mutant(OUTPUT, run=workflows)
+def output_of_a_lost_process_stays(patch: pytest.MonkeyPatch) -> None:
+    """Followers are not told that a detached step starts over."""
+    plant(patch, ActorSteps, "apply", "if progress.has_output and", "if False and")
