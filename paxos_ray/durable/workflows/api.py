@@ -8,12 +8,14 @@ from functools import partial
 from types import FunctionType
 from typing import Any, Final, ParamSpec, TypeVar, overload
 
+from paxos_ray.durable.code.code_reader import remote_name
 from paxos_ray.durable.collections.base import DurableCollection
 from paxos_ray.durable.workflows.execution import current_execution
 from paxos_ray.durable.workflows.retry_on import RetryOn, checked_retry_on
 from paxos_ray.durable.workflows.step_identity import digest_of, target_of
 from paxos_ray.durable.workflows.step_orders import check_ray_options
 from paxos_ray.durable.workflows.steps import StepOptions
+from paxos_ray.durable.workflows.stored import Stored
 from paxos_ray.machines.classes.decorators import WORKFLOW_MARK
 from paxos_ray.machines.errors import InvalidClass, NoContext
 from paxos_ray.machines.values.checks import Duration, flag, integer, seconds, text
@@ -98,7 +100,8 @@ class StepCaller:
 
         It can be any function or coroutine function, the `remote` of a Ray task or actor method, or
         a method of a handle of an island. Raises `NoContext` outside a workflow's method,
-        `InvalidArgument`, and `OperationFailed` or `TooLarge` if the result cannot be stored."""
+        `InvalidArgument`, and `OperationFailed`, `TooLarge` or `StorageError` if the result cannot
+        be stored."""
         execution = current_execution.get()
         if execution is None:
             raise NoContext(
@@ -126,6 +129,8 @@ class StepCaller:
             target = target._replace(name=name)
         if not options.idempotency_keys:  # only its key makes the call of a handle safe to repeat
             target = target._replace(is_repeatable=False)
+        if Stored in map(type, (*args, *kwargs.values())) and not remote_name(function):
+            target = target._replace(blocks=True)  # its thread reads their values first
         return execution.step(identity, partial(function, *args, **kwargs), target, options)
 
     def options(
@@ -138,6 +143,7 @@ class StepCaller:
         key: str | None = None,
         idempotency_keys: bool | None = None,
         grace_s: Duration | None = None,
+        by_reference: bool | None = None,
         silence_s: Duration | None = None,
         detached: bool | None = None,
         ray_options: Mapping[str, Any] | None = None,
@@ -161,6 +167,7 @@ class StepCaller:
         - `idempotency_keys`: whether its calls of handles get keys by themselves, as by default.
         - `grace_s`: how long a cancelled attempt is waited for, by default 30 s. Then it is
           abandoned, and a Ray task or the process of a detached step is killed.
+        - `by_reference`: the method gets a `Stored` in place of the result, to pass to other steps.
         - `silence_s`: an attempt that neither saves a checkpoint nor emits anything for this time
           is cancelled, and fails with `TimedOut`.
         - `detached`: whether each attempt runs in a process of its own, which outlives hosts and
@@ -190,6 +197,8 @@ class StepCaller:
             changed["key"] = text("key", key)
         if idempotency_keys is not None:
             changed["idempotency_keys"] = flag("idempotency_keys", idempotency_keys)
+        if by_reference is not None:
+            changed["by_reference"] = flag("by_reference", by_reference)
         if detached is not None:
             changed["detached"] = flag("detached", detached)
         if ray_options is not None:
