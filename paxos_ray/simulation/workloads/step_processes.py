@@ -69,6 +69,7 @@ class StepActor(Process):
     def __init__(self, ray: SimulatedRay, job: StepJob) -> None:
         super().__init__(ray.island, f"process {len(ray.created)}")
         self.job = job
+        self.has_resources = False
         self.has_begun = False
         self.gone = _Signal()
         self._ray = ray
@@ -106,6 +107,7 @@ class StepActor(Process):
             await sleep(self, island.random.choice((50, 300)))
             if self._ray.has(self) and island.ask("attempt", tuple(name)) is None:
                 return  # they never come, so somebody has to kill it
+        self.has_resources = True
         answer = await ask(self, claim(GROUP, name, self.name, "node", 0), False)
         if is_claimed_by(self.name, AttemptView.parse(answer)):
             drive(self._call())
@@ -152,7 +154,8 @@ class SimulatedRay:
     @property
     def has_processes(self) -> bool:
         """Whether any is left, even one that it has forgotten."""
-        return bool(self.creations or self.named) or any(each.alive for each in self.created)
+        is_any_running = any(each.alive and each.has_resources for each in self.created)
+        return bool(self.creations or self.named) or is_any_running
 
     def has(self, actor: StepActor) -> bool:
         """Whether it takes a process for alive."""
