@@ -24,6 +24,7 @@ from benchmarks import detached_steps
 from benchmarks.actors import compare, failover_ms, plain_ms
 from benchmarks.bare_chain import Plain
 from benchmarks.counters import CITIZENS, local_ray
+from benchmarks.large_put import beside_files
 from benchmarks.peers.dbos import Dbos
 from benchmarks.report import Report
 from benchmarks.run_values import add_figures
@@ -123,6 +124,8 @@ def measure(console: Console, trials: int, waiting: int) -> Report:
             add_figures(report, trials, island)
         with part("runs that wait"):
             _waiting(report, trials, island, waiting)
+        with part("a large value"):
+            beside_files(report, trials, island, directory)
     return report
 
 

@@ -7,7 +7,7 @@ from typing import Any, Final, NamedTuple, Protocol
 
 from paxos_ray.durable.deployment_fields import Deployed
 from paxos_ray.machines.actors.answers import Summary
-from paxos_ray.machines.actors.step_rows import AttemptName, AttemptRecord
+from paxos_ray.machines.actors.step_rows import ASKED, AttemptName, AttemptRecord
 from paxos_ray.machines.operations import REGISTRY, Operation
 
 Ask = Callable[[Operation, bool], Awaitable[Any]]
@@ -30,6 +30,14 @@ class StepJob(NamedTuple):
     call: bytes
     run_call_id: str
     fields: dict[str, Any]
+
+
+class Unclaimed(NamedTuple):
+    """An attempt of the actors called `group` whose process has not begun."""
+
+    group: str
+    name: AttemptName
+    record: AttemptRecord
 
 
 class StepProcess(Protocol):
@@ -71,8 +79,8 @@ class ProcessSweeper:
         """Whether there may be processes, given the summaries of all groups."""
         return self._due_ms <= now_ms or any("detached" in group for group in groups.values())
 
-    async def sweep(self, groups: Mapping[str, Summary], now_ms: int) -> None:
-        """Look at all processes once."""
+    async def sweep(self, groups: Mapping[str, Summary], now_ms: int) -> list[Unclaimed]:
+        """Look at all processes once. Returns the attempts that have not begun."""
         # A record is older than its process, so the processes must be listed first.
         unwanted = dict.fromkeys(await self._processes.names())
         if unwanted:
@@ -80,10 +88,14 @@ class ProcessSweeper:
         with_records = [name for name, group in groups.items() if "detached" in group]
         self._due_ms = 0 if unwanted or with_records else now_ms + IDLE_SWEEP_MS
         overdue = []
+        unclaimed = []
         for group in with_records:
-            for name, record in await self._ask((group, "actors.attempts", ([],)), True):
+            for name, fields in await self._ask((group, "actors.attempts", ([],)), True):
+                record = AttemptRecord._make(fields)
                 process = AttemptName._make(name).process
-                if 0 < AttemptRecord._make(record).stop_ms <= now_ms:
+                if record.state == ASKED:
+                    unclaimed.append(Unclaimed(group, AttemptName._make(name), record))
+                if 0 < record.stop_ms <= now_ms:
                     unwanted[process] = None  # it may be newer than the listing
                     overdue.append((group, "actors.forget_attempt", (name,)))
                 else:
@@ -92,3 +104,4 @@ class ProcessSweeper:
             await self._processes.named(process).kill()
         for operation in overdue:
             await self._ask(operation, False)
+        return unclaimed

@@ -22,6 +22,7 @@ import ray
 import paxos_ray
 from paxos_ray import context, step, workflow
 from paxos_ray.chaos import kill
+from paxos_ray.chaos.errors import FaultSkipped
 from paxos_ray.handles.large_map import referenced_values
 from paxos_ray.system import command_line
 from paxos_ray.transport.ray_calls import names
@@ -150,7 +151,7 @@ def main(island_name: str) -> int:
         trainings = Trainings(paxos_ray.attach(island_name), Path(folder))
         print("ready", flush=True)  # noqa: T201
         while not has_ended.wait(trainings.luck.uniform(2, 8)):
-            with suppress(paxos_ray.IslandError, paxos_ray.chaos.FaultSkipped):
+            with suppress(paxos_ray.IslandError, FaultSkipped):
                 trainings.fill_up()
                 trainings.disturb()
         wrong = trainings.wrong_runs()
