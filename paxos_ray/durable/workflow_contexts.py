@@ -61,6 +61,9 @@ MAX_KEYS: Final = 10_000
 
 MAX_CHECKPOINT_BYTES: Final = 1 << 20
 
+MAX_CHECKPOINT_CALLS: Final = 2 * MAX_KEYS
+"""The most different calls and starts that a checkpoint counts, over all attempts."""
+
 _KEY_TTL_MS: Final = 24 * DEFAULT_TTL_MS
 _CHECK_INTERVAL_S: Final = 0.05
 
@@ -264,14 +267,20 @@ class StepContext(_ContextOfRun):
     def last_checkpoint(self) -> Any:
         """A copy of the value of the step's last `checkpoint`, in this attempt or an earlier one;
         None if there is none. Raises `TurnCancelled` if the step is cancelled, and its checkpoint
-        may have been dropped."""
+        may have been dropped.
+
+        Reading it tells the idempotency keys where the step goes on. Its further calls count as
+        following that checkpoint, even if they equal calls before it. So make a call that each
+        attempt repeats before you read this, or only if it is None."""
         attempt = self._attempt
         if self._checkpoint is None:
             has_none = attempt.number == 1 or self._group.level() < Feature.LONG_STEPS
             self._checkpoint = b"" if has_none else self._read_checkpoint()
         if not self._checkpoint:
             return None
-        return self._group.code.load_value(*pickle.loads(self._checkpoint))
+        payload, generation, *calls = pickle.loads(self._checkpoint)
+        self._count_calls(calls[0] if calls else {})
+        return self._group.code.load_value(payload, generation)
 
     def checkpoint(self, value: Any) -> None:
         """Save how far the step is, for the `last_checkpoint` of its later attempts. The value
@@ -309,7 +318,20 @@ class StepContext(_ContextOfRun):
                 f"{MAX_CHECKPOINT_BYTES:,}. Save the data in a file or a large_map, and its "
                 "name as the checkpoint"
             )
-        return pickle.dumps((payload, code.generation), 5)
+        with self._lock:
+            calls = dict(self._ids)
+        if len(calls) > MAX_CHECKPOINT_CALLS:
+            raise TooLarge(
+                f"a checkpoint can follow {MAX_CHECKPOINT_CALLS:,} different calls that get "
+                "idempotency keys or start runs: use several steps"
+            )
+        return pickle.dumps((payload, code.generation, calls), 5)
+
+    def _count_calls(self, calls: dict[str, int]) -> None:
+        """Equal calls are told apart by their number, so those before a checkpoint must count."""
+        with self._lock:
+            for subject, count in calls.items():
+                self._ids[subject] = max(count, self._ids.get(subject, 0))
 
     def _read_checkpoint(self) -> bytes:
         attempt = self._attempt
