@@ -103,7 +103,8 @@ class IslandActors(IslandObjects):
           first 256 MiB, or were idle for this time, at first five minutes.
         - `drain_s`: how long after its start a turn is waited for when its host is replaced; at
           first ten minutes. A longer one runs again in the next host.
-        - `turn_timeout_s`: a turn that takes longer is cancelled; at first `math.inf`.
+        - `turn_timeout_s`: a turn that takes longer is cancelled; at first `math.inf`. For a
+          workflow, this time begins anew after each large value that it reads or stores.
         - `keep_runs_s`: how long a run of a workflow is kept after it has completed or was
           cancelled; at first a day, and at least 10 s.
         - `timeout_s`, `progress`: as for `Actors.scale`.

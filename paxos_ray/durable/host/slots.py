@@ -6,6 +6,7 @@ from collections import deque
 from collections.abc import Callable, Collection, Container, Mapping, Sequence
 from dataclasses import dataclass, field
 from enum import Enum, auto
+from math import inf
 from typing import Any, Final, NamedTuple, Self
 
 from paxos_ray.durable.collections.table import ItemChanges
@@ -339,6 +340,7 @@ class Turn:
     is_outdated: bool = False  # newer code was deployed when its run was looked up
     counted: bool = False
     began: float = 0.0  # to be ready, and then to run
+    moved_at: float = -inf  # when it has last read or stored a large value; inf meanwhile
     instance: Any = None
     item_bytes: int = 0  # see `Actor`
     is_awaited: bool = False  # it is in the scheduler's queue for such turns

@@ -153,7 +153,7 @@ class Turns:
         self.isolation.tick(self.now)
         limit_s = self._settings.turn_timeout_s
         late = takewhile(lambda turn: self.now - turn.began > limit_s, self.scheduler.running)
-        for turn in list(late):
+        for turn in [each for each in late if self.now - each.moved_at > limit_s]:
             why = f"was cancelled after {limit_s:g} s (turn_timeout_s), and was undone"
             self.abort(turn, failure(TurnCancelled(f"{turn.method} {why}")))
         for handover in self.handovers.values():

@@ -6,10 +6,12 @@ import asyncio
 import pickle
 import secrets
 import threading
+import time
 import weakref
-from collections.abc import Coroutine, Iterator
+from collections.abc import Callable, Coroutine, Iterator
 from contextlib import contextmanager, suppress
 from functools import cache, partial
+from math import inf
 from queue import SimpleQueue
 from typing import Any, Final
 
@@ -39,6 +41,7 @@ from paxos_ray.machines.actors.run_rows import (
     RUNNING,
     WAITING,
 )
+from paxos_ray.machines.actors.run_values import PLACEHOLDER
 from paxos_ray.machines.classes.results import failure_of, raised
 from paxos_ray.machines.context import current_context
 from paxos_ray.machines.errors import NestedCall, TooLarge, format_error
@@ -52,28 +55,35 @@ _MAX_NOTE_LENGTH: Final = 8_192
 
 
 class _UserWorkflow:
-    """The `Workflow` of a method of this object."""
+    """The `Workflow` of a method of this object. `turn` is the activation that runs, if any."""
 
     def __init__(self, code: WorkflowClass, method: str, actor: Any) -> None:
         self._class = code
         self._method = method
         self._actor = actor
+        self.turn: Turn | None = None
 
     def call(self, start: Entry) -> Coroutine[Any, Any, Any]:
         if self._method not in self._class.workflows:
             raise Misfit(f"{self._class.name} has no workflow {self._method} any more")
-        args, kwargs = self._class.arguments(start.payload)
+        args, kwargs = self._read(self._class.arguments, start.payload)
         function = self._class.functions[self._method]
         coroutine: Coroutine[Any, Any, Any] = function(self._actor, *args, **kwargs)
         return coroutine
 
     def load(self, entry: Entry) -> Any:
         if entry.kind == journal.SIGNAL:
-            (value,), _ = self._class.arguments(entry.payload)
+            (value,), _ = self._read(self._class.arguments, entry.payload)
             return value
         if entry.kind == journal.ERROR:
             return self._class.load_error(entry.payload, entry.error)
-        return self._class.load_value(entry.payload, entry.version)
+        return self._read(self._class.load_value, entry.payload, entry.version)
+
+    def _read(self, load: Callable[..., Any], payload: bytes, *arguments: Any) -> Any:
+        if self.turn is None or large_values.content_of(payload) is None:
+            return load(payload, *arguments)
+        with _moving_value(self.turn):
+            return load(payload, *arguments)
 
 
 class LoadedRun:
@@ -85,8 +95,8 @@ class LoadedRun:
         self._runner = runner
         with self._reading(turn):
             runner.load(turn, self.instance)
-        workflow = _UserWorkflow(runner.code, turn.method, self.instance.object)
-        self.execution = Execution(workflow, start)
+        self._workflow = _UserWorkflow(runner.code, turn.method, self.instance.object)
+        self.execution = Execution(self._workflow, start)
         invocation = DetachedInvocation(
             turn.actor.key,
             id=self.execution.seed,
@@ -100,10 +110,12 @@ class LoadedRun:
     def active(self, turn: Turn) -> Iterator[None]:
         """Within this, the method can run."""
         token = current_context.set(self.context)
+        self._workflow.turn = turn
         try:
             with self._reading(turn):
                 yield
         finally:
+            self._workflow.turn = None
             current_context.reset(token)
 
     @contextmanager
@@ -138,7 +150,7 @@ class Activations:
     def run(self, turn: Turn) -> Outcome:
         """Run any turn."""
         if turn.kind is not TurnKind.ACTIVATION:
-            outcome = self._runner.run(turn)
+            outcome = self._start(turn) if turn.kind in STARTS else self._runner.run(turn)
             return self._started(turn, outcome) if turn.kind in STARTS else outcome
         turn.thread = threading.get_ident()
         try:
@@ -160,6 +172,12 @@ class Activations:
     def _instance_of(self, loaded: LoadedRun) -> object:
         return _RunInstance(loaded)
 
+    def _start(self, turn: Turn) -> Outcome:
+        if not turn.payload.startswith(PLACEHOLDER):
+            return self._runner.run(turn)
+        with _moving_value(turn):  # the runner checks the arguments
+            return self._runner.run(turn)
+
     def _started(self, turn: Turn, outcome: Outcome) -> Outcome:
         """The runner has only created or migrated the actor. The method begins with the stored
         state, as each replay will."""
@@ -170,9 +188,8 @@ class Activations:
             entry = Entry(journal.RETRY, options.get("from_step", ""))
         else:
             entry = self._start_entry(turn.payload)
-        if (
-            content := large_values.content_of(entry.payload)
-        ) is not None:  # a caller only lends it
+        content = large_values.content_of(entry.payload)
+        if content is not None:  # a caller only lends it
             keeping = Outgoing(self._name_of(turn).keeping(content), 0, len(entry.payload))
             outcome = outcome._replace(messages=[*outcome.messages, keeping])
         packed = entry._replace(time_ms=self._runner.now_ms()).pack()
@@ -188,7 +205,8 @@ class Activations:
             return pickled
         client = self._runner.island._client  # noqa: SLF001 - of this package
         subject = f"the {'arguments' if is_call else 'result'} of {turn.method}"
-        content = large_values.keep(client, self._name_of(turn), pickled, subject)
+        with _moving_value(turn):
+            content = large_values.keep(client, self._name_of(turn), pickled, subject)
         return large_values.placeholder(content, is_call)
 
     def _start_entry(self, arguments: bytes) -> Entry:
@@ -324,6 +342,17 @@ class Activations:
         reply = raised(for_user(error, loaded.instance.object))
         text = failure_of(reply)
         return Outcome(NO_RESULT, text, run=RunUpdate(FAILED, text, encode_raised(reply)))
+
+
+@contextmanager
+def _moving_value(turn: Turn) -> Iterator[None]:
+    """A large value takes as long as the network and the voters need, which is not the method's
+    fault. A limit for that time could pause a run at each replay."""
+    turn.moved_at = inf
+    try:
+        yield
+    finally:
+        turn.moved_at = time.monotonic()
 
 
 def _continuation(main: asyncio.Task[Any]) -> ContinueAsNew | None:

@@ -1,0 +1,46 @@
+"""What the large values of runs mean for the limits of their host."""
+
+# ruff: noqa: F811 - fixtures
+
+import pytest
+
+from paxos_ray.durable import large_values
+from tests.durable import outside
+from tests.durable.test_large_values import LARGE, SIZE
+from tests.durable.test_workflows import deploy, pytestmark, reaches, start  # noqa: F401
+
+LIMIT_S = 600
+
+
+def age_turns(island):
+    """Let the running turns be older than their limit."""
+    for service in list(island._hosts._services.values()):
+        with service._lock:
+            turns = service.host.turns
+            for turn in turns.scheduler.running:
+                turn.began -= 2 * LIMIT_S
+                turn.moved_at -= 2 * LIMIT_S
+            turns.tick()
+
+
+@pytest.mark.parametrize("move", ["fetch", "send"])
+def test_moving_a_value_does_not_count_towards_the_limit_of_turns(island, start, monkeypatch, move):
+    def slowly(*args, work=getattr(large_values, move)):  # noqa: B008
+        age_turns(island)
+        return work(*args)
+
+    monkeypatch.setattr(large_values, move, slowly)
+    body = f"return [x, await step(bytes, {SIZE}), await context().receive('go')]"
+    run = start(body, LARGE, turn_timeout_s=LIMIT_S)
+    reaches(run, "waiting")
+    island.kill_hosts()
+    run.signal("go", LARGE)
+    reaches(run, "completed")
+
+
+def test_a_method_that_hangs_after_a_large_value_is_still_cancelled(island, start):
+    body = "from tests.durable import outside; outside.hold('method')"
+    run = start(body, LARGE, turn_timeout_s=LIMIT_S)
+    outside.wait("method")
+    age_turns(island)
+    assert "turn_timeout_s" in reaches(run, "paused").error
