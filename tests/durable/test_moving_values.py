@@ -8,6 +8,7 @@ from paxos_ray.durable import large_values
 from tests.durable import outside
 from tests.durable.test_large_values import LARGE, SIZE
 from tests.durable.test_workflows import deploy, pytestmark, reaches, start  # noqa: F401
+from tests.support.soon import until
 
 LIMIT_S = 600
 
@@ -44,3 +45,16 @@ def test_a_method_that_hangs_after_a_large_value_is_still_cancelled(island, star
     outside.wait("method")
     age_turns(island)
     assert "turn_timeout_s" in reaches(run, "paused").error
+
+
+@pytest.mark.parametrize("source", ["x", f"await step(bytes, {SIZE})", "await receive('data')"])
+def test_waiting_runs_with_large_values_leave_a_full_cache(island, deploy, source):
+    body = f"receive = context().receive; kept = {source}; await receive('go')"
+    orders = deploy(body, cache_bytes=SIZE)
+    for key in range(5):
+        run = orders[key].place.start(LARGE if source == "x" else None)
+        if "data" in source:
+            run.signal("data", LARGE)
+        until(lambda run=run: "'go'" in (run.status().waits_for or ""))
+    (service,) = island._hosts._services.values()
+    until(lambda: len(service.host.turns.cache._actors) < 5)

@@ -49,19 +49,21 @@ from paxos_ray.machines.level import Feature
 from paxos_ray.wire.errors import UpgradeNeeded
 
 RUN_BYTES: Final = 12_000
-"""The memory of a run that waits. Its journal counts, too: the method may have kept all results."""
+"""The memory of a run that waits, without its journal and its large values."""
 
 _MAX_NOTE_LENGTH: Final = 8_192
 
 
 class _UserWorkflow:
-    """The `Workflow` of a method of this object. `turn` is the activation that runs, if any."""
+    """The `Workflow` of a method of this object. `turn` is the activation that runs, if any. It
+    has given the method large values of `value_bytes`."""
 
     def __init__(self, code: WorkflowClass, method: str, actor: Any) -> None:
         self._class = code
         self._method = method
         self._actor = actor
         self.turn: Turn | None = None
+        self.value_bytes = 0
 
     def call(self, start: Entry) -> Coroutine[Any, Any, Any]:
         if self._method not in self._class.workflows:
@@ -80,8 +82,10 @@ class _UserWorkflow:
         return self._read(self._class.load_value, entry.payload, entry.version)
 
     def _read(self, load: Callable[..., Any], payload: bytes, *arguments: Any) -> Any:
-        if self.turn is None or large_values.content_of(payload) is None:
+        content = large_values.content_of(payload)
+        if content is None or self.turn is None:
             return load(payload, *arguments)
+        self.value_bytes += content.size
         with _moving_value(self.turn):
             return load(payload, *arguments)
 
@@ -105,6 +109,11 @@ class LoadedRun:
             instance=self.instance,
         )
         self.context = RunContext(runner, invocation, turn.run_id, self.execution)
+
+    @property
+    def memory_bytes(self) -> int:
+        """About its memory, if the method has kept all that it has got."""
+        return RUN_BYTES + self.size + self._workflow.value_bytes
 
     @contextmanager
     def active(self, turn: Turn) -> Iterator[None]:
@@ -234,7 +243,7 @@ class Activations:
             effects = loaded.execution.activate(mail, turn.run.events, self._runner.now_ms())
             message_bytes = sum(each.size for each in effects.messages)
             loaded.size += effects.size - effects.order_bytes - message_bytes
-            turn.item_bytes = min(RUN_BYTES + loaded.size, self._most_bytes)
+            turn.item_bytes = min(loaded.memory_bytes, self._most_bytes)
             try:
                 self._check(turn, loaded, effects)
                 outcome = self._outcome(turn, loaded)
