@@ -27,6 +27,9 @@ from paxos_ray.wire.errors import InvalidArgument
 MAX_LOST_PROCESSES: Final = 5
 """A step fails when this many of its processes in a row have died without a new checkpoint."""
 
+MAX_WAITS_PER_READ: Final = 30
+"""See `AttemptWatch._wait`."""
+
 _NEVER_FOUND: Final = "Ray does not have its process any more"
 
 
@@ -63,6 +66,8 @@ class AttemptWatch:
         self._job = job
         self._observe = observe
         self._has_started = False
+        self._waits = 0
+        self._end = ""  # how its process has ended. Only the first answer has the reason
 
     async def outcome(self) -> Entry | None:
         """That of the attempt, once its process is gone. None if this host has left it."""
@@ -115,10 +120,24 @@ class AttemptWatch:
             if record.stop_ms and self._attempt.is_abandoned:
                 await self._process.kill()
             # The record was read first. So if it has a claim, that was of the missing process.
-            if how := await self._process.wait():
-                why = how.encode(errors="replace")
+            if how := await self._wait(record):
+                self._end = self._end or how
+                why = self._end.encode(errors="replace")
                 await self._change("give_up_attempt", self._name, record.state, why)
         return None
+
+    async def _wait(self, record: AttemptRecord) -> str:
+        """As `StepProcess.wait`. Thousands of attempts may wait for one GPU, so this lasts up to a
+        tenth of the time for which the attempt has been waiting."""
+        attempt = self._attempt
+        waits = min(1 + self._waits // 10, MAX_WAITS_PER_READ) if record.state == ASKED else 1
+        how = ""
+        for _ in range(waits):
+            self._waits += 1
+            how = await self._process.wait()
+            if how or attempt.is_over or attempt.is_left:
+                break
+        return how
 
     async def _start(self) -> None:
         self._has_started = True
