@@ -10,6 +10,7 @@ from paxos_ray.durable.protocol import BATCH_BYTES
 from paxos_ray.durable.runtime.attempt_watch import name_of, pack_outcome
 from paxos_ray.durable.workflows.journal import CHECKPOINT, OUTPUT, Entry, OutputRow
 from paxos_ray.durable.workflows.steps import Attempt
+from paxos_ray.machines.actors.items import ITEM_BYTES
 from paxos_ray.machines.actors.step_rows import CLAIMED, AttemptName, AttemptView
 from paxos_ray.machines.operations import Operation
 from paxos_ray.machines.values.paged_snapshot import Fields
@@ -58,6 +59,7 @@ class AttemptReports:
             size += len(entry.payload)
             if entry.kind == OUTPUT:
                 output.append(OutputRow(self._attempt.step.key, entry.payload).pack())
+                self._attempt.output_bytes += ITEM_BYTES + len(output[-1])
             elif entry.kind == CHECKPOINT:
                 checkpoint = entry.payload
             else:

@@ -36,7 +36,7 @@ _NEVER_FOUND: Final = "Ray does not have its process any more"
 def pack_outcome(attempt: Attempt, entry: Entry) -> bytes:
     """For the process: all that the host needs to know of a finished attempt."""
     outcome = tuple(entry), list(attempt.keys), attempt.step.is_new, attempt.has_noticed
-    return pickle.dumps(outcome, 5)
+    return pickle.dumps((*outcome, attempt.output_bytes), 5)
 
 
 def name_of(attempt: Attempt) -> AttemptName:
@@ -88,7 +88,9 @@ class AttemptWatch:
         if view.record.state != FINISHED:
             attempt.has_noticed = True
             return self._lost(view.record.outcome.decode(), view.losses)
-        fields, keys, is_new, attempt.has_noticed = pickle.loads(view.record.outcome)
+        fields, keys, is_new, attempt.has_noticed, *rest = pickle.loads(view.record.outcome)
+        if rest and not attempt.is_adopted:  # a replay has counted what was there
+            attempt.output_bytes = rest[0]
         attempt.keys += keys
         attempt.step.is_new &= is_new
         return Entry(*fields[: len(Entry._fields)])

@@ -341,6 +341,7 @@ class Execution:
         entry = decided(step, entry)
         if entry.kind not in journal.PROGRESS:
             self._effects.recorded.append(attempt)
+            self._effects.size += attempt.output_bytes
         if entry.kind == journal.CHECKPOINT:
             self._effects.order(StepOrder(SAVE, step.tag, attempt.number, entry.payload))
             self._effects.saved.append(attempt)

@@ -151,6 +151,7 @@ class Attempt:
     reports: int = -1  # rises each time; for a detached one, see `AttemptRecord.reports`
     observed: float = inf  # for a detached one: when its host has last read that it runs
     on_saved: Callable[[], None] | None = None  # while it waits for its checkpoint's commit
+    output_bytes: int = 0  # for a detached one: what it has emitted past its host
     is_detached: bool = False
     is_adopted: bool = False  # it is detached, and was begun before the replay
     is_gone: bool = False  # it is detached, and its process has ended
