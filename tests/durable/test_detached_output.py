@@ -1,4 +1,4 @@
-"""The output of detached steps counts towards the limit of their run."""
+"""The output of detached steps, which bypasses their host."""
 
 # ruff: noqa: F811 - fixtures
 
@@ -6,7 +6,8 @@ import pytest
 
 import paxos_ray
 from paxos_ray.durable.runtime import activations
-from tests.durable.test_workflows import deploy, pytestmark, start  # noqa: F401
+from tests.durable import outside
+from tests.durable.test_workflows import deploy, pytestmark, reaches, start  # noqa: F401
 from tests.support.soon import SOON_S
 
 
@@ -20,3 +21,20 @@ def test_a_run_fails_when_its_detached_steps_have_emitted_too_much(start, monkey
     with pytest.raises(paxos_ray.TooLarge):
         run.result(SOON_S)
     assert run.status().outputs == 2
+
+
+@pytest.mark.parametrize("is_detached", [False, True])
+def test_output_is_reset_when_a_retry_goes_back_to_its_step(start, is_detached):
+    outside.faults.add("end")
+    run = start(f"""
+        def talk():
+            context().emit("word")
+            context().checkpoint(1)
+        await step.options(detached={is_detached})(talk)
+        await step(note, "end")
+    """)
+    reaches(run, "failed")
+    outside.faults.clear()
+    run.retry(from_step="talk")
+    output = [(each.value, each.is_reset) for each in run.follow()]
+    assert output == [("word", False), (None, True), ("word", False)]

@@ -145,6 +145,8 @@ class History:
             if self.late.pop(repeated, None) is not None:
                 self.redone[repeated] += 1
                 self.with_checkpoint.discard(repeated)
+                if repeated in self.ever_detached:  # the store has forgotten whether it had any
+                    self.with_output.add(repeated)
 
 
 def _ends(entry: Entry, key: str) -> bool:
