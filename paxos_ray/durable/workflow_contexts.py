@@ -41,6 +41,7 @@ from paxos_ray.machines.actors.step_rows import AttemptView
 from paxos_ray.machines.classes.call_digest import call_digest
 from paxos_ray.machines.errors import (
     CircularCall,
+    DoNotRetry,
     InvalidArguments,
     NoContext,
     TooLarge,
@@ -267,7 +268,7 @@ class StepContext(_ContextOfRun):
     def last_checkpoint(self) -> Any:
         """A copy of the value of the step's last `checkpoint`, in this attempt or an earlier one;
         None if there is none. Raises `TurnCancelled` if the step is cancelled, and its checkpoint
-        may have been dropped.
+        may have been dropped; `DoNotRetry` if the present code cannot load it.
 
         Reading it tells the idempotency keys where the step goes on. Its further calls count as
         following that checkpoint, even if they equal calls before it. So make a call that each
@@ -280,7 +281,13 @@ class StepContext(_ContextOfRun):
             return None
         payload, generation, *calls = pickle.loads(self._checkpoint)
         self._count_calls(calls[0] if calls else {})
-        return self._group.code.load_value(payload, generation)
+        try:
+            return self._group.code.load_value(payload, generation)
+        except Exception as error:
+            raise DoNotRetry(
+                f"the checkpoint of the step {attempt.method} cannot be loaded: "
+                f"{format_error(error)}. Deploy code that has its classes, and retry the run"
+            ) from error
 
     def checkpoint(self, value: Any) -> None:
         """Save how far the step is, for the `last_checkpoint` of its later attempts. The value

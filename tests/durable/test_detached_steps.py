@@ -2,13 +2,16 @@
 
 import asyncio
 import pickle
+import sys
 import threading
+from unittest import mock
 
 import pytest
 
 import paxos_ray
 from paxos_ray import context, step, testing, workflow
 from paxos_ray.durable.runtime.attempt_watch import MAX_LOST_PROCESSES
+from paxos_ray.durable.states.actor_class import ActorClass
 from paxos_ray.machines.actors.keys import encode_key
 from paxos_ray.machines.actors.store import ActorStore
 from tests.support.soon import until
@@ -370,3 +373,18 @@ def test_a_cancelled_attempt_is_not_told_that_it_has_no_checkpoint(local, jobs, 
     local.map("gates").put("open", True)
     until(lambda: local.map("seen").count())
     assert local.map("seen").get("value") == "cancelled"
+
+
+def test_a_step_that_exits_is_told_to_return(jobs):
+    with pytest.raises(paxos_ray.OperationFailed, match=r"SystemExit: 0\. A step must return"):
+        start(jobs, sys.exit, 0).result(10)
+
+
+def test_a_checkpoint_that_cannot_be_loaded_is_named(jobs):
+    def resume():
+        context().checkpoint(1)
+        with mock.patch.object(ActorClass, "load_value", side_effect=LookupError("no class")):
+            return context().last_checkpoint
+
+    with pytest.raises(paxos_ray.DoNotRetry, match=r"checkpoint of .* resume .* no class"):
+        start(jobs, resume, attempts=5).result(10)

@@ -21,6 +21,9 @@ _EXIT_ADVICE: Final = (
     "A durable actor cannot exit, because it shares its host with others. To delete it, call "
     "paxos_ray.context().delete() and return"
 )
+STEP_EXIT_ADVICE: Final = (
+    "A step must return or raise. If it calls the main function of a script, catch SystemExit"
+)
 _GLOBALS_NOTE = (
     "A durable actor only has the global variables that existed when its class was deployed. Its "
     "own group is paxos_ray.context().actors, and its island paxos_ray.context().island."
@@ -36,7 +39,7 @@ def exit_actor() -> None:
     raise OperationFailed(f"ray.actor.exit_actor() was called. {_EXIT_ADVICE}")
 
 
-def explain_exit(error: BaseException) -> BaseException:
+def explain_exit(error: BaseException, advice: str) -> BaseException:
     """The same error, unless a method has tried to exit. A test island has Ray's own `exit_actor`,
     which raises a `TypeError` there."""
     callers = (
@@ -44,9 +47,9 @@ def explain_exit(error: BaseException) -> BaseException:
         for frame, _ in walk_tb(error.__traceback__)
     )
     if isinstance(error, SystemExit):
-        return OperationFailed(f"{format_error(error)}. {_EXIT_ADVICE}")
+        return OperationFailed(f"{format_error(error)}. {advice}")
     if type(error) is TypeError and ("ray.actor", "exit_actor") in callers:
-        return OperationFailed(f"ray.actor.exit_actor() was called. {_EXIT_ADVICE}")
+        return OperationFailed(f"ray.actor.exit_actor() was called. {advice}")
     return error
 
 
@@ -73,7 +76,7 @@ def encode_raised(reply: Reply) -> bytes:
     return encode_failure(Reply(reply.status, (*texts, packed)))
 
 
-def for_user(error: BaseException, actor: Any) -> BaseException:
+def for_user(error: BaseException, actor: Any, exit_advice: str = _EXIT_ADVICE) -> BaseException:
     """The error of a method, without the frames that lead to it."""
     trace = error.__traceback__
     while trace is not None:
@@ -85,7 +88,7 @@ def for_user(error: BaseException, actor: Any) -> BaseException:
         error.add_note(_GLOBALS_NOTE)
     if type(error) is AttributeError and actor is not None and error.obj is actor:
         error.add_note(_ATTRIBUTE_NOTE)
-    return explain_exit(error).with_traceback(trace)
+    return explain_exit(error, exit_advice).with_traceback(trace)
 
 
 def check_arguments(method: Callable[..., Any], args: Any, kwargs: Any) -> None:
