@@ -351,6 +351,8 @@ def _check_activation(loaded: LoadedRun, state: str, note: str) -> None:
     if actor.violation is not None:
         raise actor.violation
     error = main.exception() if main and main.done() and not main.cancelled() else None
+    if isinstance(error, ExceptionGroup):  # of a task group with one step
+        (error,) = error.exceptions
     if actor.fits and (state == PAUSED or (state == FAILED and not isinstance(error, STEP_ERRORS))):
         raise Violation(PATH, f"a run is {state}, though its code fits: {note}")
 
