@@ -17,6 +17,7 @@ from collections.abc import Callable, Iterator
 from contextlib import suppress
 from functools import cache
 from pathlib import Path
+from stat import S_ISSOCK
 from typing import NamedTuple
 
 if sys.platform == "win32":
@@ -77,6 +78,27 @@ def wait_readable(*files: int, timeout_s: float | None = None) -> bool:
     for file in files:
         poll.register(file, select.POLLIN)
     return bool(poll.poll(None if timeout_s is None else timeout_s * 1_000))
+
+
+def keep_sockets_from_forks() -> None:
+    """Forked children will not share the sockets that are open now. Otherwise the peers would not
+    notice the death of this process while such a child lives."""
+    sockets: dict[int, os.stat_result] = {}
+    with suppress(OSError):
+        for file in map(int, os.listdir(PROC / "self/fd" if LINUX else "/dev/fd")):
+            with suppress(OSError):  # it has been closed since
+                if file > 2 and S_ISSOCK((status := os.fstat(file)).st_mode):
+                    sockets[file] = status
+
+    def replace_sockets() -> None:
+        """Their numbers stay in use, since their owners may still close them."""
+        with open(os.devnull, "rb+") as null:
+            for file, status in sockets.items():
+                with suppress(OSError):
+                    if os.path.samestat(os.fstat(file), status):
+                        os.dup2(null.fileno(), file, inheritable=False)
+
+    os.register_at_fork(after_in_child=replace_sockets)
 
 
 def close_other_files(*keep: int) -> None:

@@ -50,7 +50,8 @@ class StepProcess(Protocol):
         """Whether it runs, or waits for resources."""
 
     async def wait(self) -> str:
-        """Wait a moment, or until it is gone. Returns how it has ended; empty if it has not."""
+        """Wait a moment, or until it is gone. Returns how it has ended; empty if it has not.
+        Raises `InvalidArgument` if Ray could not start it with its options."""
 
     async def kill(self) -> None:
         """End it, and wait until it is gone."""

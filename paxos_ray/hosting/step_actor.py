@@ -11,10 +11,16 @@ from contextlib import suppress
 from typing import TYPE_CHECKING, Any, Final
 
 import ray
-from ray.exceptions import ActorDiedError, ActorUnavailableError, RayError
+from ray.exceptions import (
+    ActorUnavailableError,
+    ActorUnschedulableError,
+    RayError,
+    RuntimeEnvSetupError,
+)
 
 from paxos_ray.client.event_loop import in_thread
 from paxos_ray.retry import Deadline
+from paxos_ray.system import keep_sockets_from_forks
 from paxos_ray.transport import ray_shutdown
 from paxos_ray.transport.killed_actors import await_exit
 from paxos_ray.transport.ray_calls import call_ray, find_named, names
@@ -57,6 +63,7 @@ class DetachedStep:
         from paxos_ray.durable.runtime.detached import AttemptProcess
         from paxos_ray.transport.registry import connect
 
+        keep_sockets_from_forks()  # such as the workers of a data loader
         island, credentials, job = self._arguments
         process = AttemptProcess(connect(island, credentials), job, self._end, POLL_S)
         process.run(str(ray.util.get_node_ip_address()), os.getpid())
@@ -163,13 +170,16 @@ class _RayProcess:
 
 
 async def _reason_of_end(call: Any) -> str:
-    """Why the process of a call of `wait` is gone; empty if it may live."""
+    """Why the process of a call of `wait` is gone; empty if it may live. Raises
+    `InvalidArgument` if it could not be started."""
     try:
         await call
-    except ActorDiedError as error:
-        return str(error)[:_MAX_REASON_LENGTH]
+    except (ActorUnschedulableError, RuntimeEnvSetupError) as error:
+        _, _, traceback_end = str(error).strip().rpartition("\n    ")
+        cause = " ".join(traceback_end.split())[-_MAX_REASON_LENGTH:]
+        raise InvalidArgument(f"Ray cannot start a step with these ray_options: {cause}") from None
     except ActorUnavailableError:
         await asyncio.sleep(POLL_S)
-    except RayError as error:  # it could not be scheduled, or its environment not be built
+    except RayError as error:
         return str(error)[:_MAX_REASON_LENGTH]
     return ""

@@ -37,7 +37,20 @@ def job_class(label="first") -> type:
             time.sleep(0.01)
         return label, first, threading.current_thread() is threading.main_thread()
 
+    def train_with_loader(folder):
+        """Its first attempt has a forked child, as a data loader would."""
+        if context().last_checkpoint is None and os.fork() == 0:
+            (folder / "child").write_text(str(os.getpid()))
+            while not (folder / "end").exists():
+                time.sleep(0.01)
+            os._exit(0)
+        return train(folder)
+
     class Job:
+        @workflow
+        async def fit_with_loader(self, folder):
+            return await step.options(detached=True)(train_with_loader, folder)
+
         @workflow
         async def fit(self, folder, **options):
             return await step.options(detached=True, key="train", **options)(train, folder)
@@ -89,12 +102,15 @@ def test_a_step_begins_once_although_its_host_dies_and_is_replaced(island, tmp_p
     assert [attempt.state for attempt in run.steps()[0].attempts] == ["completed"]
 
 
-def test_a_killed_process_is_replaced(jobs, tmp_path: Path) -> None:
-    run = jobs["killed"].fit.start(tmp_path)
-    (pid,) = until(lambda: starts(tmp_path))
-    os.kill(pid, signal.SIGKILL)
-    (tmp_path / "go").touch()
-    assert run.result(SOON_S) == ("first", "saved", True)
+def test_a_killed_process_is_replaced_even_if_it_has_forked(jobs, tmp_path: Path) -> None:
+    run = jobs["killed"].fit_with_loader.start(tmp_path)
+    try:
+        (pid,) = until(lambda: (tmp_path / "child").exists() and starts(tmp_path))
+        os.kill(pid, signal.SIGKILL)
+        (tmp_path / "go").touch()
+        assert run.result(SOON_S) == ("first", "saved", True)
+    finally:
+        (tmp_path / "end").touch()
     assert [attempt.state for attempt in run.steps()[0].attempts] == ["lost", "completed"]
 
 
@@ -135,6 +151,12 @@ def test_options_that_ray_rejects_fail_the_step(jobs, tmp_path: Path, options) -
     with pytest.raises(paxos_ray.InvalidArgument, match="Ray rejects"):
         jobs["options"].fit.start(tmp_path, ray_options=options).result(SOON_S)
     assert not processes()
+
+
+def test_an_environment_that_cannot_be_built_is_named(jobs, tmp_path: Path) -> None:
+    options = {"runtime_env": {"working_dir": f"file://{tmp_path}/missing.zip"}}
+    with pytest.raises(paxos_ray.InvalidArgument, match=r"ray_options.*missing\.zip"):
+        jobs["environment"].fit.start(tmp_path, ray_options=options).result(SOON_S)
 
 
 def test_a_restored_copy_has_its_own_process_and_a_shutdown_ends_it(

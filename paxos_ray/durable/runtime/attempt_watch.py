@@ -75,7 +75,8 @@ class AttemptWatch:
         try:
             view = await self._follow()
         except (InvalidArgument, InvalidArguments) as error:  # there is no process
-            return error_entry(attempt.step, error, is_final=True)
+            # An environment may fail to build only once, such as for lack of a network.
+            return error_entry(attempt.step, error, is_final=isinstance(error, InvalidArguments))
         if attempt.is_left:
             return None
         await self._process.kill()

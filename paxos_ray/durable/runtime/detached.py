@@ -3,7 +3,6 @@
 from __future__ import annotations
 
 import asyncio
-import logging
 import secrets
 import threading
 from collections.abc import Callable
@@ -29,8 +28,6 @@ from paxos_ray.machines.errors import InvalidArguments, NoContext, format_error
 from paxos_ray.machines.standard.backlog import OVER_QUOTA
 from paxos_ray.retry import spawn
 from paxos_ray.wire.errors import PaxosError
-
-log = logging.getLogger("paxos_ray")
 
 _STEP_FIELDS: Final = "is_new", "failures", "restarts", "redone", "seed", "holds"
 _RETRY_DELAY_S: Final = 1.0
@@ -76,9 +73,12 @@ class DetachedSteps:
                     return
                 entry = await watch.outcome()
             except Exception as error:  # noqa: BLE001 - Ray is away, or the actors were retired
-                log.debug("cannot follow the step %s: %s", attempt.method, error)
                 if attempt.actor.slot.forgotten:
                     return
+                if not isinstance(error, PaxosError):
+                    self._runner.warn(
+                        f"a host cannot follow a detached step: {format_error(error)}"
+                    )
                 await asyncio.sleep(_RETRY_DELAY_S)
                 continue
             if entry is not None:

@@ -174,10 +174,11 @@ class StepCaller:
           deployments. The function and its arguments are pickled, and it gets no context variables
           of the method. The wait for resources counts towards no time limit. If the process dies,
           the step runs again without using up an attempt. After five deaths in a row without a new
-          checkpoint, it raises `HostCrashed`.
+          checkpoint, it raises `HostCrashed`. A circle of calls through such a step is not found,
+          and waits for ever.
         - `ray_options`: the options of that process, as for a Ray actor: `{"num_gpus": 1}`. By
           default it reserves as much as a host, which on one machine is nothing. If Ray rejects
-          them, the step raises `InvalidArgument`.
+          them, or cannot build their `runtime_env`, the attempt fails with `InvalidArgument`.
         """
         times = {
             "timeout_s": timeout_s,
