@@ -10,7 +10,14 @@ from typing import Any, Final, NamedTuple
 
 from paxos_ray.durable.workflows import journal
 from paxos_ray.durable.workflows.journal import Entry
-from paxos_ray.machines.actors.run_rows import CONTINUED, ENDED, FAILED, RunRow
+from paxos_ray.machines.actors.run_rows import (
+    CANCELLED,
+    CONTINUED,
+    ENDED,
+    FAILED,
+    RunRecord,
+    RunRow,
+)
 from paxos_ray.machines.actors.step_rows import (
     ASK,
     LOST,
@@ -107,9 +114,15 @@ class StepLedger:
 
     def check_checkpoints(self) -> None:
         """Check that the store has the latest checkpoint of each step that can run again."""
-        for step in self._needed:
+        for step in list(self._needed):
             stored = Checkpoint.unpack(self._ask("last_checkpoint", *step))
-            if stored != self._latest[step]:
+            if stored == self._latest[step]:
+                continue
+            key, id, _ = step
+            # A retry that is cancelled before it begins ends its run without a row of a host.
+            if RunRecord._make(self._ask("run", key, id, False)).state == CANCELLED:
+                del self._needed[step]
+            else:
                 raise Violation(CHECKPOINTS, f"the store has {stored}, not {self._latest[step]}")
 
     def claim(self, name: AttemptName) -> None:
