@@ -92,6 +92,8 @@ class AttemptWatch:
         fields, keys, is_new, attempt.has_noticed, *rest = pickle.loads(view.record.outcome)
         if rest and not attempt.is_adopted:  # a replay has counted what was there
             attempt.output_bytes = rest[0]
+        if attempt.has_noticed and not attempt.is_over:  # it may have done only a part of its work
+            return self._lost("another host has stopped it", losses=0)
         attempt.keys += keys
         attempt.step.is_new &= is_new
         return Entry(*fields[: len(Entry._fields)])

@@ -229,7 +229,8 @@ class RunHistory:
                 HANDOVER, f"{key} of {self.job} begins again, though nothing has failed"
             )
         for other in self.running:  # nothing can wait for those of a host that was given up
-            is_known = other.actor.slot is attempt.actor.slot or not may_repeat
+            is_stopped_here = other.is_over and other.actor.slot is attempt.actor.slot
+            is_known = is_stopped_here or not may_repeat
             rule = self.awaited.get((other.step.key, other.number))
             if rule and is_known and not (other.is_abandoned or _is_passed_on(other)):
                 raise Violation(rule, f"{key} of {self.job} overtakes {other.step.key}")

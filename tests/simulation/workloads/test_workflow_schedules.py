@@ -61,3 +61,7 @@ def test_a_run_that_was_blamed_for_crashes_can_be_retried() -> None:
 @pytest.mark.parametrize("seed", [1172, 1268], ids=["ended by force", "retried before it began"])
 def test_a_signal_is_kept_when_its_run_changes_meanwhile(seed: int) -> None:
     assert run_schedule(seed, workload=Workload.WORKFLOWS).failure is None
+
+
+def test_a_host_that_has_lost_its_slot_takes_no_outcome_of_a_stopped_process() -> None:
+    tally_of(range(18_271, 18_272))
