@@ -394,7 +394,8 @@ def test_a_citizen_continues_while_it_computes_a_digest(
 
 
 def test_after_a_recovery_a_watch_learns_that_earlier_events_are_gone() -> None:
-    """A recovered citizen has the state, but not the events that led to it."""
+    """A recovered citizen has the state, but not the events that led to it. Even a watch at its
+    last entry ends, since its reader may have seen later entries by other calls."""
     replica, entries = Replica(), []
 
     def append(body: bytes) -> Position:
@@ -410,10 +411,10 @@ def test_after_a_recovery_a_watch_learns_that_earlier_events_are_gone() -> None:
     initial = InitialState([ray.put(seal(replica.snapshot()))], (), 1_000_000)
     identity = Identity("h", "rome+1-x", "rome+1-x", True)
     founder = CitizenEndpoints(identity, Settings(), TargetSize(2, 1), initial)
-    for after, verdict in ((positions[0], "gone"), (positions[-1], "held")):
+    for after in (positions[0], positions[-1]):
         requests = seal([tuple(EventRequest(after, "m", None, 10**6))])
         (found,) = [FoundEvents(*each) for each in unseal(founder.watch("w", requests, 0.0))]
-        assert found.verdict == verdict
+        assert found.verdict == "gone"
     extract = LogExtract(*unseal(founder.extract(positions[0], 10, 10**6)))
     assert extract.verdict == "gone", "a log stream learns the same"
 
