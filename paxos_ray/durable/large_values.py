@@ -69,7 +69,8 @@ def content_of(payload: bytes) -> Content | None:
     """The value that a payload stands for; None if it is no placeholder."""
     if not payload.startswith(PLACEHOLDER):
         return None
-    return readable(json.loads(payload.rpartition(b"\n")[2]))
+    _, _, reference = payload.rpartition(b"\n")
+    return readable(json.loads(reference))
 
 
 def readable(reference: Any) -> Content:

@@ -111,7 +111,7 @@ class StepQueue:
             if entry.kind not in PROGRESS:
                 self.stopped.end(attempt, entry)
             return
-        attempt.heard = self.now
+        attempt.last_progress = self.now
         attempt.reports += 1
         if entry.kind == RESULT and not attempt.is_detached:
             self.times.add(attempt.method, self.now - attempt.began)
@@ -124,7 +124,7 @@ class StepQueue:
 
     def note_saved(self, attempt: Attempt) -> None:
         """The checkpoint of an attempt is committed."""
-        attempt.heard = self.now
+        attempt.last_progress = self.now
         attempt.note_saved()
 
     def observe(self, attempt: Attempt, reports: int, age_s: float) -> None:
@@ -135,7 +135,7 @@ class StepQueue:
         if attempt.reports < 0:
             attempt.began = self.now - age_s
         if reports != attempt.reports or self.now - attempt.observed > OUTAGE_S:
-            attempt.heard = self.now
+            attempt.last_progress = self.now
         attempt.reports = reports
         attempt.observed = self.now
 
@@ -192,7 +192,7 @@ class StepQueue:
                 self.add([attempt])
 
     def _begin(self, attempt: Attempt) -> None:
-        attempt.began = attempt.heard = self.now
+        attempt.began = attempt.last_progress = self.now
         self.running[attempt] = None
         if attempt.is_detached:
             attempt.observed = self.now
@@ -262,6 +262,6 @@ def _exceeded_limit(attempt: Attempt, now: float) -> str:
     known_until = min(now, attempt.observed)
     if known_until - attempt.began > options.timeout_s:
         return f"{options.timeout_s:g} s"
-    if known_until - attempt.heard > options.silence_s and attempt.on_saved is None:
+    if known_until - attempt.last_progress > options.silence_s and attempt.on_saved is None:
         return f"{options.silence_s:g} s without a checkpoint or output"
     return ""

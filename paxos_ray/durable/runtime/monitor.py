@@ -134,7 +134,8 @@ def _long_steps(host: Host) -> Iterator[Attempt]:
         for step in slot.steps:
             age_s = host.turns.now - step.began
             limit_s = min(step.step.options.timeout_s, step.step.options.silence_s)
-            if step.heard > host.turns.now - activity.STALL_S or step.is_over or limit_s < inf:
+            silent_s = host.turns.now - step.last_progress
+            if silent_s < activity.STALL_S or step.is_over or limit_s < inf:
                 continue
             if times.is_unusual(step.method, age_s) and not _waits_for_actors(step):
                 yield step

@@ -147,7 +147,7 @@ class Attempt:
     actor: Any = None
     run_id: str = ""
     began: float = 0.0
-    heard: float = 0.0  # when it has last emitted something or saved a checkpoint
+    last_progress: float = 0.0  # when it has last emitted something or saved a checkpoint
     reports: int = -1  # rises each time; for a detached one, see `AttemptRecord.reports`
     observed: float = inf  # for a detached one: when its host has last read that it runs
     on_saved: Callable[[], None] | None = None  # while it waits for its checkpoint's commit

@@ -58,7 +58,8 @@ class Stored(Identified, Generic[T_co]):
     @property
     def digest(self) -> str:
         """That of the value's bytes, in hex."""
-        return self._key.rpartition("/")[2]
+        _, _, digest = self._key.rpartition("/")
+        return digest
 
     def get(self, *, timeout_s: Duration | None = None) -> T_co:
         """A new copy of the value. It blocks, so a coroutine needs `asyncio.to_thread`, and a

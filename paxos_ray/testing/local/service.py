@@ -99,7 +99,7 @@ class LocalService(HostService):
                 elif option == "timeout_s":
                     attempt.began = -inf
                 else:
-                    attempt.heard = -inf
+                    attempt.last_progress = -inf
             steps.tick(time.monotonic())
             self._wake()
 
