@@ -70,6 +70,7 @@ nav:
       - collections.md
       - workflows.md
       - ray-steps.md
+      - many-runs.md
       - objects.md
       - classes.md
       - determinism.md

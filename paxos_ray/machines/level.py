@@ -22,6 +22,7 @@ that needs the new level is refused at its caller, with `UpgradeNeeded`.
 | 13 | 0.9.0 | deleting a run returns the length of its journal; hosts can restart steps |
 | 14 | 0.10.0 | runs have journals of version 2; they keep late outcomes and unread signals, can continue as new, and can be retried from a step |
 | 15 | 0.11.0 | steps can be detached, and have checkpoints; runs have large values |
+| 16 | 0.12.0 | runs and steps can be limited; timers can follow a cron expression; runs know their parents |
 """  # noqa: E501 - a table
 
 from __future__ import annotations
@@ -31,7 +32,7 @@ from typing import Final, final
 FIRST: Final = 1
 """The level of an island that was never raised, and of a citizen that reports no level."""
 
-LEVEL: Final = 15
+LEVEL: Final = 16
 """The highest level that this release knows."""
 
 
@@ -158,6 +159,13 @@ class Feature:
     """The store keeps the checkpoints of steps, and the attempts of detached steps."""
     RUN_VALUES: Final = 15
     """Runs refer to large values."""
+
+    LIMITS: Final = 16
+    """The store limits the runs of a group, and the attempts at their steps."""
+    CRON: Final = 16
+    """The timers of durable actors can follow a cron expression."""
+    FAMILIES: Final = 16
+    """A run knows its parent and its children."""
 
 
 # Earlier releases have these names here.

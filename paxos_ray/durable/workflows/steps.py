@@ -57,6 +57,8 @@ class StepOptions(NamedTuple):
     silence_s: float = inf
     detached: bool = False
     ray_options: Mapping[str, Any] | None = None
+    limit: str | None = None
+    label: str | None = None
 
     def __reduce_ex__(self, protocol: SupportsIndex) -> tuple[Any, ...]:
         """Deployed classes contain it. Unless they use later options, they keep the fingerprints
