@@ -58,8 +58,10 @@ if TYPE_CHECKING:  # the names that `_WHERE` lists, for type checkers
     from paxos_ray.durable.inspection import StoredCollection as StoredCollection
     from paxos_ray.durable.inspection import StoredObject as StoredObject
     from paxos_ray.durable.inspection import WaitingMessage as WaitingMessage
+    from paxos_ray.durable.limits import Limit as Limit
     from paxos_ray.durable.status import ActorsStatus as ActorsStatus
     from paxos_ray.durable.status import HostStatus as HostStatus
+    from paxos_ray.durable.status import LimitStatus as LimitStatus
     from paxos_ray.durable.transient import transient as transient
     from paxos_ray.durable.typed_methods import typed_method as typed_method
     from paxos_ray.durable.workflow_contexts import RunContext as RunContext
@@ -233,7 +235,8 @@ _WHERE = {
     "durable.context": "ActorContext",
     "durable.handles": "ActorHandle",
     "durable.inspection": "ActorInspection ActorTimer StoredCollection StoredObject WaitingMessage",
-    "durable.status": "ActorsStatus HostStatus",
+    "durable.limits": "Limit",
+    "durable.status": "ActorsStatus HostStatus LimitStatus",
     "durable.transient": "transient",
     "durable.typed_methods": "typed_method",
     "durable.workflows.api": "StepCaller step workflow",

@@ -51,6 +51,7 @@ DURABLE = (
         "invocation",
         "deployment_fields",
         "transient",
+        "limits",
     ),
     *("activity", "status", "inspection", "stored_items"),
     # the caller's side of the protocol

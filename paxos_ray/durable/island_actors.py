@@ -15,6 +15,7 @@ from paxos_ray.wire.errors import InvalidArgument
 
 if TYPE_CHECKING:
     from paxos_ray.durable.actors import Actors
+    from paxos_ray.durable.limits import Limit
     from paxos_ray.handles.messages import Messages
 
 T = TypeVar("T")
@@ -48,6 +49,8 @@ class IslandActors(IslandObjects):
         drain_s: Duration | None = ...,
         turn_timeout_s: Duration | None = ...,
         keep_runs_s: Duration | None = ...,
+        max_runs: float | None = ...,
+        limits: Mapping[str, Limit | None] | None = ...,
         timeout_s: Duration | None = ...,
         progress: bool | None = ...,
     ) -> Actors[T]: ...
@@ -74,6 +77,8 @@ class IslandActors(IslandObjects):
         drain_s: Duration | None = None,
         turn_timeout_s: Duration | None = None,
         keep_runs_s: Duration | None = None,
+        max_runs: float | None = None,
+        limits: Mapping[str, Limit | None] | None = None,
         timeout_s: Duration | None = None,
         progress: bool | None = None,
     ) -> Actors[Any]:
@@ -107,7 +112,13 @@ class IslandActors(IslandObjects):
           workflow, this time begins anew after each large value that it reads or stores.
         - `keep_runs_s`: how long a run of a workflow is kept after it has completed or was
           cancelled; at first a day, and at least 10 s.
+        - `max_runs`: the most runs that have begun and not ended; at first `math.inf`.
+        - `limits`: a `Limit` for each name that steps use, at most 100. None removes a limit, and
+          those that are not named stay.
         - `timeout_s`, `progress`: as for `Actors.scale`.
+
+        `max_runs` and `limits` replace no host, and can also be changed without `cls`. Passing the
+        earlier values with `cls` again does not undo such a change.
 
         New values of `drain_s` and `turn_timeout_s` apply only to new hosts. `math.inf` removes
         either limit.
@@ -126,6 +137,8 @@ class IslandActors(IslandObjects):
         `InvalidArgument`, `InvalidArguments`, `TooLarge`, `WrongKind`, `UnknownObject`,
         `UpgradeNeeded`, `IslandHeld`, `TimedOut`."""
         from paxos_ray.durable.handles import about
+        from paxos_ray.durable.limits import GivenLimits
+        from paxos_ray.handles.messages import TIMEOUT_S
 
         name = text("the name of actors", name)
         limit_s = None if timeout_s is None else seconds("timeout_s", timeout_s)
@@ -143,6 +156,9 @@ class IslandActors(IslandObjects):
         }
         if not isinstance(args, list | tuple) or not isinstance(kwargs or {}, Mapping):
             raise InvalidArgument("args must be a tuple or a list, and kwargs a dict")
+        given = GivenLimits.checked(max_runs, limits)
+        if given is not None:
+            feature_level.require(self._client, Feature.LIMITS)
         if cls is not None:
             from paxos_ray.durable.code.migrations import Given
             from paxos_ray.durable.deploy.deploying import Wanted, deploy
@@ -150,7 +166,7 @@ class IslandActors(IslandObjects):
             downgrade = flag("downgrade", downgrade)
             migrations = Given.checked(migrate, flag("correction", correction), downgrade)
             adopt = flag("adopt_environment", adopt_environment)
-            wanted = Wanted(cls, args, kwargs or {}, migrations, downgrade, adopt, settings)
+            wanted = Wanted(cls, args, kwargs or {}, migrations, downgrade, adopt, settings, given)
             return deploy(self._client, name, wanted, limit_s, progress)
         has_settings = any(value is not None for value in settings.values())
         if args or kwargs or migrate or adopt_environment or has_settings:
@@ -162,6 +178,8 @@ class IslandActors(IslandObjects):
             raise UnknownObject(
                 f"there are no durable actors named {name!r}: pass their class to deploy them"
             ) from None
+        if given is not None:
+            self._client.write(given.operation(name, is_declared=False)).result(TIMEOUT_S)
         return self._actors(name)
 
     @property

@@ -16,6 +16,7 @@ from paxos_ray.machines.actors.answers import (
     start_error_in,
 )
 from paxos_ray.machines.actors.keys import SLOTS, ActorKey, decode_key
+from paxos_ray.machines.actors.limit_rows import LimitUse
 from paxos_ray.machines.actors.run_rows import PAUSED, RunRecord
 from paxos_ray.machines.actors.step_rows import AttemptName, AttemptRecord, name_in
 from paxos_ray.machines.standard.backlog import MAX_WAITING_BYTES, BacklogCounts
@@ -41,6 +42,18 @@ class HostStatus:
 
 
 @dataclass(frozen=True, slots=True)
+class LimitStatus:
+    """A `Limit`, or `max_runs` as `at_once`. So many attempts or runs count as `running`, and so
+    many are `waiting`. If it has a rate, so many attempts count as begun in the `last_minute`."""
+
+    at_once: int | None
+    per_minute: int | None
+    running: int
+    last_minute: int | None
+    waiting: int
+
+
+@dataclass(frozen=True, slots=True)
 class ActorsStatus:
     """The status of the actors called `name`, of the class `class_name`.
 
@@ -55,6 +68,7 @@ class ActorsStatus:
     - `alarms`: the mistakes that hosts have found in the class. Another deployment ends them.
     - `size_bytes`: about the memory of its states, items and messages in each citizen.
     - `runs`: the number of runs in each state that has any: see `RunStatus`.
+    - `limits`: the use of each limit by its name, which is `"max_runs"` for that on runs.
     """
 
     name: str
@@ -73,6 +87,7 @@ class ActorsStatus:
     alarms: tuple[str, ...] = ()
     size_bytes: int = 0
     runs: dict[str, int] = field(default_factory=dict, hash=False)
+    limits: dict[str, LimitStatus] = field(default_factory=dict, hash=False)
 
     @property
     def running_hosts(self) -> int:
@@ -108,7 +123,20 @@ def status_of(
         alarms=tuple(summary.get("alarms", ())),
         size_bytes=summary.get("size", 0),
         runs=summary.get("runs", {}),
+        limits=limits_in(summary),
     )
+
+
+def limits_in(summary: Summary) -> dict[str, LimitStatus]:
+    """See `ActorsStatus.limits`."""
+    of_runs = {"max_runs": summary["max_runs"]} if "max_runs" in summary else {}
+    found = {}
+    for name, fields in (of_runs | summary.get("limits", {})).items():
+        use = LimitUse._make(fields)
+        last_minute = use.last_minute if use.per_minute else None
+        bounds = use.at_once or None, use.per_minute or None
+        found[name] = LimitStatus(*bounds, use.running, last_minute, use.waiting)
+    return found
 
 
 def _host_status(host: HostSummary, summary: Summary, activity: Mapping[str, Fields]) -> HostStatus:

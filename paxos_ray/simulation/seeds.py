@@ -14,6 +14,7 @@ from paxos_ray.simulation.schedules.schedule import Schedule, Summary
 from paxos_ray.simulation.schedules.slow import SlowSchedule
 from paxos_ray.simulation.workloads.actor_schedule import ActorSchedule
 from paxos_ray.simulation.workloads.counter_schedule import CounterSchedule
+from paxos_ray.simulation.workloads.limit_schedule import LimitSchedule
 from paxos_ray.simulation.workloads.object_schedule import ObjectSchedule
 from paxos_ray.simulation.workloads.workflow_schedule import WorkflowSchedule
 from paxos_ray.simulation.world.base import MakeLegislator
@@ -37,6 +38,7 @@ class Workload(StrEnum):
     ACTORS = "actors"  # call durable actors, whose hosts fail; the island is one atomic log
     SLOW = "slow"  # write large entries, too, while links and processes are slow
     WORKFLOWS = "workflows"  # as `ACTORS`, and start, signal, cancel and retry runs
+    LIMITS = "limits"  # as `WORKFLOWS`, with more runs, which compete for limits
 
     @property
     def has_citizens(self) -> bool:
@@ -44,7 +46,11 @@ class Workload(StrEnum):
         return self not in _ON_ONE_LOG
 
 
-_ON_ONE_LOG = {Workload.ACTORS: ActorSchedule, Workload.WORKFLOWS: WorkflowSchedule}
+_ON_ONE_LOG = {
+    Workload.ACTORS: ActorSchedule,
+    Workload.WORKFLOWS: WorkflowSchedule,
+    Workload.LIMITS: LimitSchedule,
+}
 _SCHEDULES = {
     Workload.ENTRIES: Schedule,
     Workload.CUSTOMERS: CounterSchedule,

@@ -9,6 +9,7 @@ from tests.mutants import (
     disks,
     election,
     forgetting,
+    limits,
     long_steps,
     network,
     promises,
@@ -33,6 +34,7 @@ AREAS = {
     "Durable actors": actors,
     "Workflows": workflows,
     "Detached steps and checkpoints": long_steps,
+    "Limits": limits,
 }
 
 MUTANTS: dict[str, Mutant] = {

@@ -13,6 +13,7 @@ import typer
 from typer.core import TyperGroup
 from typing_extensions import override
 
+import paxos_ray
 from paxos_ray.cli import cluster, secret
 from paxos_ray.cli.commands import registration
 from paxos_ray.cli.commands.actor_lookup import (
@@ -61,7 +62,7 @@ from paxos_ray.cli.output.render import (
     say,
     to_json,
 )
-from paxos_ray.cli.output.status_table import activity_json, actors_json, actors_table
+from paxos_ray.cli.output.status_table import activity_json, actors_json, actors_table, limit_notes
 from paxos_ray.cli.signals import until_pipe_closes
 from paxos_ray.cli.ui.texts import key_text
 
@@ -97,7 +98,8 @@ def ls(
     if as_json:
         print_json({"island": name, "actors": [actors_json(group) for group in groups]})
     elif groups:
-        print_table(f"{name}: durable actors", actors_table(groups))
+        notes = [note for group in groups for note in limit_notes(group)]
+        print_table(f"{name}: durable actors", actors_table(groups), notes)
     else:
         say(f"Island {name!r} has no durable actors.")
 
@@ -377,8 +379,46 @@ def scale(
         print_table(f"{name}: durable actors", actors_table([status]))
 
 
+def limit(
+    name: IslandName,
+    group: Group,
+    limit_name: Annotated[
+        str, typer.Argument(metavar="LIMIT", help="The name of a limit on steps, or max_runs.")
+    ],
+    at_once: Annotated[int | None, number("The most attempts, or runs, at once.")] = None,
+    per_minute: Annotated[int | None, number("The most attempts that begin in a minute.")] = None,
+    address: Address = None,
+    timeout: Timeout = 30.0,
+    as_json: Json = False,
+) -> None:
+    """Change a limit, while runs go on. A bound that you do not name stays as it is."""
+    if at_once is None and per_minute is None:
+        raise typer.BadParameter("Pass --at-once or --per-minute.")
+    if limit_name == "max_runs" and per_minute is not None:
+        raise typer.BadParameter("max_runs has no rate.", param_hint="'--per-minute'")
+    with cluster.running(address):
+        actors = find_actors(name, group, timeout)
+        limits = within(timeout, actors.status).limits
+        if limit_name == "max_runs":
+            change = partial(secret.attach(name).actors, group, max_runs=at_once)
+        elif (old := limits.get(limit_name)) is not None:
+            new = paxos_ray.Limit(
+                at_once=at_once or old.at_once, per_minute=per_minute or old.per_minute
+            )
+            change = partial(secret.attach(name).actors, group, limits={limit_name: new})
+        else:
+            known = f", but {', '.join(map(repr, limits))}" if limits else ""
+            raise CommandError(f"{group!r} has no limit {limit_name!r}{known}", Exit.REFUSED)
+        within(timeout, change)
+        status = within(timeout, actors.status)
+    if as_json:
+        print_json({"island": name, **actors_json(status)})
+    else:
+        print_table(f"{name}: durable actors", actors_table([status]), limit_notes(status))
+
+
 registration.add(app, ls)
 registration.add(app, keys)
 registration.add(app, activity)
-for _command in (inspect, items, call, send, cancel, drop, delete, scale):
+for _command in (inspect, items, call, send, cancel, drop, delete, scale, limit):
     registration.add(app, _command, cls=TakesNumbers)

@@ -108,8 +108,8 @@ def swarm(
     if the failure only shows at a client or the coordinator. With --json, the JSON is on standard
     output, and everything else on standard error.
 
-    The workloads actors and workflows test the hosts and callers of durable actors, on an island
-    that is one atomic log. Their schedules are short, and are neither shrunk nor recorded.
+    The workloads actors, workflows and limits test the hosts and callers of durable actors, on an
+    island that is one atomic log. Their schedules are short, and are neither shrunk nor recorded.
     """
     try:
         chosen_seeds = parse_seeds(seeds)

@@ -17,6 +17,7 @@ from paxos_ray.cli.output.render import (
     print_table,
     table,
 )
+from paxos_ray.cli.ui.texts import limit_texts
 from paxos_ray.machines.values.reprs import byte_size
 
 if TYPE_CHECKING:
@@ -73,7 +74,8 @@ def actors_json(group: ActorsStatus) -> dict[str, Any]:
         {**fields_json(host), "activity": host.activity and activity_json(host.activity)}
         for host in group.hosts
     ]
-    return {**fields_json(group), "hosts": hosts}
+    limits = {name: fields_json(limit) for name, limit in group.limits.items()}
+    return {**fields_json(group), "hosts": hosts, "limits": limits}
 
 
 def activity_json(activity: HostActivity) -> dict[str, Any]:
@@ -106,6 +108,14 @@ def actors_table(groups: Iterable[ActorsStatus]) -> Table:
 def runs_text(group: ActorsStatus) -> str:
     """Such as `2 running, 1 failed`."""
     return ", ".join(f"{count:,} {state}" for state, count in group.runs.items())
+
+
+def limit_notes(group: ActorsStatus) -> Iterator[str]:
+    """A line for each limit of a group."""
+    for name, limit in group.limits.items():
+        running, last_minute = limit_texts(limit)
+        rate = f", in the last minute {last_minute}" if last_minute else ""
+        yield f"limit {name} of {group.name}: running {running}{rate}, waiting {limit.waiting:,}"
 
 
 def _hosts(group: ActorsStatus) -> str:
@@ -174,6 +184,7 @@ def notes(status: IslandStatus) -> Iterator[str]:
         if group.runs:
             steps = sum(host.activity.steps for host in group.hosts if host.activity)
             yield f"runs of {group.name}: {runs_text(group)}; steps under way {steps:,}"
+        yield from limit_notes(group)
     if status.waiting_messages or status.dead_messages:
         yield (
             f"messages to objects: waiting {status.waiting_messages:,}, "

@@ -53,6 +53,7 @@ def group_sheet(request: Request, dead_after: int, runs_before: int) -> Sheet:
     return request.sheet(
         facts,
         *([runs_table(request, status.runs, runs_before)] if status.runs else []),
+        *([_limits(status)] if status.limits else []),
         _hosts(status, activity),
         _turns(group, activity.values()),
         _methods(activity.values()),
@@ -181,6 +182,14 @@ def _waiting_messages(messages: Collection[WaitingMessage]) -> Table:
     ]
     columns = ["Call", "Failed attempts", "Last error", "Next attempt", "Id"]
     return first_rows("Waiting messages", columns, rows, "No message waits.")
+
+
+def _limits(status: ActorsStatus) -> Table:
+    rows: list[list[Cell]] = [
+        [texts.plain(name), *texts.limit_texts(limit), f"{limit.waiting:,}"]
+        for name, limit in status.limits.items()
+    ]
+    return Table("Limits", ["Limit", "Running", "In the last minute", "Waiting"], rows, "")
 
 
 def _hosts(status: ActorsStatus, answering: Collection[str]) -> Table:

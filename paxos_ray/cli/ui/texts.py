@@ -116,3 +116,9 @@ def _arguments(
     for index, (label, value) in enumerate(labelled):
         yield f", {label}" if index else label
         yield from _pieces(value, length, depth)
+
+
+def limit_texts(limit: paxos_ray.LimitStatus) -> tuple[str, str]:
+    """How many run, such as `3 of 20`; and likewise for the last minute, if it has a rate."""
+    running = f"{limit.running:,}" + (f" of {limit.at_once:,}" if limit.at_once else "")
+    return running, f"{limit.last_minute:,} of {limit.per_minute:,}" if limit.per_minute else ""

@@ -45,6 +45,7 @@ from paxos_ray.machines.values.paged_snapshot import Fields
 from paxos_ray.retry import Backoff, spawn
 from paxos_ray.transport import registry
 from paxos_ray.transport.hosts import HostPeer
+from paxos_ray.transport.killed_actors import await_exit
 from paxos_ray.transport.probes import process_answers
 from paxos_ray.transport.ray_calls import find_named
 from paxos_ray.transport.ray_internals import actor_record
@@ -95,6 +96,8 @@ class HostSupervisor:
         self._versions: dict[str, int] = {}  # of each group, when its starter was looked for
         self._changed = asyncio.Event()
         self._tasks: dict[str, asyncio.Task[None]] = {}  # by the id of their host
+        self._killing: dict[str, asyncio.Task[None]] = {}  # likewise
+        self._freeing: dict[str, asyncio.Task[None]] = {}
         self._homes: dict[str, tuple[str, str]] = {}  # the group and the node of each host
         self._joined: set[str] = set()
         self._groups: dict[str, ActorsStatus] = {}
@@ -147,6 +150,7 @@ class HostSupervisor:
                 continue
             self._note_groups(groups)
             self._follow(groups)
+            self._follow_departed(groups)
             if is_new_launch:
                 self._inherited, is_new_launch = set(self._joined), False
             if self._dismissing is None or self._dismissing.done():
@@ -209,10 +213,25 @@ class HostSupervisor:
         for id in [id for id in self._tasks if id not in wanted]:
             self._tasks.pop(id).cancel()
             self._homes.pop(id, None)
-            spawn(asyncio.to_thread(self._kill, id))
+            self._killing[id] = spawn(asyncio.to_thread(self._kill, id))
         for id, (name, host) in wanted.items():
             if id not in self._tasks or self._tasks[id].done():
                 self._tasks[id] = spawn(self._keep(name, id, host.version, bool(host.node)))
+
+    def _follow_departed(self, groups: dict[str, Summary]) -> None:
+        """Have one task for each host that has left its group, and still has permits."""
+        self._killing = {id: task for id, task in self._killing.items() if not task.done()}
+        self._freeing = {id: task for id, task in self._freeing.items() if not task.done()}
+        for name, group in groups.items():
+            for id in group.get("departed", ()):
+                if id not in self._freeing:
+                    self._freeing[id] = spawn(self._free_permits(name, id))
+
+    async def _free_permits(self, name: str, id: str) -> None:
+        """A host's steps run for as long as its process: rule "permits outlast slots"."""
+        with contextlib.suppress(Exception):  # the next poll tries again
+            await (self._killing.get(id) or asyncio.to_thread(self._kill, id))
+            await self._ask((name, "actors.free_permits", (id,)))
 
     def _follow_versions(self, groups: dict[str, Summary]) -> None:
         """Look for the starter of each new deployment, so that the alarms say which are lost."""
@@ -347,6 +366,7 @@ class HostSupervisor:
             actor = find_named(HOST + id, self._router.island)
             if actor is not None:
                 ray.kill(actor)
+                await_exit([actor])
 
     async def _ask(self, operation: Operation, is_query: bool = False, level: int = 0) -> Any:
         client = registry.connect(self._router.island, self._router.credentials)

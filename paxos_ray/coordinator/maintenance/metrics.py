@@ -10,6 +10,7 @@ import os
 import time
 from collections import defaultdict
 from collections.abc import Callable, Iterable, Iterator
+from dataclasses import asdict
 from math import ceil, inf
 from typing import NamedTuple, get_args
 
@@ -102,6 +103,11 @@ METRICS = {
     "actor_turn_seconds_total": Metric(("group", "method"), "time of the turns that have ended"),
     "runs": Metric(("group", "state"), "runs of workflows that the island keeps"),
     "steps_running": Metric(("group",), "steps of workflows that are under way"),
+    "limit_running": Metric(("group", "limit"), "attempts or runs that count towards a limit"),
+    "limit_at_once": Metric(("group", "limit"), "the most of these that the limit allows"),
+    "limit_last_minute": Metric(("group", "limit"), "attempts that count towards a limit's rate"),
+    "limit_per_minute": Metric(("group", "limit"), "the most of these that the limit allows"),
+    "limit_waiting": Metric(("group", "limit"), "steps or runs that wait for a limit"),
     "messages_waiting": Metric(("group",), "messages that are delayed, or wait for an attempt"),
     "messages_dead": Metric(("group",), "messages whose last attempt has failed"),
     "messages_fill_ratio": Metric(("group",), "share of their limit that the messages take"),
@@ -297,3 +303,7 @@ def _store_readings(name: str, backlog: BacklogCounts) -> Iterator[Reading]:
         yield "actor_timers", tags, group.timers
         for state in STATES:
             yield "runs", (name, state), group.runs.get(state, 0)
+        for limit, use in group.limits.items():
+            for figure, value in asdict(use).items():
+                if value is not None:
+                    yield f"limit_{figure}", (name, limit), value

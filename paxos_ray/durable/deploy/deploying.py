@@ -19,6 +19,7 @@ from paxos_ray.durable.deploy.class_warnings import warn_of_class
 from paxos_ray.durable.deploy.environment import portable_options, with_environment
 from paxos_ray.durable.deployment_fields import Code, Deployment
 from paxos_ray.durable.handles import about
+from paxos_ray.durable.limits import GivenLimits
 from paxos_ray.durable.values import MESSAGE_BYTES
 from paxos_ray.handles.messages import TIMEOUT_S
 from paxos_ray.machines.actors.answers import Summary, hosts_in
@@ -85,6 +86,7 @@ class Wanted(NamedTuple):
     downgrade: bool
     adopt_environment: bool
     settings: dict[str, Any]
+    limits: GivenLimits | None = None
 
 
 def deploy(
@@ -188,13 +190,22 @@ def _update(
     new = with_environment(client, name, current, new, wanted.adopt_environment, deadline)
     # A program that passes the same number again does not undo a `scale`.
     is_new_number = hosts is not None and hosts != declared_hosts
+    if group is not None:  # before the code that needs them
+        _declare_limits(client, name, wanted)
     if new is not None:
         arguments = (id, version, new, hosts if is_new_number else present_hosts)
         version = client.write((name, "actors.deploy", arguments)).result(TIMEOUT_S)
+    if group is None:
+        _declare_limits(client, name, wanted)
     if is_new_number:
         is_declared = True
         client.write((name, "actors.scale", (hosts, is_declared))).result(TIMEOUT_S)
     return version, new is not None or is_new_number
+
+
+def _declare_limits(client: Client, name: str, wanted: Wanted) -> None:
+    if wanted.limits is not None:
+        client.write(wanted.limits.operation(name, is_declared=True)).result(TIMEOUT_S)
 
 
 def _with_stored_version(client: Client, current: Deployment, wanted: Wanted, code: Code) -> Code:

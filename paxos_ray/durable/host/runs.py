@@ -8,6 +8,7 @@ rules.
 from __future__ import annotations
 
 import pickle
+from collections import deque
 from collections.abc import Callable
 from functools import partial
 from sys import maxsize
@@ -33,15 +34,18 @@ from paxos_ray.durable.host.waits import Wait
 from paxos_ray.durable.protocol import BATCH_BYTES, NO_RESULT, encode_run_id
 from paxos_ray.durable.workflows import journal
 from paxos_ray.durable.workflows.journal import Entry
-from paxos_ray.durable.workflows.steps import Attempt
+from paxos_ray.durable.workflows.steps import Attempt, error_entry
 from paxos_ray.machines.actors.items import ITEM_BYTES
+from paxos_ray.machines.actors.limit_rows import PermitRow
 from paxos_ray.machines.actors.run_rows import (
     CANCEL_RUN,
     CANCELLED,
     CONTINUED,
     END_RUN,
     ENDED,
+    HELD,
     NOTE,
+    OFFER,
     PAUSED,
     QUEUED,
     RESUME_RUN,
@@ -55,6 +59,7 @@ from paxos_ray.machines.actors.run_rows import (
 )
 from paxos_ray.machines.errors import UnknownMethod, format_error
 from paxos_ray.machines.level import FIRST, Feature
+from paxos_ray.wire.errors import UpgradeNeeded
 
 _HANDLED = Outcome(NO_RESULT)
 _UNUSED = Outcome(NO_RESULT, "its run has ended", retry=False)  # see `ActorRuns.before_attempt`
@@ -86,7 +91,12 @@ class Runs:
         self._workflows = code.workflows
         self._report_unread = code.report_unread
         self.steps = StepQueue(
-            turns.advance, turns.handovers, code.interrupt_step, self._note, code.await_processes
+            turns.advance,
+            turns.handovers,
+            code.interrupt_step,
+            self._note,
+            code.await_processes,
+            store.permits,
         )
         self.growing = GrowingRuns(lambda: self.steps.is_island_full, turns.advance)
 
@@ -129,7 +139,7 @@ class Runs:
         while actor.run_mail and (actor.run is not None or actor.turn is None):
             self._route(actor.run_mail.pop(0))
         run = actor.run
-        if run is None or run.is_paused or actor.turn is not None or actor.waits_for is not None:
+        if run is None or run.is_paused or run.is_held or actor.turn or actor.waits_for:
             return
         # A slot that is leaving takes no messages, but still records the outcomes of its steps.
         has_mail = bool(run.mail) and not (actor.slot.draining or self.growing.hold(actor, run))
@@ -137,6 +147,7 @@ class Runs:
             if has_mail and not (run.is_retried and self.steps.stopped.hold_retry(actor, run.id)):
                 run.is_retried = False
                 run.noted_bytes = 0
+                run.is_held = True  # until the answer, or a message during the read, says otherwise
                 actor.begin_wait(Wait.JOURNAL)
                 actor.after_commits(partial(self._read_journal, actor, run, []))
         elif has_mail:
@@ -195,6 +206,7 @@ class Runs:
             run.attempts[attempt] = None
             if attempt.is_adopted:  # it may be stopped below, and has to be followed then
                 self.steps.adopt(attempt)
+        self._ask_for_permits(actor, run, update)
         if update.is_put_off or update.state not in (RUNNING, WAITING):
             self._unload(turn, run, update)
         else:
@@ -203,6 +215,25 @@ class Runs:
             if new := [attempt for attempt in update.begin if not attempt.is_adopted]:
                 # If this commit is lost, no step may have had effects: rule "commit before step".
                 actor.after_commits(partial(self.steps.add, new))
+
+    def _ask_for_permits(self, actor: Actor, run: ActiveRun, update: RunUpdate) -> None:
+        """In the very commit that begins the attempts: rule "permit before attempt"."""
+        limited = [each for each in update.begin if each.step.options.limit and not each.is_adopted]
+        if self.level < Feature.LIMITS:
+            for attempt in limited:
+                error = UpgradeNeeded("a step's limit needs a newer paxos_ray: renew the island")
+                attempt.refusal = error_entry(attempt.step, error, is_final=True)
+        elif limited or update.waits:
+            slot = actor.slot
+            batch = slot.batches[actor.commit - slot.committed - 1]
+            rows = list(map(self._store.permits.row_for, limited))
+            batch.asking += zip((row.permit for row in rows), limited, strict=True)
+            rows += [
+                PermitRow(slot.index, actor.key, run.id, *each) for each in update.waits.items()
+            ]
+            batch.permits += rows
+            batch.size += ITEM_BYTES * len(rows)
+            self._store.unsent_bytes += ITEM_BYTES * len(rows)
 
     def _on_started(self, turn: Turn) -> None:
         actor = turn.actor
@@ -281,6 +312,8 @@ class Runs:
             run.mail.append(turn)
             if turn.method == RESUME_RUN:
                 run.is_paused = False
+            if turn.method in (RESUME_RUN, CANCEL_RUN):
+                run.is_held = False
 
     def _route_to_queued(self, turn: Turn) -> None:
         start = _queued_start_for(turn)
@@ -313,7 +346,10 @@ class Runs:
         self._read(actor, run.id, len(rows), partial(self._on_journal, actor, run, rows))
 
     def _on_journal(self, actor: Actor, run: ActiveRun, rows: list[bytes], page: RunPage) -> None:
-        if actor.run is run:  # it may have been ended by force during the read
+        if actor.run is run and page.state == HELD:
+            self._hold(actor, run)
+        elif actor.run is run:  # it may have been ended by force during the read
+            run.is_held = False
             rows.extend(page.rows)
             if len(rows) < page.total:
                 self._read_journal(actor, run, rows)
@@ -322,6 +358,12 @@ class Runs:
             run.journal = page._replace(rows=rows)
         actor.end_wait(Wait.JOURNAL)
         self._turns.advance(actor)
+
+    def _hold(self, actor: Actor, run: ActiveRun) -> None:
+        """A run waits for `max_runs`. Unless it has signals, it can leave the memory meanwhile."""
+        run.mail = deque(message for message in run.mail if message.number)
+        if any(message.method == CANCEL_RUN for message in run.mail):
+            self.end(actor, "it was cancelled before it began")
 
     def _read(self, actor: Actor, id: str, start: int, then: Callable[[RunPage], None]) -> None:
         def on_page(page: RunPage | None) -> None:
@@ -406,4 +448,6 @@ def _entry_of(turn: Turn) -> Entry | None:
         return Entry(journal.TIMER, due_ms=int(turn.payload))
     if turn.method == CANCEL_RUN:
         return Entry(journal.CANCEL)
+    if turn.method == OFFER:
+        return Entry(journal.NEXT_ATTEMPT, turn.payload.decode(errors="surrogatepass"))
     return None

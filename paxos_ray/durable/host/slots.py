@@ -17,6 +17,7 @@ from paxos_ray.durable.workflows.journal import Entry
 from paxos_ray.durable.workflows.steps import Attempt, Event
 from paxos_ray.machines.actors.holders import id_of_keyed_run
 from paxos_ray.machines.actors.items import ItemsRow
+from paxos_ray.machines.actors.limit_rows import PermitRow
 from paxos_ray.machines.actors.rows import (
     NO_CALLER,
     AttemptRow,
@@ -83,6 +84,7 @@ class RunUpdate(NamedTuple):
     children: Sequence[str] = ()
     orders: Sequence[StepOrder] = ()
     saved: Sequence[Attempt] = ()
+    waits: Mapping[str, str] = {}
     recorded: Sequence[Attempt] = ()
     begin: Sequence[Attempt] = ()
     stop: Sequence[Attempt] = ()
@@ -141,6 +143,8 @@ class Batch:
     starts: list[StartRow] = field(default_factory=list)
     results: list[ResultRow] = field(default_factory=list)
     runs: list[RunRow] = field(default_factory=list)
+    permits: list[PermitRow] = field(default_factory=list)
+    asking: list[tuple[str, Attempt]] = field(default_factory=list)  # for permits of these names
     then: list[Callable[[], None]] = field(default_factory=list)
 
 
@@ -213,6 +217,7 @@ class ActiveRun:
     method: str = ""
     is_nested: bool = False
     is_paused: bool = False
+    is_held: bool = False  # by `max_runs`, as far as the host knows
     is_retried: bool = False  # and has not been replayed since
     noted_bytes: int = 0  # of the notes since its journal was read
     journal: RunPage | None = None

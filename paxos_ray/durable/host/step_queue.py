@@ -10,11 +10,19 @@ from math import inf
 from typing import Final
 
 from paxos_ray.durable.host.handover import Handover
+from paxos_ray.durable.host.permits import Permits
 from paxos_ray.durable.host.slots import ActiveRun, Actor, Slot
 from paxos_ray.durable.host.step_threads import StepThreads
 from paxos_ray.durable.host.step_times import StepTimes
 from paxos_ray.durable.host.stopped_attempts import StoppedAttempts
-from paxos_ray.durable.workflows.journal import FAILED_ATTEMPT, PROGRESS, RESULT, STARTED, Entry
+from paxos_ray.durable.workflows.journal import (
+    FAILED_ATTEMPT,
+    PROGRESS,
+    PUT_BACK,
+    RESULT,
+    STARTED,
+    Entry,
+)
 from paxos_ray.durable.workflows.steps import Attempt, Event, error_entry, late_entry
 from paxos_ray.machines.errors import TurnCancelled
 from paxos_ray.wire.errors import TimedOut
@@ -41,7 +49,9 @@ class StepQueue:
         interrupt: Callable[[Attempt], None],
         note: Callable[..., None],
         await_processes: Callable[[Attempt], None],
+        permits: Permits,
     ) -> None:
+        self._permits = permits
         self._advance = advance
         self._handovers = handovers
         self._note = note
@@ -69,7 +79,10 @@ class StepQueue:
     def add(self, attempts: Iterable[Attempt]) -> None:
         """The activation that has asked for these attempts is committed."""
         for attempt in attempts:
-            if attempt.follows_process:
+            if attempt.refusal is not None:
+                if not attempt.is_over:
+                    self.report(attempt, attempt.refusal)
+            elif attempt.follows_process:
                 attempt.follows_process = False
                 self._await_processes(attempt)
             elif attempt.step.blocks and not attempt.is_detached:
@@ -107,6 +120,8 @@ class StepQueue:
 
     def report(self, attempt: Attempt, entry: Entry) -> None:
         """Give a run the outcome of an attempt, or a part of its output."""
+        if attempt.permit and entry.kind not in PROGRESS:
+            self._permits.give_back(attempt)
         if attempt.is_over:  # it was stopped, or has timed out
             if entry.kind not in PROGRESS:
                 self.stopped.end(attempt, entry)
@@ -118,7 +133,8 @@ class StepQueue:
         run = attempt.actor.run
         run.events.append(Event(entry, attempt))
         if entry.kind not in PROGRESS:
-            run.unrecorded[attempt] = entry
+            if attempt.refusal is None:  # else it has not run, so it has no late outcome
+                run.unrecorded[attempt] = entry
             self._remove(attempt)
         self._advance(attempt.actor)
 
@@ -145,7 +161,9 @@ class StepQueue:
             has_begun = attempt in self.running
             self._remove(attempt)
             if has_begun:
-                self.stopped.add(attempt, self.now)
+                self.stopped.add(attempt, self.now)  # it keeps its permit until it has ended
+            elif attempt.permit:
+                self._permits.give_back(attempt)
         elif (outcome := run.unrecorded.pop(attempt, None)) is not None:
             self._note(attempt, late_entry(outcome))
 
@@ -183,6 +201,7 @@ class StepQueue:
                 error = TimedOut(why + _RAY_TASK_ADVICE if attempt.is_ray_task else why)
                 self._fail(attempt, error_entry(attempt.step, error))
         self.stopped.tick(now)
+        self._permits.tick(now)
         held = [each for each in self.held if not each.is_over]
         self.held = []
         for attempt in held:
@@ -194,6 +213,8 @@ class StepQueue:
     def _begin(self, attempt: Attempt) -> None:
         attempt.began = attempt.last_progress = self.now
         self.running[attempt] = None
+        if attempt.permit:
+            self._permits.note_begun(attempt, self.now)
         if attempt.is_detached:
             attempt.observed = self.now
         else:
@@ -209,6 +230,9 @@ class StepQueue:
         if attempt.is_over:  # it was stopped while it waited
             return False
         if self._must_wait(attempt):
+            if attempt.permit:  # a handover can take minutes, in which other slots can use it
+                self._permits.give_back(attempt)
+                attempt.refusal = Entry(PUT_BACK, attempt.step.key)
             self.held.append(attempt)
             return False
         if self.stopped.hold(attempt):

@@ -9,6 +9,7 @@ from functools import partial
 from itertools import islice
 from typing import Any, Final, Literal, NamedTuple, TypeGuard, TypeVar
 
+from paxos_ray.durable.host.permits import Permits
 from paxos_ray.durable.host.slots import Actor, Batch, Slot
 from paxos_ray.durable.protocol import BATCH_BYTES, IslandPort
 from paxos_ray.machines.actors.answers import (
@@ -22,6 +23,7 @@ from paxos_ray.machines.actors.answers import (
     StoredResult,
 )
 from paxos_ray.machines.actors.items import ItemsPage, PageRequest
+from paxos_ray.machines.actors.limit_rows import Refusals
 from paxos_ray.machines.actors.rows import (
     Commit,
     RepliesRow,
@@ -30,7 +32,6 @@ from paxos_ray.machines.actors.rows import (
     plain,
 )
 from paxos_ray.machines.actors.run_rows import RunPage
-from paxos_ray.machines.operations import Operation
 from paxos_ray.machines.values.paged_snapshot import Fields
 from paxos_ray.wire.errors import OutcomeUnknown
 
@@ -99,13 +100,15 @@ class StoreClient:
         self._reading = False
         self._commit_asked_at = float("inf")
         self._read_asked_at = float("inf")
+        self.permits = Permits()
         self.unsent_bytes = 0
         """The size of the outcomes that were not sent yet. The host adds each outcome's size."""
 
     @property
     def idle(self) -> bool:
         """Whether nothing waits or is in progress."""
-        return not (self._unsent or self._commits or self._requests or self._loads or self._reading)
+        is_writing = self._unsent or self._commits or self.permits.begun or self.permits.ended
+        return not (is_writing or self._requests or self._loads or self._reading)
 
     @property
     def asked_at(self) -> float:
@@ -205,7 +208,7 @@ class StoreClient:
         """Send what can be sent. The next turn has been waiting to run for `backlog_s` seconds.
         States are only read if the host `has_room`."""
         lingers = now - self._committed_at < min(backlog_s, MAX_LINGER_S)
-        while self._unsent:
+        while self._unsent or self.permits.is_due:
             may_be_small = not (self._commits or lingers)
             is_full = self.unsent_bytes >= self.batch_bytes
             if not (may_be_small or (is_full and self._commits < MAX_COMMITS)):
@@ -242,18 +245,24 @@ class StoreClient:
             if not slot.forgotten:
                 size += batch.size
                 taken.append((slot, batch))
-        if taken:
-            self._commits += 1
-            self._island.write(self._operation(taken), size, partial(self._on_committed, taken))
-
-    def _operation(self, taken: list[tuple[Slot, Batch]]) -> Operation:
+        begun, ended = self.permits.take_reports()
+        if not (taken or begun or ended):
+            return
         commit = self._commit_of(taken).plain()
-        items = [row for _, batch in taken for rows in batch.items.values() for row in rows]
-        runs = [row for _, batch in taken for row in batch.runs]
-        if items or runs:
-            plain_runs = [row.plain() for row in runs]
-            return self._name, "actors.commit_with_items", (commit, plain(items), plain_runs)
-        return self._name, "actors.commit", commit
+        items = plain(row for _, batch in taken for rows in batch.items.values() for row in rows)
+        runs = [row.plain() for _, batch in taken for row in batch.runs]
+        permits = [tuple(row) for _, batch in taken for row in batch.permits]
+        arguments: Fields
+        done = partial(self._on_committed, taken)
+        if permits or begun or ended:
+            method, arguments = "commit_with_permits", (commit, items, runs, permits, begun, ended)
+            done = partial(self._on_permits, taken, begun, ended)
+        elif items or runs:
+            method, arguments = "commit_with_items", (commit, items, runs)
+        else:
+            method, arguments = "commit", commit
+        self._commits += 1
+        self._island.write((self._name, f"actors.{method}", arguments), size, done)
 
     def _commit_of(self, taken: list[tuple[Slot, Batch]]) -> Commit:
         commit = Commit(
@@ -284,6 +293,22 @@ class StoreClient:
             commit.starts.extend(batch.starts)
             commit.results.extend(batch.results)
         return commit
+
+    def _on_permits(
+        self,
+        taken: list[tuple[Slot, Batch]],
+        begun: list[str],
+        ended: list[str],
+        answer: Fields | None,
+        error: Exception | None,
+    ) -> None:
+        result, refusals = answer or (None, None)
+        if answer is None:
+            self.permits.begun += begun
+            self.permits.ended += ended
+        asked = (each for _, batch in taken for each in batch.asking)
+        self.permits.on_answer(asked, refusals and Refusals._make(refusals))
+        self._on_committed(taken, result, error)
 
     def _on_committed(
         self, taken: list[tuple[Slot, Batch]], answer: Fields | None, error: Exception | None

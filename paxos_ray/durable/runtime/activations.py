@@ -381,6 +381,7 @@ def _with_effects(outcome: Outcome, effects: Effects) -> Outcome:
         spent_keys=effects.spent_keys,
         orders=effects.orders,
         saved=effects.saved,
+        waits=effects.waits,
         recorded=effects.recorded,
         begin=effects.begin,
         stop=effects.stop,

@@ -8,7 +8,7 @@ from collections.abc import Callable
 
 from paxos_ray.durable.protocol import BATCH_BYTES
 from paxos_ray.durable.runtime.attempt_watch import name_of, pack_outcome
-from paxos_ray.durable.workflows.journal import CHECKPOINT, OUTPUT, Entry, OutputRow
+from paxos_ray.durable.workflows.journal import CHECKPOINT, OUTPUT, STARTED, Entry, OutputRow
 from paxos_ray.durable.workflows.steps import Attempt
 from paxos_ray.machines.actors.items import ITEM_BYTES
 from paxos_ray.machines.actors.step_rows import CLAIMED, AttemptName, AttemptView
@@ -42,7 +42,8 @@ class AttemptReports:
         self._count = 0
         self._has_checkpoint = False  # in the report that is under way
         self.entries: deque[Entry] = deque()
-        """The output, the checkpoints and the outcome that are still to be reported."""
+        """The output, the checkpoints and the outcome that are still to be reported. An entry of
+        the kind `STARTED` only causes a report, which tells the store that the function runs."""
         self.is_island_full = False
         self.must_end = False
 
@@ -62,7 +63,7 @@ class AttemptReports:
                 self._attempt.output_bytes += ITEM_BYTES + len(output[-1])
             elif entry.kind == CHECKPOINT:
                 checkpoint = entry.payload
-            else:
+            elif entry.kind != STARTED:
                 outcome = pack_outcome(self._attempt, entry)
         self._count += 1
         self._has_checkpoint = bool(checkpoint)

@@ -11,6 +11,7 @@ from collections.abc import Callable, Mapping
 from concurrent.futures import Future
 from contextlib import suppress
 from contextvars import Context
+from functools import partial
 from typing import Any, Final, NamedTuple
 
 from paxos_ray.client.client import Client
@@ -22,6 +23,7 @@ from paxos_ray.durable.host.slots import ActiveRun, Actor, HostedCode, Outcome, 
 from paxos_ray.durable.port import ClientPort, ask_island
 from paxos_ray.durable.protocol import ActorName, Awaited, HostResponse, Request
 from paxos_ray.durable.runtime.activations import Activations
+from paxos_ray.durable.runtime.awaited_runs import admit_awaited
 from paxos_ray.durable.runtime.circles import SUSPECT_AFTER_S, circle_error, find_circle
 from paxos_ray.durable.runtime.detached import DetachedSteps
 from paxos_ray.durable.runtime.hints import Hints
@@ -37,9 +39,10 @@ from paxos_ray.machines.actors.items import ItemsPage, PageRequest
 from paxos_ray.machines.actors.keys import slot_of
 from paxos_ray.machines.classes.decorators import is_concurrent, is_query
 from paxos_ray.machines.errors import NoContext, TurnCancelled
+from paxos_ray.machines.level import Feature
 from paxos_ray.machines.values.paged_snapshot import Fields
 from paxos_ray.retry import spawn
-from paxos_ray.wire.errors import EventsGone
+from paxos_ray.wire.errors import EventsGone, PaxosError
 
 TICK_S: Final = 0.05
 """The interval of a host's periodic work."""
@@ -112,6 +115,7 @@ class HostService:
         turns = self.host.turns
         self._step_workers = Workers(turns.runs.steps, self._lock, self._run_step, self._wake)
         self._workers = Workers(turns, self._lock, self._run_turn, self._wake)
+        self._admitting: asyncio.Task[None] | None = None
         self._has_joined = False
 
     async def run(self, node: str, pid: int) -> None:
@@ -133,11 +137,12 @@ class HostService:
                         self._runner.warn(_ABANDONED_WARNING)
                         return
                 hints.tick()
+                self._look_for_awaited_runs()
                 await asyncio.sleep(TICK_S)
         finally:
             self._has_joined = False
             hints.close()
-            for task in tasks:
+            for task in filter(None, (*tasks, self._admitting)):
                 task.cancel()
             with self._lock:
                 self._workers.close()
@@ -185,6 +190,13 @@ class HostService:
                 for target in context._awaited_actors():  # noqa: SLF001 - not for users
                     depths[target] = max(depths.get(target, 0), depth + 1)
         return depths
+
+    def awaited_keys(self) -> list[str]:
+        """The keys of the actors of its own group that its steps wait for."""
+        with self._lock:
+            contexts = [attempt.context for attempt in self.host.turns.runs.steps.running]
+        actors = (actor for each in contexts if each for actor in each._awaited_actors())  # noqa: SLF001
+        return [key for group, key in actors if group == self._name]
 
     def hurry(self, depths: Mapping[str, int]) -> None:
         """Take a hint about the actors with these keys: see `AwaitedActors.hurry`."""
@@ -291,6 +303,17 @@ class HostService:
     def _is_blocked(self, turn: Turn) -> bool:
         context = self._runner.running.get(turn)
         return context is not None and context._has_open_calls  # noqa: SLF001 - not for users
+
+    def _look_for_awaited_runs(self) -> None:
+        async def admit() -> None:
+            with suppress(PaxosError):  # the actors were retired, or the host ends
+                await admit_awaited(
+                    self._name, partial(ask_island, self._client), self.awaited_keys
+                )
+
+        may_wait = self.host.turns.runs.steps.running and self._client.level >= Feature.LIMITS
+        if may_wait and (self._admitting is None or self._admitting.done()):
+            self._admitting = spawn(admit())
 
     def _look_for_circles(self) -> None:
         """For each turn or run that calls wait for, note since when, and when to look next."""

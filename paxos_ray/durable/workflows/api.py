@@ -10,6 +10,7 @@ from typing import Any, Final, ParamSpec, TypeVar, overload
 
 from paxos_ray.durable.code.code_reader import remote_name
 from paxos_ray.durable.collections.base import DurableCollection
+from paxos_ray.durable.limits import check_name
 from paxos_ray.durable.workflows.execution import current_execution
 from paxos_ray.durable.workflows.retry_on import RetryOn, checked_retry_on
 from paxos_ray.durable.workflows.step_identity import digest_of, target_of
@@ -147,6 +148,7 @@ class StepCaller:
         silence_s: Duration | None = None,
         detached: bool | None = None,
         ray_options: Mapping[str, Any] | None = None,
+        limit: str | None = None,
         retry_on: RetryOn | None = None,
     ) -> StepCaller:
         """A `step` with other options. Raises `InvalidArgument`.
@@ -163,6 +165,9 @@ class StepCaller:
           Ray task, the time in which it waits for resources counts.
         - `pause_s`: the time before the second attempt, by default 0.1 s. It doubles with each
           further one, up to `max_pause_s`, by default a minute.
+        - `limit`: the name of a `Limit` of the step's group, for which each attempt waits. That
+          counts towards no time limit. If the group has no such limit, the step raises
+          `InvalidArgument`.
         - `key`: a replay knows the step by this string, instead of by its name and its arguments.
         - `idempotency_keys`: whether its calls of handles get keys by themselves, as by default.
         - `grace_s`: how long a cancelled attempt is waited for, by default 30 s. Then it is
@@ -194,6 +199,8 @@ class StepCaller:
             changed["attempts"] = integer("attempts", attempts, 1)
         if retry_on is not None:
             changed["retry_on"] = checked_retry_on(retry_on)
+        if limit is not None:
+            changed["limit"] = check_name(limit)
         if key is not None:
             changed["key"] = text("key", key)
         if idempotency_keys is not None:

@@ -21,6 +21,7 @@ from paxos_ray.durable.workflows.identity_hints import new_fields_hint, warn_if_
 from paxos_ray.durable.workflows.inbox import Inbox
 from paxos_ray.durable.workflows.journal import EMITTED, Entry, OutputRow, name_in
 from paxos_ray.durable.workflows.loop import RunLoop
+from paxos_ray.durable.workflows.queued_steps import QueuedSteps
 from paxos_ray.durable.workflows.step_orders import order_to_begin, order_to_end
 from paxos_ray.durable.workflows.steps import (
     Attempt,
@@ -80,7 +81,8 @@ class Workflow(Protocol):
 class Effects:
     """What an activation adds to its commit, which has `size` bytes and this many completed
     `steps`; the attempts whose outcomes it has `recorded`; and those to `begin` after the commit,
-    and to `stop`. The checkpoints of the `saved` attempts are among its `orders`."""
+    and to `stop`. The checkpoints of the `saved` attempts are among its `orders`. For `waits`,
+    see `QueuedSteps.take_changes`."""
 
     entries: list[bytes] = field(default_factory=list)
     output: list[bytes] = field(default_factory=list)
@@ -91,6 +93,7 @@ class Effects:
     spent_keys: list[tuple[str, str]] = field(default_factory=list)
     orders: list[StepOrder] = field(default_factory=list)
     saved: list[Attempt] = field(default_factory=list)
+    waits: dict[str, str] = field(default_factory=dict)
     steps: int = 0
     size: int = 0
     order_bytes: int = 0  # the part of its size that does not stay in the journal
@@ -132,6 +135,7 @@ class Execution:
         without running any step."""
         self._steps: dict[str, Step] = {}  # by key, those that the method waits for
         self._due = DueSteps()
+        self._queued = QueuedSteps()
         self._occurrences: Counter[str] = Counter()  # how often each identity was asked for
         self._attempts: Counter[str] = Counter()  # see `History`
         self._redone: Counter[str] = Counter()
@@ -166,6 +170,8 @@ class Execution:
             waits.append(f"the next attempt at {step.target.name}")
         elif self._steps:
             waits.append(self._open_steps())
+        if self._steps:
+            waits[-1] += self._queued.describe(len(self._steps))
         if self.loop.next_timer() is not None:
             waits.append("a timer")
         return ", ".join(waits)
@@ -197,10 +203,15 @@ class Execution:
         late = self._late_results(history)
         self._adopt_detached(history, late)
         for key, step in self._steps.items():
-            if key not in late and step.attempt is None:
+            if key in late or step.attempt is not None:
+                continue
+            if key in history.queued and step.options.limit:
+                self._queued.add(key, step.options.limit)
+            else:
                 self._due.add(step)
         # Messages leave and attempts begin only with an entry: rule "resumed steps".
-        is_any_step_due = any(not step.due_ms for step in self._steps.values())
+        unqueued = (step for key, step in self._steps.items() if key not in self._queued)
+        is_any_step_due = any(not step.due_ms for step in unqueued)
         if self._sent or history.unfinished or is_any_step_due or restates_taken:
             self._record(Entry(journal.RESUME), now_ms)
         for key, result in late.items():
@@ -230,6 +241,7 @@ class Execution:
         if mail and not signals and not self.has_ended:
             self._take_mail(mail[0], now_ms)
         effects = self._effects
+        effects.waits = self._queued.take_changes()
         self._effects = Effects()
         return effects
 
@@ -274,6 +286,8 @@ class Execution:
             cancelled_step = self._steps.pop(key, None)
             if cancelled_step is not None and not self.is_replaying:
                 self._stopped.append(key)
+                if options.limit:
+                    self._queued.withdraw(key)
                 if step.attempt is not None:
                     step.attempt.is_cleaned_up = self._is_cleaning_up
                     self._effects.stop.append(step.attempt)
@@ -353,6 +367,11 @@ class Execution:
             if step.key not in self._with_output:
                 self._with_output.add(step.key)
                 self._record(Entry(journal.OUTPUT, step.key), now_ms)
+        elif entry.kind == journal.PUT_BACK:
+            assert step.options.limit is not None
+            self._end_attempt(step)
+            self._queued.add(step.key, step.options.limit)
+            self._record(entry, now_ms)
         elif entry.kind == journal.FAILED_ATTEMPT:
             due_ms = max(now_ms, self.loop.now_ms)
             if not entry.is_restart:
@@ -394,6 +413,8 @@ class Execution:
     def _take_mail(self, entry: Entry, now_ms: int) -> None:
         if entry.kind == journal.CANCEL and not self.is_cancelled:
             self._record(entry, now_ms)
+        elif entry.kind == journal.NEXT_ATTEMPT:
+            self._take_offer(entry.name, now_ms)
         elif entry.kind == journal.TIMER and 0 < self.wake_ms <= entry.due_ms:
             # The store's clock has reached that time, whatever the host's says.
             timer = self.loop.next_timer()
@@ -402,6 +423,16 @@ class Execution:
                 self._record(entry._replace(since_ms=timer.since_ms), now_ms)
             else:
                 self._record(Entry(journal.NEXT_ATTEMPT), now_ms)
+
+    def _take_offer(self, key: str, now_ms: int) -> None:
+        """A limit has room for the step with this key. An offer may come late, or twice."""
+        step = self._steps.get(key)
+        if step is not None and key in self._queued:
+            step.due_ms = 0
+            self._due.add(step)
+            self._record(Entry(journal.NEXT_ATTEMPT), now_ms)
+        elif step is None or step.attempt is None or not step.options.limit:
+            self._queued.withdraw(key)  # the offer would reserve its room for ever
 
     def _record(self, entry: Entry, now_ms: int) -> None:
         """Apply a new entry, and add it to the journal together with the response to it."""
@@ -491,6 +522,7 @@ class Execution:
         """Have the host begin an attempt after the commit."""
         is_detached = step.options.detached and self.can_detach
         self._reset_output(step, is_detached)
+        self._queued.remove(step.key)
         step.prepare_call()
         step.begun += 1
         attempt = self._add_attempt(step)

@@ -27,6 +27,8 @@ class History:
         self.entries: list[Entry] = []
         """All but the notes, and what retries have dropped."""
         self.unfinished: dict[str, Unfinished] = {}
+        self.queued: dict[str, Unfinished] = {}
+        """The steps that wait for a limit. They keep their deaths meanwhile."""
         self.with_output: set[str] = set()
         """The steps whose last attempt has emitted something."""
         self.with_checkpoint: set[str] = set()
@@ -72,6 +74,8 @@ class History:
             entry = entry._replace(payload=late.payload, version=late.version)
         elif entry.kind == ERROR:
             self._last_errors.add(entry.name)
+        elif entry.kind == journal.PUT_BACK:
+            self.queued[entry.name] = self.unfinished.pop(entry.name)
         elif entry.kind == journal.OUTPUT:
             self.with_output.add(entry.name)
         elif entry.kind == journal.CHECKPOINT:
@@ -94,6 +98,7 @@ class History:
             self.unfinished[key] = self.unfinished[key]._replace(is_detached=True)
         for key in entry.stopped:
             self.unfinished.pop(key, None)
+            self.queued.pop(key, None)
         if entry.sent:
             self.sent.update(entry.sent)
         self.patches.update(entry.patches)
@@ -102,7 +107,7 @@ class History:
     def _begin(self, key: str, time_ms: int) -> None:
         """An attempt may only wait for a thread. Noting its start would cost each step a commit, so
         that is done only after a loss, and from version 2 on."""
-        earlier = self.unfinished.get(key)
+        earlier = self.unfinished.get(key) or self.queued.pop(key, None)
         deaths = 1
         if earlier is not None:
             deaths = earlier.deaths if self._version >= 2 else earlier.deaths + 1
@@ -120,6 +125,7 @@ class History:
 
         self.entries = [entry for entry in self.entries if not is_dropped(entry)]
         self.unfinished = {}
+        self.queued = {}
         self._last_errors = set()
 
     def _go_back(self, key: str) -> None:

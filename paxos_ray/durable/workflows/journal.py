@@ -26,7 +26,8 @@ FOR_THE_METHOD: Final = frozenset((BEGIN, RESULT, ERROR, TIMER, SIGNAL, CANCEL))
 
 START: Final = "start"  # has the arguments, and the run's random seed as its name
 FAILED_ATTEMPT: Final = "failed attempt"  # of a step that is tried again
-NEXT_ATTEMPT: Final = "next attempt"  # the pause before it has ended
+PUT_BACK: Final = "put back"  # the attempt has got no permit, so its step waits for its limit
+NEXT_ATTEMPT: Final = "next attempt"  # the pause before it has ended, or its limit has room
 OUTPUT: Final = "output"  # this attempt at a step has emitted something
 CHECKPOINT: Final = "checkpoint"  # this step has saved its first one
 RESUME: Final = "resume"  # a replay has ended, and steps begin again

@@ -28,7 +28,9 @@ from paxos_ray.machines.actors.step_phases import Phase, Whereabouts, whereabout
 from paxos_ray.machines.actors.step_rows import AttemptName, AttemptRecord
 from paxos_ray.machines.values.paged_snapshot import Fields
 
-AttemptState = Literal["running", "completed", "failed", "cancelled", "abandoned", "lost"]
+AttemptState = Literal[
+    "waiting", "running", "completed", "failed", "cancelled", "abandoned", "lost"
+]
 
 _UNREAD: Final = "unread signal"
 _NO_EVENTS: Final = journal.BEGIN, journal.OUTPUT, journal.CHECKPOINT, journal.NEXT_ATTEMPT
@@ -40,9 +42,9 @@ class RunStatus:
 
     Its `state` is one of these:
 
-    - `"queued"`: it waits for its actor.
+    - `"queued"`: it waits for its actor, or for `max_runs`.
     - `"running"`: steps are under way.
-    - `"waiting"`: for a timer, a signal, or the next attempt at a step.
+    - `"waiting"`: for a timer, a signal, a limit, or the next attempt at a step.
     - `"paused"`: it cannot go on with the present code.
     - `"completed"`, `"failed"`, `"cancelled"`: it has ended.
 
@@ -75,6 +77,7 @@ class RunStatus:
 class StepAttempt:
     """One attempt at a step. It `began` when the method asked for it, and was `"lost"` if its host
     ended first; for a detached step, its process. A failed one has the traceback as its `error`.
+    Under a limit, it is `"waiting"` until it has a permit, and has then begun anew.
 
     One that `is_late` has completed or failed after it was cancelled or had timed out, so the
     method did not get its outcome. One that is `"abandoned"` was cancelled, and has not ended
@@ -256,6 +259,9 @@ class _Reader:
         time = time_of(entry.time_ms)
         if entry.kind in (journal.RESULT, journal.ERROR, journal.FAILED_ATTEMPT):
             self._add_outcome(entry, time)
+        elif entry.kind == journal.PUT_BACK:
+            if entry.name in self.steps:
+                self.steps[entry.name].attempts[-1].state = "waiting"
         elif entry.kind == journal.SIGNAL:
             self.events.append(self._add_signal(entry))
         elif entry.kind not in _NO_EVENTS:
@@ -270,7 +276,10 @@ class _Reader:
         _end([self.steps[key] for key in entry.stopped if key in self.steps], time, "cancelled")
         for key in entry.began:
             attempt = StepAttempt(time)
-            self.steps.setdefault(key, RunStep(key, name_in(key))).attempts.append(attempt)
+            attempts = self.steps.setdefault(key, RunStep(key, name_in(key))).attempts
+            if attempts and attempts[-1].state == "waiting":
+                attempts.pop()
+            attempts.append(attempt)
             self._attempts.setdefault(key, []).append(attempt)
         self._detached.difference_update(entry.began)
         self._detached.update(entry.detached)
@@ -357,10 +366,10 @@ def _take_back(steps: dict[str, RunStep], keys: tuple[str, ...]) -> None:
 
 
 def _end(steps: Iterable[RunStep], time: datetime, state: AttemptState, error: str = "") -> None:
-    """End the attempts at these steps that are still running."""
+    """End the attempts at these steps that are still running. Those that wait are never lost."""
     for step in steps:
         attempt = step.attempts[-1]
-        if attempt.state == "running":
+        if attempt.state == "running" or (attempt.state == "waiting" and state != "lost"):
             attempt.ended = max(time, attempt.began)
             attempt.state = state
             attempt.error = error or None

@@ -165,6 +165,8 @@ class Attempt:
     is_left: bool = False  # see `journal.LEFT`. A detached one goes on without this host
     has_noticed: bool = False  # that it was stopped
     is_ray_task: bool = False
+    permit: str = ""  # the name of the one that its host has for it
+    refusal: Entry | None = None  # its outcome, if it may not begin under its limit
     task: Any = None
     context: Any = None
     result: Any = None  # a `FreshValue`

@@ -227,6 +227,9 @@ class Summary(HostsSummary, BacklogCounts, _Contents, _Hold):
     stuck: NotRequired[list[Fields]]  # the `RunRecord` of the latest paused and failed run
     detached: NotRequired[int]  # the number of attempts at detached steps, if there are any
     without_node: NotRequired[tuple[int, Fields, Fields] | None]  # see `ActorSteps.without_node`
+    max_runs: NotRequired[Fields]  # its `LimitUse`, if the group has that limit
+    limits: NotRequired[dict[str, Fields]]  # likewise, by name
+    departed: NotRequired[list[str]]  # the hosts with permits that are not among its `hosts`
 
 
 def group_summary(name: str, backlog: BacklogCounts) -> Summary | None:

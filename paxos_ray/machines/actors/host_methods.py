@@ -8,8 +8,8 @@ from paxos_ray.machines.actors.hosts import DEPLOYMENT, SLOT, StoredDeployment
 from paxos_ray.machines.actors.island_services import IslandServices
 from paxos_ray.machines.actors.items import ActorItems
 from paxos_ray.machines.actors.keys import SLOTS
+from paxos_ray.machines.actors.limit_methods import LimitMethods
 from paxos_ray.machines.actors.rows import plain
-from paxos_ray.machines.actors.step_methods import StepMethods
 from paxos_ray.machines.context import Context
 from paxos_ray.machines.level import Feature
 from paxos_ray.machines.standard.method_spec import change, query
@@ -33,7 +33,7 @@ _HOSTS = ArgumentKind(
 )
 
 
-class HostMethods(StepMethods):
+class HostMethods(LimitMethods):
     """A base of `ActorStore`. `ActorHosts` describes most of these methods."""
 
     __slots__ = ("_alarms", "_alarms_version", "_failed_migrations", "_items")

@@ -17,7 +17,9 @@ from paxos_ray.machines.actors.run_rows import (
     END_RUN,
     ENDED,
     FAILED,
+    HELD,
     PAUSED,
+    QUEUED,
     RESUME_RUN,
     RUNNING,
     SIGNAL_RUN,
@@ -287,6 +289,7 @@ class RunMethods(Standard):
             self._runs.hold(holder, key, id)
 
     def _for_programs(self, run: RunRecord, payload: bytes) -> Fields:
+        run = _as_known_to_programs(run)
         steps = self._runs.steps
         if steps.attempt_count and run.state in (RUNNING, WAITING):
             attempts = list(whereabouts_of(steps.attempts(run.key, run.id)))
@@ -304,7 +307,7 @@ class RunMethods(Standard):
                 f"this actor of {self.name!r} has no run {id!r}: it was not started yet, or was "
                 "deleted, or has expired (see keep_runs_s of island.actors)"
             )
-        return run
+        return _as_known_to_programs(run)
 
     def _check_workflow(self, method: str) -> None:
         deployment: Any = self._hosts.deployment
@@ -316,3 +319,7 @@ class RunMethods(Standard):
         """Raises `TooManyMessages`, `IslandFull`."""
         self._backlog.check_room(self._hosts.deployment["max_waiting"], f"the actors {self.name!r}")
         check_quota(context)
+
+
+def _as_known_to_programs(run: RunRecord) -> RunRecord:
+    return run._replace(state=QUEUED) if run.state == HELD else run

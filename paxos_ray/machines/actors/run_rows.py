@@ -17,6 +17,10 @@ STATES: Final[tuple[RunState, ...]] = get_args(RunState)
 QUEUED, RUNNING, WAITING, PAUSED, COMPLETED, FAILED, CANCELLED = STATES
 ENDED: Final = frozenset((COMPLETED, FAILED, CANCELLED))
 
+HELD: Final = "held"
+"""The state of a run that occupies its actor, but waits for `max_runs` before its method is called.
+Only the store and hosts know it. Programs see such a run as queued."""
+
 NOTE: Final = "note"
 CONTINUED: Final = "continued"
 """In place of the state in a `RunRow`. The entries of a note are added to the journal, and nothing
@@ -29,9 +33,10 @@ CANCEL_RUN: Final = "<cancel run>"
 END_RUN: Final = "<end run>"
 RESUME_RUN: Final = "<resume run>"
 RUN_TIMER: Final = "<run timer>"
-FOR_RUNS: Final = frozenset((SIGNAL_RUN, CANCEL_RUN, END_RUN, RESUME_RUN, RUN_TIMER))
+OFFER: Final = "<offer>"
+FOR_RUNS: Final = frozenset((SIGNAL_RUN, CANCEL_RUN, END_RUN, RESUME_RUN, RUN_TIMER, OFFER))
 """In place of a method, for the messages to a run. Their id is that of the run, except for that of
-its timer, whose payload is the time at which it was due."""
+its timer, whose payload is the time at which it was due. That of an offer is the key of a step."""
 
 RUN_ENDED: Final = "run ended"
 """The key of the event that a run has ended. The event is the run's `topic`."""

@@ -9,6 +9,7 @@ from __future__ import annotations
 
 from collections.abc import Iterator, Sequence
 from heapq import merge
+from itertools import islice
 from sys import maxsize
 from typing import Any, Final
 
@@ -25,6 +26,8 @@ from paxos_ray.machines.actors.items import (
     PageRequest,
 )
 from paxos_ray.machines.actors.keys import encode_key, slot_of
+from paxos_ray.machines.actors.limit_rows import NO_BOUND
+from paxos_ray.machines.actors.limits import ActorLimits
 from paxos_ray.machines.actors.mail import ActorMail
 from paxos_ray.machines.actors.rows import (
     AT,
@@ -44,7 +47,9 @@ from paxos_ray.machines.actors.run_rows import (
     ENDED,
     FAILED,
     FOR_RUNS,
+    HELD,
     NOTE,
+    OFFER,
     PAUSED,
     QUEUED,
     RESUME_RUN,
@@ -79,6 +84,7 @@ MAX_LATE_SIGNALS: Final = 1_000
 _FINAL: Final = COMPLETED, CANCELLED  # a failed run can be retried
 _TIMER_ID: Final = 1  # those that hosts choose are far higher
 _EXPIRED_PER_ENTRY: Final = 100
+_WOKEN_PER_ENTRY: Final = 200
 _MAX_KEEP_MS: Final = 1 << 50  # `keep_runs_s` can be infinite
 _RUN_BYTES: Final = 5 * ITEM_BYTES  # of a record and its indexes
 _NO_ARGUMENTS: Final = b"\x80\x05)}\x86."  # the pickle of ((), {})
@@ -91,7 +97,7 @@ class ActorRuns:
     __slots__ = (
         *("_active", "_by_state", "_expiry", "_held", "_hosts", "_items", "_last", "_mail"),
         *("_of_timers", "_open", "_runs", "_to_resume", "_unread", "_size_bytes"),
-        *("island", "steps"),
+        *("held_count", "island", "limits", "max_runs", "steps"),
     )
 
     island: IslandServices
@@ -102,7 +108,9 @@ class ActorRuns:
         self._items = items
         self._held = HeldRuns()
         self._of_timers = TimerRuns()
-        self.steps = ActorSteps()
+        self.max_runs = NO_BOUND
+        self.limits = ActorLimits()
+        self.steps = ActorSteps(self.limits)
         self._runs: Pages[tuple[str, str], Fields] = Pages()  # `RunRecord` by key and id
         self._expiry: Schedule[tuple[str, str]] = Schedule()
         self._unread: Pages[tuple[str, str], Fields] = Pages()  # the number of such signals, if any
@@ -110,6 +118,7 @@ class ActorRuns:
         self._size_bytes = 0
         # These follow from the records.
         self._by_state: Pages[tuple[str, int], tuple[str, str]] = Pages()  # and by number
+        self.held_count = 0  # of the runs that wait for `max_runs`
         self._active: Pages[str, str] = Pages()  # the run that occupies each actor
         self._to_resume: Pages[tuple[int, str], str] = Pages()  # by slot and key
         self._open: Pages[str, None] = Pages()  # the holders of those that are not final
@@ -117,7 +126,12 @@ class ActorRuns:
     @property
     def size_bytes(self) -> int:
         """About the memory of the records of runs and steps."""
-        return self._size_bytes + self.steps.size_bytes
+        return self._size_bytes + self.steps.size_bytes + self.limits.size_bytes
+
+    @property
+    def begun_count(self) -> int:
+        """The number of runs that count towards `max_runs`."""
+        return len(self._active) - self.held_count
 
     def get(self, key: str, id: str) -> RunRecord | None:
         """A run, if it is known."""
@@ -128,6 +142,11 @@ class ActorRuns:
         """The id of the actor's run that has begun and not ended; empty if there is none."""
         id: str = self._active.get(key, "")
         return id
+
+    def held_run(self, key: str) -> RunRecord | None:
+        """The actor's run, if that waits for `max_runs`."""
+        run = self.get(key, self.active(key))
+        return run if run is not None and run.state == HELD else None
 
     def unread(self, run: RunRecord) -> int:
         """The number of signals that a run has accepted, and that its method has not taken. Those
@@ -155,7 +174,10 @@ class ActorRuns:
             return {}
         counts: dict[str, int] = {}
         for state in STATES:
-            if count := self._by_state.count((state, 0), (state, maxsize)):
+            count = self._by_state.count((state, 0), (state, maxsize))
+            if state == QUEUED:
+                count += self.held_count
+            if count:
                 counts[state] = count
         return counts
 
@@ -166,6 +188,8 @@ class ActorRuns:
             rows = self._by_state.items((state, 0), (state, before), reverse=True)
             return ((number, name) for (_, number), name in rows)
 
+        if QUEUED in states:
+            states = [*states, HELD]
         by_state = [numbered(state) for state in dict.fromkeys(states)]
         for _, name in merge(*by_state, reverse=True):
             yield RunRecord._make(self._runs[name])
@@ -218,11 +242,15 @@ class ActorRuns:
         run = old
         if run is None:
             run = self._new(context, row.key, row.id, row.method, digest=b"")
+        is_start = run.state == QUEUED and row.state == RUNNING
+        if is_start and self.max_runs and (self.held_count or not self._has_room()):
+            row = row._replace(state=HELD, note="the limit max_runs")
         journal, output = _collections(run)
         for order in map(StepOrder._make, row.orders):
             resets = self.steps.apply(run.key, run.id, order, wall_ms(context))
             row = row._replace(output=row.output + resets)
         if row.state == CONTINUED:
+            self.limits.withdraw_run(run.key, run.id)
             self.steps.end_run(run.key, run.id, wall_ms(context), keeps_checkpoints=False)
             self._clear(run, journal)
             run = run._replace(entries=0)
@@ -297,6 +325,28 @@ class ActorRuns:
         for (_, key), id in self._to_resume.items((slot, ""), (slot + 1, "")):
             self.send(context, key, id, RESUME_RUN)
 
+    def admit(self, context: Context, run: RunRecord) -> None:
+        """Let a run begin that has waited for `max_runs`."""
+        admitted = run._replace(state=RUNNING, note="", changed_ms=wall_ms(context))
+        self._replace(context, run, admitted)
+        self.send(context, run.key, run.id, RESUME_RUN)
+
+    def wake_waiting(self, context: Context) -> None:
+        """Wake the first of the runs and steps for which their limits have room."""
+        for _ in range(_WOKEN_PER_ENTRY):
+            if not self._can_admit():
+                break
+            _, name = next(self._by_state.items((HELD, 0), (HELD, maxsize)))
+            self.admit(context, RunRecord._make(self._runs[name]))
+        for key, id, step in islice(self.limits.offer(), _WOKEN_PER_ENTRY):
+            self.send(context, key, id, OFFER, step.encode(errors="surrogatepass"))
+
+    def _has_room(self) -> bool:
+        return not self.max_runs or self.begun_count < self.max_runs
+
+    def _can_admit(self) -> bool:
+        return self.held_count > 0 and self._has_room()
+
     def hold(self, holder: str, key: str, id: str) -> None:
         """Keep a run until this holder lets go."""
         self._held.add(holder, key, id)
@@ -322,10 +372,15 @@ class ActorRuns:
 
     def due(self) -> int | None:
         """The stamp at which there is work for `tick`."""
-        return 0 if self._held.is_releasing else self._expiry.next()
+        if self._held.is_releasing or self._can_admit():
+            return 0
+        due = [each for each in (self._expiry.next(), self.limits.due()) if each is not None]
+        return min(due, default=None)
 
     def tick(self, context: Context) -> None:
         """Remove some of the runs that have expired. One that is held waits for `release`."""
+        self.limits.tick(context.stamp)
+        self.wake_waiting(context)
         for name in self._held.take_freed():
             is_final = RunRecord._make(self._runs[name]).state in _FINAL
             if is_final and name not in self._expiry:  # it has expired while it was held
@@ -437,6 +492,8 @@ class ActorRuns:
                 return
             self._unindex(old)
         self._index(new)
+        if new.state in ENDED or new.state == PAUSED:  # it would never use an offer
+            self.limits.withdraw_run(new.key, new.id)
         if new.state in _FINAL:  # a failed run stays until it is retried or deleted
             self._close(context, new)
             keep_s: Any = self._hosts.deployment.get("keep_runs_s", KEEP_RUNS_S)
@@ -451,6 +508,7 @@ class ActorRuns:
 
     def _index(self, run: RunRecord) -> None:
         self._by_state[run.state, run.number] = run.key, run.id
+        self.held_count += run.state == HELD
         if run.state != QUEUED and run.state not in ENDED:
             self._active[run.key] = run.id
         if run.state in (RUNNING, PAUSED):
@@ -458,6 +516,7 @@ class ActorRuns:
 
     def _unindex(self, run: RunRecord) -> None:
         del self._by_state[run.state, run.number]
+        self.held_count -= run.state == HELD
         if self.active(run.key) == run.id:
             del self._active[run.key]
             self._to_resume.pop((slot_of(run.key), run.key), None)
@@ -465,10 +524,13 @@ class ActorRuns:
     # -- snapshots ----------------------------------------------------------------------------
 
     def snapshot(self) -> dict[str, Any]:
-        """Its part of the store's snapshot. Before the first run there is none."""
+        """Its part of the store's snapshot. Before the first run or limit there is none."""
+        snapshot = self.limits.snapshot()
+        if self.max_runs:
+            snapshot["max runs"] = self.max_runs
         if not self._last:
-            return {}
-        snapshot: dict[str, Any] = {"runs": (self._last, Frozen(self._runs), self._expiry.frozen())}
+            return snapshot
+        snapshot["runs"] = self._last, Frozen(self._runs), self._expiry.frozen()
         if self._unread:  # snapshots of earlier feature levels must not have this key
             snapshot["unread signals"] = Frozen(self._unread)
         snapshot |= self._held.snapshot() | self._of_timers.snapshot()
@@ -476,6 +538,8 @@ class ActorRuns:
 
     def load(self, snapshot: Any) -> None:
         """See `Standard.load`."""
+        self.max_runs = natural(snapshot.get("max runs", NO_BOUND))
+        self.limits.load(snapshot)
         self._of_timers.load(snapshot)
         if "runs" in snapshot:
             last, runs, expiry = snapshot["runs"]
@@ -496,7 +560,7 @@ class ActorRuns:
 
     def let_go(self) -> bool:
         """See `Pages.let_go`."""
-        parts = self._runs, self._by_state, self._active, self._to_resume, self._expiry
+        parts = self._runs, self._by_state, self._active, self._to_resume, self._expiry, self.limits
         return any(
             part.let_go()
             for part in (*parts, self._unread, self._held, self._open, self._of_timers, self.steps)

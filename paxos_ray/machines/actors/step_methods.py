@@ -5,9 +5,10 @@ from __future__ import annotations
 
 from typing import Final
 
+from paxos_ray.machines.actors.limits import PROCESSES
 from paxos_ray.machines.actors.run_methods import RunMethods
 from paxos_ray.machines.actors.runs import wall_ms
-from paxos_ray.machines.actors.step_rows import AttemptName, AttemptView
+from paxos_ray.machines.actors.step_rows import CLAIMED, AttemptName, AttemptView
 from paxos_ray.machines.context import Context
 from paxos_ray.machines.level import Feature
 from paxos_ray.machines.standard.backlog import OVER_QUOTA
@@ -92,6 +93,7 @@ class StepMethods(RunMethods):
     ) -> Fields | None:
         """See `ActorSteps.report`. The answer has no outcome."""
         attempt = AttemptName._make(name)
+        self._count_as_begun(context, attempt)
         if self._runs.steps.report(attempt, claimant, number, bool(output), checkpoint, outcome):
             self._runs.add_output(context, attempt.key, attempt.id, tuple(output))
         view = AttemptView.parse(self.attempt(name))
@@ -101,6 +103,8 @@ class StepMethods(RunMethods):
     @change(name=_NAME, state=TEXT, why=BYTES)
     def give_up_attempt(self, context: Context, name: Fields, state: str, why: bytes) -> None:
         """See `ActorSteps.give_up`."""
+        if state == CLAIMED:
+            self._count_as_begun(context, AttemptName._make(name))
         self._runs.steps.give_up(AttemptName._make(name), state, why)
 
     @_for_steps
@@ -113,4 +117,10 @@ class StepMethods(RunMethods):
     @change(name=_NAME)
     def forget_attempt(self, context: Context, name: Fields) -> None:
         """See `ActorSteps.forget`."""
+        self._count_as_begun(context, AttemptName._make(name))
         self._runs.steps.forget(AttemptName._make(name))
+
+    def _count_as_begun(self, context: Context, name: AttemptName) -> None:
+        """Its process has reported, or is gone. A claim alone is too early for the rule "starts
+        counted late", since loading the function can take long."""
+        self._runs.limits.note_begun(PROCESSES, name.process, context.stamp)

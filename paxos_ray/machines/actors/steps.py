@@ -10,6 +10,7 @@ from collections.abc import Iterator
 from typing import Any
 
 from paxos_ray.machines.actors.items import ITEM_BYTES
+from paxos_ray.machines.actors.limits import PROCESSES, ActorLimits
 from paxos_ray.machines.actors.step_rows import (
     ASK,
     ASKED,
@@ -34,11 +35,13 @@ _RECORD_BYTES = 3 * ITEM_BYTES
 
 
 class ActorSteps:
-    """Those of one group. A step is named by its actor's key, its run's id and its tag."""
+    """Those of one group. A step is named by its actor's key, its run's id and its tag. A
+    detached attempt has its permit of the `limits` for as long as its function may run."""
 
-    __slots__ = ("_attempts", "_progress", "size_bytes")
+    __slots__ = ("_attempts", "_limits", "_progress", "size_bytes")
 
-    def __init__(self) -> None:
+    def __init__(self, limits: ActorLimits) -> None:
+        self._limits = limits
         self._attempts: Pages[tuple[Any, ...], Fields] = Pages()  # `AttemptRecord` by `AttemptName`
         self._progress: Pages[tuple[str, ...], Fields] = Pages()  # `StepProgress` by step
         self.size_bytes = 0
@@ -184,6 +187,8 @@ class ActorSteps:
     def _put(self, name: AttemptName, record: AttemptRecord | None) -> None:
         if (old := self.get(name)) is not None:
             self.size_bytes -= _RECORD_BYTES + len(old.outcome)
+        if record is None or record.state in (FINISHED, LOST):
+            self._limits.give_back(PROCESSES, name.process)
         if record is None:
             self._attempts.pop(tuple(name), None)
         else:

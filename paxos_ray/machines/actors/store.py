@@ -1,10 +1,10 @@
 """The store of a group of durable actors: their states as bytes, and all that hosts must not lose.
 
 It runs none of their code. Hosts do, and commit the outcomes; `durable.host.host` has the rules.
-This module has the states, and the methods for turns and messages; `HostMethods`, `RunMethods` and
-`StepMethods` have the others. The parts are `ActorHosts`, `ActorMail`, `ActorItems`, `ActorRuns`,
-`ActorCallers` and `Backlog`. Arguments and answers are plain values, whose fields are named in
-`rows` and `answers`.
+This module has the states, and the methods for turns and messages; `HostMethods`, `RunMethods`,
+`StepMethods` and `LimitMethods` have the others. The parts are `ActorHosts`, `ActorMail`,
+`ActorItems`, `ActorRuns`, `ActorCallers` and `Backlog`. Arguments and answers are plain values,
+whose fields are named in `rows` and `answers`.
 """
 
 from __future__ import annotations
@@ -12,7 +12,7 @@ from __future__ import annotations
 from collections.abc import Callable, Iterable
 from itertools import starmap
 from sys import maxsize
-from typing import Any, Final, TypeVar
+from typing import Any, Final, TypeVar, cast
 
 from paxos_ray.core.position import Position
 from paxos_ray.machines.actors.answers import (
@@ -39,6 +39,8 @@ from paxos_ray.machines.actors.items import (
     PageRequest,
 )
 from paxos_ray.machines.actors.keys import slot_of
+from paxos_ray.machines.actors.limit_methods import without_refused
+from paxos_ray.machines.actors.limit_rows import PermitRow
 from paxos_ray.machines.actors.mail import ActorMail
 from paxos_ray.machines.actors.rows import (
     NO_CALLER,
@@ -97,7 +99,9 @@ LOAD_BYTES: Final = 1 << 20
 _ROW_BYTES: Final = 100  # counted for each row of an answer, besides its content
 _LISTED: Final = 100  # the most messages and timers in the answer of `inspect`
 
-_WHILE_HELD: Final = frozenset({"post", "deliver", "revive", "drop", *RunMethods.changes})
+_WHILE_HELD: Final = frozenset(
+    {"post", "deliver", "revive", "drop", "set_limits", "free_permits", *RunMethods.changes}
+)
 """The changes that neither need a host nor ask for one."""
 
 _TUPLE = ArgumentKind("a tuple", lambda value: type(value) is tuple)
@@ -122,6 +126,7 @@ class ActorStore(HostMethods):
         self._failed_migrations = {}
         self._alarms = []
         self._alarms_version = 0
+        self._declared_limits = {}
         self._hosts = ActorHosts()
         self._backlog = Backlog()
         self._mail = ActorMail(self._hosts, self._backlog)
@@ -273,7 +278,8 @@ class ActorStore(HostMethods):
     ) -> Fields:
         """Apply the outcomes of turns: a plain `Commit`. Returns a `CommitResult`."""
         arguments = host, slots, states, replies, handled, timers, messages, starts, results
-        return self._commit(context, Commit.parse(arguments), items=[], runs=[])
+        commit = Commit.parse(arguments)
+        return self._commit(context, commit, self._accept(commit), items=[], runs=[])
 
     @since_level(Feature.ACTOR_ITEMS)
     @change(commit=_TUPLE, items=ITEMS, runs=RUNS)
@@ -282,18 +288,54 @@ class ActorStore(HostMethods):
     ) -> Fields:
         """As `commit` with these arguments, and with the items of collections and of journals."""
         self.changes["commit"].check(commit)
-        item_rows = named(ItemsRow, items)
-        return self._commit(context, Commit.parse(commit), item_rows, run_rows(runs))
+        parsed = Commit.parse(commit)
+        accepted = self._accept(parsed)
+        return self._commit(context, parsed, accepted, named(ItemsRow, items), run_rows(runs))
+
+    @since_level(Feature.LIMITS)
+    @change(
+        commit=_TUPLE,
+        items=ITEMS,
+        runs=RUNS,
+        permits=rows_of(PermitRow),
+        begun=list_of(TEXT),
+        ended=list_of(TEXT),
+    )
+    def commit_with_permits(
+        self,
+        context: Context,
+        commit: Fields,
+        items: list[Fields],
+        runs: list[Fields],
+        permits: list[Fields],
+        begun: list[str],
+        ended: list[str],
+    ) -> tuple[Fields, Fields]:
+        """As `commit_with_items`, with the rows about `permits`, and with the names of those whose
+        attempts have `begun` and `ended`. Returns a `CommitResult` and the `Refusals`."""
+        self.changes["commit"].check(commit)
+        parsed = Commit.parse(commit)
+        self._report_permits(context, parsed.host, begun, ended)
+        accepted = self._accept(parsed)
+        rows = [row for row in named(PermitRow, permits) if row.slot in accepted]
+        refusals = self._apply_permits(context, parsed.host, rows)
+        allowed = without_refused(run_rows(runs), refusals)
+        result = self._commit(context, parsed, accepted, named(ItemsRow, items), allowed)
+        return result, tuple(refusals)
+
+    def _accept(self, commit: Commit) -> dict[int, None]:
+        """Count the commits of the slots. Returns those slots whose commits are accepted."""
+        return {each.slot: None for each in commit.slots if self._hosts.accept(commit.host, each)}
 
     def _commit(
-        self, context: Context, commit: Commit, items: list[ItemsRow], runs: list[RunRow]
+        self,
+        context: Context,
+        commit: Commit,
+        accepted: dict[int, None],
+        items: list[ItemsRow],
+        runs: list[RunRow],
     ) -> Fields:
-        """Apply the rows of those slots whose commits are accepted, and ignore all others."""
-        accepted: dict[int, None] = {}
-        for slot_commit in commit.slots:
-            is_accepted = self._hosts.accept(commit.host, slot_commit)
-            if is_accepted:
-                accepted[slot_commit.slot] = None
+        """Apply the rows of the `accepted` slots, and ignore all others."""
         for run in runs:  # before the messages that have started them are removed
             if run.slot in accepted:
                 self._apply_run(context, run)
@@ -498,7 +540,7 @@ class ActorStore(HostMethods):
         }
         if not summary["detached"]:
             del summary["detached"], summary["without_node"]
-        return summary
+        return cast(Summary, {**summary, **self._limits_summary()})
 
     # -- calls: below all uses of the decorator `query`, which the method would hide -------------
 
@@ -508,7 +550,10 @@ class ActorStore(HostMethods):
         self._check_deployed(spec)
         if self._is_held and spec is not None and spec.name not in _WHILE_HELD:
             raise island_held()
-        return super().apply(method, arguments, context)
+        result = super().apply(method, arguments, context)
+        if self._runs.max_runs or self._runs.limits.bounds:  # `tick` would need another entry
+            self._runs.wake_waiting(context)
+        return result
 
     def query(self, method: str, arguments: tuple[Any, ...]) -> Any:
         """See `Standard.query`."""
@@ -535,6 +580,8 @@ class ActorStore(HostMethods):
         }
         if self._alarms:  # snapshots of earlier feature levels must not have this key
             snapshot["alarms"] = self._alarms_version, self._alarms.copy()
+        if self._declared_limits:
+            snapshot["declared limits"] = self._declared_limits.copy()
         return snapshot
 
     def load(self, snapshot: Any) -> None:
@@ -553,6 +600,7 @@ class ActorStore(HostMethods):
         self._failed_migrations = dict(snapshot["failed migrations"])
         self._alarms_version, alarms = snapshot.get("alarms", (0, []))
         self._alarms = list(alarms)
+        self._declared_limits = dict(snapshot.get("declared limits", {}))
 
 
 def _take(values: Iterable[T], size_of: Callable[[T], int], left: int) -> tuple[list[T], bool, int]:

@@ -22,6 +22,7 @@ from paxos_ray.machines import (
     value_of,
 )
 from paxos_ray.machines.actors.answers import CommitResult, LoadedActor
+from paxos_ray.machines.actors.limit_rows import Refusals
 from paxos_ray.machines.actors.rows import DEAD, Commit, DeadMail
 from paxos_ray.machines.actors.run_rows import RunRow, run_rows
 from paxos_ray.machines.context import Event
@@ -55,6 +56,8 @@ class ActorIsland:
         self._twin: Replica | None = None  # the replica before it was restored from a snapshot
         self._alarm_ms = _NEVER_MS
         self._last_dead = 0
+        self.refused: list[str] = []
+        """The permits that the latest commit with permits has not got."""
         self.contents = {0: Contents([], {})} if random.random() < 0.5 else None
         """Those of the collections in each state, if the actors have any."""
         self._states = [("state", key) for key in ledger.history]
@@ -158,15 +161,19 @@ class Session:
         result = value_of(self._island.append(body).replies[0])
         _, method, arguments = operation
         self._island.note(method, arguments, "->", result)
-        runs = []
-        if method == "actors.commit_with_items":
-            method, (arguments, _, runs) = "actors.commit", arguments
         if method == "actors.commit":
-            accepted = CommitResult._make(result).accepted
-            self._island.check_commit(Commit.parse(arguments), accepted, run_rows(runs))
+            self._check_commit(arguments, result, [])
+        elif method == "actors.commit_with_items":
+            self._check_commit(arguments[0], result, run_rows(arguments[2]))
+        elif method == "actors.commit_with_permits":
+            self._island.refused = Refusals._make(result[1]).queued
+            self._check_commit(arguments[0], result[0], run_rows(arguments[2]))
         else:
             self._island.check_operation(method, arguments)
         return result
+
+    def _check_commit(self, commit: Any, result: Any, runs: list[RunRow]) -> None:
+        self._island.check_commit(Commit.parse(commit), CommitResult._make(result).accepted, runs)
 
 
 class Process:

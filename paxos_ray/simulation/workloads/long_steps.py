@@ -41,6 +41,7 @@ class LongStep:
         """Returns its outcome."""
         attempt = self._attempt
         work: Work = attempt.step.call()
+        self._island.ledger.limits.begin(attempt, self._process)
         self._island.pay(attempt, work.job_id)
         try:
             entry = Entry(RESULT, attempt.step.key, pickle.dumps(tuple(await self._work(work)), 5))
@@ -49,6 +50,7 @@ class LongStep:
             entry = error_entry(attempt.step, type(error)(work.name))
         if attempt.is_over:  # it may have been replaced, and its run may be gone
             self._island.pay(attempt, work.job_id)
+        self._island.ledger.limits.end(attempt)
         return entry
 
     async def _work(self, work: Work) -> StepResult:

@@ -86,8 +86,8 @@ class StepLedger:
 
     # -- the log ------------------------------------------------------------------------------
 
-    def add_row(self, row: RunRow) -> None:
-        """Check a row of a commit."""
+    def add_row(self, row: RunRow, refused: list[str]) -> None:
+        """Check a row of a commit. Its limits have `refused` the processes of these names."""
         orders = list(map(StepOrder._make, row.orders))
         for order in orders:
             if order.action == SAVE:
@@ -99,7 +99,7 @@ class StepLedger:
             self._add_entry(row, entry)
             for order in (next(asked) for _ in entry.detached):
                 name = AttemptName(row.key, row.id, order.tag, order.number)
-                self.attempts[name] = DetachedHistory(order.step)
+                self.attempts[name] = DetachedHistory(order.step, name.process not in refused)
         if row.state in (*ENDED, CONTINUED):
             for attempt in self._wanted(row):
                 attempt.is_wanted = False

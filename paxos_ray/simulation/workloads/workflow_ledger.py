@@ -54,6 +54,7 @@ from paxos_ray.simulation.workloads.actor_ledger import (
     Job,
     Ledger,
 )
+from paxos_ray.simulation.workloads.limit_ledger import LimitLedger
 from paxos_ray.simulation.workloads.step_ledger import FENCED, StepLedger
 from paxos_ray.simulation.world.monitor import Violation
 
@@ -282,6 +283,7 @@ class WorkflowLedger(Ledger):
         """The same by key and id. An id can be used again."""
         self.posted: list[Job] = []
         """The jobs that start their runs by a plain message."""
+        self.limits = LimitLedger()
 
     def made(self, job: Job) -> None:
         """See `Ledger.made`. A query passes the calls that wait for a run, and later jobs pass a
@@ -472,7 +474,7 @@ class WorkflowIsland(ActorIsland):
 
     def _add_row(self, row: RunRow, epoch: int) -> list[int]:
         notices = self.ledger.add_row(row, epoch)
-        self.steps.add_row(row)
+        self.steps.add_row(row, self.refused)
         for order in map(StepOrder._make, row.orders):  # the store may void the output of a step
             if order.action in (ASK, RESET) and self._new_output(row.key, row.id)[:1] == [
                 order.payload

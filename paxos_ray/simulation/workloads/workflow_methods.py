@@ -172,6 +172,8 @@ class SimulatedActor:
             name, caller, self.fits = MISFIT, step, False
         if self._code.long_steps:
             caller = self._with_long_options(caller, name, may_fail)
+        if limit := self._ledger.limits.limit_of(name):
+            caller = caller.options(limit=limit)
         outcome: Any = await caller(Work, self.history.job.id, name, may_fail)
         if (result := StepResult._make(outcome)).name != name:
             self._fail(OWN_RESULT, f"gets {result} for the step {name}")

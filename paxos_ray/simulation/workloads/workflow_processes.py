@@ -323,6 +323,7 @@ class WorkflowHost(HostProcess):
 
     def _begin_short(self, attempt: Attempt, work: Work) -> None:
         ledger, random, step = self.island.ledger, self.island.random, attempt.step
+        ledger.limits.begin(attempt, self)
         self.island.pay(attempt, work.job_id)
         if ledger.happens("step kills its host"):
             self.kill()
@@ -341,6 +342,7 @@ class WorkflowHost(HostProcess):
         ledger = self.island.ledger
         if attempt.is_over:  # it may have been replaced, and its run may be gone
             self.island.pay(attempt, work.job_id)
+        ledger.limits.end(attempt)
         attempt.has_noticed = attempt.is_over and ledger.happens("step notices")
         ledger.histories[work.job_id].end(attempt, ledger.is_planned)
         self._steps.finish(attempt, entry)

@@ -119,9 +119,12 @@ class WorkflowSchedule(ActorSchedule):
             rates |= self._draw_rates(LONG_RATES)
         if is_planned:
             rates |= dict.fromkeys(_LOSES_STEPS, 0)
-        del self._keys[self._random.randint(1, 2) :]  # so that the few jobs meet
+        self._choose_keys()
         ledger = WorkflowLedger(self._random, self._keys, rates, is_planned)
         return WorkflowIsland(self._random, ledger, delay_ms, self._publish, note)
+
+    def _choose_keys(self) -> None:
+        del self._keys[self._random.randint(1, 2) :]  # so that the few jobs meet
 
     def _new_host(self, id: str, version: int) -> WorkflowHost:
         code = Code(

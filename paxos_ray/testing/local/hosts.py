@@ -140,6 +140,8 @@ class LocalHosts:
             hosts = [service.client for service in self._services.copy().values()]
             if not wait_for_runs(client, awaited, hosts) or self._has_hints_to_send():
                 return False
+            if self._has_runs_to_admit():
+                return False
             if steps != self._steps_if_idle():
                 return False
         return top == self._server.top
@@ -152,11 +154,20 @@ class LocalHosts:
         hints = [hint for each in services for hint in each.awaited_actors().items()]
         return any(each.awaits_hint(*hint) for hint in hints for each in services)
 
+    def _has_runs_to_admit(self) -> bool:
+        """Whether a step waits for a run that is about to begin beyond `max_runs`."""
+        limited = {name for name, group in self._groups().items() if "max_runs" in group}
+        services = [each for each in self._services.copy().values() if each.name in limited]
+        query = self._server.query
+        return any(query(each.name, "actors.held_runs", each.awaited_keys()) for each in services)
+
     def _steps_if_idle(self) -> list[Attempt] | None:
         """The steps under way, or None if a host has anything else to do."""
         attempts = []
         for name, group in self._groups().items():
             hosts = hosts_in(group)
+            if "departed" in group:
+                return None
             if not group["settled"] and not (group["error"] and not hosts[0].node):
                 return None
             for id in [host.id for host in hosts if host.node]:
@@ -196,6 +207,10 @@ class LocalHosts:
             wanted = {host.id: name for name, group in groups.items() for host in hosts_in(group)}
             for id in [id for id in self._tasks if id not in wanted]:
                 self._tasks.pop(id).cancel()
+            for name, group in groups.items():
+                for id in set(group.get("departed", ())).difference(self._services):
+                    with suppress(PaxosError):  # the actors were retired
+                        await ask_island(client, (name, "actors.free_permits", (id,)))
             for id in [id for id in wanted if id not in self._tasks]:
                 self._tasks[id] = spawn(self._serve(client, wanted[id], id))
             await asyncio.sleep(_POLL_INTERVAL_S)

@@ -50,6 +50,11 @@ class LocalService(HostService):
         option, and by a number that changes when it begins anew."""
 
     @property
+    def name(self) -> str:
+        """That of its group."""
+        return self._name
+
+    @property
     def client(self) -> Client:
         """The client of the host and of its actors."""
         return self._client

@@ -1,0 +1,27 @@
+"""Lets the runs that other runs wait for begin beyond `max_runs`: rule "awaited runs pass"."""
+
+from __future__ import annotations
+
+import asyncio
+from collections.abc import Callable
+from typing import Final
+
+from paxos_ray.durable.step_processes import Ask
+
+INTERVAL_S: Final = 0.05
+"""The pause between two rounds."""
+
+_UNLIMITED_INTERVAL_S: Final = 1.0  # while the group has no `max_runs`
+_PAUSE_PER_KEY_S: Final = 1e-4  # so that the rounds take only a small part of a host's time
+
+
+async def admit_awaited(group: str, ask: Ask, awaited: Callable[[], list[str]]) -> None:
+    """One round, with its pause. `awaited` returns the keys of the group's actors that the steps in
+    this host wait for. It keeps no state, since each wait can end at any time."""
+    if await ask((group, "actors.held_runs", ([],)), True) is None:
+        await asyncio.sleep(_UNLIMITED_INTERVAL_S)
+        return
+    keys = awaited()
+    if keys and (held := await ask((group, "actors.held_runs", (keys,)), True)):
+        await ask((group, "actors.admit_runs", (held,)), False)
+    await asyncio.sleep(INTERVAL_S + _PAUSE_PER_KEY_S * len(keys))

@@ -1,0 +1,176 @@
+"""The methods of the store of durable actors that concern its limits. Each of them can safely be
+repeated."""
+
+from __future__ import annotations
+
+from collections.abc import Iterable
+from typing import Any, Final
+
+from paxos_ray.machines.actors.limit_rows import (
+    MAX_LIMITS,
+    NO_BOUND,
+    Bounds,
+    LimitUse,
+    PermitRow,
+    Refusals,
+)
+from paxos_ray.machines.actors.limits import PROCESSES
+from paxos_ray.machines.actors.run_rows import RunRow
+from paxos_ray.machines.actors.step_methods import StepMethods
+from paxos_ray.machines.actors.step_rows import ASK, AttemptName, StepOrder
+from paxos_ray.machines.context import Context
+from paxos_ray.machines.errors import InvalidArguments
+from paxos_ray.machines.level import Feature
+from paxos_ray.machines.standard.method_spec import change, query, since
+from paxos_ray.machines.values.argument_kinds import (
+    FLAG,
+    NATURAL,
+    TEXT,
+    ArgumentKind,
+    list_of,
+    maybe,
+)
+from paxos_ray.machines.values.paged_snapshot import Fields
+
+_MAX_RUNS: Final = ""  # its name among the declared limits
+
+
+def _are_bounds(value: object) -> bool:
+    is_row = type(value) is tuple and len(value) == len(Bounds._fields)
+    return value is None or (is_row and all(map(NATURAL.fits, value)))  # type: ignore[call-overload]
+
+
+_LIMITS: Final = ArgumentKind(
+    "bounds by name",
+    lambda value: (
+        type(value) is dict
+        and all(TEXT.fits(name) and name and _are_bounds(each) for name, each in value.items())
+    ),
+)
+_for_limits = since(Feature.LIMITS)
+
+
+class LimitMethods(StepMethods):
+    """A base of `ActorStore`."""
+
+    __slots__ = ("_declared_limits",)
+
+    _declared_limits: dict[str, Any]  # what programs have last passed with the class
+
+    @_for_limits
+    @change(max_runs=maybe(NATURAL), limits=_LIMITS, is_declared=FLAG)
+    def set_limits(
+        self,
+        context: Context,
+        max_runs: int | None,
+        limits: dict[str, Fields | None],
+        is_declared: bool,
+    ) -> None:
+        """Set `max_runs` unless it is None, and set or remove these `limits`. A value `is_declared`
+        if a program passes it with the class. Then it has an effect only if it is new, so that a
+        program which restarts does not undo what an operator has set."""
+        given: dict[str, Any] = limits if max_runs is None else {_MAX_RUNS: max_runs, **limits}
+        declared = self._declared_limits
+        if is_declared:
+            given = {
+                n: each for n, each in given.items() if each is None or each != declared.get(n)
+            }
+        named = self._runs.limits
+        after = {**named.bounds, **given, _MAX_RUNS: None}
+        if sum(each is not None for each in after.values()) > MAX_LIMITS:
+            raise InvalidArguments(f"a group of actors can have at most {MAX_LIMITS} limits")
+        for name, value in given.items():
+            if value is None:
+                named.remove(name)
+                declared.pop(name, None)
+                continue
+            if name == _MAX_RUNS:
+                self._runs.max_runs = value
+            else:
+                named.bounds[name] = value
+            if is_declared:
+                declared[name] = value
+
+    @_for_limits
+    @change(host=TEXT)
+    def free_permits(self, context: Context, host: str) -> None:
+        """The supervisor has seen that the process of a departed host is gone."""
+        if host in self._departed_hosts():
+            self._runs.limits.free(host, context.stamp)
+
+    @_for_limits
+    @query(keys=list_of(TEXT))
+    def held_runs(self, keys: list[str]) -> list[str] | None:
+        """Those of these actors whose runs wait for `max_runs`; None if there is no such limit."""
+        if self._runs.max_runs == NO_BOUND:
+            return None
+        return [key for key in keys if self._runs.held_run(key) is not None]
+
+    @_for_limits
+    @change(keys=list_of(TEXT))
+    def admit_runs(self, context: Context, keys: list[str]) -> None:
+        """Let the runs of these actors begin beyond `max_runs`: rule "awaited runs pass"."""
+        for key in keys:
+            if (run := self._runs.held_run(key)) is not None:
+                self._runs.admit(context, run)
+
+    def _report_permits(
+        self, context: Context, host: str, begun: Iterable[str], ended: Iterable[str]
+    ) -> None:
+        """A host reports on its permits whether it still has their slots or not."""
+        for permit in begun:
+            self._runs.limits.note_begun(host, permit, context.stamp)
+        for permit in ended:
+            self._runs.limits.give_back(host, permit)
+
+    def _apply_permits(self, context: Context, host: str, rows: Iterable[PermitRow]) -> Refusals:
+        """Apply the accepted rows of a commit."""
+        limits = self._runs.limits
+        queued = []
+        unknown = []
+        for row in rows:
+            name = row.key, row.id, row.step
+            if not row.limit:
+                limits.withdraw(name)
+            elif not row.permit:
+                limits.wait(name, row.limit)
+            elif row.limit not in limits.bounds:
+                limits.withdraw(name)
+                unknown.append(row.permit)
+            elif not limits.take(PROCESSES if row.is_detached else host, row, context.stamp):
+                queued.append(row.permit)
+        return Refusals(queued, unknown, sorted(limits.bounds) if unknown else [])
+
+    def _departed_hosts(self) -> list[str]:
+        """Those that the group has given up or let go, and whose attempts may still be running."""
+        return [host for host in self._runs.limits.owners() if self._hosts.view(host) is None]
+
+    def _limits_summary(self) -> dict[str, Any]:
+        """Its part of the store's summary."""
+        runs = self._runs
+        summary: dict[str, Any] = {}
+        if runs.max_runs:
+            use = LimitUse(runs.max_runs, NO_BOUND, runs.begun_count, 0, runs.held_count)
+            summary["max_runs"] = tuple(use)
+        if runs.limits.bounds:
+            summary["limits"] = {name: tuple(runs.limits.use(name)) for name in runs.limits.bounds}
+        if departed := self._departed_hosts():
+            summary["departed"] = departed
+        return summary
+
+
+def without_refused(rows: list[RunRow], refusals: Refusals) -> list[RunRow]:
+    """The rows of a commit, without the orders that would begin refused attempts in processes."""
+    refused = frozenset((*refusals.queued, *refusals.unknown))
+    if not refused:
+        return rows
+
+    def is_refused(row: RunRow, fields: Fields) -> bool:
+        order = StepOrder._make(fields)
+        process = AttemptName(row.key, row.id, order.tag, order.number).process
+        return order.action == ASK and process in refused
+
+    return [
+        row._replace(orders=tuple(each for each in row.orders if not is_refused(row, each)))
+        for row in rows
+    ]

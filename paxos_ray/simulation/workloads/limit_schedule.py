@@ -1,0 +1,106 @@
+"""The workload `limits`: the workload `workflows` with more runs, which compete for limits.
+
+No limit may be exceeded. After the faults, every run must end, and no permit may be left.
+"""
+
+from __future__ import annotations
+
+from collections.abc import Callable
+from typing import Final
+
+from paxos_ray.machines.actors.answers import Summary
+from paxos_ray.machines.actors.limit_rows import Bounds, LimitUse
+from paxos_ray.machines.actors.run_rows import PAUSED, RUNNING, WAITING
+from paxos_ray.machines.context import Event
+from paxos_ray.simulation.workloads.actor_ledger import keys_in_few_slots
+from paxos_ray.simulation.workloads.actor_schedule import FAULTS_MS
+from paxos_ray.simulation.workloads.limit_ledger import MAX_RUNS
+from paxos_ray.simulation.workloads.step_processes import StepActor
+from paxos_ray.simulation.workloads.workflow_processes import WAYS, WorkflowCaller
+from paxos_ray.simulation.workloads.workflow_schedule import WorkflowSchedule
+from paxos_ray.simulation.world.monitor import Violation
+
+_MINUTE_MS: Final = 400  # real minutes would only make the schedules long
+_CHECK_INTERVAL_MS: Final = 20
+_KEYS: Final = [key for keys in keys_in_few_slots(3, 2) for key in keys]
+
+
+class LimitSchedule(WorkflowSchedule):
+    """The schedule of a seed. `note` is called with a line for each event."""
+
+    def __init__(self, seed: int, note: Callable[[str], None] | None = None) -> None:
+        self._max_runs = 0  # the highest so far
+        self._is_freeing = False
+        super().__init__(seed, note)
+        self._ledger.limits.is_known = lambda process: (
+            not isinstance(process, StepActor) or self._ray.has(process)
+        )
+
+    def _choose_keys(self) -> None:
+        self._keys[:] = self._random.sample(_KEYS, self._random.randint(2, 4))
+
+    def _plan(self) -> None:
+        super()._plan()
+        random = self._random
+        (caller,) = self._callers
+        assert isinstance(caller, WorkflowCaller)
+        for key in self._keys[1:]:
+            caller.after(random.randrange(200), caller.start, random.choice(WAYS), key)
+        if random.random() < 0.5:
+            self._set_max_runs(random.randint(1, 2))
+            self._check_runs()
+        for name in "ab"[: random.randint(1, 2)]:
+            at_once, per_minute = random.choice(((1, 0), (2, 0), (0, 1), (0, 2), (1, 2), (2, 3)))
+            self._set_limit(name, Bounds(at_once, per_minute, _MINUTE_MS))
+        if random.random() < 0.4:
+            self._clock.at(random.randrange(FAULTS_MS), self._change_limits)
+
+    def _change_limits(self) -> None:
+        self._ledger.counts["changed limit"] += 1
+        change = self._random.choice((-1, 1))
+        if self._max_runs:
+            self._set_max_runs(max(self._max_runs + change, 1))
+        *old, _ = self._ledger.limits.highest["a"]
+        at_once, per_minute = (each and max(each + change, 1) for each in old)
+        self._set_limit("a", Bounds(at_once, per_minute, _MINUTE_MS))
+
+    def _set_max_runs(self, most: int) -> None:
+        self._max_runs = max(self._max_runs, most)
+        self._island.change("set_limits", most, {}, False)
+
+    def _set_limit(self, name: str, bounds: Bounds) -> None:
+        highest = self._ledger.limits.highest
+        highest[name] = max(highest.get(name, bounds), bounds)
+        self._island.change("set_limits", None, {name: tuple(bounds)}, False)
+
+    def _check_runs(self) -> None:
+        summary: Summary = self._island.ask("summary")
+        begun = sum(summary["runs"].get(state, 0) for state in (RUNNING, WAITING, PAUSED))
+        if begun > self._max_runs:
+            raise Violation(MAX_RUNS, f"max_runs is {self._max_runs}, but {begun} have begun")
+        self._ledger.counts["run waits for max_runs"] += LimitUse(*summary["max_runs"]).waiting > 0
+        self._clock.after(_CHECK_INTERVAL_MS if begun else 5 * _CHECK_INTERVAL_MS, self._check_runs)
+
+    def _publish(self, event: Event) -> None:
+        super()._publish(event)
+        if event.key is None and not self._is_freeing:
+            self._is_freeing = True
+            self._clock.after(self._island.delay("late write"), self._free_permits)
+
+    def _free_permits(self) -> None:
+        """As the supervisor: end the hosts that have departed, and only then say so."""
+        self._is_freeing = False
+        for id in self._island.ask("summary").get("departed", ()):
+            self._ledger.counts["host departs with permits"] += 1
+            self._hosts[id].kill()
+            self._island.change("free_permits", id)
+
+    def _unfinished(self) -> str | None:
+        if (unfinished := super()._unfinished()) is not None:
+            return unfinished
+        summary: Summary = self._island.ask("summary")
+        for name, fields in summary["limits"].items():
+            use = LimitUse._make(fields)
+            if use.running or use.waiting or use.last_minute:
+                return f"the limit {name} is not free: {use}"
+        return None

@@ -1,0 +1,107 @@
+"""The rules of limits."""
+
+from __future__ import annotations
+
+import pytest
+
+from paxos_ray.durable.host.permits import Permits
+from paxos_ray.durable.host.runs import Runs
+from paxos_ray.durable.host.step_queue import StepQueue
+from paxos_ray.durable.host.store_client import StoreClient
+from paxos_ray.durable.workflows.execution import Execution
+from paxos_ray.machines.actors.limits import ActorLimits
+from paxos_ray.machines.actors.runs import ActorRuns
+from paxos_ray.machines.actors.steps import ActorSteps
+from paxos_ray.machines.actors.store import ActorStore
+from paxos_ray.simulation.workloads.limit_ledger import AT_ONCE, MAX_RUNS, RATE
+from paxos_ray.simulation.workloads.limit_schedule import LimitSchedule
+from tests.core.harness import plant
+from tests.mutants.mutant import PROGRESS, mutant
+
+
+def limits(seed: int) -> str | None:
+    """Run the schedule of that seed with limits."""
+    return LimitSchedule(seed).run().failure
+
+
+@mutant(AT_ONCE, RATE, run=limits)
+def refused_attempt_begins(patch: pytest.MonkeyPatch) -> None:
+    """Permit before attempt: a host begins an attempt whose commit has got no permit."""
+    plant(patch, StepQueue, "add", "attempt.refusal is not None", "False")
+
+
+@mutant(AT_ONCE, run=limits)
+def stopped_attempt_gives_its_permit_back(patch: pytest.MonkeyPatch) -> None:
+    """Permits outlast slots: an attempt that is cancelled, or has timed out, no longer counts."""
+    plant(patch, StepQueue, "stop", "elif attempt.permit:", "if attempt.permit:")
+
+
+@mutant(AT_ONCE, run=limits)
+def permits_freed_with_a_slot(patch: pytest.MonkeyPatch) -> None:
+    """Permits outlast slots: those of a host are freed as soon as it is given up."""
+    rule = "result = super().apply(method, arguments, context)"
+    freed = "[self.free_permits(context, each) for each in self._departed_hosts()]"
+    call = "result = HostMethods.apply(self, method, arguments, context)"
+    plant(patch, ActorStore, "apply", rule, f"{call}; {freed}")
+
+
+@mutant(PROGRESS, run=limits)
+def lost_report_not_repeated(patch: pytest.MonkeyPatch) -> None:
+    """No permit leaks: the end of an attempt is not reported again if its commit was lost."""
+    plant(patch, StoreClient, "_on_permits", "self.permits.ended += ended", "pass")
+
+
+@mutant(PROGRESS, run=limits)
+def permit_of_a_stopped_attempt_leaks(patch: pytest.MonkeyPatch) -> None:
+    """No permit leaks: an attempt that is stopped before its commit is answered keeps it."""
+    plant(patch, Permits, "on_answer", "if attempt.is_over", "if False")
+
+
+@mutant(PROGRESS, run=limits)
+def permit_of_a_lost_process_leaks(patch: pytest.MonkeyPatch) -> None:
+    """No permit leaks: a detached attempt gives its permit back only if it has an outcome."""
+    rule = "record is None or record.state in (FINISHED, LOST)"
+    plant(patch, ActorSteps, "_put", rule, "record and record.state == FINISHED")
+
+
+@mutant(RATE, run=limits)
+def start_counted_with_its_permit(patch: pytest.MonkeyPatch) -> None:
+    """Starts counted late: an attempt's minute begins with its commit, though it begins later."""
+    rule = "self._put_permit(owner, row.permit, _Permit(limit))"
+    plant(patch, ActorLimits, "take", rule, f"{rule}; self.note_begun(owner, row.permit, stamp)")
+
+
+@mutant(RATE, run=limits)
+def starts_of_a_dead_host_forgotten(patch: pytest.MonkeyPatch) -> None:
+    """Starts counted late: those that a host has not reported before its death do not count."""
+    plant(patch, ActorLimits, "free", "self.note_begun(host, name, stamp)", "pass")
+
+
+@mutant(PROGRESS, run=limits)
+def early_offer_lost(patch: pytest.MonkeyPatch) -> None:
+    """Nobody starves: an offer that overtakes the refusal of its step is not made again."""
+    plant(patch, ActorLimits, "wait", "._replace(is_offered=False)", "")
+
+
+@mutant(PROGRESS, run=limits)
+def offer_to_an_ended_run(patch: pytest.MonkeyPatch) -> None:
+    """Nobody starves: the steps of a run that has ended stay in their queue, and get offers."""
+    plant(patch, ActorRuns, "_replace", "self.limits.withdraw_run(new.key, new.id)", "pass")
+
+
+@mutant(PROGRESS, run=limits)
+def replay_forgets_an_offer(patch: pytest.MonkeyPatch) -> None:
+    """Nobody starves: a run that gets an offer leaves its step in the queue."""
+    plant(patch, Execution, "_take_offer", "self._due.add(step)", "pass")
+
+
+@mutant(MAX_RUNS, run=limits)
+def held_run_begins(patch: pytest.MonkeyPatch) -> None:
+    """A host calls the method of a run that waits for `max_runs`."""
+    plant(patch, Runs, "_on_journal", "page.state == HELD", "False")
+
+
+@mutant(PROGRESS, run=limits)
+def admission_during_a_read_missed(patch: pytest.MonkeyPatch) -> None:
+    """Nobody starves: a run stays held if it is admitted while its host reads that it is held."""
+    plant(patch, Runs, "_hold", "run.mail = deque(", "run.is_held = True; run.mail = deque(")

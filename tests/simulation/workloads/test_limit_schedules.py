@@ -1,0 +1,29 @@
+"""No limit is exceeded, no permit leaks and no run starves, under the faults of many seeds."""
+
+from __future__ import annotations
+
+import pytest
+
+from paxos_ray.simulation import Tally, Workload, run_schedule
+
+
+def tally_of(seeds: range) -> Tally:
+    """The sums of these schedules, none of which may fail."""
+    tally = Tally()
+    for seed in seeds:
+        summary = run_schedule(seed, workload=Workload.LIMITS)
+        assert summary.failure is None, f"seed {seed}: {summary.failure} {summary.detail}"
+        tally.add(summary)
+    return tally
+
+
+def test_a_few_schedules_hold() -> None:
+    assert tally_of(range(6)).deeds["entry put back"] > 6
+
+
+@pytest.mark.slow
+def test_many_schedules_hold_and_have_all_faults() -> None:
+    deeds = tally_of(range(6, 66)).deeds
+    wanted = "changed limit", "run waits for max_runs", "host departs with permits", "snapshot"
+    wanted += "session ends", "process dies", "entry abandoned", "run paused", "run continued"
+    assert [name for name in wanted if not deeds[name]] == []
