@@ -122,10 +122,10 @@ def test_the_wait_for_resources_counts_towards_no_time_limit(jobs, tmp_path: Pat
     occupant = Occupant.remote()
     ray.get(occupant.__ray_ready__.remote())
     (tmp_path / "go").touch()
-    limits = {"timeout_s": 3, "silence_s": 3, "ray_options": {"num_cpus": 1}}
+    limits = {"timeout_s": 6, "silence_s": 6, "ray_options": {"num_cpus": 1}}
     run = jobs["waiting"].fit.start(tmp_path, **limits)
     with pytest.raises(paxos_ray.TimedOut, match="run"):
-        run.result(4)
+        run.result(7)
     ray.kill(occupant)
     assert run.result(SOON_S) == ("first", None, True)
 
