@@ -89,6 +89,15 @@ def run_values(json: Json = None, trials: int = 3, results: int = 50) -> None:
 
 
 @app.command()
+def limits(json: Json = None, trials: int = 3, queued: int = 100_000) -> None:
+    """Limits on steps, also under kills, and runs that are `--queued` behind `max_runs`."""
+    from benchmarks.limits import measure
+
+    console = Console(file=sys.stdout)  # still prints while the output of Ray is hidden
+    _finish(measure(console, trials, queued), console, json)
+
+
+@app.command()
 def large_put(json: Json = None, trials: int = 5) -> None:
     """One part of `workflows`: `large_map.put` of 200 MB, compared with three synced files."""
     from benchmarks.large_put import measure

@@ -18,6 +18,7 @@ from paxos_ray.core.log import Entry
 from paxos_ray.core.position import Position
 from paxos_ray.machines import LEVEL, STANDARD, Replica, encode_pass, encode_raise, value_of
 from paxos_ray.machines.actors.holders import tag_of, with_holder
+from paxos_ray.machines.actors.limit_rows import Bounds, PermitRow
 from paxos_ray.machines.actors.rows import AFTER, HANDLED, Mail
 from paxos_ray.machines.actors.run_rows import RUNNING, WAITING, RunRow
 from paxos_ray.machines.actors.run_values import REFERENCES_MAP
@@ -202,6 +203,25 @@ def steps(shop: Shop) -> None:
     assert store.ask("last_checkpoint", KEY, "id", "a") == b"epoch"
 
 
+def limits(shop: Shop) -> None:
+    """Let a run wait for `max_runs`, and another have a step with a permit, and one that waits."""
+    actors(shop)
+    store = Store(shop)
+    host, epoch = store.fetch("epoch", SLOT)
+    store.change("set_limits", 1, {"model": tuple(Bounds(1, 5))}, True)
+
+    def commit(number: int, runs: list[RunRow], permits: list[PermitRow], begun: list[str]) -> None:
+        rows = [run.plain() for run in runs], list(map(tuple, permits))
+        slots = host, [(SLOT, epoch, number)], *[[]] * 7
+        store.change("commit_with_permits", slots, [], *rows, begun, [])
+
+    commit(2, [RunRow(SLOT, key, "id", "add", RUNNING) for key in (KEY, "other")], [], [])
+    commit(3, [], [PermitRow(SLOT, KEY, "id", f"ask:0:{n}", "model", n) for n in "12"], [])
+    commit(4, [], [], ["1"])
+    summary = store.ask("summary")
+    assert (summary["max_runs"], summary["limits"]) == ((1, 0, 1, 0, 1), {"model": (1, 5, 1, 1, 1)})
+
+
 def held(shop: Shop) -> None:
     """Hold an island with timers and messages."""
     actors(shop)
@@ -258,7 +278,7 @@ def main() -> None:
     """Write the file."""
     written = {}
     fills = standard, timers, clock, keys, actors, histories, held, full, leaving, items, holders
-    for fill in (*fills, steps, run_values):
+    for fill in (*fills, steps, run_values, limits):
         shop = Shop(ScriptedLog())
         shop.log.append(encode_raise(LEVEL, ()))
         fill(shop)
