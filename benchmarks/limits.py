@@ -115,7 +115,7 @@ def _under_kills(report: Report, jobs: Any, trace: Path) -> None:
     """There are enough steps for more than two minutes."""
     steps = 2 * PER_MINUTE // RUNS + 2
     responses = [jobs[next(_keys)].chain.remote(steps, "both", work, trace) for _ in range(RUNS)]
-    killed = {}
+    killed: dict[int, float] = {}
     while not all(each.done() for each in responses):
         time.sleep(KILL_INTERVAL_S)
         pids = [host.pid for host in jobs.status().hosts if host.slots]

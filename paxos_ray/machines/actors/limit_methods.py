@@ -6,6 +6,7 @@ from __future__ import annotations
 from collections.abc import Iterable
 from typing import Any, Final
 
+from paxos_ray.machines.actors.answers import Summary
 from paxos_ray.machines.actors.limit_rows import (
     MAX_LIMITS,
     NO_BOUND,
@@ -145,10 +146,9 @@ class LimitMethods(StepMethods):
         """Those that the group has given up or let go, and whose attempts may still be running."""
         return [host for host in self._runs.limits.owners() if self._hosts.view(host) is None]
 
-    def _limits_summary(self) -> dict[str, Any]:
-        """Its part of the store's summary."""
+    def _add_limits(self, summary: Summary) -> None:
+        """Add its part to the store's summary."""
         runs = self._runs
-        summary: dict[str, Any] = {}
         if runs.max_runs:
             use = LimitUse(runs.max_runs, NO_BOUND, runs.begun_count, 0, runs.held_count)
             summary["max_runs"] = tuple(use)
@@ -156,7 +156,6 @@ class LimitMethods(StepMethods):
             summary["limits"] = {name: tuple(runs.limits.use(name)) for name in runs.limits.bounds}
         if departed := self._departed_hosts():
             summary["departed"] = departed
-        return summary
 
 
 def without_refused(rows: list[RunRow], refusals: Refusals) -> list[RunRow]:

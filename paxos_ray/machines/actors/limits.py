@@ -98,7 +98,7 @@ class ActorLimits:
         if request.is_offered:  # the limit may have been lowered since
             has_room = self._room(limit) > 0
         else:
-            is_next = self._queues.count((limit,), (limit, request.ticket)) == 0
+            is_next = self._queues.count((limit, 0), (limit, request.ticket)) == 0
             has_room = is_next and self._room(limit) > self._offered[limit]
         if has_room:
             self._put_request(name, None)
@@ -247,7 +247,7 @@ class ActorLimits:
         """Its part of the store's snapshot. Those of earlier feature levels must not have one."""
         if not (self.bounds or self._last_ticket):
             return {}
-        rows = map(Frozen, (self._requests, self._permits, self._starts))
+        rows = Frozen(self._requests), Frozen(self._permits), Frozen(self._starts)
         return {"limits": (self.bounds.copy(), self._last_ticket, *rows)}
 
     def load(self, snapshot: Any) -> None:

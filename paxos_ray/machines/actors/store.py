@@ -12,7 +12,7 @@ from __future__ import annotations
 from collections.abc import Callable, Iterable
 from itertools import starmap
 from sys import maxsize
-from typing import Any, Final, TypeVar, cast
+from typing import Any, Final, TypeVar
 
 from paxos_ray.core.position import Position
 from paxos_ray.machines.actors.answers import (
@@ -540,7 +540,8 @@ class ActorStore(HostMethods):
         }
         if not summary["detached"]:
             del summary["detached"], summary["without_node"]
-        return cast(Summary, {**summary, **self._limits_summary()})
+        self._add_limits(summary)
+        return summary
 
     # -- calls: below all uses of the decorator `query`, which the method would hide -------------
 

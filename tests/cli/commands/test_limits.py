@@ -1,0 +1,85 @@
+"""Limits in the commands, on the page and in the metrics."""
+
+from __future__ import annotations
+
+import json
+import sys
+
+import pytest
+
+from paxos_ray import Limit, step, testing, workflow
+from paxos_ray.cli import cluster, secret
+from paxos_ray.cli.output.render import only_results
+from paxos_ray.cli.ui.actors import group_sheet
+from paxos_ray.cli.ui.objects import Request
+from paxos_ray.coordinator.maintenance import metrics
+from paxos_ray.durable.viewer import Viewer
+
+NAME = "[b]<i>model"
+
+
+class Job:
+    @workflow
+    async def ask(self):
+        await step.options(limit=NAME)(int)
+
+
+@pytest.fixture
+def shop(monkeypatch):
+    """One run has ended, two wait for the rate, and two for `max_runs`."""
+    with testing.island("shop") as island:
+        monkeypatch.setattr(cluster, "running", lambda _: only_results(sys.stderr))
+        monkeypatch.setattr(secret, "attach", lambda _: island)
+        jobs = island.actors("jobs", Job, max_runs=2, limits={NAME: Limit(at_once=4, per_minute=1)})
+        for key in range(5):
+            jobs[key].ask.start()
+        island.advance(0)
+        yield island
+
+
+def test_the_command_changes_only_the_bound_that_it_names(shop, program):
+    ran = program("actors", "limit", "shop", "jobs", NAME, "--at-once", 7)
+    assert f"limit {NAME} of jobs: running 0 of 7, in the last minute 1 of 1, waiting 2" in ran.out
+    ran = program("actors", "limit", "shop", "jobs", "max_runs", "--at-once", 3, "--json")
+    assert json.loads(ran.out)["limits"]["max_runs"] == {
+        "at_once": 3,
+        "per_minute": None,
+        "running": 3,
+        "last_minute": None,
+        "waiting": 1,
+    }
+
+
+@pytest.mark.parametrize(
+    ("words", "code", "says"),
+    [
+        (["modle", "--at-once", 1], 4, "has no limit 'modle'"),
+        ([NAME, "--at-once", 0], 2, "--at-once"),
+        ([NAME], 2, "Pass --at-once or --per-minute"),
+        (["max_runs", "--per-minute", 1], 2, "has no rate"),
+    ],
+)
+def test_a_wrong_command_changes_nothing(shop, program, words, code, says):
+    before = shop.actors("jobs").status().limits
+    ran = program("actors", "limit", "shop", "jobs", *words)
+    assert (ran.code, says in ran.err) == (code, True), ran.err
+    assert shop.actors("jobs").status().limits == before
+
+
+def test_the_page_and_the_metrics_show_use_and_queue(shop):
+    sheet = group_sheet(Request(Viewer(shop), "jobs", "actors"), 0, 0)
+    (table,) = (each for each in sheet.tables if each.title == "Limits")
+    assert table.rows == [["max_runs", "2 of 2", "", "2"], [NAME, "0 of 4", "1 of 1", "2"]]
+    summary = Viewer(shop).read("jobs", "actors.summary")
+    readings = {
+        name: value
+        for name, tags, value in metrics._store_readings("jobs", summary)
+        if tags == ("jobs", NAME) and name in metrics.METRICS
+    }
+    assert readings == {
+        "limit_running": 0,
+        "limit_at_once": 4,
+        "limit_last_minute": 1,
+        "limit_per_minute": 1,
+        "limit_waiting": 2,
+    }
