@@ -47,6 +47,7 @@ DURABLE = (
         "protocol",
         "values",
         "large_values",
+        "cron",
         "effects",
         "invocation",
         "deployment_fields",

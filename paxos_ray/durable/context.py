@@ -11,9 +11,11 @@ from hashlib import blake2b
 from math import ceil
 from types import MethodType
 from typing import TYPE_CHECKING, Any, Final, Protocol
+from zoneinfo import ZoneInfo
 
 from paxos_ray.client.response import Response
 from paxos_ray.durable.context_base import CallingContext
+from paxos_ray.durable.cron import Cron, drifts
 from paxos_ray.durable.effects import Outgoing, TimerOrder
 from paxos_ray.durable.invocation import DetachedInvocation, Invocation
 from paxos_ray.durable.protocol import ActorName, Awaited, Origin
@@ -21,6 +23,7 @@ from paxos_ray.durable.values import MESSAGE_BYTES, too_large
 from paxos_ray.durable.workflows.step_identity import digest_of
 from paxos_ray.handles.recipients import GENERATOR_ADVICE
 from paxos_ray.handles.sending import Call, Message, too_many_messages
+from paxos_ray.machines.actors.cron_timers import scheduled_ms
 from paxos_ray.machines.actors.keys import ActorKey, decode_key
 from paxos_ray.machines.actors.rows import AFTER, AT, CANCEL, SENT, SentRow
 from paxos_ray.machines.classes.call_shapes import is_generator
@@ -33,10 +36,11 @@ from paxos_ray.machines.errors import (
     TurnCancelled,
     UnknownMethod,
 )
+from paxos_ray.machines.level import Feature
 from paxos_ray.machines.pickling.annotations import signature_of
 from paxos_ray.machines.values.argument_kinds import PLAIN
 from paxos_ray.machines.values.checks import Duration, milliseconds, native, text
-from paxos_ray.wire.errors import InvalidArgument
+from paxos_ray.wire.errors import InvalidArgument, UpgradeNeeded
 
 if TYPE_CHECKING:
     from paxos_ray.durable.actors import Actors
@@ -155,6 +159,20 @@ class ActorContext(CallingContext):
             return self._now
 
     @property
+    def scheduled_time(self) -> datetime | None:
+        """The time in UTC for which `cron` has scheduled this message or run; None if something
+        else has caused it. It is the same in each attempt, replay and retry, in the run's steps,
+        and after `continue_as_new`. For a firing that is late, it is the first time that was
+        missed."""
+        time_ms = scheduled_ms(self._group.id, self._cause_id)
+        return None if time_ms is None else _EPOCH + timedelta(milliseconds=time_ms)
+
+    @property
+    def _cause_id(self) -> str:
+        """The id of its call, message or run."""
+        return self._invocation.id
+
+    @property
     def island(self) -> HostIsland:
         """The actor's island, to get handles of its objects and of other actors."""
         return self._group.island
@@ -198,7 +216,10 @@ class ActorContext(CallingContext):
         every_ms: Duration | None = None,
     ) -> str:
         """As `after`, at a time of the wall clock, and from then on every `every_ms`. If the island
-        is down then, the timer fires when it is back. A time without a zone is the host's."""
+        is down then, the timer fires when it is back. A time without a zone is the host's.
+
+        `every_ms` ignores changes of the clocks, so use `cron` for a time of day. The host warns of
+        whole days in a zone that has such changes."""
         if not isinstance(time, datetime):
             raise InvalidArgument(f"at takes a datetime, not {time!r}")
         interval_ms = 0 if every_ms is None else milliseconds("every_ms", every_ms, 1)
@@ -208,7 +229,51 @@ class ActorContext(CallingContext):
                 f"{self._invocation.method} sets a timer for a time that `advance` has passed, so "
                 "it fires again at once. Use context().now instead of datetime.now()"
             )
+        if drifts(time, interval_ms):
+            self._group.warn(
+                f"{self._invocation.method} repeats a timer by whole days in a time zone that "
+                "changes its clocks, so its time of day will shift. Use context().cron(…, zone=…)"
+            )
         return self._set_timer(name, AT, time_ms, interval_ms, method, args)
+
+    def cron(
+        self,
+        expression: str,
+        method: str | Callable[..., Any],
+        /,
+        *args: Any,
+        zone: str | ZoneInfo = "UTC",
+        name: str | None = None,
+    ) -> str:
+        """As `after`, at each time after `now` at which the clocks of `zone` match `expression`,
+        until it is cancelled. The method can read its `scheduled_time`.
+
+        The five fields are the minute, the hour, the day of the month, the month, and the day of
+        the week, where 0 and 7 are Sunday. They take lists, ranges, steps and names, as in
+        `*/15 9-17 * JAN,JUL MON-FRI`. `L` is the last day of the month, `5L` its last Friday, and
+        `1#2` its second Monday. If neither kind of day begins with `*`, one of them must match.
+
+        A time that the clocks skip fires right after the change, and one that they repeat fires
+        the first time. But if the minute or the hour begins with `*`, it fires whenever the clocks
+        show a matching time: never in a skipped hour, and in both of two repeated ones.
+
+        Times are skipped while the last message waits, is handled or is tried again. A run's
+        message is handled when the run begins, so one further firing can wait for its end.
+
+        Setting a schedule again with the same expression, zone, method, pickled arguments and
+        `name` changes nothing, even without a name. With the same name and any difference, it
+        replaces the earlier one, and a firing of that which still waits is dropped.
+
+        Raises `InvalidArgument` for a wrong expression or zone, and for an expression that never
+        matches; `UpgradeNeeded`; and the errors of `after`."""
+        self._check_open()
+        cron = Cron.of(expression, zone)
+        # A host whose clock is behind must not set the time for which it runs again.
+        after = max(self.now, self.scheduled_time or _EPOCH)
+        time_ms = cron.next_ms((after - _EPOCH) // timedelta(milliseconds=1))
+        if self._group.level() < Feature.CRON:
+            raise UpgradeNeeded("cron needs a newer paxos_ray: renew the island")
+        return self._set_timer(name, AT, time_ms, 0, method, args, cron.pack())
 
     def cancel(self, name: str) -> None:
         """Cancel this actor's timer called `name`, if there is one. It does not run afterwards,
@@ -220,7 +285,7 @@ class ActorContext(CallingContext):
             self._check_open()
             name = text("a timer's name", name)
             self.timers.pop(name, None)
-            if name in self._invocation.timer_names:
+            if name in self._invocation.active_timers:
                 self.timers[name] = TimerOrder(name, CANCEL)
 
     # -- for handles and the host -------------------------------------------------------------
@@ -365,6 +430,7 @@ class ActorContext(CallingContext):
         every_ms: int,
         method: Any,
         args: tuple[Any, ...],
+        cron: bytes = b"",
     ) -> str:
         self._check_open()
         method = self._name_of(method)
@@ -378,17 +444,22 @@ class ActorContext(CallingContext):
         except TypeError as error:
             raise InvalidArguments(f"a timer for {method}: {error}") from None
         payload = self._group.pack_arguments(method, args)
+        order = TimerOrder("", action, time_ms, every_ms, method, payload, cron)
         with self._lock:
             if name is None:
-                name = f"{self._invocation.id}+{self._bytes}"
+                name = f"cron-{order.repeats}" if cron else f"{self._invocation.id}+{self._bytes}"
             name = text("a timer's name", name)
-            upper_bound = len(self._invocation.timer_names) + len(self.timers) + 1  # quick to get
+            upper_bound = len(self._invocation.active_timers) + len(self.timers) + 1  # quick to get
             if upper_bound > MAX_TIMERS and self._timers_with(name) > MAX_TIMERS:
                 raise TooLarge(
                     f"an actor can have {MAX_TIMERS:,} timers: use more actors, or one timer"
                 )
-            self._count(len(payload) + len(name))
-            self.timers[name] = TimerOrder(name, action, time_ms, every_ms, method, payload)
+            self._count(len(payload) + len(name) + len(cron))
+            active = self._invocation.active_timers.get(name)
+            if cron and active is not None and active.repeats == order.repeats:
+                self.timers.pop(name, None)  # replacing it would drop a firing that waits
+            else:
+                self.timers[name] = order._replace(name=name)
         if self.deletes:
             self._group.warn(
                 f"{self._invocation.method} sets a timer for {method} after context().delete(), so "
@@ -420,7 +491,7 @@ class ActorContext(CallingContext):
     def _timers_with(self, name: str) -> int:
         """How many timers the actor would have with this one."""
         cancelled = {order.name for order in self.timers.values() if order.action == CANCEL}
-        remaining = {*self._invocation.timer_names, *self.timers} - cancelled
+        remaining = {*self._invocation.active_timers, *self.timers} - cancelled
         return len(remaining | {name})
 
     def _count(self, size: int) -> None:

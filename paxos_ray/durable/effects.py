@@ -2,13 +2,15 @@
 
 from __future__ import annotations
 
+from hashlib import blake2b
 from typing import NamedTuple
 
 from paxos_ray.machines.operations import Operation
 
 
 class TimerOrder(NamedTuple):
-    """A method sets or cancels the timer `name`: see `actors.rows` for `action` and `time_ms`."""
+    """A method sets or cancels the timer `name`: see `actors.rows` for `action` and `time_ms`. A
+    schedule has a packed `cron`."""
 
     name: str
     action: int
@@ -16,6 +18,23 @@ class TimerOrder(NamedTuple):
     every_ms: int = 0
     method: str = ""
     payload: bytes = b""
+    cron: bytes = b""
+
+    @property
+    def repeats(self) -> bool | str:
+        """See `ActiveTimer`."""
+        if not self.cron:
+            return self.every_ms > 0
+        call = repr((self.cron, self.method)).encode() + self.payload
+        return blake2b(call, digest_size=12).hexdigest()
+
+
+class ActiveTimer(NamedTuple):
+    """A timer of an actor. Each time that its name is set, it gets a new `id`. For a schedule,
+    `repeats` is a digest of its expression and its call: earlier releases read only two fields."""
+
+    id: int
+    repeats: bool | str
 
 
 class FiredTimer(NamedTuple):

@@ -15,6 +15,7 @@ from typing import Any, ClassVar, Self
 from zoneinfo import ZoneInfo
 
 from paxos_ray.durable.activity import RunningTurn
+from paxos_ray.durable.cron import Cron
 from paxos_ray.durable.deployment_fields import Layouts, layouts_of
 from paxos_ray.machines.actors.answers import Inspection, ListedMessage, ListedTimer
 from paxos_ray.machines.actors.keys import ActorKey, decode_key
@@ -71,12 +72,17 @@ class StoredCollection:
 @dataclass(frozen=True, slots=True)
 class ActorTimer:
     """A timer or a delayed message. `name` is None if it has none. `due` is when it next calls
-    `method`, or None if the island does not know the time yet. `every` is its period, if any."""
+    `method`, or None if the island does not know the time yet. `every` is its period, if any.
+
+    A schedule has its `cron` expression and its `zone` instead. While its last message waits, it is
+    still `due` at the time of that message."""
 
     name: str | None
     method: str
     due: datetime | None
     every: timedelta | None
+    cron: str | None = None
+    zone: str | None = None
 
 
 @dataclass(frozen=True, slots=True)
@@ -156,7 +162,10 @@ def inspection_of(
     if state is not None:
         actor = load_without_code(state, deployment, found["version"], found.get("collections"))
         attributes = _attributes_of(actor)
-    timers = [_timer_of(ListedTimer._make(fields), found["clock"]) for fields in found["timers"]]
+    timers = [
+        _timer_of(ListedTimer._make(fields), cron, found["clock"])
+        for fields, cron in zip_longest(found["timers"], found.get("crons", ()))
+    ]
     messages = _messages_in(found, deployment)
     # A timer without a method ends the pause after a failure, and has the error as its name.
     pauses = [timer for timer in timers if not timer.method]
@@ -186,7 +195,7 @@ def _attributes_of(actor: Any) -> dict[str, Any]:
     return {"<values>": [actor]}  # its class has a `__reduce__`
 
 
-def _timer_of(timer: ListedTimer, clock: int | None) -> ActorTimer:
+def _timer_of(timer: ListedTimer, cron: bytes | None, clock: int | None) -> ActorTimer:
     """`clock` is the wall time minus the log time, if the island knows that."""
     due = None
     if timer.is_wall_time:
@@ -194,7 +203,8 @@ def _timer_of(timer: ListedTimer, clock: int | None) -> ActorTimer:
     elif clock is not None:
         due = time_of(timer.due_ms + clock)
     every = None if timer.every_ms is None else timedelta(milliseconds=timer.every_ms)
-    return ActorTimer(timer.name or None, timer.method, due, every)
+    expression, zone = Cron.unpack(cron) if cron else (None, None)
+    return ActorTimer(timer.name or None, timer.method, due, every, expression, zone)
 
 
 def _messages_in(found: Inspection, deployment: Layouts) -> list[WaitingMessage]:

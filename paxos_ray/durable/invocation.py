@@ -2,10 +2,10 @@
 
 from __future__ import annotations
 
-from collections.abc import Collection
+from collections.abc import Mapping
 from typing import Any, NamedTuple, Protocol
 
-from paxos_ray.durable.effects import FiredTimer
+from paxos_ray.durable.effects import ActiveTimer, FiredTimer
 from paxos_ray.durable.protocol import Keyed
 
 
@@ -41,8 +41,8 @@ class Invocation(Protocol):
         """The timer that has caused it, if any."""
 
     @property
-    def timer_names(self) -> Collection[str]:
-        """Those of its actor's timers, without its own changes."""
+    def active_timers(self) -> Mapping[str, ActiveTimer]:
+        """Its actor's timers by name, without its own changes."""
 
     @property
     def instance(self) -> Any:
@@ -64,6 +64,6 @@ class DetachedInvocation(NamedTuple):
     is_call: bool = False
     keyed: Keyed | None = None
     timer: FiredTimer | None = None
-    timer_names: Collection[str] = ()
+    active_timers: Mapping[str, ActiveTimer] = {}
     instance: Any = None
     is_cancelled: bool = False

@@ -83,6 +83,10 @@ class _ContextOfRun(ActorContext):
     _holds: bool  # a run whose journal has version 1 does not
     run_id: str
 
+    @property
+    def _cause_id(self) -> str:
+        return self.run_id
+
     def holder_on(self, island: str) -> str:
         """See `CallingContext.holder_on`."""
         if not self._holds or island != self._group.island.name:
@@ -233,6 +237,7 @@ class StepContext(_ContextOfRun):
     if TYPE_CHECKING:  # these raise `NoContext`, so a type checker should reject their calls
         after: None  # type: ignore[assignment]
         at: None  # type: ignore[assignment]
+        cron: None  # type: ignore[assignment]
         every: None  # type: ignore[assignment]
         cancel: None  # type: ignore[assignment]
         delete: None  # type: ignore[assignment]

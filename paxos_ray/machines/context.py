@@ -240,6 +240,16 @@ class Context:
         """Cancel this object's timer called `name`, if there is one."""
         self._timer_orders().cancel(_checked_name(name))
 
+    if not TYPE_CHECKING:  # so that a type checker rejects it
+
+        @property
+        def cron(self) -> Any:
+            """Raises `AttributeError`, the same type as on citizens of earlier releases."""
+            raise AttributeError(
+                "a replicated class has no cron, since its citizens' tables of time zones may "
+                "differ. Set the schedule in a durable actor, and send this object a message"
+            )
+
     def _set_timer(self, verb: str, ms: Any, method: Any, args: tuple[Any, ...], name: Any) -> str:
         orders, least = self._timer_orders(), 1 if verb == "every" else 0
         ms = native(ms)
@@ -363,6 +373,7 @@ current_context: ContextVar[Any] = ContextVar("paxos_ray context", default=None)
 
 
 if TYPE_CHECKING:
+    from zoneinfo import ZoneInfo
 
     class _AnyContext(Context):
         """What a type checker allows on a plain `context()`: the members of every kind."""
@@ -375,6 +386,7 @@ if TYPE_CHECKING:
         run_id: str
         is_replaying: bool
         is_cancelled: bool
+        scheduled_time: datetime | None
 
         def at(
             self,
@@ -386,6 +398,17 @@ if TYPE_CHECKING:
             every_ms: Duration | None = None,
         ) -> str:
             """In a durable actor: as `after`, at a time of the wall clock."""
+
+        def cron(
+            self,
+            expression: str,
+            method: str | Callable[..., Any],
+            /,
+            *args: Any,
+            zone: str | ZoneInfo = "UTC",
+            name: str | None = None,
+        ) -> str:
+            """In a durable actor: as `after`, at each time that matches a cron expression."""
 
         def delete(self) -> None:
             """In a durable actor: delete it when this call has succeeded."""

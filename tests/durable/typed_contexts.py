@@ -20,11 +20,13 @@ def without_a_kind() -> Context:
     assert_type(context().fresh_id(), str)
     assert_type(context().call_id, str)
     assert_type(context().run_id, str)
+    assert_type(context().cron("0 2 * * *", "sweep", zone="Asia/Tokyo"), str)
     return context()
 
 
 def mistakes() -> None:
     context(Context).delete()  # type: ignore[attr-defined]
+    context(Context).cron("0 2 * * *", "sweep")  # type: ignore[attr-defined]
     context(ActorContext).emit(1)  # type: ignore[attr-defined]
     context(RunContext).publish(1)  # type: ignore[attr-defined]
     context(StepContext).patched("tax")  # type: ignore[attr-defined]

@@ -18,7 +18,7 @@ from paxos_ray.core.log import Entry
 from paxos_ray.core.position import Position
 from paxos_ray.machines import LEVEL, STANDARD, Replica, encode_pass, encode_raise, value_of
 from paxos_ray.machines.actors.holders import tag_of, with_holder
-from paxos_ray.machines.actors.rows import AFTER, HANDLED, Mail
+from paxos_ray.machines.actors.rows import AFTER, AT, CRON, HANDLED, Mail
 from paxos_ray.machines.actors.run_rows import RUNNING, WAITING, RunRow
 from paxos_ray.machines.actors.run_values import REFERENCES_MAP
 from paxos_ray.machines.actors.step_rows import ASK, MISSING, STOP, StepOrder
@@ -202,6 +202,16 @@ def steps(shop: Shop) -> None:
     assert store.ask("last_checkpoint", KEY, "id", "a") == b"epoch"
 
 
+def schedules(shop: Shop) -> None:
+    """Set a timer that follows a cron expression, and is due within `LATER_MS`."""
+    actors(shop)
+    due_ms = WALL_MS + shop.replica.last_stamp + 50
+    timer = KEY, 7, AT, due_ms, 0, "nightly", "add", b""
+    cron = KEY, 7, CRON, due_ms, 0, "", "", b"30 2 * * *\nEurope/Berlin"
+    assert Store(shop).commit(2, timers=[timer, cron])
+    assert "cron timers" in shop.replica._objects.messages.stores[NAME].snapshot()
+
+
 def held(shop: Shop) -> None:
     """Hold an island with timers and messages."""
     actors(shop)
@@ -258,7 +268,7 @@ def main() -> None:
     """Write the file."""
     written = {}
     fills = standard, timers, clock, keys, actors, histories, held, full, leaving, items, holders
-    for fill in (*fills, steps, run_values):
+    for fill in (*fills, steps, schedules, run_values):
         shop = Shop(ScriptedLog())
         shop.log.append(encode_raise(LEVEL, ()))
         fill(shop)

@@ -31,7 +31,8 @@ def inspection_lines(group: str, found: ActorInspection) -> Iterator[str]:
         name = "" if timer.name is None else f" {timer.name!r}"
         due = "" if timer.due is None else f" at {timer.due:%Y-%m-%d %H:%M:%S} UTC"
         every = "" if timer.every is None else f", every {timer.every}"
-        yield f"  timer{name}: {timer.method}{due}{every}"
+        cron = "" if timer.cron is None else f", cron {timer.cron!r} in {timer.zone}"
+        yield f"  timer{name}: {timer.method}{due}{every}{cron}"
     for message in found.messages:
         failed = f", failed attempts: {message.attempts}" if message.attempts else ""
         yield f"  message: {message_text(message)}{failed}{message.id and f', id {message.id}'}"
@@ -60,6 +61,8 @@ def inspection_json(found: ActorInspection) -> dict[str, Any]:
                 "method": timer.method,
                 "due": timer.due and timer.due.isoformat(),
                 "every_s": timer.every and timer.every.total_seconds(),
+                "cron": timer.cron,
+                "zone": timer.zone,
             }
             for timer in found.timers
         ],

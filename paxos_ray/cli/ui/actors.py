@@ -83,7 +83,7 @@ def actor_sheet(request: Request, parameter: str) -> Sheet:
             {"code": texts.plain(timer.method)},
             texts.plain(timer.name or ""),
             "" if timer.due is None else f"{timer.due:%Y-%m-%d %H:%M:%S} UTC",
-            str(timer.every or ""),
+            texts.plain(f"{timer.cron} ({timer.zone})") if timer.cron else str(timer.every or ""),
         ]
         for timer in found.timers
     ]
@@ -94,7 +94,7 @@ def actor_sheet(request: Request, parameter: str) -> Sheet:
         *([_collections(request.name, found)] if found.collections else []),
         Table("Running turn", _TURN_COLUMNS, running, "Its host reports none."),
         _waiting_messages(found.messages),
-        first_rows("Timers", ["Method", "Name", "Due", "Every"], timers, "It has no timers."),
+        first_rows("Timers", ["Method", "Name", "Due", "Repeats"], timers, "It has no timers."),
     ]
     if found.run_id is not None:
         run = run_link(request.name, found.key, found.run_id)

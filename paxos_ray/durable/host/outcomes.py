@@ -13,9 +13,8 @@ from functools import partial
 from typing import Final
 
 from paxos_ray.durable.collections.table import ItemChanges
-from paxos_ray.durable.effects import TimerOrder
+from paxos_ray.durable.effects import ActiveTimer, TimerOrder
 from paxos_ray.durable.host.slots import (
-    ActiveTimer,
     Actor,
     Batch,
     Outcome,
@@ -29,6 +28,7 @@ from paxos_ray.machines.actors.items import ITEM_BYTES, ItemsRow, size_of
 from paxos_ray.machines.actors.rows import (
     AFTER,
     CANCEL,
+    CRON,
     DEAD,
     FAILED,
     HANDLED,
@@ -43,7 +43,7 @@ from paxos_ray.machines.standard.backlog import pause_ms
 
 RESUME: Final = ""
 """In place of a method, for the timer that ends the pause after a failed message. Its name is
-the error, for `inspect`."""
+the error, for `inspect`. With a payload, the message is a `Question` instead."""
 
 _TURN_BYTES: Final = 100  # of a turn, a timer or a message, besides its contents
 
@@ -160,7 +160,7 @@ class OutcomeRecorder:
 
     def _record_timer(self, actor: Actor, order: TimerOrder, batch: Batch) -> None:
         """A timer that is set again gets a new id: see `_is_withdrawn` in `turns`."""
-        name, action, time_ms, every_ms, method, payload = order
+        name, action, time_ms, every_ms, method, payload, cron = order
         index = actor.slot.index
         key = actor.key
         earlier = actor.timers.pop(name, None)
@@ -168,10 +168,12 @@ class OutcomeRecorder:
             batch.timers.append(TimerRow(index, key, earlier.id, CANCEL))
         if action != CANCEL:
             id = self._timer_id(actor.slot)
-            actor.timers[name] = ActiveTimer(id, repeats=every_ms > 0)
+            actor.timers[name] = ActiveTimer(id, order.repeats)
             row = TimerRow(index, key, id, action, time_ms, every_ms, name, method, payload)
             batch.timers.append(row)
-            batch.size += _TURN_BYTES + len(payload)
+            if cron:
+                batch.timers.append(TimerRow(index, key, id, CRON, time_ms, payload=cron))
+            batch.size += _TURN_BYTES + len(payload) + len(cron)
 
     def _timer_id(self, slot: Slot) -> int:
         """An id that no owner of the slot has used: only one host has each epoch."""

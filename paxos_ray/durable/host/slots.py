@@ -10,11 +10,12 @@ from math import inf
 from typing import Any, Final, NamedTuple, Self
 
 from paxos_ray.durable.collections.table import ItemChanges
-from paxos_ray.durable.effects import FiredTimer, Outgoing, TimerOrder
+from paxos_ray.durable.effects import ActiveTimer, FiredTimer, Outgoing, TimerOrder
 from paxos_ray.durable.host.waits import Wait
 from paxos_ray.durable.protocol import HostResponse, Keyed, Origin, WireCall
 from paxos_ray.durable.workflows.journal import Entry
 from paxos_ray.durable.workflows.steps import Attempt, Event
+from paxos_ray.machines.actors.cron_timers import Question
 from paxos_ray.machines.actors.holders import id_of_keyed_run
 from paxos_ray.machines.actors.items import ItemsRow
 from paxos_ray.machines.actors.rows import (
@@ -49,6 +50,7 @@ class HostedCode(NamedTuple):
     - `await_processes`: gets each attempt that `follows_process`. When those of the earlier
       attempts are gone, it has to give it to `StepQueue.add` again.
     - `report_unread`: see `Notices.unread_signals`.
+    - `next_time`: answers the store's question for the next time of a schedule; None if it cannot.
     """
 
     methods: Collection[str] = ()
@@ -58,13 +60,7 @@ class HostedCode(NamedTuple):
     interrupt_step: Callable[[Attempt], None] = lambda _: None
     await_processes: Callable[[Attempt], None] = lambda _: None
     report_unread: Callable[[str, str, list[str]], None] = lambda *_: None
-
-
-class ActiveTimer(NamedTuple):
-    """A timer of an actor. Each time that its name is set, it gets a new `id`."""
-
-    id: int
-    repeats: bool
+    next_time: Callable[[Question], int | None] = lambda _: None
 
 
 class RunUpdate(NamedTuple):
@@ -408,8 +404,8 @@ class Turn:
         return self.actor.key
 
     @property
-    def timer_names(self) -> Collection[str]:
-        """Those of its actor's timers, as they were before it."""
+    def active_timers(self) -> Mapping[str, ActiveTimer]:
+        """Its actor's timers by name, as they were before it."""
         return self.actor.timers
 
     @property

@@ -40,8 +40,9 @@ from paxos_ray.durable.host.store_client import StoreClient
 from paxos_ray.durable.host.waits import Wait
 from paxos_ray.durable.protocol import BATCH_BYTES, DELETE, FORCE_DELETE, NO_RESULT, encode_error
 from paxos_ray.machines.actors.answers import LoadedActor, MailPage, StoredResult
+from paxos_ray.machines.actors.cron_timers import Question
 from paxos_ray.machines.actors.holders import RESULT_GONE
-from paxos_ray.machines.actors.rows import HANDLED, AttemptRow, StartRow
+from paxos_ray.machines.actors.rows import HANDLED, NEXT, AttemptRow, StartRow, TimerRow
 from paxos_ray.machines.errors import (
     HostCrashed,
     IdempotencyConflict,
@@ -82,6 +83,7 @@ class Turns:
         self._settings = settings
         self._queries = code.queries
         self._interrupt = code.interrupt_turn
+        self._next_time = code.next_time
         self._answer = answer
         self._confirm = confirm
         self._recorder = OutcomeRecorder(store, settings.attempts)
@@ -120,7 +122,10 @@ class Turns:
         if turn.method == RESUME and turn.kind is TurnKind.MESSAGE:
             attempt = AttemptRow(actor.slot.index, turn.number, HANDLED)
             self._store.batch(actor.slot).handled.append(attempt)
-            _resume(actor)
+            if turn.payload:
+                self._set_next_time(turn)
+            else:
+                _resume(actor)
         else:
             actor.queue.append(turn)
             if turn.kind in CALLS:
@@ -320,6 +325,15 @@ class Turns:
             self._end_isolation()
 
     # -- the queue ----------------------------------------------------------------------------
+
+    def _set_next_time(self, question: Turn) -> None:
+        """Answer the store for a schedule. That needs no state, and so waits for no turn or run."""
+        assert question.timer is not None
+        slot = question.actor.slot
+        time_ms = self._next_time(Question.unpack(question.payload))
+        if time_ms is not None:
+            row = TimerRow(slot.index, question.actor.key, question.timer.id, NEXT, time_ms)
+            self._store.batch(slot).timers.append(row)
 
     def _note_nested(self, turn: Turn) -> None:
         """Another actor's method waits for this call, and holds a thread meanwhile. So all that is

@@ -105,7 +105,7 @@ class LoadedRun:
             turn.actor.key,
             id=self.execution.seed,
             method=turn.method,
-            timer_names=turn.actor.timers,
+            active_timers=turn.actor.timers,
             instance=self.instance,
         )
         self.context = RunContext(runner, invocation, turn.run_id, self.execution)

@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import logging
+import threading
 from contextlib import suppress
 from itertools import islice
 from typing import Final
@@ -77,6 +78,15 @@ class Notices:
             self._failures.add(kind)
             with suppress(Exception):  # users can add filters and handlers
                 log.warning("%s", escaped_lines(text))
+
+    def alarm_soon(self, text: str) -> None:
+        """As `alarm`, without waiting, and only once for each text."""
+        is_new = text[:MAX_NOTICE_LENGTH] not in self._logged and len(self._logged) < MAX_NOTICES
+        if is_new:
+            self.warn(text)
+            threading.Thread(
+                target=self.alarm, args=(text,), name="paxos_ray alarm", daemon=True
+            ).start()
 
     def alarm(self, text: str) -> None:
         """Warn, and wait until the island's status has the text. It never raises."""

@@ -19,6 +19,7 @@ from paxos_ray.client.client import Client
 from paxos_ray.client.home import AtHome
 from paxos_ray.durable.collections.owner import current_collections
 from paxos_ray.durable.context import ActorContext
+from paxos_ray.durable.cron import Cron
 from paxos_ray.durable.deployment_fields import Deployed, Migration
 from paxos_ray.durable.host.slots import CALLS, STARTS, Actor, Outcome, Turn, TurnKind
 from paxos_ray.durable.island_actors import HostIsland
@@ -36,6 +37,7 @@ from paxos_ray.durable.states.actor_class import ActorClass
 from paxos_ray.durable.states.state_pickling import attributes_of, reduce_slotted
 from paxos_ray.durable.states.writers import Writers
 from paxos_ray.durable.values import MESSAGE_BYTES, pack_arguments, plain_pickle, too_large
+from paxos_ray.machines.actors.cron_timers import Question
 from paxos_ray.machines.actors.items import ItemsPage, PageRequest
 from paxos_ray.machines.classes.results import failure_of, raised
 from paxos_ray.machines.context import current_context
@@ -128,6 +130,14 @@ class Runner:
     def warn(self, text: str) -> None:
         """See `ActorGroup.warn`."""
         self._notices.warn(text)
+
+    def next_time(self, question: Question) -> int | None:
+        """See `HostedCode`. This node may lack a time zone that another one had."""
+        try:
+            return Cron.unpack(question.cron).next_ms(question.after_ms)
+        except Exception as error:  # noqa: BLE001 - one schedule must not end the host
+            self._notices.alarm_soon(f"a schedule waits for its next time: {format_error(error)}")
+            return None
 
     def run(self, turn: Turn) -> Outcome:
         """Run a turn."""

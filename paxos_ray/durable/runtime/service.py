@@ -210,6 +210,7 @@ class HostService:
             interrupt_step=self._steps.interrupt,
             await_processes=self._detached.follow,
             report_unread=self._runner.report_unread,
+            next_time=self._runner.next_time,
         )
 
     def _run_turn(self, turn: Turn) -> Outcome:

@@ -177,6 +177,7 @@ class Inspection(TypedDict):
     ids: NotRequired[list[str]]  # of these messages, from release 0.8 on
     collections: NotRequired[dict[int, int]]  # their bytes by number, from release 0.9 on
     run: NotRequired[str]  # see `LoadedActor`; likewise
+    crons: NotRequired[list[bytes | None]]  # of the timers, packed; from release 0.12 on
 
 
 class HostSummary(NamedTuple):

@@ -11,13 +11,16 @@ from collections.abc import Iterator
 from typing import Any, Final
 
 from paxos_ray.machines.actors.answers import ListedTimer, MailEvent
+from paxos_ray.machines.actors.cron_timers import PARKED_MS, CronTimers, TimerName, mark_for
 from paxos_ray.machines.actors.hosts import ActorHosts
 from paxos_ray.machines.actors.keys import slot_of
 from paxos_ray.machines.actors.rows import (
     AT,
     CANCEL,
+    CRON,
     DEAD,
     FAILED,
+    NEXT,
     NO_TIMER,
     AttemptRow,
     DeadMail,
@@ -40,15 +43,13 @@ MAX_DEAD_OF_TIMERS: Final = 10_000
 """Periodic timers add no dead messages beyond this number, or beyond half of the store's limits. It
 is part of `Feature.LONG_TURNS`."""
 
-_TimerName = tuple[str, int]
-"""The key of an actor, and the id of one of its timers. Delayed messages have negative ids."""
-
 
 class ActorMail:
     """Counts its messages in `backlog`, and tells the owners of the slots in `hosts` of them."""
 
     __slots__ = (
         "_backlog",
+        "_cron",
         "_fired",
         "_hosts",
         "_last_delayed",
@@ -61,9 +62,10 @@ class ActorMail:
         self._hosts = hosts
         self._backlog = backlog
         self._mail: Pages[tuple[int, int], Fields] = Pages()  # `Mail` by slot and number
-        self._timers: Schedule[_TimerName] = Schedule()  # `Delivery`s, in log time
-        self._wall_timers: Schedule[_TimerName] = Schedule()
-        self._fired: dict[_TimerName, None] = {}  # the timers that have a message waiting
+        self._timers: Schedule[TimerName] = Schedule()  # `Delivery`s, in log time
+        self._wall_timers: Schedule[TimerName] = Schedule()
+        self._cron = CronTimers(self._timers, self._wall_timers)
+        self._fired: dict[TimerName, None] = {}  # the timers that have a message waiting
         self._last_delayed = 0
 
     # -- messages -----------------------------------------------------------------------------
@@ -115,6 +117,8 @@ class ActorMail:
             self._backlog.bury(letter)
         else:
             self._backlog.remove(mail.size)
+        if mail.timer_id and (question := self._cron.finish(context, mail)) is not None:
+            self._fire(context, (mail.key, mail.timer_id), question)
 
     def is_periodic(self, mail: Mail) -> bool:
         """Whether this is the message of a timer that will fire again."""
@@ -140,16 +144,23 @@ class ActorMail:
         return ((number, Mail._make(fields)) for (_, number), fields in rows)
 
     def _append(
-        self, context: Context, key: str, call: Delivery, timer_id: int = 0, id: str | None = None
+        self,
+        context: Context,
+        key: str,
+        call: Delivery,
+        timer_id: int = 0,
+        id: str | None = None,
+        mark: str = "",
     ) -> int:
-        """Add a message to its slot, and publish it to the slot's owner. Returns its number."""
+        """Add a message to its slot, and publish it to the slot's owner. Returns its number. A
+        new id includes the `mark`."""
         index = slot_of(key)
         slot = self._hosts.slots[index]
         slot.last_message += 1
         number = slot.last_message
         if id is None:  # the seed differs in each continuation of a restored island
             _, seed = context.clock or (0, b"")
-            id = f"{self._hosts.group_id}{seed[:6].hex()}-{index}-{number}"
+            id = f"{self._hosts.group_id}{seed[:6].hex()}{mark}-{index}-{number}"
         attempts = 0
         mail = Mail(key, call.method, id, timer_id, call.name, attempts, call.size, call.payload)
         self._mail[index, number] = tuple(mail)
@@ -167,7 +178,11 @@ class ActorMail:
 
     def order_timer(self, context: Context, order: TimerRow) -> None:
         """Set or cancel a timer."""
+        if order.action in (CRON, NEXT) and context.level >= Feature.CRON:
+            self._cron.order(order)
+            return
         name = order.key, order.id
+        self._cron.forget(name)
         self._timers.cancel(name)
         self._wall_timers.cancel(name)
         if order.action == CANCEL:
@@ -203,25 +218,37 @@ class ActorMail:
             clocks.append((self._wall_timers, context.stamp + wall_offset_ms))
         for timers, now in clocks:
             for _ in range(MAX_ENDED_PER_ENTRY):
-                if not timers.is_due(now):
+                due = timers.next()
+                if due is None or due > now:
                     break
                 (key, id), fields = timers.take(now)
                 call = Delivery._make(fields)
                 if id < 0:  # a delayed message, which was counted when it was sent
                     self._append(context, key, call)
                 elif (key, id) not in self._fired:
-                    self._fired[key, id] = None
-                    self._backlog.add(call.size)
-                    self._append(context, key, call, timer_id=id)
+                    mark = mark_for(due) if call.method and self._cron.get((key, id)) else ""
+                    self._fire(context, (key, id), call, mark)
 
-    def timers_of(self, key: str) -> Iterator[ListedTimer]:
-        """The timers and delayed messages of an actor."""
+    def _fire(self, context: Context, name: TimerName, call: Delivery, mark: str = "") -> None:
+        key, id = name
+        self._fired[name] = None
+        self._backlog.add(call.size)
+        self._append(context, key, call, timer_id=id, mark=mark)
+
+    def timers_of(self, key: str) -> Iterator[tuple[ListedTimer, bytes | None]]:
+        """The timers and delayed messages of an actor, each with its cron expression, if any. Such
+        a timer keeps the time of its last firing until it has the next."""
         bounds: Any = (key,), (key + "\0",)  # around all names that begin with the key
         for timers in (self._timers, self._wall_timers):
-            for _, timer in timers.rows(*bounds):
+            for name, timer in timers.rows(*bounds):
                 call = Delivery._make(timer.call)
                 is_wall_time = timers is self._wall_timers
-                yield ListedTimer(call.name, call.method, is_wall_time, timer.due, timer.every)
+                listed = ListedTimer(call.name, call.method, is_wall_time, timer.due, timer.every)
+                cron = self._cron.get(name)
+                if cron is None:
+                    yield listed, None
+                elif is_wall_time:  # else it is the question for its next time
+                    yield listed._replace(due_ms=timer.due % PARKED_MS, every_ms=None), cron
 
     # -- snapshots ----------------------------------------------------------------------------
 
@@ -232,6 +259,7 @@ class ActorMail:
             "timers": self._timers.frozen(),
             "wall timers": self._wall_timers.frozen(),
             "last delayed": self._last_delayed,
+            **self._cron.snapshot(),
         }
 
     def load(self, snapshot: Any) -> None:
@@ -242,7 +270,9 @@ class ActorMail:
         self._timers.load(snapshot["timers"], len(Delivery._fields))
         self._wall_timers.load(snapshot["wall timers"], len(Delivery._fields))
         self._last_delayed = natural(snapshot["last delayed"])
+        self._cron.load(snapshot)
 
     def let_go(self) -> bool:
         """See `Pages.let_go`."""
-        return self._mail.let_go() or self._timers.let_go() or self._wall_timers.let_go()
+        parts = self._mail, self._timers, self._wall_timers, self._cron
+        return any(part.let_go() for part in parts)

@@ -27,6 +27,11 @@ AT: Final = 2
 """What a commit does with a timer. Its time is a delay in ms of log time for `AFTER`, and in ms
 since 1970 for `AT`."""
 
+CRON: Final = 3
+NEXT: Final = 4
+"""Likewise, for a timer that was set with `AT`: see `cron_timers`. `CRON` makes it follow the
+expression in the row's payload. Both give it its next time."""
+
 TurnName = tuple[str, int]
 """The id of a caller and the number of its call; or `NO_CALLER` and the number of a message."""
 

@@ -450,12 +450,18 @@ class ActorStore(HostMethods):
         calls = [mail for mail in first(for_actor, _LISTED) if mail.method]
         listed, _, _ = _take(calls, lambda mail: len(mail.payload), LOAD_BYTES)
         messages = [ListedMessage(mail.method, mail.attempts, mail.payload) for mail in listed]
-        timers = (timer for timer in self._mail.timers_of(key) if timer.method not in FOR_RUNS)
+        own = (
+            (timer, cron)
+            for timer, cron in self._mail.timers_of(key)
+            if timer.method not in FOR_RUNS
+        )
+        timers = first(own, _LISTED)
         return {
             "state": None if actor is None else actor.state,
             "version": None if actor is None else actor.version,
             "host": self._hosts.slots[slot].host,
-            "timers": plain(first(timers, _LISTED)),
+            "timers": plain(timer for timer, _ in timers),
+            "crons": [cron for _, cron in timers],
             "clock": self._wall_offset_ms,
             "messages": plain(messages),
             "ids": [mail.id for mail in listed],

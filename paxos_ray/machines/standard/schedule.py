@@ -38,6 +38,14 @@ class Schedule(Generic[N]):
     def __contains__(self, name: N) -> bool:
         return name in self._rows
 
+    def get(self, name: N) -> Scheduled | None:
+        """The call `name`, if there is one."""
+        row = self._rows.get(name)
+        if row is None:
+            return None
+        number, due, every, *call = row
+        return Scheduled(number, due, every, tuple(call))
+
     def set(self, name: N, due: int, every: int | None, *call: Any) -> None:
         """Set the call `name`, in place of an earlier one. It is due at `due`, and then every
         `every` ms, unless that is None."""

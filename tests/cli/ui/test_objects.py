@@ -190,6 +190,17 @@ def test_actors_and_their_messages_are_shown_without_running_their_code(
     assert page.rows("carts", "Timers", key=key)[0][:2] == ["refuse", "later"]
 
 
+def test_a_schedule_is_shown_with_its_next_time(shop: Any, page: Page) -> None:
+    class Nightly:
+        def begin(self) -> None:
+            paxos_ray.context().cron("30 2 * * *", self.begin, zone="Asia/Tokyo", name="job")
+
+    shop.actors("nightly", Nightly)["a"].begin()
+    ((method, name, due, repeats),) = page.rows("nightly", "Timers", key="text:a")
+    assert (method, name, repeats) == ("begin", "job", "30 2 * * * (Asia/Tokyo)")
+    assert due.endswith("17:30:00 UTC")
+
+
 def test_dead_messages_to_objects_are_shown(shop: Any, page: Page) -> None:
     shop.deploy("till", Till).ring.send(5)
     shop.advance(3_600_000)

@@ -1,0 +1,89 @@
+"""Cron expressions and time zones, as the hosts read them. `cron_timers` has the store's part."""
+
+from __future__ import annotations
+
+from datetime import UTC, datetime, tzinfo
+from typing import Final, NamedTuple, Self
+from zoneinfo import ZoneInfo, ZoneInfoNotFoundError
+
+from cronsim import CronSim, CronSimError
+
+from paxos_ray.machines.values.checks import text
+from paxos_ray.wire.errors import InvalidArgument
+
+MAX_EXPRESSION_LENGTH: Final = 500
+"""Enough to list every value of every field."""
+
+_DAY_MS: Final = 86_400_000
+_FIELDS: Final = "minute, hour, day of the month, month and day of the week, as in '30 2 * * *'"
+
+
+class Cron(NamedTuple):
+    """An `expression` of five fields, on the clocks of the time zone called `zone`."""
+
+    expression: str
+    zone: str
+
+    @classmethod
+    def of(cls, expression: object, zone: object) -> Self:
+        """From a user's arguments. Raises `InvalidArgument`; `next_ms` finds further mistakes."""
+        fields = text("a cron expression", expression).split()
+        joined = " ".join(fields)
+        if len(joined) > MAX_EXPRESSION_LENGTH:
+            raise InvalidArgument(f"a cron expression can have {MAX_EXPRESSION_LENGTH} characters")
+        # Libraries disagree on whether a sixth field has seconds or years, and where.
+        if len(fields) != 5:
+            raise InvalidArgument(f"the cron expression {joined!r} needs five fields: {_FIELDS}")
+        name = zone.key if isinstance(zone, ZoneInfo) else "UTC" if zone is UTC else zone
+        return cls(joined, text("zone, the name of a time zone such as 'Europe/Berlin',", name))
+
+    def pack(self) -> bytes:
+        """As the store keeps it."""
+        return f"{self.expression}\n{self.zone}".encode()
+
+    @classmethod
+    def unpack(cls, packed: bytes) -> Self:
+        """The inverse of `pack`."""
+        return cls(*packed.decode().split("\n", 1))
+
+    def next_ms(self, after_ms: int) -> int:
+        """Its first time after this one, in ms since 1970. Raises `InvalidArgument`."""
+        after = datetime.fromtimestamp(after_ms // 1000, _load_zone(self.zone))
+        try:
+            times = CronSim(self.expression, after)
+        # Some mixtures of `#`, `L` and `/` get past its checks.
+        except (CronSimError, AssertionError, TypeError) as error:
+            why = str(error).lower() if isinstance(error, CronSimError) else "bad day-of-week"
+            raise InvalidArgument(
+                f"the cron expression {self.expression!r} is wrong or never matches: {why}. Its "
+                f"fields are {_FIELDS}"
+            ) from None
+        for time in times:
+            # In an hour that comes twice, it may begin with a time of the first one.
+            time_ms = 1000 * int(time.timestamp())
+            if time_ms > after_ms:
+                return time_ms
+        raise InvalidArgument(f"the cron expression {self.expression!r} never matches")
+
+
+def drifts(first: datetime, every_ms: int) -> bool:
+    """Whether this is a period of whole days in a zone that changes its clocks within a year."""
+    if not every_ms or every_ms % _DAY_MS or first.year >= datetime.max.year - 1:
+        return False
+    offsets = set()
+    for week in range(53):
+        time = datetime.fromtimestamp(first.timestamp() + week * 7 * _DAY_MS / 1000, UTC)
+        offsets.add(time.astimezone(first.tzinfo).utcoffset())
+    return len(offsets) > 1
+
+
+def _load_zone(name: str) -> tzinfo:
+    if name == "UTC":  # it needs no table
+        return UTC
+    try:
+        return ZoneInfo(name)
+    except (ZoneInfoNotFoundError, ValueError, OSError):
+        raise InvalidArgument(
+            f"the time zone {name!r} is unknown on the node of this host. Pass a name such as "
+            "'Europe/Berlin'. If the name is right, install the package tzdata on every node"
+        ) from None
