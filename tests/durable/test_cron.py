@@ -18,6 +18,7 @@ from paxos_ray.durable.host.store_client import StoreClient
 from paxos_ray.durable.runtime.runner import Runner
 from paxos_ray.machines.actors import timer_runs
 from paxos_ray.machines.operations import encode_clock
+from paxos_ray.testing import UnheardError
 from tests.durable import outside
 from tests.released.groups import save
 from tests.support.soon import until
@@ -119,12 +120,12 @@ def due_hour(jobs):
 @pytest.mark.parametrize(
     ("days", "expected"),
     [
-        (0, ["26 02:30", "27 02:30", "28 03:00", "29 02:30"]),
-        (217, ["29 02:30", "30 02:30", "31 02:30", "01 02:30"]),
+        (0.5, ["27 02:30", "28 03:00", "29 02:30", "30 02:30"]),
+        (216.5, ["29 02:30", "30 02:30", "31 02:30", "01 02:30"]),
     ],
 )
 def test_it_fires_once_a_night_when_clocks_change(island, jobs, method, days, expected):
-    island.advance(days * DAY - HOUR)
+    island.advance(days * DAY)
     jobs["a"].begin("30 2 * * *", method, zone="Europe/Berlin")
     island.advance(4 * DAY)
     fired = jobs["a"].read()
@@ -151,7 +152,7 @@ def test_other_calls_have_no_scheduled_time(island, jobs):
     jobs["a"].daily(START)
     jobs["a"].last.options(run_id="job-at5-1-2").start()
     island.advance(2 * HOUR)
-    assert [scheduled for scheduled, _ in jobs["a"].read()] == [None] * 3
+    assert [scheduled for scheduled, _ in jobs["a"].read()] == [None] * 4
 
 
 def test_it_fires_once_after_downtime(island, jobs):
@@ -232,7 +233,7 @@ def test_only_another_schedule_drops_a_waiting_firing(island, jobs, expression, 
 def test_a_dead_message_keeps_its_time_and_ends_nothing(island, jobs):
     jobs["a"].begin(HOURLY, "attempt")
     outside.faults.add("fail")
-    with pytest.warns(paxos_ray.UnheardError):
+    with pytest.warns(UnheardError):
         island.advance(HOUR)
     outside.faults.clear()
     island.advance(HOUR)

@@ -26,36 +26,84 @@ def times(expression, zone, after, count):
 
 # Most of these are from reports about other schedulers.
 CASES = {
-    "a skipped time": ("30 2 * * *", BERLIN, "2027-03-27T12:00Z", "03-28 03:00+0200", "03-29 02:30+0200"),
-    "two skipped times": ("0,30 2 * * *", BERLIN, "2027-03-27T12:00Z", "03-28 03:00+0200", "03-29 02:00+0200"),
-    "a repeated time": ("30 2 * * *", BERLIN, "2027-10-30T12:00Z", "10-31 02:30+0200", "11-01 02:30+0100"),
-    "from within the repeated hour": ("30 2 * * *", BERLIN, "2027-10-31T02:15+01:00", "11-01 02:30+0100"),
-    "celery 1604: twice on the day after": ("0 12 * * 1", "Europe/Amsterdam", "2013-10-21T10:00Z", "10-28 12:00+0100", "11-04 12:00+0100"),
-    "celery 6438: stops in the repeated hour": ("* * * * *", "Europe/Paris", "2020-10-25T02:58+02:00", "10-25 02:59+0200", "10-25 02:00+0100"),
-    "celery 10107: an hour is left out": ("0 * * * *", "America/Los_Angeles", "2026-11-01T08:00Z", "11-01 01:00-0800", "11-01 02:00-0800"),
-    "celery 10608: a change by two hours": ("0 23 * * *", "Antarctica/Troll", "2026-10-24T23:00+02:00", "10-25 23:00+0000"),
-    "celery 10608: a change at 02:45": ("50 3 * * *", "Pacific/Chatham", "2026-09-26T03:50+12:45", "09-27 03:50+1345"),
-    "django-celery-beat 134: an hour late": ("4 16 * * *", "America/New_York", "2025-03-08T16:04-05:00", "03-09 16:04-0400"),
-    "prefect 7381: two runs on one day": ("0 0 * * *", "Europe/London", "2022-10-29T12:00Z", "10-30 00:00+0100", "10-31 00:00+0000"),
-    "prefect 10472: set just before a change": ("10 0 * * *", "America/Toronto", "2023-03-12T05:10:02Z", "03-13 00:10-0400", "03-14 00:10-0400"),
-    "a skipped midnight": ("0 0 * * *", "America/Santiago", "2024-09-07T12:00Z", "09-08 01:00-0300", "09-09 00:00-0300"),
-    "either kind of day": ("0 0 13 * FRI", "UTC", "2027-01-09T00:00Z", "01-13 00:00+0000", "01-15 00:00+0000"),
-    "the last day": ("0 0 L * *", "UTC", "2028-01-31T00:00Z", "02-29 00:00+0000"),
-    "a millisecond before": ("0 0 * * *", "UTC", "2027-01-01T23:59:59.999Z", "01-02 00:00+0000"),
-}  # fmt: skip
+    "a skipped time": (
+        ("30 2 * * *", "Europe/Berlin", "2027-03-27T12:00Z"),
+        ["03-28 03:00+0200", "03-29 02:30+0200"],
+    ),
+    "two skipped times": (
+        ("0,30 2 * * *", "Europe/Berlin", "2027-03-27T12:00Z"),
+        ["03-28 03:00+0200", "03-29 02:00+0200"],
+    ),
+    "a repeated time": (
+        ("30 2 * * *", "Europe/Berlin", "2027-10-30T12:00Z"),
+        ["10-31 02:30+0200", "11-01 02:30+0100"],
+    ),
+    "from within the repeated hour": (
+        ("30 2 * * *", "Europe/Berlin", "2027-10-31T02:15+01:00"),
+        ["11-01 02:30+0100"],
+    ),
+    "celery 1604: twice on the day after": (
+        ("0 12 * * 1", "Europe/Amsterdam", "2013-10-21T10:00Z"),
+        ["10-28 12:00+0100", "11-04 12:00+0100"],
+    ),
+    "celery 6438: stops in the repeated hour": (
+        ("* * * * *", "Europe/Paris", "2020-10-25T02:58+02:00"),
+        ["10-25 02:59+0200", "10-25 02:00+0100"],
+    ),
+    "celery 10107: an hour is left out": (
+        ("0 * * * *", "America/Los_Angeles", "2026-11-01T08:00Z"),
+        ["11-01 01:00-0800", "11-01 02:00-0800"],
+    ),
+    "celery 10608: a change by two hours": (
+        ("0 23 * * *", "Antarctica/Troll", "2026-10-24T23:00+02:00"),
+        ["10-25 23:00+0000"],
+    ),
+    "celery 10608: a change at 02:45": (
+        ("50 3 * * *", "Pacific/Chatham", "2026-09-26T03:50+12:45"),
+        ["09-27 03:50+1345"],
+    ),
+    "django-celery-beat 134: an hour late": (
+        ("4 16 * * *", "America/New_York", "2025-03-08T16:04-05:00"),
+        ["03-09 16:04-0400"],
+    ),
+    "prefect 7381: two runs on one day": (
+        ("0 0 * * *", "Europe/London", "2022-10-29T12:00Z"),
+        ["10-30 00:00+0100", "10-31 00:00+0000"],
+    ),
+    "prefect 10472: set just before a change": (
+        ("10 0 * * *", "America/Toronto", "2023-03-12T05:10:02Z"),
+        ["03-13 00:10-0400", "03-14 00:10-0400"],
+    ),
+    "a skipped midnight": (
+        ("0 0 * * *", "America/Santiago", "2024-09-07T12:00Z"),
+        ["09-08 01:00-0300", "09-09 00:00-0300"],
+    ),
+    "either kind of day": (
+        ("0 0 13 * FRI", "UTC", "2027-01-09T00:00Z"),
+        ["01-13 00:00+0000", "01-15 00:00+0000"],
+    ),
+    "the last day": (
+        ("0 0 L * *", "UTC", "2028-01-31T00:00Z"),
+        ["02-29 00:00+0000"],
+    ),
+    "a millisecond before": (
+        ("0 0 * * *", "UTC", "2027-01-01T23:59:59.999Z"),
+        ["01-02 00:00+0000"],
+    ),
+}
 
 
 @pytest.mark.parametrize("case", CASES)
 def test_the_next_times(case):
-    expression, zone, after, *expected = CASES[case]
+    (expression, zone, after), expected = CASES[case]
     assert times(expression, zone, after, len(expected)) == expected
 
 
 @pytest.mark.parametrize(
     ("expression", "why"),
     [
-        ("", "string"),
-        (5, "string"),
+        ("", "text"),
+        (5, "text"),
         ("@daily", "five fields"),
         ("0 30 2 * * *", "five fields"),
         ("61 * * * *", "bad minute"),

@@ -450,12 +450,9 @@ class ActorStore(HostMethods):
         calls = [mail for mail in first(for_actor, _LISTED) if mail.method]
         listed, _, _ = _take(calls, lambda mail: len(mail.payload), LOAD_BYTES)
         messages = [ListedMessage(mail.method, mail.attempts, mail.payload) for mail in listed]
-        own = (
-            (timer, cron)
-            for timer, cron in self._mail.timers_of(key)
-            if timer.method not in FOR_RUNS
-        )
-        timers = first(own, _LISTED)
+        every_timer = self._mail.timers_of(key)
+        own = ((timer, cron) for timer, cron in every_timer if timer.method not in FOR_RUNS)
+        timers = list(first(own, _LISTED))
         return {
             "state": None if actor is None else actor.state,
             "version": None if actor is None else actor.version,
