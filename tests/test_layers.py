@@ -52,6 +52,7 @@ DURABLE = (
         "invocation",
         "deployment_fields",
         "transient",
+        "limits",
     ),
     *("activity", "status", "inspection", "stored_items"),
     # the caller's side of the protocol

@@ -215,6 +215,16 @@ def test_only_one_firing_waits_behind_a_run(island, jobs):
     assert outside.notes == [1, 2, 5]
 
 
+def test_nothing_piles_up_behind_a_run_that_waits_for_a_limit(island, jobs):
+    island.actors("jobs", Job, hosts=1, attempts=2, max_runs=1)
+    jobs["b"].pause.start(4 * 3_600)
+    jobs["a"].begin(HOURLY, "work")
+    island.advance(3.75 * HOUR)
+    assert len(jobs.runs("queued")) == 1
+    island.advance(HOUR)
+    assert hours(jobs) == [(1, 4), (2, 4), (5, 5)]
+
+
 def test_setting_it_again_changes_nothing(island, jobs):
     assert jobs["a"].begin(HOURLY, "record") == jobs["a"].begin(HOURLY, "record")
     assert jobs["a"].begin(HOURLY, "record", 1) != jobs["a"].begin(HOURLY, "record", 2)
