@@ -41,8 +41,7 @@ def permits_freed_with_a_slot(patch: pytest.MonkeyPatch) -> None:
     """Permits outlast slots: those of a host are freed as soon as it is given up."""
     rule = "result = super().apply(method, arguments, context)"
     freed = "[self.free_permits(context, each) for each in self._departed_hosts()]"
-    call = "result = HostMethods.apply(self, method, arguments, context)"
-    plant(patch, ActorStore, "apply", rule, f"{call}; {freed}")
+    plant(patch, ActorStore, "apply", rule, f"{rule}; {freed}")
 
 
 @mutant(PROGRESS, run=limits)

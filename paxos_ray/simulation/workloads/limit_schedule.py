@@ -22,6 +22,7 @@ from paxos_ray.simulation.world.monitor import Violation
 
 _MINUTE_MS: Final = 400  # real minutes would only make the schedules long
 _CHECK_INTERVAL_MS: Final = 20
+_RATES: Final = {"late read": 0.12, "late write": 0.08, "limit rises early": 0.5}
 _KEYS: Final = [key for keys in keys_in_few_slots(3, 2) for key in keys]
 
 
@@ -35,6 +36,10 @@ class LimitSchedule(WorkflowSchedule):
         self._ledger.limits.is_known = lambda process: (
             not isinstance(process, StepActor) or self._ray.has(process)
         )
+
+    def _draw_rates(self, highest: dict[str, float]) -> dict[str, float]:
+        """Offers and admissions should often overtake the answers to reads and commits."""
+        return super()._draw_rates(highest | _RATES)
 
     def _choose_keys(self) -> None:
         self._keys[:] = self._random.sample(_KEYS, self._random.randint(2, 4))
@@ -52,6 +57,8 @@ class LimitSchedule(WorkflowSchedule):
         for name in "ab"[: random.randint(1, 2)]:
             at_once, per_minute = random.choice(((1, 0), (2, 0), (0, 1), (0, 2), (1, 2), (2, 3)))
             self._set_limit(name, Bounds(at_once, per_minute, _MINUTE_MS))
+        if not self._ledger.is_planned and random.random() < 0.5:
+            self._clock.at(self._busy_time(), self._inject, "give up")
         if random.random() < 0.4:
             self._clock.at(random.randrange(FAULTS_MS), self._change_limits)
 
@@ -78,14 +85,17 @@ class LimitSchedule(WorkflowSchedule):
         begun = sum(summary["runs"].get(state, 0) for state in (RUNNING, WAITING, PAUSED))
         if begun > self._max_runs:
             raise Violation(MAX_RUNS, f"max_runs is {self._max_runs}, but {begun} have begun")
-        self._ledger.counts["run waits for max_runs"] += LimitUse(*summary["max_runs"]).waiting > 0
+        if LimitUse._make(summary["max_runs"]).waiting:
+            self._ledger.counts["run waits for max_runs"] += 1
+            if self._ledger.happens("limit rises early"):  # while the host still reads the run
+                self._set_max_runs(self._max_runs + 1)
         self._clock.after(_CHECK_INTERVAL_MS if begun else 5 * _CHECK_INTERVAL_MS, self._check_runs)
 
     def _publish(self, event: Event) -> None:
         super()._publish(event)
         if event.key is None and not self._is_freeing:
             self._is_freeing = True
-            self._clock.after(self._island.delay("late write"), self._free_permits)
+            self._clock.after(self._random.choice((5, 50, 300)), self._free_permits)
 
     def _free_permits(self) -> None:
         """As the supervisor: end the hosts that have departed, and only then say so."""
