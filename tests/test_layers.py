@@ -52,7 +52,7 @@ DURABLE = (
         "deployment_fields",
         "transient",
     ),
-    *("activity", "status", "inspection", "stored_items"),
+    *("activity", "status", "shapes", "inspection", "stored_items"),
     # the caller's side of the protocol
     *("port", "run_waiting", "pending_calls", "caller", "context_base", "step_processes"),
     *("collections", "code", "states", "workflows", "host"),

@@ -224,8 +224,8 @@ class Actors(Messages, Generic[T]):
         if after is not None:
             before = integer("after", getattr(after, "number", after), 1)
         feature_level.require(self._client, Feature.WORKFLOWS)
-        page = self._read("runs", states, before, integer("limit", limit, 1), timeout_s=timeout_s)
-        return list(map(reports.status_of, page))
+        ask = partial(self._read, timeout_s=timeout_s)
+        return reports.read_statuses(ask, states, before, integer("limit", limit, 1))
 
     def status(self, *, timeout_s: Duration = TIMEOUT_S) -> ActorsStatus:
         """The numbers of actors and messages, and the hosts."""

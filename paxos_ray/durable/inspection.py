@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import copyreg
 import pickle
 from collections import deque
 from collections.abc import Iterable, Mapping
@@ -16,6 +17,7 @@ from zoneinfo import ZoneInfo
 
 from paxos_ray.durable.activity import RunningTurn
 from paxos_ray.durable.deployment_fields import Layouts, layouts_of
+from paxos_ray.durable.shapes import frame_shape, is_frame
 from paxos_ray.machines.actors.answers import Inspection, ListedMessage, ListedTimer
 from paxos_ray.machines.actors.keys import ActorKey, decode_key
 from paxos_ray.machines.pickling.by_value import Key
@@ -37,7 +39,7 @@ _LOADED = {
 
 class StoredObject:
     """Stands for an instance in a stored state whose class was not loaded, and prints like
-    `Line(article='rope', count=2)`."""
+    `Line(article='rope', count=2)`. A frame or a series of pandas has only the field `shape`."""
 
     class_name: str
     fields: dict[str, Any]
@@ -249,7 +251,7 @@ class _StandIn(StoredObject, metaclass=_Name):
             if args == (value,):
                 return _attribute(cls, member)  # type: ignore[no-any-return]
         if name == "_make_function":  # of cloudpickle
-            return _Name("<function>", (_StandIn,), {})  # type: ignore[return-value]
+            return _name("<function>")  # type: ignore[return-value]
         is_ours = cls.module.startswith("paxos_ray")
         is_handle = is_ours and args and repr(args[0]) == "home_client()"
         if is_handle:
@@ -267,14 +269,20 @@ class _StandIn(StoredObject, metaclass=_Name):
         return self
 
     def __call__(self, /, *args: Any) -> Any:
-        return _Name(repr(self), (_StandIn,), {})(*args)
+        return _name(repr(self))(*args)
+
+    def __reduce__(self) -> tuple[Any, ...]:
+        """Its class has no name by which another process could find it."""
+        return StoredObject, (), vars(self)
 
     def __setstate__(self, state: Any) -> None:
         names = self.layout.fields
         is_sequence = type(state) in (tuple, list)
         if self.module.startswith("paxos_ray") and self.class_name in ("Credentials", "Authority"):
             return  # the key in a handle of another island; pickles have the released name
-        if type(state) is dict and "__pydantic_fields_set__" in state:
+        if is_frame(state):
+            self.fields = {"shape": frame_shape(state)}
+        elif type(state) is dict and "__pydantic_fields_set__" in state:
             for part in ("__dict__", "__pydantic_extra__", "__pydantic_private__"):
                 self.fields.update(state.get(part) or {})
         elif type(state) is dict:
@@ -296,6 +304,13 @@ class _StandIn(StoredObject, metaclass=_Name):
         self.values.extend(items)
 
 
+def _name(name: str) -> _Name:
+    return _Name(name, (_StandIn,), {})
+
+
+copyreg.pickle(_Name, lambda cls: (_name, (cls.__name__,)))
+
+
 def _is_state_with_slots(state: Any) -> bool:
     return type(state) is tuple and tuple(map(type, state)) in ((dict, dict), (type(None), dict))
 
@@ -304,14 +319,14 @@ def _attribute(owner: Any, name: str) -> Any:
     """In place of `getattr`, by which pickles refer to methods and members of enums."""
     if owner is ZoneInfo:
         return lambda key, _: ZoneInfo(key)
-    return _Name(f"{owner!r}.{name}", (_StandIn,), {})
+    return _name(f"{owner!r}.{name}")
 
 
 def _datetime(*args: Any) -> Any:
     """In place of `datetime`, which refuses a stand-in as its time zone."""
     zone = args[-1]
     if isinstance(zone, StoredObject):
-        stand_in = _Name("datetime", (_StandIn,), {})
+        stand_in = _name("datetime")
         return stand_in(datetime(*args[:-1]).isoformat(), zone)
     return datetime(*args)
 

@@ -111,12 +111,11 @@ class Viewer:
     def runs(self, group: str, state: str, before: int, most: int) -> list[reports.RunStatus]:
         """See `Actors.runs`. An empty `state` is any, and `before` is 0 for the first page."""
         states = [state] if state else list(STATES)
-        page = self._ask(group, "runs", states, before or maxsize, most)
-        return list(map(reports.status_of, page))
+        return reports.read_statuses(partial(self._ask, group), states, before or maxsize, most)
 
     def run(self, group: str, key: ActorKey, id: str) -> reports.RunStatus:
         """See `Run.status`."""
-        return reports.status_of(self._ask(group, "run", encode_key(key), id, False))
+        return reports.read_status(partial(self._ask, group), encode_key(key), id)
 
     def history(self, group: str, key: ActorKey, id: str) -> reports.RunHistory:
         """See `Run.history`."""

@@ -162,6 +162,8 @@ class Feature:
 
     LIMITS: Final = 16
     """The store limits the runs of a group, and the attempts at their steps."""
+    LATEST_OUTPUT: Final = 16
+    """The store has queries for runs together with their latest output."""
     CRON: Final = 16
     """The timers of durable actors can follow a cron expression."""
     FAMILIES: Final = 16

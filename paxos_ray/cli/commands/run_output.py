@@ -10,6 +10,7 @@ from typing import TYPE_CHECKING, Any
 import paxos_ray
 from paxos_ray.cli.commands.actor_lookup import key_json
 from paxos_ray.cli.commands.data import value_json
+from paxos_ray.cli.commands.step_summary import StepTotals, is_problem, stage_of, totals_by_name
 from paxos_ray.cli.output.render import fields_json
 from paxos_ray.cli.ui import texts
 from paxos_ray.machines.actors.step_phases import describe_phase
@@ -18,6 +19,11 @@ from paxos_ray.machines.values.reprs import last_exception
 if TYPE_CHECKING:
     from paxos_ray import RunEvent, RunHistory, RunStatus, RunStep, StepAttempt
 
+_MAX_NAMES = 20
+_MAX_PROBLEMS = 20
+_MAX_UNDER_WAY = 10
+PROBLEM_EVENTS = "resume", "retry", "cancel", "unread signal"
+TOTALS_COLUMNS = "Step", "Done", "Running", "Waiting", "Failed", "Cancelled", "Typical time"
 _UNITS_S = {"days": 86_400, "h": 3_600, "min": 60}
 _EVENT_NAMES = {
     "cancel": "asked to cancel",
@@ -56,14 +62,23 @@ def phase_text(attempt: StepAttempt) -> str:
 
 
 def status_row(run: RunStatus) -> list[object]:
-    """The fields of a run in a list."""
+    """The fields of a run in a list. The last is its latest output, if it has any."""
     key = texts.key_text(run.key)
-    return [run.number, key, run.id, run.method, run.state, moment(run.created), remark(run)]
+    row = [run.number, key, run.id, run.method, run.state, moment(run.created), remark(run)]
+    return row if run.latest_output is None else [*row, texts.literal(run.latest_output, 200)]
 
 
 def status_json(run: RunStatus) -> dict[str, Any]:
     """The status as a JSON object."""
-    return {**_fields(run), **key_json(run.key)}
+    output = None if run.latest_output is None else value_json(run.latest_output)
+    return {**_fields(run), **key_json(run.key), "latest_output": output}
+
+
+def totals_row(totals: StepTotals) -> list[str]:
+    """The cells for `TOTALS_COLUMNS`."""
+    counts = totals.done, totals.running, totals.waiting, totals.failed, totals.cancelled
+    time = "" if totals.typical_time is None else duration(totals.typical_time)
+    return [texts.plain(totals.name, 200), *(f"{count:,}" for count in counts), time]
 
 
 def in_order(history: RunHistory) -> list[RunStep | RunEvent]:
@@ -88,27 +103,69 @@ def event_value(event: RunEvent, method: str) -> str:
     return texts.literal(event.value) if event.kind in ("signal", "unread signal") else ""
 
 
-def history_lines(group: str, history: RunHistory) -> Iterator[str]:
-    """A line that names the run, an indented one for each event and attempt, and its outcome."""
+def history_lines(group: str, history: RunHistory, is_whole: bool) -> Iterator[str]:
+    """A line that names the run, a summary of its steps, an indented line for each event and
+    attempt, and its outcome. Unless it `is_whole`, most events and attempts are left out."""
     run = history.status
     counts = f"{texts.count(run.steps, 'completed step')}, {texts.count(run.outputs, 'output')}"
     yield f"run {run.id!r} of {group}[{run.key!r}].{run.method}: {run.state}, {counts}"
-    for each in in_order(history):
+    yield from _summary_lines(history.steps)
+    if run.latest_output is not None:
+        yield f"latest output: {texts.literal(run.latest_output)}"
+    parts = in_order(history)
+    shown = parts if is_whole else _most_urgent(parts)
+    for each in shown:
         if isinstance(each, paxos_ray.RunStep):
-            yield from _step_lines(each)
+            yield from _step_lines(each) if is_whole else _last_attempts(each)
         else:
             waited = f", after {duration(each.time - each.since)}" if each.since else ""
             text = f"{event_name(each)}{waited}: {event_value(each, run.method)}"
             yield f"  {moment(each.since or each.time)}  {text.removesuffix(': ')}"
+    if omitted := len(parts) - len(shown):
+        problems = sum(map(_is_problem, parts)) - sum(map(_is_problem, shown))
+        among = f", {problems:,} of them with problems" if problems else ""
+        yield f"  --all lists {omitted:,} more{among}"
     if run.state == "completed":
         yield f"result: {texts.literal(history.result)}"
     else:
         yield from (run.error or remark(run)).splitlines()
 
 
+def _summary_lines(steps: list[RunStep]) -> Iterator[str]:
+    if not steps:
+        return
+    rows = [list(TOTALS_COLUMNS), *map(totals_row, totals_by_name(steps, _MAX_NAMES))]
+    name_width, *widths = (max(map(len, column)) for column in zip(*rows, strict=True))
+    for name, *cells in rows:
+        yield "  ".join([name.ljust(name_width), *map(str.rjust, cells, widths)]).rstrip()
+
+
+def _most_urgent(parts: list[RunStep | RunEvent]) -> list[RunStep | RunEvent]:
+    """The start, the first problems, and the oldest steps under way. Failures come before the
+    problems that the run has got over."""
+    steps = [each for each in parts if isinstance(each, paxos_ray.RunStep)]
+    start = [each for each in parts if getattr(each, "kind", "") == "start"]
+    failed = [step for step in steps if stage_of(step) == "failed"]
+    problems = {id(each): each for each in (*failed, *filter(_is_problem, parts))}
+    running = [step for step in steps if step.state == "running"]
+    chosen = {*map(id, start), *list(problems)[:_MAX_PROBLEMS], *map(id, running[:_MAX_UNDER_WAY])}
+    return [each for each in parts if id(each) in chosen]
+
+
+def _is_problem(part: RunStep | RunEvent) -> bool:
+    return is_problem(part) if isinstance(part, paxos_ray.RunStep) else part.kind in PROBLEM_EVENTS
+
+
+def _last_attempts(step: RunStep) -> list[str]:
+    """The first line names the step. The numbers of the others show that some are left out."""
+    first, *others = _step_lines(step)
+    return [first, *others[-2:]]
+
+
 def _step_lines(step: RunStep) -> Iterator[str]:
+    label = f" {step.label!r}" if step.label else ""
     for number, attempt in enumerate(step.attempts, 1):
-        name = f"step {step.name}" if number == 1 else f"  attempt {number}"
+        name = f"step {step.name}{label}" if number == 1 else f"  attempt {number}"
         line = f"  {moment(attempt.began)}  {name}, "
         line += phase_text(attempt) if attempt.phase and not attempt.ended else attempt.state
         if attempt.is_late:
@@ -128,7 +185,7 @@ def history_json(history: RunHistory) -> dict[str, Any]:
     """The history as a JSON object."""
     steps = [
         {
-            **fields_json(step, "id", "name", "state"),
+            **fields_json(step, "id", "name", "label", "state", "is_waiting"),
             "attempts": list(map(_fields, step.attempts)),
             "result": value_json(step.result) if step.state == "completed" else None,
         }
@@ -137,9 +194,16 @@ def history_json(history: RunHistory) -> dict[str, Any]:
     return {
         "status": status_json(history.status),
         "result": value_json(history.result) if history.status.state == "completed" else None,
+        "summary": list(map(_totals_json, totals_by_name(history.steps))),
         "steps": steps,
         "events": [{**_fields(each), **value_json(each.value)} for each in history.events],
     }
+
+
+def _totals_json(totals: StepTotals) -> dict[str, Any]:
+    time = totals.typical_time
+    counts = fields_json(totals, "name", "done", "running", "waiting", "failed", "cancelled")
+    return {**counts, "typical_time_s": None if time is None else time.total_seconds()}
 
 
 def _fields(part: object) -> dict[str, Any]:

@@ -67,7 +67,7 @@ from paxos_ray.cli.signals import until_pipe_closes
 if TYPE_CHECKING:
     from paxos_ray import HostStatus, Run, RunStatus
 
-_PAGE_RUNS = 1_000
+_PAGE_RUNS = 200  # a longer page has less room for the latest output of each run
 _ANSWER_TIMEOUT_S = 30.0
 
 app = registration.new_app("runs", "Use the runs of workflows.", exit_codes())
@@ -102,8 +102,8 @@ def ls(
 ) -> None:
     """List the runs of a group, the latest first.
 
-    A line has the run's number, key, id, method, state and time of creation, and its error or what
-    it waits for.
+    A line has the run's number, key, id, method, state and time of creation; its error or what it
+    waits for; and its latest output, if it has any.
     """
     wanted: list[Any] = [state.value for state in states or State]
     left = count or sys.maxsize
@@ -163,10 +163,14 @@ def show(
     address: Address = None,
     timeout: Timeout = 30.0,
     as_json: Json = False,
+    is_whole: Annotated[
+        bool, typer.Option("--all", help="List every attempt, wait and event, as --json does.")
+    ] = False,
 ) -> None:
-    """Show the steps, waits and outcome of a run.
+    """Show how far a run is, its problems, and its outcome.
 
-    This runs none of its code, and needs no host.
+    After a summary of the steps by name, it lists up to 20 problems, and the 10 oldest steps that
+    are under way. This runs none of the run's code, and needs no host.
     """
     with _found(name, group, actor, id, key_type, address, timeout) as run:
         history = within(timeout, run.history)
@@ -176,7 +180,7 @@ def show(
         process = host and fields_json(host, "id", "node_id", "pid")
         print_json({**_run_json(name, run), **history_json(history), "host": process})
         return
-    for line in history_lines(group, history):
+    for line in history_lines(group, history, is_whole):
         print_row(line)
     if host is not None:
         print_row(f"runs in host {host.id}: process {host.pid} on node {host.node_id}")

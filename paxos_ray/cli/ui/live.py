@@ -75,7 +75,9 @@ class _Live:
         monitor = self._monitor(island)
         monitor.refresh()
         most = None if events == "all" else _LATEST_EVENTS
-        return _overview(from_parameter(island), monitor.knowledge(), most)
+        known = monitor.knowledge()
+        card = None if most is None else monitor.open_runs(known)
+        return {**_overview(from_parameter(island), known, most), "runs": card}
 
     def objects(self, island: str, search: str, kind: str, start: str) -> dict[str, Any]:
         """A page of the island's objects."""

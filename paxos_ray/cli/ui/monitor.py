@@ -7,11 +7,12 @@ import threading
 import time
 from collections.abc import Callable
 from dataclasses import dataclass, replace
-from typing import TYPE_CHECKING
+from typing import TYPE_CHECKING, Any
 
 import paxos_ray
 from paxos_ray.cli.ui.incidents import RECENT_S
 from paxos_ray.cli.ui.objects import ObjectList
+from paxos_ray.cli.ui.open_runs import OpenRuns
 from paxos_ray.durable.viewer import Viewer
 from paxos_ray.island.samples import Sample, recent_samples
 
@@ -55,6 +56,7 @@ class Monitor:
         self._attach = attach
         self._attached: tuple[Island, ObjectList] | None = None
         self._knowledge = Knowledge()
+        self._open_runs = OpenRuns(PATIENCE_S)
         self._lock = threading.Lock()
         self._poll: threading.Thread | None = None
         self._polled_at = -POLL_INTERVAL_S
@@ -62,6 +64,14 @@ class Monitor:
     def objects(self) -> ObjectList:
         """The island's objects. Raises the errors of `attach`."""
         return self._connect()[1]
+
+    def open_runs(self, known: Knowledge) -> dict[str, Any] | None:
+        """See `OpenRuns.card`. While the island does not answer, it is the last one."""
+        attached = self._attached
+        if attached is not None and known.status is not None and known.error is None:
+            _, objects = attached
+            self._open_runs.refresh(objects.viewer, known.status.actors)
+        return self._open_runs.card
 
     def refresh(self) -> None:
         """Begin to ask the island, unless that is under way or was just done."""

@@ -3,15 +3,15 @@
 from __future__ import annotations
 
 import time
-from collections import defaultdict
-from datetime import UTC, datetime, timedelta
+from datetime import UTC, datetime
 from typing import TYPE_CHECKING, NamedTuple
 
-from paxos_ray.cli.commands.run_output import duration, remark
+from paxos_ray.cli.commands.run_output import TOTALS_COLUMNS, duration, remark, totals_row
+from paxos_ray.cli.commands.step_summary import totals_by_name
 from paxos_ray.cli.ui import texts, timeline
 from paxos_ray.cli.ui.actor_links import ActorKey, actor_link, parse_key, run_link
 from paxos_ray.cli.ui.objects import Request
-from paxos_ray.cli.ui.sheets import PAGE_ROWS, Cell, Choice, Sheet, Table, code, error, first_rows
+from paxos_ray.cli.ui.sheets import PAGE_ROWS, Cell, Choice, Sheet, Table, code, error
 
 if TYPE_CHECKING:
     from paxos_ray import RunHistory, RunStatus, RunStep
@@ -21,6 +21,17 @@ _ROWS_PER_S = 2_000
 not change."""
 
 _TONES = {"running": "accent", "paused": "warning", "completed": "good", "failed": "bad"}
+PROGRESS_COLUMNS = "State", "Steps", "Latest output", "Remark"
+
+
+def progress_cells(run: RunStatus) -> list[Cell]:
+    """The cells for `PROGRESS_COLUMNS`."""
+    return [
+        {"text": run.state, "tone": _TONES.get(run.state, "neutral")},
+        f"{run.steps:,}",
+        "" if run.latest_output is None else code(run.latest_output),
+        error(run.error) if run.error else texts.plain(remark(run), 200),
+    ]
 
 
 def runs_table(request: Request, counts: dict[str, int], before: int) -> Table:
@@ -32,17 +43,15 @@ def runs_table(request: Request, counts: dict[str, int], before: int) -> Table:
             run_link(group, run.key, run.id),
             actor_link(group, run.key),
             {"code": texts.plain(run.method)},
-            {"text": run.state, "tone": _TONES.get(run.state, "neutral")},
-            f"{run.steps:,}",
             f"{run.created:%Y-%m-%d %H:%M:%S} UTC",
-            error(run.error) if run.error else texts.plain(remark(run), 200),
+            *progress_cells(run),
         ]
         for run in runs[:PAGE_ROWS]
     ]
     choices = [Choice(each, each, count) for each, count in counts.items()]
     return Table(
         "Runs",
-        ["Run", "Actor", "Method", "State", "Steps", "Created", "Remark"],
+        ["Run", "Actor", "Method", "Created", *PROGRESS_COLUMNS],
         rows,
         "No run is in this state.",
         cursor="before",
@@ -101,6 +110,8 @@ class RunSheets:
 def _outcome(group: str, history: RunHistory) -> Table:
     run = history.status
     cells = {"Actor": actor_link(group, run.key)}
+    if run.latest_output is not None:
+        cells["Latest output"] = code(run.latest_output)
     if run.state == "completed":
         cells["Result"] = code(history.result)
     elif run.error:
@@ -111,21 +122,10 @@ def _outcome(group: str, history: RunHistory) -> Table:
 
 
 def _totals(steps: list[RunStep]) -> Table:
-    by_name: defaultdict[str, list[RunStep]] = defaultdict(list)
-    for step in steps:
-        by_name[step.name].append(step)
     rows: list[list[Cell]] = []
-    for name, named in by_name.items():
-        attempts = [attempt for step in named for attempt in step.attempts]
-        times = [a.ended - a.began for a in attempts if a.ended and a.state == "completed"]
-        rows.append(
-            [
-                {"code": texts.plain(name, 200)},
-                f"{len(times):,} of {len(named):,}",
-                f"{sum(each.state == 'failed' for each in attempts):,}",
-                duration(sum(times, timedelta()) / len(times)) if times else "",
-                duration(max(times)) if times else "",
-            ]
-        )
-    columns = ["Step", "Completed", "Failed attempts", "Mean time", "Longest"]
-    return first_rows("Steps by name", columns, rows, "It has begun no step.")
+    for totals in totals_by_name(steps, PAGE_ROWS):
+        name, *cells = totals_row(totals)
+        longest = "" if totals.longest_time is None else duration(totals.longest_time)
+        rows.append([{"code": name}, *cells, longest, f"{totals.failed_attempts:,}"])
+    columns = [*TOTALS_COLUMNS, "Longest", "Failed attempts"]
+    return Table("Steps by name", columns, rows, "It has begun no step.")

@@ -50,7 +50,7 @@ class Table:
 @dataclass(frozen=True)
 class Sheet:
     """`kind` says in plain words what the object is. `facts` has texts by their labels. The
-    `timeline` of a run is drawn after the first table."""
+    `timeline` of a run is drawn after the first two tables."""
 
     title: str
     kind: str

@@ -47,7 +47,8 @@ def lines(text: str, length: int) -> str:
 
 
 def literal(value: Any, length: int = CELL_LENGTH) -> str:
-    """About `repr(value)`, but cut off after `length` characters, and for any integer."""
+    """About `repr(value)`, but cut off after `length` characters, and for any integer. An array
+    appears as its shape and the type of its items."""
     return plain(_joined(_pieces(value, length, _MAX_DEPTH), length), length + 1)
 
 
@@ -102,6 +103,8 @@ def _pieces(value: Any, length: int, depth: int) -> Iterator[str]:
         yield f"{value.class_name}("
         yield from _arguments(value.values, value.fields, length, depth - 1)
         yield ")"
+    elif (kind.__module__, kind.__name__) == ("numpy", "ndarray"):
+        yield f"ndarray(shape={value.shape}, dtype={value.dtype})"
     else:
         try:
             yield repr(value)

@@ -15,6 +15,7 @@ from typing import Any, NamedTuple
 
 import paxos_ray
 from paxos_ray.cli.commands.run_output import (
+    PROBLEM_EVENTS,
     duration,
     event_name,
     event_value,
@@ -22,6 +23,7 @@ from paxos_ray.cli.commands.run_output import (
     moment,
     phase_text,
 )
+from paxos_ray.cli.commands.step_summary import WAITING_PHASES, is_problem
 from paxos_ray.cli.ui import texts
 from paxos_ray.cli.ui.sheets import PAGE_ROWS, TRACEBACK_LENGTH, Choice
 from paxos_ray.machines.values.reprs import last_exception
@@ -32,14 +34,7 @@ _ALL_BREAKS_WIDTH = 0.5
 _MAX_PARTS = 100  # of the overview
 _MAX_BARS = 20  # in a row
 _TONES = "bad", "warning", "accent", "good", "neutral"  # the most urgent first
-_STEP_TONES = {
-    "failed": "bad",
-    "lost": "warning",
-    "abandoned": "warning",
-    "running": "accent",
-    "cancelled": "neutral",
-}
-_WAITING_PHASES = "waiting for resources", "waiting for a node", "waiting for the former attempt"
+_STEP_TONES = {"failed": "bad", "running": "accent", "cancelled": "neutral"}
 _REPLAY = (
     "A host replayed the journal, as after a crash, a deployment or a retry. Only the steps "
     "without an outcome began again."
@@ -64,6 +59,7 @@ class Row(NamedTuple):
     name: str
     tone: str
     bars: list[Bar]
+    label: str = ""
 
 
 _FILTERS: dict[str, Callable[[Row], bool]] = {
@@ -97,20 +93,20 @@ def _step_row(number: int, step: paxos_ray.RunStep) -> Row:
             bars[index] = bars[index]._replace(text=late + texts.literal(step.result))
         elif attempt.phase:
             text = f"{phase_text(attempt)}\n{bars[index].text}"
-            state = "wait" if attempt.phase in _WAITING_PHASES else attempt.state
+            state = "wait" if attempt.phase in WAITING_PHASES else attempt.state
             bars[index] = bars[index]._replace(state=state, text=text.strip())
-    is_unusual = len(bars) > 1 or step.attempts[0].is_late
     tone = _STEP_TONES.get(step.state, "good")
-    lacks_node = step.attempts[-1].phase == "waiting for a node"
-    if lacks_node or (is_unusual and step.state != "failed"):
+    if is_problem(step) and step.state != "failed":
         tone = "warning"
-    return Row(number, "step", texts.plain(step.name, 200), tone, bars)
+    return Row(
+        number, "step", texts.plain(step.name, 200), tone, bars, texts.plain(step.label or "")
+    )
 
 
 def _event_row(number: int, event: paxos_ray.RunEvent, method: str) -> Row:
     text = _REPLAY if event.kind == "resume" else event_value(event, method)
     bar = Bar("wait" if event.since else "event", event.since or event.time, event.time, text)
-    tone = "warning" if event.kind in ("resume", "retry", "cancel", "unread signal") else "neutral"
+    tone = "warning" if event.kind in PROBLEM_EVENTS else "neutral"
     return Row(number, event.kind, event_name(event), tone, [bar])
 
 
@@ -149,10 +145,10 @@ def page_of(
     rows: Sequence[Row], choice: str, search: str, start: int, now: datetime
 ) -> dict[str, Any]:
     """The page with the row number `start`, of the rows that pass the filter `choice` and have
-    `search` in their names."""
+    `search` in their names or labels."""
     if choice not in _FILTERS:
         raise ValueError(f"a timeline has no filter {choice!r}")
-    named = [row for row in rows if search.casefold() in row.name.casefold()]
+    named = [row for row in rows if search.casefold() in f"{row.name} {row.label}".casefold()]
     found = list(filter(_FILTERS[choice], named))
     first = sum(row.number < start for row in found[:-1]) // PAGE_ROWS * PAGE_ROWS
     shown, following = found[first : first + PAGE_ROWS], first + PAGE_ROWS

@@ -35,7 +35,7 @@ _NEVER_FOUND: Final = "Ray does not have its process any more"
 
 def pack_outcome(attempt: Attempt, entry: Entry) -> bytes:
     """For the process: all that the host needs to know of a finished attempt."""
-    outcome = tuple(entry), list(attempt.keys), attempt.step.is_new, attempt.has_noticed
+    outcome = entry.plain(), list(attempt.keys), attempt.step.is_new, attempt.has_noticed
     return pickle.dumps((*outcome, attempt.output_bytes), 5)
 
 

@@ -26,6 +26,7 @@ P = ParamSpec("P")
 R = TypeVar("R")
 
 _MAX_NAME_LENGTH: Final = 80
+_MAX_LABEL_LENGTH: Final = 100
 
 
 def workflow(method: F) -> F:
@@ -141,6 +142,7 @@ class StepCaller:
         pause_s: Duration | None = None,
         max_pause_s: Duration | None = None,
         key: str | None = None,
+        label: str | None = None,
         idempotency_keys: bool | None = None,
         grace_s: Duration | None = None,
         by_reference: bool | None = None,
@@ -164,6 +166,9 @@ class StepCaller:
         - `pause_s`: the time before the second attempt, by default 0.1 s. It doubles with each
           further one, up to `max_pause_s`, by default a minute.
         - `key`: a replay knows the step by this string, instead of by its name and its arguments.
+        - `label`: a string that tells people which of many steps this is, such as the name of its
+          file. A replay ignores it, so you can add or change it while runs are open. One of more
+          than 100 characters loses its middle.
         - `idempotency_keys`: whether its calls of handles get keys by themselves, as by default.
         - `grace_s`: how long a cancelled attempt is waited for, by default 30 s. Then it is
           abandoned, and a Ray task or the process of a detached step is killed.
@@ -196,6 +201,8 @@ class StepCaller:
             changed["retry_on"] = checked_retry_on(retry_on)
         if key is not None:
             changed["key"] = text("key", key)
+        if label is not None:
+            changed["label"] = _checked_label(label)
         if idempotency_keys is not None:
             changed["idempotency_keys"] = flag("idempotency_keys", idempotency_keys)
         if by_reference is not None:
@@ -211,6 +218,17 @@ class StepCaller:
 
 step: Final = StepCaller(StepOptions())
 """Calls a function from a workflow, and records its outcome: see `StepCaller`."""
+
+
+def _checked_label(label: object) -> str | None:
+    """Labels are made of data, so no string may fail a run: an empty one is no label."""
+    if not isinstance(label, str):
+        raise InvalidArgument(f"label must be a string, not a {type(label).__name__}: use str()")
+    plain = str.__str__(label)  # the journal must not depend on a subclass
+    if len(plain) <= _MAX_LABEL_LENGTH:
+        return plain or None
+    half = _MAX_LABEL_LENGTH // 2
+    return f"{plain[: half - 1]}…{plain[-half:]}"
 
 
 def _detached(argument: Any) -> Any:

@@ -30,6 +30,7 @@ from paxos_ray.durable.workflows.steps import (
     StepOptions,
     Target,
     decided,
+    labels_of,
     tag_of_step,
 )
 from paxos_ray.machines.actors.holders import STEP
@@ -421,6 +422,7 @@ class Execution:
             time_ms=now_ms,
             began=tuple([attempt.step.key for attempt in began]),
             detached=tuple([attempt.step.key for attempt in began if attempt.is_detached]),
+            labels=labels_of(began) if began else (),
             stopped=tuple(self._stopped),
             sent=tuple([recipient for recipient, _ in self._sent]),
             patches=tuple(self._new_patches),
@@ -645,6 +647,8 @@ class Execution:
         if count != 1:
             return f"{count:,} steps ({listed})"
         (only,) = self._steps.values()
+        if only.options.label:
+            listed += f" {only.options.label!r}"
         if only.target.actor:
             return f"the step {listed} at the actor {decode_key(only.target.actor)!r}"
         return f"the step {listed}"

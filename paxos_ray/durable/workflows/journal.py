@@ -70,6 +70,7 @@ class Entry(NamedTuple):
     - `is_batched`: the method gets this signal only together with the next entry.
     - `detached`: those of the steps in `began` that run in processes of their own.
     - `is_lost`: the attempt has not failed, but its process has died.
+    - `labels`: one for each step in `began`, unless none of them has a label.
     """
 
     kind: str
@@ -91,10 +92,16 @@ class Entry(NamedTuple):
     is_batched: bool = False
     detached: tuple[str, ...] = ()
     is_lost: bool = False
+    labels: tuple[str, ...] = ()
+
+    def plain(self) -> tuple[object, ...]:
+        """Its fields as a tuple, without `labels` if there are none."""
+        return tuple(self) if self.labels else self[:-1]
 
     def pack(self) -> bytes:
         """As it is stored."""
-        return pickle.dumps(tuple(self) if self.detached or self.is_lost else self[:-2], 5)
+        has_later_fields = self.detached or self.is_lost or self.labels
+        return pickle.dumps(self.plain() if has_later_fields else self[:-3], 5)
 
     @classmethod
     def unpack(cls, packed: bytes) -> Self:

@@ -13,6 +13,8 @@ from paxos_ray.durable.deployment_fields import Layouts
 from paxos_ray.durable.inspection import load_without_code, time_of
 from paxos_ray.durable.workflows import journal
 from paxos_ray.durable.workflows.journal import Entry, name_in
+from paxos_ray.durable.workflows.later_fields import gains_fields
+from paxos_ray.durable.workflows.latest_output import latest_output
 from paxos_ray.machines.actors.keys import ActorKey, decode_key
 from paxos_ray.machines.actors.run_rows import (
     CANCELLED,
@@ -23,9 +25,11 @@ from paxos_ray.machines.actors.run_rows import (
     RunPage,
     RunRecord,
     RunState,
+    RunsWithOutput,
 )
 from paxos_ray.machines.actors.step_phases import Phase, Whereabouts, whereabouts_of
 from paxos_ray.machines.actors.step_rows import AttemptName, AttemptRecord
+from paxos_ray.machines.errors import UnknownMethod
 from paxos_ray.machines.values.paged_snapshot import Fields
 
 AttemptState = Literal["running", "completed", "failed", "cancelled", "abandoned", "lost"]
@@ -34,6 +38,7 @@ _UNREAD: Final = "unread signal"
 _NO_EVENTS: Final = journal.BEGIN, journal.OUTPUT, journal.CHECKPOINT, journal.NEXT_ATTEMPT
 
 
+@gains_fields
 @dataclass(frozen=True, slots=True)
 class RunStatus:
     """The run `id` of the `method` of the actor `key`.
@@ -50,7 +55,12 @@ class RunStatus:
     completed `steps`, and `outputs`. The `number`s give the order in which runs were `created`.
 
     `unread_signals` counts the signals that have reached it, and that its method has not taken.
-    Signals that are on their way when it ends are added shortly afterwards."""
+    Signals that are on their way when it ends are added shortly afterwards.
+
+    `latest_output` is the last value that it has emitted, read as `Actors.inspect` reads. Output
+    that a reset has made void is skipped. It is None if there is no output, or if the last valid
+    one lies far back. A value above 64 KiB appears as `LargeValue(size=…)`, and so does one above
+    its equal share of 4 MiB in a page of `Actors.runs`. `Run.follow` has all of it."""
 
     key: ActorKey
     id: str
@@ -64,6 +74,7 @@ class RunStatus:
     error: str | None
     number: int
     unread_signals: int = 0
+    latest_output: Any = field(default=None, compare=False)
 
     @property
     def has_ended(self) -> bool:
@@ -101,14 +112,19 @@ class StepAttempt:
     pid: int | None = None
 
 
+@gains_fields
 @dataclass(slots=True)
 class RunStep:
-    """A step, whose `id` is unique in its run. Its `result` is read as `Actors.inspect` reads."""
+    """A step, whose `id` is unique in its run. Its `result` is read as `Actors.inspect` reads, and
+    its `label` is that of `step.options`. One that `is_waiting` has no attempt under way, but is
+    going to get one."""
 
     id: str
     name: str
     attempts: list[StepAttempt] = field(default_factory=list)
     result: Any = None
+    label: str | None = None
+    is_waiting: bool = False
 
     @property
     def state(self) -> AttemptState:
@@ -158,8 +174,8 @@ class RunOutput:
     is_reset: bool = False
 
 
-def status_of(fields: Fields) -> RunStatus:
-    """The status in a plain `RunRecord`."""
+def status_of(fields: Fields, output: Any = None) -> RunStatus:
+    """The status in a plain `RunRecord`, with its latest `output`."""
     run = RunRecord._make(fields)
     error = None
     waits_for = None
@@ -180,15 +196,45 @@ def status_of(fields: Fields) -> RunStatus:
         error=error,
         number=run.number,
         unread_signals=cast(int, run.signals or 0),
+        latest_output=output,
     )
+
+
+def statuses_in(found: RunsWithOutput) -> list[RunStatus]:
+    """The statuses in an answer of the store."""
+    outputs = (latest_output(end, found.deployment) for end in found.ends)
+    return list(map(status_of, found.records, outputs))
+
+
+def read_status(ask: Callable[..., Any], key: str, id: str) -> RunStatus:
+    """The status of a run. `ask` sends a query to the store."""
+    (status,) = statuses_in(_read_run(ask, key, id, with_reply=False))
+    return status
+
+
+def read_statuses(
+    ask: Callable[..., Any], states: list[str], before: int, most: int
+) -> list[RunStatus]:
+    """See `Actors.runs`."""
+    try:
+        return statuses_in(RunsWithOutput._make(ask("runs_with_output", states, before, most)))
+    except UnknownMethod:  # from a citizen of release 0.11 or earlier
+        return list(map(status_of, ask("runs", states, before, most)))
+
+
+def _read_run(ask: Callable[..., Any], key: str, id: str, with_reply: bool) -> RunsWithOutput:
+    try:
+        return RunsWithOutput._make(ask("run_with_output", key, id, with_reply))
+    except UnknownMethod:  # likewise
+        return RunsWithOutput([ask("run", key, id, with_reply)], ends=[[]])
 
 
 def read_history(ask: Callable[..., Any], key: str, id: str) -> RunHistory:
     """The history of a run. `ask` sends a query to the store."""
-    fields = ask("run", key, id, True)
+    found = _read_run(ask, key, id, with_reply=True)
     deployment = ask("deployment", ["class", "layouts"])
-    status = status_of(fields)
-    record = RunRecord._make(fields)
+    (status,) = statuses_in(found)
+    record = RunRecord._make(found.records[0])
     reader = _Reader(deployment, status.created)
     for entry in _entries(ask, record):
         reader.add(entry)
@@ -197,6 +243,9 @@ def read_history(ask: Callable[..., Any], key: str, id: str) -> RunHistory:
         _end(steps, status.changed, "cancelled")
     elif status.state == PAUSED:
         _end(reader.in_host(), status.changed, "lost")
+    if not status.has_ended:
+        for step in steps:
+            step.is_waiting = step.id in reader.open and step.state not in ("running", "completed")
     if reader.has_detached:
         rows = ask("attempts", [key, id])
         attempts = ((AttemptName._make(name), AttemptRecord._make(each)) for name, each in rows)
@@ -217,6 +266,7 @@ class _Reader:
         self.steps: dict[str, RunStep] = {}
         self.events: list[RunEvent] = []
         self.unread: dict[int, RunEvent] = {}  # by the numbers of the signals
+        self.open: set[str] = set()  # the steps that the method waits for
         self.has_detached = False
         self._deployment = deployment
         self._time = created  # of the last entry that an activation has added
@@ -267,11 +317,16 @@ class _Reader:
             _end(self.in_host(), time, "lost")
         elif entry.kind == journal.RETRY:  # the attempts were stopped when the run failed
             _end(self.steps.values(), self._time, "cancelled")
+            self.open.clear()
         _end([self.steps[key] for key in entry.stopped if key in self.steps], time, "cancelled")
         for key in entry.began:
             attempt = StepAttempt(time)
             self.steps.setdefault(key, RunStep(key, name_in(key))).attempts.append(attempt)
             self._attempts.setdefault(key, []).append(attempt)
+        for key, label in zip(entry.began, entry.labels, strict=False):
+            self.steps[key].label = label or self.steps[key].label
+        self.open.difference_update(entry.stopped)
+        self.open.update(entry.began)
         self._detached.difference_update(entry.began)
         self._detached.update(entry.detached)
         self.has_detached |= bool(entry.detached)
@@ -291,6 +346,8 @@ class _Reader:
         step = self.steps.get(entry.name)
         if step is None:  # the run has continued as new while its journal was read
             return
+        if entry.kind != journal.FAILED_ATTEMPT:
+            self.open.discard(entry.name)
         if entry.kind != journal.RESULT:
             _end([step], time, "lost" if entry.is_lost else "failed", entry.error)
         elif not entry.number:

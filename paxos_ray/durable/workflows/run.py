@@ -10,6 +10,7 @@ from collections.abc import Coroutine, Generator, Iterator
 from concurrent.futures import Future, wait
 from contextlib import contextmanager, suppress
 from contextvars import ContextVar
+from functools import partial
 from typing import Any, Final, Generic, Self, TypeVar
 
 from paxos_ray.client import feature_level
@@ -35,6 +36,7 @@ from paxos_ray.durable.workflows.reports import (
     RunStep,
     read_history,
     read_kept_keys,
+    read_status,
     status_of,
 )
 from paxos_ray.handles.idempotency import IdempotencyKey, current_step
@@ -130,8 +132,8 @@ class Run(Identified, Generic[R]):
         return self._result_async().__await__()
 
     def status(self, *, timeout_s: Duration = TIMEOUT_S) -> RunStatus:
-        """Its state, and what it waits for or why it has failed."""
-        return status_of(self._read("run", self._actor, self.id, False, timeout_s=timeout_s))
+        """Its state, its latest output, and what it waits for or why it has failed."""
+        return read_status(partial(self._read, timeout_s=timeout_s), self._actor, self.id)
 
     def steps(self) -> list[RunStep]:
         """Its steps, in the order in which they began, each with its attempts and its result."""

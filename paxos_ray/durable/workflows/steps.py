@@ -196,6 +196,12 @@ def tag_of_step(seed: str, key: str, redone: int) -> str:
     return tag_of(f"{seed} {key} {redone}")
 
 
+def labels_of(began: list[Attempt]) -> tuple[str, ...]:
+    """See `Entry.labels`."""
+    labels = [attempt.step.options.label or "" for attempt in began]
+    return tuple(labels) if any(labels) else ()
+
+
 def error_entry(step: Step, error: BaseException, text: str = "", is_final: bool = False) -> Entry:
     """The entry for an attempt that has failed. If `retry_on` still has to decide about another
     attempt, it has a payload: see `decided`."""

@@ -24,6 +24,7 @@ from paxos_ray.machines.actors.run_rows import (
     WAITING,
     RunRecord,
     RunRow,
+    RunsWithOutput,
 )
 from paxos_ray.machines.actors.runs import ActorRuns
 from paxos_ray.machines.actors.step_phases import describe_attempts, whereabouts_of
@@ -55,6 +56,8 @@ _WITH_VALUE: Final = ArgumentKind(
     lambda value: value in ("", "actors.start_run", "actors.start_child", "actors.notify_run"),
 )
 _ARGUMENTS: Final = ArgumentKind("a tuple", lambda value: type(value) is tuple)
+_OUTPUT_BYTES: Final = 64 << 10  # even a small instance has some kilobytes, with its class's code
+_PAGE_OUTPUT_BYTES: Final = 4 << 20  # the runs of a page get equal shares
 _for_runs = since(Feature.WORKFLOWS)
 
 
@@ -225,6 +228,18 @@ class RunMethods(Standard):
         found = first(self._runs.listed(states, before), min(most, PAGE_ENTRIES))
         return [self._for_programs(run, b"") for run in found]
 
+    @since(Feature.LATEST_OUTPUT)
+    @query(key=TEXT, id=TEXT, with_reply=FLAG)
+    def run_with_output(self, key: str, id: str, with_reply: bool) -> Fields:
+        """As `run`, in a `RunsWithOutput`."""
+        return self._with_output([self.run(key, id, with_reply)])
+
+    @since(Feature.LATEST_OUTPUT)
+    @query(states=list_of(TEXT), before=POSITIVE, most=POSITIVE)
+    def runs_with_output(self, states: list[str], before: int, most: int) -> Fields:
+        """As `runs`, in a `RunsWithOutput`."""
+        return self._with_output(self.runs(states, before, most))
+
     @_for_runs
     @query(key=TEXT, id=TEXT, is_output=FLAG, start=NATURAL)
     def run_page(self, key: str, id: str, is_output: bool, start: int) -> Fields:
@@ -297,6 +312,16 @@ class RunMethods(Standard):
             run = run._replace(note=f"{run.note}; {held} while the island is full")
         unread: Any = self._runs.unread(run) or ()  # earlier releases expect just so many fields
         return tuple(run._replace(payload=payload, signals=unread))
+
+    def _with_output(self, records: list[Fields]) -> Fields:
+        limit_bytes = min(_OUTPUT_BYTES, _PAGE_OUTPUT_BYTES // max(len(records), 1))
+        ends = [self._runs.output_end(RunRecord._make(each), limit_bytes) for each in records]
+        found = RunsWithOutput(records, ends)
+        if any(ends):
+            current: Any = self._hosts.deployment
+            deployment = {"class": current["class"], "layouts": current.get("layouts", [])[-1:]}
+            found = found._replace(deployment=deployment)
+        return tuple(found)
 
     def _known(self, key: str, id: str) -> RunRecord:
         if (run := self._runs.get(key, id)) is None:

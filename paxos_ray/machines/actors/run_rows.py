@@ -3,7 +3,7 @@
 from __future__ import annotations
 
 from itertools import starmap
-from typing import Final, Literal, NamedTuple, get_args
+from typing import Any, Final, Literal, NamedTuple, get_args
 
 from paxos_ray.machines.actors.items import are_pairs
 from paxos_ray.machines.actors.step_rows import ACTIONS, StepOrder
@@ -114,6 +114,23 @@ class RunPage(NamedTuple):
     total: int
     size: int
     rows: list[bytes]
+
+
+OutputEnd = list[bytes] | int
+"""The last row of a run's output, if any. If that is a reset, some earlier rows come before it. If
+it is too large, this is its size instead."""
+
+RESET_ENDING: Final = b"C\x00\x94\x86\x94."
+"""The last bytes of a row of output without a value. The store loads no pickles."""
+
+
+class RunsWithOutput(NamedTuple):
+    """Plain `RunRecord`s, and the end of the output of each. The `deployment` has the `class` and
+    the present `layouts`, with which to read the output; it is None if there is no output."""
+
+    records: list[Fields]
+    ends: list[OutputEnd]
+    deployment: Any = None
 
 
 UNKNOWN_RUN: Final = RunPage(method="", state=QUEUED, total=0, size=0, rows=[])

@@ -47,6 +47,7 @@ from paxos_ray.machines.actors.run_rows import (
     NOTE,
     PAUSED,
     QUEUED,
+    RESET_ENDING,
     RESUME_RUN,
     RUN_ENDED,
     RUN_TIMER,
@@ -54,6 +55,7 @@ from paxos_ray.machines.actors.run_rows import (
     SIGNAL_RUN,
     STATES,
     UNCHANGED,
+    OutputEnd,
     RunPage,
     RunRecord,
     RunRow,
@@ -181,6 +183,19 @@ class ActorRuns:
         rows = [item.packed for item in page.items]
         size = self._items.size(run.key, journal) + self._items.size(run.key, output)
         return RunPage(run.method, run.state, total, size, rows)
+
+    def output_end(self, run: RunRecord, limit_bytes: int) -> OutputEnd:
+        """The end of a run's output, within `limit_bytes`."""
+        if not run.outputs:
+            return []
+        _, output = _collections(run)
+        request = PageRequest(output, "", END, reverse=True, limit_bytes=limit_bytes)
+        (last,) = self._items.page(run.key, request, limit_bytes=0).items
+        if len(last.packed) > limit_bytes:
+            return len(last.packed)
+        if not last.packed.endswith(RESET_ENDING):
+            return [last.packed]
+        return [item.packed for item in self._items.page(run.key, request, limit_bytes).items]
 
     # -- changes ------------------------------------------------------------------------------
 

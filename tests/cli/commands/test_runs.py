@@ -100,8 +100,12 @@ def test_a_run_is_started_signalled_followed_shown_and_deleted(
     assert command("signal", "ann", "r", "approval", "true", "--exact").code == 0
     assert command("follow", "ann", "r")[:2] == (0, "1\tpaying\n")
     assert command("follow", "ann", "r", "--after", 1)[:2] == (0, "")
-    assert re.sub(r".* UTC  ", "", command("show", "ann", "r").out).splitlines() == [
+    assert re.sub(r".* UTC  ", "", command("show", "ann", "r", "--all").out).splitlines() == [
         "run 'r' of refunds['ann'].request: completed, 2 completed steps, 1 output",
+        "Step  Done  Running  Waiting  Failed  Cancelled  Typical time",
+        "abs      1        0        0       0          0          0 ms",
+        "pay      1        0        0       0          0          0 ms",
+        "latest output: 'paying'",
         "start: request(-30)",
         "step abs, completed after 0 ms: 30",
         "signal approval, after 3 min: True",

@@ -179,7 +179,7 @@ def test_a_run_without_detached_steps_is_read_as_before(shop, jobs):
         return run._read(method, *arguments)
 
     assert read_history(ask, encode_key("a"), run.id).status.waits_for == "the step train"
-    assert methods == {"run", "deployment", "run_page"}
+    assert methods == {"run_with_output", "deployment", "run_page"}
     shop.map("gates").put("1", True)
 
 

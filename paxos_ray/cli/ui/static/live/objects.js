@@ -44,8 +44,8 @@ export const sheetView = {
     );
     if (timeline) {
       const filters = filter("Rows", timeline.choices, route, "choice", "from");
-      const search = searchField("Search by name", route);
-      cards.splice(1, 0, timelineCard(timeline, route, search, filters));
+      const search = searchField("Search by name or label", route);
+      cards.splice(2, 0, timelineCard(timeline, route, search, filters));
     }
     return [
       html(
@@ -92,7 +92,9 @@ function filter(name, choices, route, parameter, cursor) {
   return links.length > 0 && html("nav", { class: "choices", "aria-label": name }, links);
 }
 
-function table({ title, columns, rows, empty, note, search, cursor, next }, route, filters) {
+/** The card of a table of the server, with an element above its rows. */
+export function table(content, route, filters) {
+  const { title, columns, rows, empty, note, search, cursor, next } = content;
   const head = columns.map((column) => html("th", { scope: "col" }, column));
   const body = rows.map((row) =>
     html(
@@ -118,7 +120,8 @@ function table({ title, columns, rows, empty, note, search, cursor, next }, rout
   );
 }
 
-function cell(content, { island }) {
+/** The element for a cell of the server. */
+export function cell(content, { island }) {
   if (typeof content === "string") return html("bdi", {}, content);
   const { text, link, code, summary, whole, tone } = content;
   if (tone) return html("span", { class: `badge ${tone}` }, text);

@@ -6,6 +6,7 @@ import { html } from "../dom.js";
 import { activity } from "./activity.js";
 import { latestEvents } from "./events.js";
 import { ago, clock, count } from "./format.js";
+import { cell, table } from "./objects.js";
 import { picture } from "./picture.js";
 import { href } from "./route.js";
 import { HEALTH, icon, incidentNumber, notice, prose } from "./symbols.js";
@@ -41,6 +42,7 @@ export const overview = {
         { class: "notices" },
         island.alarms.map((alarm) => notice("warning", prose(alarm))),
       ),
+      island.runs && runsCard(island.runs, route),
       html(
         "div",
         { class: "details" },
@@ -51,6 +53,11 @@ export const overview = {
     ];
   },
 };
+
+function runsCard({ table: runs, counts }, route) {
+  const links = counts.map((each) => cell(each, route));
+  return table(runs, route, html("nav", { class: "counts", "aria-label": "All runs" }, links));
+}
 
 function answer(question, { tone, shape }, word, explanation) {
   return html(

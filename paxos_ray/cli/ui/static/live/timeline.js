@@ -67,7 +67,8 @@ function mark(state, { left, width, duration }, label) {
   return html("span", { "data-mark": state, style, title }, label);
 }
 
-function row({ number: place, kind, name, tone, duration, outcome, attempts, bars }, breaks) {
+function row(content, breaks) {
+  const { number: place, kind, name, label, tone, duration, outcome, attempts, bars } = content;
   const [first, last] = [bars[0], bars.at(-1)];
   const omitted = attempts - bars.length;
   const summary = html(
@@ -78,6 +79,7 @@ function row({ number: place, kind, name, tone, duration, outcome, attempts, bar
       "span",
       { class: "step-name" },
       html("bdi", { title: name }, name),
+      label ? html("bdi", { class: "label", title: label }, label) : null,
       attempts > 1 && html("span", { class: "badge" }, count(attempts, "attempt")),
     ),
     html(
@@ -94,6 +96,7 @@ function row({ number: place, kind, name, tone, duration, outcome, attempts, bar
     "details",
     { class: tone, "data-kind": kind, "data-key": `${place} ${name}` },
     summary,
+    label ? html("div", {}, html("bdi", {}, label)) : null,
     omitted > 0 && html("div", { class: "muted" }, `After ${count(omitted, "earlier attempt")}:`),
     bars.map((bar, index) => detail(bar, kind === "step" && omitted + index + 1)),
   );

@@ -1,0 +1,74 @@
+"""The card of the overview with the failed, paused and running runs of all groups."""
+
+from __future__ import annotations
+
+import threading
+from collections.abc import Sequence
+from contextlib import suppress
+from dataclasses import asdict
+from typing import TYPE_CHECKING, Any
+
+from paxos_ray.cli.ui.actor_links import actor_link, run_link
+from paxos_ray.cli.ui.runs import PROGRESS_COLUMNS, progress_cells
+from paxos_ray.cli.ui.sheets import Cell, Table, link
+from paxos_ray.durable.viewer import Viewer
+
+if TYPE_CHECKING:
+    from paxos_ray import ActorsStatus
+
+_ROWS_PER_STATE = 5
+_LISTED = "failed", "paused", "running"
+_COUNTED = *_LISTED, "waiting", "queued"
+
+
+class OpenRuns:
+    """Reads the runs in a thread, so that a replica that hangs does not hold up the overview."""
+
+    def __init__(self, patience_s: float) -> None:
+        self.card: dict[str, Any] | None = None
+        """A `table` with the latest runs in each state, and `counts` that lead to all of them.
+        None if there are no such runs."""
+        self._patience_s = patience_s
+        self._lock = threading.Lock()
+
+    def refresh(self, viewer: Viewer, groups: Sequence[ActorsStatus]) -> None:
+        """Read the `card` anew, unless that is under way. Waits for at most `patience_s`."""
+        if self._lock.acquire(blocking=False):
+            reading = threading.Thread(target=self._read, args=(viewer, groups), daemon=True)
+            reading.start()
+            reading.join(self._patience_s)
+
+    def _read(self, viewer: Viewer, groups: Sequence[ActorsStatus]) -> None:
+        with suppress(Exception):  # the overview itself says what is wrong with the island
+            self.card = _card(viewer, groups)
+        self._lock.release()
+
+
+def _card(viewer: Viewer, groups: Sequence[ActorsStatus]) -> dict[str, Any] | None:
+    counts = [
+        link(f"{group.runs[state]:,} {state} in {group.name}", object=group.name, choice=state)
+        for state in _COUNTED
+        for group in groups
+        if state in group.runs
+    ]
+    if not counts:
+        return None
+    rows = [row for state in _LISTED for row in _latest_rows(viewer, groups, state)]
+    columns = ["Run", "Group", "Actor", *PROGRESS_COLUMNS]
+    table = Table("Runs", columns, rows, "None is running, and none has failed.")
+    return {"table": asdict(table), "counts": counts}
+
+
+def _latest_rows(viewer: Viewer, groups: Sequence[ActorsStatus], state: str) -> list[list[Cell]]:
+    names = [group.name for group in groups if state in group.runs]
+    found = [(name, run) for name in names for run in viewer.runs(name, state, 0, _ROWS_PER_STATE)]
+    found.sort(key=lambda each: each[1].created, reverse=True)
+    return [
+        [
+            run_link(name, run.key, run.id),
+            link(name, object=name),
+            actor_link(name, run.key),
+            *progress_cells(run),
+        ]
+        for name, run in found[:_ROWS_PER_STATE]
+    ]

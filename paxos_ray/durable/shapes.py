@@ -1,0 +1,50 @@
+"""Finds the shapes of frames and arrays whose classes were not loaded, in the stand-ins that
+`inspection` makes of their pickles."""
+
+from __future__ import annotations
+
+from collections import deque
+from collections.abc import Iterable
+from typing import Any
+
+_MAX_PARTS = 100  # that are searched for the length of an index
+
+
+def is_frame(state: Any) -> bool:
+    """Whether this is the pickled state of a frame or a series of pandas, or of a subclass."""
+    return type(state) is dict and "_mgr" in state and "_typ" in state
+
+
+def frame_shape(state: dict[str, Any]) -> tuple[int, ...] | None:
+    """The shape in such a state; None if this version of pandas pickles it in an unknown way."""
+    try:
+        first, second, *_ = state["_mgr"].values
+        axes = first if state["_typ"] == "series" else second
+        return tuple(map(_length, reversed(axes)))
+    except (AttributeError, LookupError, TypeError, ValueError):
+        return None
+
+
+def _length(index: Any) -> int:
+    """That of an index is the length of the nearest array in it. Raises `LookupError`."""
+    _, arguments = index.values
+    if "stop" in arguments:
+        return len(range(arguments["start"], arguments["stop"], arguments["step"]))
+    left = deque(arguments[name] for name in ("codes", "left", "data") if name in arguments)
+    for _ in range(_MAX_PARTS):
+        part = left.popleft()
+        if type(part).__name__ == "ndarray":
+            return len(part)
+        if getattr(part, "class_name", "") == "_restore_array":  # of pyarrow
+            _, length, *_ = part.values
+            return int(length)
+        left.extend(_parts(part))
+    raise LookupError
+
+
+def _parts(value: Any) -> Iterable[Any]:
+    if isinstance(value, dict):
+        return value.values()
+    if isinstance(value, list | tuple):
+        return value
+    return *getattr(value, "values", ()), *getattr(value, "fields", {}).values()

@@ -1,0 +1,28 @@
+"""Lets a public dataclass gain fields. Journals and states have instances of earlier releases, such
+as the result of `step(run.status)`."""
+
+from __future__ import annotations
+
+from dataclasses import MISSING, fields
+from typing import Any, TypeVar
+
+C = TypeVar("C", bound=type)
+
+
+def gains_fields(cls: C) -> C:
+    """Decorate a dataclass with slots, so that the fields that a pickle lacks get their
+    defaults."""
+    cls.__setstate__ = _set_state  # type: ignore[attr-defined]
+    return cls
+
+
+def _set_state(self: Any, state: Any) -> None:
+    declared = fields(self)
+    values = {each.name: each.default for each in declared if each.default is not MISSING}
+    if isinstance(state, list):  # a frozen one is pickled by position
+        values.update(zip((each.name for each in declared), state, strict=False))
+    else:
+        _, slots = state
+        values.update(slots)
+    for each in declared:
+        object.__setattr__(self, each.name, values[each.name])

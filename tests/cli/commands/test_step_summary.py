@@ -1,0 +1,101 @@
+"""How far a run is, in `runs ls` and `runs show`."""
+
+import asyncio
+import json
+import re
+from datetime import UTC, datetime, timedelta
+
+import pytest
+
+from paxos_ray import RunStep, StepAttempt, context, step, workflow
+from paxos_ray.cli.commands.step_summary import totals_by_name
+from tests.cli.commands.test_actors import shop as shop
+from tests.durable import outside
+from tests.support.soon import SOON_S, until
+
+HOSTILE = "<img src=x onerror=alert(1)>[red]\x1b[2J\n\t\u202e\ud800"
+START = datetime(2026, 1, 1, tzinfo=UTC)
+
+
+def score(file):
+    from tests.durable import outside
+
+    if file.startswith("slow"):
+        outside.hold(file)
+    if file.startswith(("bad", "busy")) or (file.startswith("flaky") and context().attempt == 1):
+        raise ValueError(f"cannot read {file}")
+    return len(file)
+
+
+class Batch:
+    @workflow
+    async def score_all(self, files, output):
+        def scored(file):
+            pause_s = 3_600 if file.startswith("busy") else 0
+            attempts = 1 if file.startswith("bad") else 2
+            return step.options(label=file, attempts=attempts, pause_s=pause_s)(score, file)
+
+        context().emit(output)
+        await asyncio.gather(*map(scored, files), return_exceptions=True)
+
+
+@pytest.fixture
+def batches(shop):
+    yield shop.actors("batches", Batch, hosts=1)
+    outside.reset()
+
+
+@pytest.fixture
+def command(batches, program):
+    return lambda command, *words: program("runs", command, "shop", "batches", *words).out
+
+
+def start(batches, files, output="begun"):
+    return batches["a"].score_all.options(run_id="r").start(files, output)
+
+
+def test_a_summary_comes_first_and_only_problems_and_running_steps_follow(batches, command):
+    run = start(batches, [*(f"{n}.txt" for n in range(30)), "bad", "busy", "slow"])
+    until(lambda: sum(each.state == "running" for each in run.steps()) == 1)
+    _, *lines, _, _ = re.sub(r".* UTC  |, id .*", "", command("show", "a", "r")).splitlines()
+    assert lines.pop(3).startswith("start: score_all(")
+    assert lines == [
+        "Step   Done  Running  Waiting  Failed  Cancelled  Typical time",
+        "score    30        1        1       1          0          0 ms",
+        "latest output: 'begun'",
+        "step score 'bad', failed after 0 ms: ValueError: cannot read bad",
+        "step score 'busy', failed after 0 ms: ValueError: cannot read busy",
+        "step score 'slow', running",
+        "  --all lists 30 more",
+    ]
+    assert command("show", "a", "r", "--all").count("  step score ") == 33
+    shown = json.loads(command("show", "a", "r", "--json"))
+    assert (len(shown["steps"]), shown["steps"][-1]["label"]) == (33, "slow")
+    assert (shown["summary"][0]["done"], shown["summary"][0]["typical_time_s"]) == (30, 0)
+    assert shown["status"]["latest_output"] == {"value": "begun"}
+
+
+def test_many_problems_do_not_hide_a_failure(batches, command):
+    start(batches, [*(f"flaky {n}" for n in range(30)), "bad"]).result(SOON_S)
+    shown = command("show", "a", "r")
+    assert shown.count("  step score ") == 20 and "step score 'bad', failed" in shown
+    assert "--all lists 11 more, 11 of them with problems" in shown
+
+
+def test_labels_and_output_stay_text(batches, command):
+    start(batches, [HOSTILE], HOSTILE).result(SOON_S)
+    assert command("ls").endswith(f"\t\t{HOSTILE!r}\n")
+    assert command("show", "a", "r", "--all").count(repr(HOSTILE)) == 4  # twice in the start
+    assert json.loads(command("ls", "--json"))["latest_output"] == {"value": HOSTILE}
+
+
+def test_the_typical_time_is_the_median_and_many_names_share_a_row():
+    def completed(name, seconds):
+        attempt = StepAttempt(START, START + timedelta(seconds=seconds), "completed")
+        return RunStep("", name, [attempt])
+
+    steps = [completed("a", seconds) for seconds in (100, 1, 2)]
+    steps += [completed(f"call {number}", 1) for number in range(9)]
+    first, rest = totals_by_name(steps, most=2)
+    assert (first.typical_time.seconds, first.longest_time.seconds) == (2, 100)
+    assert (rest.name, rest.done) == ("(9 other names)", 9)
