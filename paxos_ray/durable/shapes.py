@@ -36,7 +36,7 @@ def _length(index: Any) -> int:
         if type(part).__name__ == "ndarray":
             return len(part)
         if getattr(part, "class_name", "") == "_restore_array":  # of pyarrow
-            _, length, *_ = part.values
+            _, length, *_ = part.values[0]
             return int(length)
         left.extend(_parts(part))
     raise LookupError

@@ -19,9 +19,9 @@ from paxos_ray.machines.values.reprs import last_exception
 if TYPE_CHECKING:
     from paxos_ray import RunEvent, RunHistory, RunStatus, RunStep, StepAttempt
 
-_MAX_NAMES = 20
 _MAX_PROBLEMS = 20
 _MAX_UNDER_WAY = 10
+SHOWN_NAMES = 20
 PROBLEM_EVENTS = "resume", "retry", "cancel", "unread signal"
 TOTALS_COLUMNS = "Step", "Done", "Running", "Waiting", "Failed", "Cancelled", "Typical time"
 _UNITS_S = {"days": 86_400, "h": 3_600, "min": 60}
@@ -134,7 +134,7 @@ def history_lines(group: str, history: RunHistory, is_whole: bool) -> Iterator[s
 def _summary_lines(steps: list[RunStep]) -> Iterator[str]:
     if not steps:
         return
-    rows = [list(TOTALS_COLUMNS), *map(totals_row, totals_by_name(steps, _MAX_NAMES))]
+    rows = [list(TOTALS_COLUMNS), *map(totals_row, totals_by_name(steps, SHOWN_NAMES))]
     name_width, *widths = (max(map(len, column)) for column in zip(*rows, strict=True))
     for name, *cells in rows:
         yield "  ".join([name.ljust(name_width), *map(str.rjust, cells, widths)]).rstrip()
@@ -172,6 +172,8 @@ def _step_lines(step: RunStep) -> Iterator[str]:
             line += " late"
         if attempt.ended is not None:
             line += f" after {duration(attempt.ended - attempt.began)}"
+        if step.is_waiting and number == len(step.attempts):
+            line += ", to be tried again"
         if attempt.phase == "stopping":
             line += f", {phase_text(attempt)}"
         if attempt.state == "completed":

@@ -6,7 +6,13 @@ import time
 from datetime import UTC, datetime
 from typing import TYPE_CHECKING, NamedTuple
 
-from paxos_ray.cli.commands.run_output import TOTALS_COLUMNS, duration, remark, totals_row
+from paxos_ray.cli.commands.run_output import (
+    SHOWN_NAMES,
+    TOTALS_COLUMNS,
+    duration,
+    remark,
+    totals_row,
+)
 from paxos_ray.cli.commands.step_summary import totals_by_name
 from paxos_ray.cli.ui import texts, timeline
 from paxos_ray.cli.ui.actor_links import ActorKey, actor_link, parse_key, run_link
@@ -123,7 +129,7 @@ def _outcome(group: str, history: RunHistory) -> Table:
 
 def _totals(steps: list[RunStep]) -> Table:
     rows: list[list[Cell]] = []
-    for totals in totals_by_name(steps, PAGE_ROWS):
+    for totals in totals_by_name(steps, SHOWN_NAMES):
         name, *cells = totals_row(totals)
         longest = "" if totals.longest_time is None else duration(totals.longest_time)
         rows.append([{"code": name}, *cells, longest, f"{totals.failed_attempts:,}"])

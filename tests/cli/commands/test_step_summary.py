@@ -64,7 +64,7 @@ def test_a_summary_comes_first_and_only_problems_and_running_steps_follow(batche
         "score    30        1        1       1          0          0 ms",
         "latest output: 'begun'",
         "step score 'bad', failed after 0 ms: ValueError: cannot read bad",
-        "step score 'busy', failed after 0 ms: ValueError: cannot read busy",
+        "step score 'busy', failed after 0 ms, to be tried again: ValueError: cannot read busy",
         "step score 'slow', running",
         "  --all lists 30 more",
     ]

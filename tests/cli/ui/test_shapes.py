@@ -1,6 +1,7 @@
 """Frames and arrays on the page and in `runs show`."""
 
 import pickle
+from pathlib import Path
 
 import numpy as np
 import pytest
@@ -46,3 +47,9 @@ def test_a_frame_with_an_unknown_pickle_has_no_shape(monkeypatch):
     frame = pd.DataFrame()
     monkeypatch.setattr(pd.DataFrame, "__getstate__", lambda _: {"_mgr": 1, "_typ": "dataframe"})
     assert shown(frame) == "DataFrame(shape=None)"
+
+
+def test_a_frame_whose_columns_are_named_by_pyarrow_appears_as_its_shape():
+    """Pandas 3.1 has pickled it, with pyarrow installed."""
+    packed = Path(__file__).with_name("arrow_frame.pickle").read_bytes()
+    assert repr(load_without_code(packed, None)) == "DataFrame(shape=(1, 2))"
