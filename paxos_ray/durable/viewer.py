@@ -110,7 +110,7 @@ class Viewer:
 
     def runs(self, group: str, state: str, before: int, most: int) -> list[reports.RunStatus]:
         """See `Actors.runs`. An empty `state` is any, and `before` is 0 for the first page."""
-        states = [state] if state else list(STATES)
+        states: list[str] = [state] if state else list(STATES)
         return reports.read_statuses(partial(self._ask, group), states, before or maxsize, most)
 
     def run(self, group: str, key: ActorKey, id: str) -> reports.RunStatus:
