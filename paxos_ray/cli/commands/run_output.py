@@ -168,11 +168,13 @@ def _step_lines(step: RunStep) -> Iterator[str]:
         name = f"step {step.name}{label}" if number == 1 else f"  attempt {number}"
         line = f"  {moment(attempt.began)}  {name}, "
         line += phase_text(attempt) if attempt.phase and not attempt.ended else attempt.state
+        if attempt.state == "waiting":
+            line += " for its limit"
         if attempt.is_late:
             line += " late"
         if attempt.ended is not None:
             line += f" after {duration(attempt.ended - attempt.began)}"
-        if step.is_waiting and number == len(step.attempts):
+        if step.is_waiting and attempt.ended and number == len(step.attempts):
             line += ", to be tried again"
         if attempt.phase == "stopping":
             line += f", {phase_text(attempt)}"

@@ -34,7 +34,7 @@ _ALL_BREAKS_WIDTH = 0.5
 _MAX_PARTS = 100  # of the overview
 _MAX_BARS = 20  # in a row
 _TONES = "bad", "warning", "accent", "good", "neutral"  # the most urgent first
-_STEP_TONES = {"failed": "bad", "running": "accent", "cancelled": "neutral"}
+_STEP_TONES = {"failed": "bad", "running": "accent", "waiting": "accent", "cancelled": "neutral"}
 _REPLAY = (
     "A host replayed the journal, as after a crash, a deployment or a retry. Only the steps "
     "without an outcome began again."
@@ -91,6 +91,8 @@ def _step_row(number: int, step: paxos_ray.RunStep) -> Row:
         if attempt.state == "completed":
             late = "late: " if attempt.is_late else ""
             bars[index] = bars[index]._replace(text=late + texts.literal(step.result))
+        elif attempt.state == "waiting":
+            bars[index] = bars[index]._replace(state="wait", text="waits for its limit")
         elif attempt.phase:
             text = f"{phase_text(attempt)}\n{bars[index].text}"
             state = "wait" if attempt.phase in WAITING_PHASES else attempt.state

@@ -7,8 +7,9 @@ from datetime import UTC, datetime, timedelta
 
 import pytest
 
-from paxos_ray import RunStep, StepAttempt, context, step, workflow
+from paxos_ray import Limit, RunStep, StepAttempt, context, step, workflow
 from paxos_ray.cli.commands.step_summary import totals_by_name
+from paxos_ray.cli.ui import timeline
 from tests.cli.commands.test_actors import shop as shop
 from tests.durable import outside
 from tests.support.soon import SOON_S, until
@@ -37,6 +38,11 @@ class Batch:
 
         context().emit(output)
         await asyncio.gather(*map(scored, files), return_exceptions=True)
+
+    @workflow
+    async def score_in_turn(self, files):
+        limited = step.options(limit="model")
+        await asyncio.gather(*(limited.options(label=file)(score, file) for file in files))
 
 
 @pytest.fixture
@@ -73,6 +79,17 @@ def test_a_summary_comes_first_and_only_problems_and_running_steps_follow(batche
     assert (len(shown["steps"]), shown["steps"][-1]["label"]) == (33, "slow")
     assert (shown["summary"][0]["done"], shown["summary"][0]["typical_time_s"]) == (30, 0)
     assert shown["status"]["latest_output"] == {"value": "begun"}
+
+
+def test_steps_that_wait_for_a_limit_are_no_problems(shop, batches, command):
+    shop.actors("batches", limits={"model": Limit(at_once=1)})
+    run = batches["a"].score_in_turn.options(run_id="r").start(["slow", "b", "c"])
+    until(lambda: sum(each.is_waiting for each in run.steps()) == 2)
+    assert "score     0        1        2       0" in command("show", "a", "r")
+    assert command("show", "a", "r").count("  step score ") == 1
+    assert "step score 'c', waiting for its limit\n" in command("show", "a", "r", "--all")
+    *_, row = timeline.rows_of(run.history())
+    assert (row.label, row.tone, row.bars[0].state) == ("c", "accent", "wait")
 
 
 def test_many_problems_do_not_hide_a_failure(batches, command):
