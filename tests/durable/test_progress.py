@@ -196,12 +196,6 @@ def test_citizens_of_an_earlier_release_give_a_status_without_output(jobs, monke
     assert (latest(jobs, run), run.status().outputs) == ([None] * 3, 1)
 
 
-def test_output_above_the_limit_for_answers_is_left_out(island, jobs, monkeypatch):
-    run = ended(jobs["a"].emit.start("x" * 10_000))
-    monkeypatch.setattr(island._server, "_limits", paxos_ray.Limits(answer_bytes=5_000))
-    assert [each.latest_output for each in (run.status(), *jobs.runs())] == [None] * 2
-
-
 def test_statuses_and_steps_that_an_earlier_release_has_pickled_get_the_new_fields(jobs):
     run = ended(jobs["a"].label.start(None))
     status = run.status()

@@ -29,15 +29,12 @@ from paxos_ray.machines.actors.run_rows import (
 )
 from paxos_ray.machines.actors.step_phases import Phase, Whereabouts, whereabouts_of
 from paxos_ray.machines.actors.step_rows import AttemptName, AttemptRecord
-from paxos_ray.machines.errors import TooLarge, UnknownMethod
+from paxos_ray.machines.errors import UnknownMethod
 from paxos_ray.machines.values.paged_snapshot import Fields
 
 AttemptState = Literal[
     "waiting", "running", "completed", "failed", "cancelled", "abandoned", "lost"
 ]
-
-_WITHOUT_OUTPUT: Final = UnknownMethod, TooLarge
-"""The errors from a citizen of release 0.11 or earlier, and for a small `Limits.answer_bytes`."""
 
 _UNREAD: Final = "unread signal"
 _NO_EVENTS: Final = journal.BEGIN, journal.OUTPUT, journal.CHECKPOINT, journal.NEXT_ATTEMPT
@@ -224,14 +221,14 @@ def read_statuses(
     """See `Actors.runs`."""
     try:
         return statuses_in(RunsWithOutput._make(ask("runs_with_output", states, before, most)))
-    except _WITHOUT_OUTPUT:
+    except UnknownMethod:  # from a citizen of release 0.11 or earlier
         return list(map(status_of, ask("runs", states, before, most)))
 
 
 def _read_run(ask: Callable[..., Any], key: str, id: str, with_reply: bool) -> RunsWithOutput:
     try:
         return RunsWithOutput._make(ask("run_with_output", key, id, with_reply))
-    except _WITHOUT_OUTPUT:
+    except UnknownMethod:  # likewise
         return RunsWithOutput([ask("run", key, id, with_reply)], ends=[[]])
 
 
