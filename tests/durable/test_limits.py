@@ -3,11 +3,14 @@
 import asyncio
 import math
 import time
+from functools import partial
 
 import pytest
 
 import paxos_ray
 from paxos_ray import Limit, LimitStatus, context, step, workflow
+from paxos_ray.durable.host.runs import Runs
+from paxos_ray.machines.actors.run_rows import HELD, RESUME_RUN
 from paxos_ray.machines.level import LEVEL, Feature
 from tests.support.soon import until
 
@@ -273,6 +276,31 @@ def test_a_queued_run_is_cancelled_without_beginning(island, force):
         second.result(10)
     assert jobs["b"].ping() == "pong"
     assert (starts(island), use(jobs, "max_runs")) == (["a"], (1, 0))
+
+
+def test_a_run_begins_if_it_is_admitted_while_its_host_reads_that_it_is_held(island, monkeypatch):
+    on_journal, route, late = Runs._on_journal, Runs._route, []
+
+    def delay_answer(runs, actor, run, rows, page):
+        if page.state == HELD:
+            late.append(partial(on_journal, runs, actor, run, rows, page))
+        else:
+            on_journal(runs, actor, run, rows, page)
+
+    def route_first(runs, turn):
+        route(runs, turn)
+        if late and turn.method == RESUME_RUN:
+            late.pop()()
+
+    monkeypatch.setattr(Runs, "_on_journal", delay_answer)
+    monkeypatch.setattr(Runs, "_route", route_first)
+    jobs = island.actors("jobs", Job, max_runs=1)
+    jobs["a"].wait.start()
+    island.advance(0)
+    second = jobs["b"].perform.start(abs, -1)
+    until(lambda: late)
+    island.actors("jobs", max_runs=2)
+    assert second.result(10) == 1
 
 
 def test_a_retry_waits_for_max_runs(island):

@@ -39,9 +39,8 @@ def stopped_attempt_gives_its_permit_back(patch: pytest.MonkeyPatch) -> None:
 @mutant(AT_ONCE, run=limits)
 def permits_freed_with_a_slot(patch: pytest.MonkeyPatch) -> None:
     """Permits outlast slots: those of a host are freed as soon as it is given up."""
-    rule = "result = super().apply(method, arguments, context)"
     freed = "[self.free_permits(context, each) for each in self._departed_hosts()]"
-    plant(patch, ActorStore, "apply", rule, f"{rule}; {freed}")
+    plant(patch, ActorStore, "apply", "return result", f"{freed}; return result")
 
 
 @mutant(PROGRESS, run=limits)
@@ -98,9 +97,3 @@ def replay_forgets_an_offer(patch: pytest.MonkeyPatch) -> None:
 def held_run_begins(patch: pytest.MonkeyPatch) -> None:
     """A host calls the method of a run that waits for `max_runs`."""
     plant(patch, Runs, "_on_journal", "page.state == HELD", "False")
-
-
-@mutant(PROGRESS, run=limits)
-def admission_during_a_read_missed(patch: pytest.MonkeyPatch) -> None:
-    """Nobody starves: a run stays held if it is admitted while its host reads that it is held."""
-    plant(patch, Runs, "_hold", "run.mail = deque(", "run.is_held = True; run.mail = deque(")

@@ -22,7 +22,7 @@ from paxos_ray.simulation.world.monitor import Violation
 
 _MINUTE_MS: Final = 400  # real minutes would only make the schedules long
 _CHECK_INTERVAL_MS: Final = 20
-_RATES: Final = {"late read": 0.12, "late write": 0.08, "limit rises early": 0.5}
+_RATES: Final = {"late read": 0.12, "late write": 0.08}
 _KEYS: Final = [key for keys in keys_in_few_slots(3, 2) for key in keys]
 
 
@@ -85,10 +85,7 @@ class LimitSchedule(WorkflowSchedule):
         begun = sum(summary["runs"].get(state, 0) for state in (RUNNING, WAITING, PAUSED))
         if begun > self._max_runs:
             raise Violation(MAX_RUNS, f"max_runs is {self._max_runs}, but {begun} have begun")
-        if LimitUse._make(summary["max_runs"]).waiting:
-            self._ledger.counts["run waits for max_runs"] += 1
-            if self._ledger.happens("limit rises early"):  # while the host still reads the run
-                self._set_max_runs(self._max_runs + 1)
+        self._ledger.counts["run waits for max_runs"] += LimitUse(*summary["max_runs"]).waiting > 0
         self._clock.after(_CHECK_INTERVAL_MS if begun else 5 * _CHECK_INTERVAL_MS, self._check_runs)
 
     def _publish(self, event: Event) -> None:
