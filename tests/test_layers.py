@@ -60,6 +60,8 @@ DURABLE = (
     *("handles", "typed_methods", "actors", "viewer", "deploy", "island_actors"),
     # what methods use, and the threads that run them
     *("context", "workflow_contexts", "runtime"),
+    # a host's replays in a program
+    "checking",
 )
 
 KNOWS_RAY = {"transport", "citizen", "hosting", "coordinator", "island", "chaos"}

@@ -28,6 +28,7 @@ from paxos_ray.cli.commands import (
     recovery,
     registration,
     replay,
+    run_check,
     runs,
     storage,
     swarm,
@@ -117,6 +118,13 @@ registration.add(
     lock.lock,
     refused="refused, or the lock was lost; the message says why",
     timeout="the lock was not granted within --timeout",
+)
+registration.add(
+    runs.app,
+    run_check.check,
+    cls=TakesNumbers,
+    wrong="a run could not go on, or could not be checked",
+    timeout="a replay took longer than --timeout, or the island did not answer",
 )
 app.add_typer(counters.app)
 app.add_typer(data.maps)

@@ -17,7 +17,7 @@ from paxos_ray.durable.code.code_reader import unwrap
 from paxos_ray.durable.code.migrations import Given
 from paxos_ray.durable.deploy.class_warnings import warn_of_class
 from paxos_ray.durable.deploy.environment import portable_options, with_environment
-from paxos_ray.durable.deployment_fields import Code, Deployment
+from paxos_ray.durable.deployment_fields import Code, Deployed, Deployment
 from paxos_ray.durable.handles import about
 from paxos_ray.durable.values import MESSAGE_BYTES
 from paxos_ray.handles.messages import TIMEOUT_S
@@ -174,13 +174,7 @@ def _update(
         present_hosts = group.summary["wanted"]
         declared_hosts = group.summary["declared"]
         code = _with_stored_version(client, current, wanted, code)
-        if not wanted.downgrade and deployment.is_outdated(current, code):
-            log.warning(
-                "the actors %r have newer code than this program's %s, and keep it. To go back to "
-                "this code, pass downgrade=True",
-                name,
-                cls.__qualname__,
-            )
+        if _keeps_newer_code(name, current, wanted, code):
             return version, False
 
     with AtHome(client):
@@ -195,6 +189,41 @@ def _update(
         is_declared = True
         client.write((name, "actors.scale", (hosts, is_declared))).result(TIMEOUT_S)
     return version, new is not None or is_new_number
+
+
+def planned(client: Client, name: str, wanted: Wanted) -> Deployed:
+    """The deployment that `deploy` would give the hosts of an existing group. This writes nothing.
+    Raises `UnknownObject`, and as `deploy` does."""
+    cls, _ = unwrap(wanted.cls)
+    settings = checked_settings(wanted.settings)
+    wanted = wanted._replace(cls=cls)
+    with AtHome(client):
+        code = deployment.describe_code(cls, tuple(wanted.args), dict(wanted.kwargs))
+    _require_features(client, code, settings)
+    if (group := _read(client, name)) is None:
+        raise UnknownObject(f"there are no durable actors named {name!r}")
+    current = group.deployment
+    code = _with_stored_version(client, current, wanted, code)
+    new = None
+    if not _keeps_newer_code(name, current, wanted, code):
+        failed = group.summary["failed migrations"]
+        with AtHome(client):
+            new = deployment.successor(current, cls, code, settings, wanted.migrations, failed)
+    version = group.version if new is None else group.version + 1
+    return cast(Deployed, {**(new or current), "id": group.id, "version": version})
+
+
+def _keeps_newer_code(name: str, current: Deployment, wanted: Wanted, code: Code) -> bool:
+    """Whether the code is outdated, and so is not deployed. Warns if so."""
+    if wanted.downgrade or not deployment.is_outdated(current, code):
+        return False
+    log.warning(
+        "the actors %r have newer code than this program's %s, and keep it. To go back to "
+        "this code, pass downgrade=True",
+        name,
+        wanted.cls.__qualname__,
+    )
+    return True
 
 
 def _with_stored_version(client: Client, current: Deployment, wanted: Wanted, code: Code) -> Code:

@@ -303,8 +303,7 @@ class Runs:
             turn.is_plain = True
             turn.is_outdated = False
         else:  # as a plain method, it would have its effects without a journal
-            why = f"{turn.method} is not marked with @paxos_ray.workflow in the code of its host"
-            refusal = Outcome(NO_RESULT, format_error(UnknownMethod(why)), retry=False)
+            refusal = Outcome(NO_RESULT, not_a_workflow(turn.method), retry=False)
             self._turns.discard(actor, {turn: refusal}.get)
         self._turns.advance(actor)
 
@@ -350,6 +349,12 @@ class Runs:
 def paused(error: str | None) -> Outcome:
     """The outcome of an activation that could not be finished. It has used up no message."""
     return Outcome(NO_RESULT, run=RunUpdate(PAUSED, error or "its activation was cancelled"))
+
+
+def not_a_workflow(method: str) -> str:
+    """The error of a queued run whose method is no workflow any more."""
+    why = f"{method} is not marked with @paxos_ray.workflow in the code of its host"
+    return format_error(UnknownMethod(why))
 
 
 def _note_outdated(turn: Turn, is_outdated: bool) -> None:

@@ -33,7 +33,7 @@ def activity_of(host: Host, package: str, key: str | None) -> HostActivity:
             decode_key(turn.actor.key),
             turn.method,
             turns.now - turn.began,
-            _line_of(turn, frames.get(turn.thread), package),
+            line_of(turn, frames.get(turn.thread), package),
             len(turn.actor.queue),
         )
         for turn in listed
@@ -146,7 +146,8 @@ def _waits_for_actors(step: Attempt) -> bool:
     return context is not None and bool(context._awaited_actors())  # noqa: SLF001 - not for users
 
 
-def _line_of(turn: Turn, top: FrameType | None, package: str) -> str:
+def line_of(turn: Turn, top: FrameType | None, package: str) -> str:
+    """The line of the users' code at which a turn is, whose thread has the frame `top`."""
     for frame in _frames_of(turn, top):
         module = str(frame.f_globals.get("__name__"))
         if is_user_module(module) or module.partition(".")[0] == package:

@@ -90,8 +90,9 @@ class Runner:
         full: Callable[[], Mapping[str, int]],
         on_failed_migration: Callable[[str, str], None],
         read_items: Callable[[Turn, PageRequest], ItemsPage],
+        notices: type[Notices] = Notices,
     ) -> None:
-        self._notices = Notices(client, name, deployment["version"])
+        self._notices = notices(client, name, deployment["version"])
         self.code = ActorClass(client, deployment, self.warn)
         self._client = client
         self._on_failed_migration = on_failed_migration

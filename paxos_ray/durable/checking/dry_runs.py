@@ -1,0 +1,179 @@
+"""Gives a run its next activation as a host would, in this process, and drops the outcome.
+
+The activation is the host's own. It only describes its effects: a host would commit them, and then
+begin the steps. So all that is replaced here are the few things that an activation does itself.
+"""
+
+from __future__ import annotations
+
+import sys
+from bisect import bisect_left
+from collections.abc import Callable, Sequence
+from concurrent.futures import Future, wait
+from contextlib import suppress
+from contextvars import Context
+from functools import partial
+from threading import TIMEOUT_MAX, Thread
+from types import SimpleNamespace
+
+from typing_extensions import override
+
+from paxos_ray.client.client import Client
+from paxos_ray.durable.checking.read_only_client import ReadOnlyClient
+from paxos_ray.durable.checking.stored_runs import StoredRun
+from paxos_ray.durable.collections.table import ItemChanges
+from paxos_ray.durable.deployment_fields import Deployed
+from paxos_ray.durable.host.outcomes import unpack_timers
+from paxos_ray.durable.host.slots import ActiveRun, Actor, Outcome, RunUpdate, Slot, Turn
+from paxos_ray.durable.runtime.activations import Activations, LoadedRun
+from paxos_ray.durable.runtime.monitor import line_of
+from paxos_ray.durable.runtime.notices import Notices
+from paxos_ray.durable.runtime.runner import Runner
+from paxos_ray.machines.actors.items import ItemsPage, PageRequest, StoredItem
+from paxos_ray.machines.actors.keys import slot_of
+from paxos_ray.machines.actors.run_rows import CANCELLED, FAILED, PAUSED
+from paxos_ray.machines.classes.running_method import outside_workflow
+from paxos_ray.wire.errors import PaxosError, TimedOut
+
+
+class _Warnings(Notices):
+    """Logs the warnings about the code, but nothing about turns, since these do not count."""
+
+    @override
+    def message_failed(self, turn: Turn, kind: type, error: str) -> None:
+        pass
+
+    @override
+    def unread_signals(self, key: str, run_id: str, names: list[str]) -> None:
+        pass
+
+    @override
+    def alarm(self, text: str) -> None:
+        self.warn(text)
+
+
+class _DryActivations(Activations):
+    @override
+    def _instance_of(self, loaded: LoadedRun) -> object:
+        return SimpleNamespace(loaded=loaded)  # its own thread unwinds it, before the check ends
+
+    @override
+    def _payload_for(self, turn: Turn, pickled: bytes, is_call: bool) -> bytes:
+        return b""  # a large one would be stored
+
+
+class _Items:
+    """The collections of an actor, with the changes of its migration on top."""
+
+    def __init__(self, read_stored: Callable[[PageRequest], ItemsPage]) -> None:
+        self._read_stored = read_stored
+        self.changes: Sequence[ItemChanges] = ()
+        self.version = 0
+        """That of the code which has pickled the changes."""
+        self.error: PaxosError | None = None
+        """That of a read which has failed. It is no fault of the code that gets it."""
+
+    def read(self, request: PageRequest) -> ItemsPage:
+        try:
+            with outside_workflow():
+                page = self._read_stored(request)
+        except PaxosError as error:
+            self.error = error
+            raise
+        items = dict(zip(page.keys, page.items, strict=True))
+        for changes in self.changes:
+            if changes.collection == request.collection:
+                for start, end in changes.removed:
+                    for key in page.keys[_between(page.keys, start, end)]:
+                        items.pop(key, None)
+                part = _between(changes.keys, page.start, page.end)
+                for key, packed in zip(changes.keys[part], changes.items[part], strict=True):
+                    items[key] = StoredItem(self.version, packed)
+        keys = sorted(items)
+        return page._replace(keys=keys, items=[items[key] for key in keys])
+
+
+class DryRuns:
+    """Tries runs of the actors called `name` with this `deployment`, one at a time, and each for at
+    most `limit_s` seconds. Raises `InvalidClass`."""
+
+    def __init__(self, client: Client, name: str, deployment: Deployed, limit_s: float) -> None:
+        self.client = ReadOnlyClient(client, name, deployment)
+        self._limit_s = limit_s
+        self._items: _Items  # of the present run
+        self._runner = Runner(
+            self.client,
+            name,
+            deployment,
+            full=dict,
+            on_failed_migration=lambda *_: None,
+            read_items=lambda _, request: self._items.read(request),
+            notices=_Warnings,
+        )
+        self._activations = _DryActivations(self._runner, deployment["cache_bytes"])
+        self.workflows = self._runner.code.workflows
+
+    def close(self) -> None:
+        """Close the event loops of migrations."""
+        self._runner.close()
+
+    def problem_of(
+        self, run: StoredRun, read_items: Callable[[PageRequest], ItemsPage]
+    ) -> RunUpdate | None:
+        """What would become of a run, unless it could go on. Raises `TimedOut`, and the errors of
+        `read_items`."""
+        stored = run.actor
+        slot = Slot(slot_of(run.key), epoch=0, needed=0, suspicious_until=0, starts={})
+        actor = Actor(run.key, slot, stored.state, stored.version, unpack_timers(stored.timers))
+        self._items = _Items(read_items)
+        update = self._activate(run, actor)
+        if self._items.error is not None:
+            raise self._items.error
+        return update
+
+    def _activate(self, run: StoredRun, actor: Actor) -> RunUpdate | None:
+        outcome = self._take_turn(run, actor)
+        assert outcome.run is not None
+        if outcome.run.is_put_off:  # it was only migrated
+            actor.state = outcome.state
+            actor.version = outcome.version
+            self._items.changes = outcome.items
+            self._items.version = outcome.version
+            return self._activate(run, actor)
+        was_deleted = outcome.run.state == CANCELLED and outcome.state == b""  # by a migration
+        return outcome.run if was_deleted or outcome.run.state in (PAUSED, FAILED) else None
+
+    def _take_turn(self, run: StoredRun, actor: Actor) -> Outcome:
+        """The turn gets a thread, since it may hang, and the caller may have an event loop."""
+        turn = Turn.resumption(actor)
+        turn.make_activation(ActiveRun(run.status.id))
+        turn.method = run.journal.method
+        turn.journal = run.journal
+        outcome = Future[Outcome]()
+        work = partial(Context().run, self._run_turn, turn, outcome)
+        Thread(target=work, name="paxos_ray check", daemon=True).start()
+        if wait([outcome], min(self._limit_s, TIMEOUT_MAX)).done:
+            return outcome.result()
+        frame = sys._current_frames().get(turn.thread)  # noqa: SLF001 - it is documented
+        line = line_of(turn, frame, self._runner.package)
+        turn.is_cancelled = True
+        self._runner.interrupt(turn)
+        raise TimedOut(
+            f"the check has stopped: the replay of the run {run.status.id!r} of "
+            f"{self._runner.name}[{run.status.key!r}] has not ended within {self._limit_s:g} s"
+            f"{line and f', and is at {line}'}. Move whatever blocks into a step, or allow more "
+            "time"
+        )
+
+    def _run_turn(self, turn: Turn, result: Future[Outcome]) -> None:
+        outcome = self._activations.run(turn)
+        if turn.instance is not None:
+            with suppress(BaseException):  # as in a host
+                turn.instance.loaded.execution.unwind()
+        turn.instance = None
+        result.set_result(outcome)
+
+
+def _between(keys: Sequence[str], start: str, end: str) -> slice:
+    """The part of sorted keys from `start` on and below `end`."""
+    return slice(bisect_left(keys, start), bisect_left(keys, end))

@@ -1,0 +1,64 @@
+"""The client that the handles of the users' code have during a check."""
+
+from __future__ import annotations
+
+from typing import Any
+
+from typing_extensions import override
+
+from paxos_ray.client.client import Client
+from paxos_ray.client.flow_control import FlowControl
+from paxos_ray.client.reads.read_batches import Consistency
+from paxos_ray.client.response import Response
+from paxos_ray.durable.deployment_fields import Deployed
+from paxos_ray.machines import Operation
+from paxos_ray.machines.errors import NestedCall
+
+
+class ReadOnlyClient(Client):
+    """Reads through `client`, as if the actors called `name` had this `deployment` already. It
+    refuses all writes. It also refuses the queries of durable actors, which can create or migrate
+    their actor."""
+
+    is_in_host = True
+
+    def __init__(self, client: Client, name: str, deployment: Deployed) -> None:
+        self._real = client
+        self._description = name, "actors.deployment"
+        self._deployment = deployment
+        # These remember the methods of classes, and the program must not get those of the new one.
+        self.callers = {}
+        self.recipients = {}
+        self.refusals = 0
+        """The number of calls that it has refused. The users' code may catch the errors."""
+
+    def __getattr__(self, name: str) -> Any:
+        return getattr(self._real, name)
+
+    @property
+    def flow_control(self) -> FlowControl:  # type: ignore[override]
+        """Raises `NestedCall`. Each write, and each call of an actor, asks this for room first."""
+        self.refusals += 1
+        raise NestedCall("a check of runs cannot change an object, or call an actor")
+
+    @override
+    def read(
+        self,
+        query: Operation,
+        patience_s: float | None = None,
+        consistency: Consistency = "linearizable",
+    ) -> Response[Any]:
+        if query[:2] != self._description:
+            return self._real.read(query, patience_s, consistency)
+        response: Response[Any] = Response()
+        response.set_result(self._deployment)
+        return response
+
+    @override
+    async def read_async(
+        self,
+        query: Operation,
+        patience_s: float | None = None,
+        consistency: Consistency = "linearizable",
+    ) -> Response[Any]:
+        return await self._real.read_async(query, patience_s, consistency)
