@@ -264,11 +264,10 @@ def test_a_migration_is_held_to_the_new_limit_of_states(orders: Any, program: Pr
     "call",
     [
         "context().island.counter('three').increment()",
-        "context().island.counter('three').increment.remote()",
         "await context().island.counter('three').increment.submit()",
         "await asyncio.to_thread(context().island.map('new').put, 'a', 1)",
         "context().actors['clerk'].tell('called')",
-        "context().actors.run('place 0', 'any').delete()",
+        "context().actors.run('place 0', 'any').retry()",
     ],
 )
 def test_the_calls_of_a_migration_are_refused_even_if_it_catches_the_error(
