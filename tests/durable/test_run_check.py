@@ -327,6 +327,39 @@ def test_a_queued_run_only_needs_its_workflow(island: Any, orders: Any, program:
     assert until(lambda: queued.status().error) == check.problems[0].error
 
 
+LIMITED = """
+class Job:
+    @workflow
+    async def work(self, number):
+        await step.options(limit="model")(note, number)
+        await go()
+"""
+
+
+@pytest.mark.parametrize(
+    ("old", "new", "keys"),
+    [('limit="model"', "", set()), ("number):", "number, more):", {0, 1, 2})],
+)
+def test_runs_that_wait_for_limits_are_checked(
+    island: Any, program: Program, old: str, new: str, keys: set[int]
+) -> None:
+    limits = {"model": paxos_ray.Limit(per_minute=1)}
+    jobs = island.actors("jobs", program(LIMITED).Job, hosts=1, max_runs=2, limits=limits)
+    for key in range(3):
+        jobs[key].work.start(key)
+        island.advance(0)
+    assert "max_runs" in jobs.runs()[0].waits_for
+    cls = program(LIMITED.replace(old, new)).Job
+    with no_effects(island):
+        check = check_runs(jobs, cls)
+    assert (check.checked, {run.key for run in check.problems}) == (3, keys)
+    island.actors("jobs", cls, max_runs=3)
+    for run in jobs.runs():
+        jobs.run(run.key, run.id).signal("wake up", None)
+    island.advance(0)
+    assert fates(check.problems) == fates(jobs.runs(["paused", "failed"]))
+
+
 def test_failed_runs_are_left_out(island: Any, program: Program) -> None:
     source = "class Job:\n @workflow\n async def work(self): await step(note, 1); 1 / 0"
     jobs = island.actors("jobs", program(source).Job, hosts=1)
@@ -536,7 +569,7 @@ def test_progress_is_shown(orders: Any, program: Program, monkeypatch: pytest.Mo
     shown: list[str] = []
     monkeypatch.setattr("rich.status.Status.update", lambda _, text: shown.append(text))
     check_runs(orders, program(SHOP.replace('"reserve"', '"hold"')).Order, progress=True)
-    assert shown[0] == "runs of 'orders': 0 of 6 checked, 0 could not go on"
+    assert shown[0] == "runs of 'orders': 1 of 6 checked, 0 could not go on"
     assert shown[-1] == "runs of 'orders': 6 of 6 checked, 3 could not go on"
 
 

@@ -6,7 +6,7 @@ from collections.abc import Iterator, Mapping, Sequence
 from contextlib import closing
 from dataclasses import dataclass, field, replace
 from functools import partial
-from typing import Any, Final
+from typing import Any, Final, cast
 
 from paxos_ray.client.progress import display
 from paxos_ray.durable.actors import Actors
@@ -15,9 +15,10 @@ from paxos_ray.durable.checking.stored_runs import StoredRun, StoredRuns
 from paxos_ray.durable.code.migrations import Given
 from paxos_ray.durable.deploy.deploying import Wanted, planned
 from paxos_ray.durable.host.runs import not_a_workflow
+from paxos_ray.durable.host.slots import RunUpdate
 from paxos_ray.durable.island_actors import Migrations
 from paxos_ray.durable.workflows.reports import RunStatus
-from paxos_ray.machines.actors.run_rows import ENDED, FAILED, QUEUED, STATES
+from paxos_ray.machines.actors.run_rows import ENDED, FAILED, STATES, RunState
 from paxos_ray.machines.values.checks import Duration, flag, seconds
 from paxos_ray.wire.errors import InvalidArgument
 
@@ -82,9 +83,10 @@ def check_runs(
     `unchecked`.
 
     Each run is checked as it stands when it is read, and the old code may take it further before
-    you deploy. Paused runs are checked, too. A queued run has no journal, so only its method is
-    looked up. Failed runs are left out: they never pause, and a retry that does not fit the code
-    fails at once, and can be repeated.
+    you deploy. Paused runs are checked, too. Of a run that waits for its actor, only the method is
+    looked up. One that waits for `max_runs` is taken up to its first wait, and `is_replaying` is
+    false meanwhile. Failed runs are left out: they never pause, and a retry that does not fit the
+    code fails at once, and can be repeated.
 
     If one replay takes more than `timeout_s` seconds, this raises `TimedOut` with the run and the
     line. That thread cannot be stopped, and runs on. The default is a minute, or the group's
@@ -127,14 +129,10 @@ class _Checker:
         total = sum(counts.get(state, 0) for state in _OPEN)
         with display(f"runs of {self._actors.name!r}", progress) as show:
             for page in self._pages() if total else ():
-                for status in page:
-                    if status.state == QUEUED:
-                        self._check_queued(status)
-                show(_progress(result, total))
-                for run in self._stored.read([each for each in page if each.state != QUEUED]):
+                for run in self._stored.read(page):
                     self._check(run)
-                    show(_progress(result, total))
-        result.problems.sort(key=lambda status: status.number, reverse=True)
+                    found = len(result.problems)
+                    show(f"{result.checked:,} of {total:,} checked, {found:,} could not go on")
         return result
 
     def _pages(self) -> Iterator[list[RunStatus]]:
@@ -144,20 +142,14 @@ class _Checker:
             yield page
             last = page[-1]
 
-    def _check_queued(self, status: RunStatus) -> None:
-        self._result.checked += 1
-        if status.method not in self._dry_runs.workflows:
-            self._result.problems.append(_with(status, FAILED, not_a_workflow(status.method)))
-
     def _check(self, run: StoredRun) -> None:
         result = self._result
         status = run.status
         for _ in range(MAX_READS):
-            if not run.is_open:  # it has ended since it was listed
+            if run.has_ended:  # since it was listed
                 return
-            self._stored.complete(run)
             refusals = self._dry_runs.client.refusals
-            problem = self._dry_runs.problem_of(run, partial(self._stored.items, run))
+            problem = self._problem_of(run)
             if (changed := self._stored.changed(run)) is not None:
                 run = changed
             elif self._dry_runs.client.refusals > refusals:
@@ -166,14 +158,18 @@ class _Checker:
             else:
                 result.checked += 1
                 if problem is not None:
-                    result.problems.append(_with(status, problem.state, problem.note))
+                    state = cast(RunState, problem.state)
+                    error = problem.note
+                    result.problems.append(
+                        replace(status, state=state, error=error, waits_for=None)
+                    )
                 return
         result.unchecked.append(replace(status, error=_KEEPS_CHANGING))
 
-
-def _progress(result: RunCheck, total: int) -> str:
-    return f"{result.checked:,} of {total:,} checked, {len(result.problems):,} could not go on"
-
-
-def _with(status: RunStatus, state: Any, error: str) -> RunStatus:
-    return replace(status, state=state, error=error, waits_for=None)
+    def _problem_of(self, run: StoredRun) -> RunUpdate | None:
+        if run.occupies_actor:
+            self._stored.complete(run)
+            return self._dry_runs.problem_of(run, partial(self._stored.items, run))
+        if run.status.method not in self._dry_runs.workflows:
+            return RunUpdate(FAILED, not_a_workflow(run.status.method))
+        return None

@@ -15,7 +15,7 @@ from paxos_ray.durable.workflows.reports import RunStatus
 from paxos_ray.machines.actors.answers import LoadedActor, Owner
 from paxos_ray.machines.actors.items import ItemsPage, PageRequest
 from paxos_ray.machines.actors.keys import encode_key, slot_of
-from paxos_ray.machines.actors.run_rows import UNKNOWN_RUN, RunPage
+from paxos_ray.machines.actors.run_rows import ENDED, UNKNOWN_RUN, RunPage
 from paxos_ray.machines.actors.run_values import PLACEHOLDER
 from paxos_ray.machines.errors import UnknownRun
 
@@ -32,9 +32,14 @@ class StoredRun:
     is_atomic: bool
 
     @property
-    def is_open(self) -> bool:
-        """Whether the run has begun, and has not ended."""
-        return self.actor.run == self.status.id and bool(self.journal.rows)
+    def has_ended(self) -> bool:
+        """Whether the run has ended, or is gone."""
+        return self.journal.state in ENDED or self.journal == UNKNOWN_RUN
+
+    @property
+    def occupies_actor(self) -> bool:
+        """Whether the run has a journal, and the state with which that begins."""
+        return self.actor.run == self.status.id
 
 
 class StoredRuns:
