@@ -12,7 +12,7 @@ from __future__ import annotations
 from collections.abc import Callable, Iterable
 from itertools import starmap
 from sys import maxsize
-from typing import Any, Final, TypeVar, cast
+from typing import Any, Final, TypeVar
 
 from paxos_ray.core.position import Position
 from paxos_ray.machines.actors.answers import (
@@ -492,12 +492,15 @@ class ActorStore(HostMethods):
         calls = [mail for mail in first(for_actor, _LISTED) if mail.method]
         listed, _, _ = _take(calls, lambda mail: len(mail.payload), LOAD_BYTES)
         messages = [ListedMessage(mail.method, mail.attempts, mail.payload) for mail in listed]
-        timers = (timer for timer in self._mail.timers_of(key) if timer.method not in FOR_RUNS)
+        every_timer = self._mail.timers_of(key)
+        own = ((timer, cron) for timer, cron in every_timer if timer.method not in FOR_RUNS)
+        timers = list(first(own, _LISTED))
         return {
             "state": None if actor is None else actor.state,
             "version": None if actor is None else actor.version,
             "host": self._hosts.slots[slot].host,
-            "timers": plain(first(timers, _LISTED)),
+            "timers": plain(timer for timer, _ in timers),
+            "crons": [cron for _, cron in timers],
             "clock": self._wall_offset_ms,
             "messages": plain(messages),
             "ids": [mail.id for mail in listed],
@@ -540,7 +543,8 @@ class ActorStore(HostMethods):
         }
         if not summary["detached"]:
             del summary["detached"], summary["without_node"]
-        return cast(Summary, {**summary, **self._limits_summary()})
+        self._add_limits(summary)
+        return summary
 
     # -- calls: below all uses of the decorator `query`, which the method would hide -------------
 
