@@ -54,7 +54,7 @@ DURABLE = (
         "transient",
         "limits",
     ),
-    *("activity", "status", "inspection", "stored_items"),
+    *("activity", "status", "shapes", "inspection", "stored_items"),
     # the caller's side of the protocol
     *("port", "run_waiting", "pending_calls", "caller", "context_base", "step_processes"),
     *("collections", "code", "states", "workflows", "host"),
