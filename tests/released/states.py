@@ -19,7 +19,7 @@ from paxos_ray.core.position import Position
 from paxos_ray.machines import LEVEL, STANDARD, Replica, encode_pass, encode_raise, value_of
 from paxos_ray.machines.actors.holders import tag_of, with_holder
 from paxos_ray.machines.actors.rows import AFTER, HANDLED, Mail
-from paxos_ray.machines.actors.run_rows import RUNNING, WAITING, RunRow
+from paxos_ray.machines.actors.run_rows import CANCELLED, RUNNING, WAITING, RunRow
 from paxos_ray.machines.actors.run_values import REFERENCES_MAP
 from paxos_ray.machines.actors.step_rows import ASK, MISSING, STOP, StepOrder
 from paxos_ray.machines.classes.deployed_class import PYTHON, pack_for_deployment
@@ -171,6 +171,25 @@ def holders(shop: Shop) -> None:
     assert "held keys" in shop.replica.snapshot()
 
 
+def families(shop: Shop) -> None:
+    """Give a run children and a delayed message, and cancel them. The sweep is yet to come."""
+    actors(shop)
+    store = Store(shop)
+    deployment = {"class": "Cart", "methods": {"add": ""}, "max_waiting": 1_000}
+    store.change("deploy", "h", 2, {**deployment, "workflows": ["add"]}, 2)
+    store.change("start_run", KEY, "id", "add", b"", b"", True)
+    for id, is_cleanup in (("child", False), ("cleanup", True)):
+        start = "actors.start_run", ("sbob", id, "add", b"", b"", True)
+        store.change("for_parent", (NAME, KEY, "id", is_cleanup), *start)
+    message = "actors.deliver", ("sbob", "add", b"", 10_000, 0)
+    store.change("for_parent", (NAME, KEY, "id", False), *message)
+    store.change("cancel_tree", KEY, "id", False, True)
+    host, epoch = store.fetch("epoch", SLOT)
+    run = RunRow(SLOT, KEY, "id", "add", CANCELLED)
+    store.change("commit_with_items", (host, [(SLOT, epoch, 2)], *[[]] * 7), [], [run.plain()])
+    assert shop.replica._objects.messages.stores[NAME].is_sweeping
+
+
 def run_values(shop: Shop) -> None:
     """Let a run keep a large value."""
     actors(shop)
@@ -258,7 +277,7 @@ def main() -> None:
     """Write the file."""
     written = {}
     fills = standard, timers, clock, keys, actors, histories, held, full, leaving, items, holders
-    for fill in (*fills, steps, run_values):
+    for fill in (*fills, steps, run_values, families):
         shop = Shop(ScriptedLog())
         shop.log.append(encode_raise(LEVEL, ()))
         fill(shop)

@@ -5,6 +5,7 @@ from __future__ import annotations
 from collections.abc import Sequence
 from typing import Any, Protocol
 
+from paxos_ray.machines.actors.families import ParentId
 from paxos_ray.machines.actors.run_values import RunValues
 from paxos_ray.machines.context import ClockSetting, Context
 from paxos_ray.machines.operations import Operation
@@ -22,6 +23,9 @@ class IslandServices(Protocol):
 
     is_held: bool
     """See `Replica.hold`."""
+
+    stores: dict[str, Any]
+    """The `ActorStore` of each group, by name."""
 
     values: RunValues
     """The large values that runs keep."""
@@ -50,6 +54,9 @@ class IslandServices(Protocol):
 
     def close(self, holder: str) -> None:
         """A step that has let go is to hold nothing that its calls leave from now on."""
+
+    def cancel_children(self, parent: ParentId, force: bool) -> None:
+        """Have all stores sweep the children of a run: see `families`."""
 
     def release(self, context: Context, holder: str, kept: Sequence[str] = ()) -> None:
         """A holder lets go of its keys and of its runs, except for those with the `kept` ids."""

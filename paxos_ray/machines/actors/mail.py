@@ -8,7 +8,7 @@ adds a message when it is due.
 from __future__ import annotations
 
 from collections.abc import Iterator
-from typing import Any, Final
+from typing import Any, Final, NamedTuple
 
 from paxos_ray.machines.actors.answers import ListedTimer, MailEvent
 from paxos_ray.machines.actors.hosts import ActorHosts
@@ -42,6 +42,14 @@ is part of `Feature.LONG_TURNS`."""
 
 _TimerName = tuple[str, int]
 """The key of an actor, and the id of one of its timers. Delayed messages have negative ids."""
+
+
+class FiredMessage(NamedTuple):
+    """A delayed message to the actor `key` is due, and has got this `id`."""
+
+    key: str
+    timer_id: int
+    id: str
 
 
 class ActorMail:
@@ -81,6 +89,17 @@ class ActorMail:
         name = key, -self._last_delayed
         self._timers.set(name, context.stamp + delay_ms, None, *call)
         return 0
+
+    @property
+    def last_delayed_id(self) -> int:
+        """The id of the timer of the latest delayed message."""
+        return -self._last_delayed
+
+    def withdraw(self, key: str, timer_id: int) -> None:
+        """Remove a message whose delay has not passed."""
+        ((name, timer),) = self._timers.rows((key, timer_id), (key, timer_id + 1))
+        self._timers.cancel(name)
+        self._backlog.remove(Delivery._make(timer.call).size)
 
     def add_for_run(self, context: Context, key: str, id: str, call: Delivery) -> int:
         """As `add`, for a message that has the id of a run."""
@@ -194,9 +213,10 @@ class ActorMail:
         wall_stamp = wall_due - wall_offset_ms
         return wall_stamp if due is None else min(due, wall_stamp)
 
-    def tick(self, context: Context) -> None:
+    def tick(self, context: Context) -> list[FiredMessage]:
         """Add the messages of the timers that are due. A periodic timer skips its turn while its
-        last message still waits."""
+        last message still waits. Returns the delayed messages among them."""
+        delayed = []
         clocks = [(self._timers, context.stamp)]
         if context.clock is not None:
             wall_offset_ms, _ = context.clock
@@ -208,11 +228,14 @@ class ActorMail:
                 (key, id), fields = timers.take(now)
                 call = Delivery._make(fields)
                 if id < 0:  # a delayed message, which was counted when it was sent
-                    self._append(context, key, call)
+                    number = self._append(context, key, call)
+                    mail = Mail._make(self._mail[slot_of(key), number])
+                    delayed.append(FiredMessage(key, id, mail.id))
                 elif (key, id) not in self._fired:
                     self._fired[key, id] = None
                     self._backlog.add(call.size)
                     self._append(context, key, call, timer_id=id)
+        return delayed
 
     def timers_of(self, key: str) -> Iterator[ListedTimer]:
         """The timers and delayed messages of an actor."""

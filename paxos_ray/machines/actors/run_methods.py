@@ -6,6 +6,7 @@ from collections.abc import Sequence
 from itertools import chain
 from typing import Any, Final
 
+from paxos_ray.machines.actors.family_rows import FOR_PARENT
 from paxos_ray.machines.actors.holders import STEP, holder_in, id_of_keyed_run, tag_of
 from paxos_ray.machines.actors.hosts import ActorHosts
 from paxos_ray.machines.actors.island_services import IslandServices
@@ -52,7 +53,9 @@ _ORDER: Final = ArgumentKind(
 _KEY: Final = ArgumentKind("an object and a key", lambda value: are_pairs([value]))
 _WITH_VALUE: Final = ArgumentKind(
     "a change that can bring a large value",
-    lambda value: value in ("", "actors.start_run", "actors.start_child", "actors.notify_run"),
+    lambda value: (
+        value in ("", "actors.start_run", "actors.start_child", "actors.notify_run", FOR_PARENT)
+    ),
 )
 _ARGUMENTS: Final = ArgumentKind("a tuple", lambda value: type(value) is tuple)
 _for_runs = since(Feature.WORKFLOWS)

@@ -12,6 +12,7 @@ from heapq import merge
 from sys import maxsize
 from typing import Any, Final
 
+from paxos_ray.machines.actors.families import Families, ParentId
 from paxos_ray.machines.actors.held_runs import HeldRuns
 from paxos_ray.machines.actors.holders import RUN_HOLDER_LENGTH, holder_of_run
 from paxos_ray.machines.actors.hosts import ActorHosts
@@ -91,7 +92,7 @@ class ActorRuns:
     __slots__ = (
         *("_active", "_by_state", "_expiry", "_held", "_hosts", "_items", "_last", "_mail"),
         *("_of_timers", "_open", "_runs", "_to_resume", "_unread", "_size_bytes"),
-        *("island", "steps"),
+        *("families", "island", "steps"),
     )
 
     island: IslandServices
@@ -101,6 +102,7 @@ class ActorRuns:
         self._mail = mail
         self._items = items
         self._held = HeldRuns()
+        self.families = Families()
         self._of_timers = TimerRuns()
         self.steps = ActorSteps()
         self._runs: Pages[tuple[str, str], Fields] = Pages()  # `RunRecord` by key and id
@@ -117,7 +119,12 @@ class ActorRuns:
     @property
     def size_bytes(self) -> int:
         """About the memory of the records of runs and steps."""
-        return self._size_bytes + self.steps.size_bytes
+        return self._size_bytes + self.steps.size_bytes + self.families.size_bytes
+
+    @property
+    def last_number(self) -> int:
+        """The number of the latest run."""
+        return self._last
 
     def get(self, key: str, id: str) -> RunRecord | None:
         """A run, if it is known."""
@@ -138,6 +145,10 @@ class ActorRuns:
     def holder(self, key: str, id: str) -> str:
         """The holder that stands for a run."""
         return holder_of_run(self._hosts.group_id, key, id)
+
+    def parent_id(self, run: RunRecord) -> ParentId:
+        """That by which the children of a run know it."""
+        return self._hosts.group_id, run.number
 
     def is_open(self, holder: str) -> bool:
         """Whether the run of a holder is one of these, and can go on or be retried."""
@@ -193,6 +204,7 @@ class ActorRuns:
     def retry(self, context: Context, run: RunRecord, options: bytes = _NO_ARGUMENTS) -> None:
         """Queue a failed run again. Its host gets the `options` in place of arguments."""
         self._of_timers.remove(run)
+        self.families.lift((run.key, run.id))
         # A run that has begun has its arguments in its journal.
         payload = options if run.entries else run.payload
         queued = run._replace(state=QUEUED, note="", payload=payload, signals=())
@@ -306,11 +318,17 @@ class ActorRuns:
         self._held.release(holder, kept)
         return self._held.is_releasing
 
+    def pass_on_order(self, run: RunRecord) -> None:
+        """Have the children of a run cancelled, if an order waits for that: see `families`."""
+        if (order := self.families.take_effect((run.key, run.id))) is not None:
+            self.island.cancel_children(self.parent_id(run), order.force)
+
     def delete(self, context: Context, run: RunRecord) -> None:
         """Remove a run that has ended."""
         if run.state not in _FINAL:
             self._close(context, run)
         self._held.remove(run.key, run.id)
+        self.families.remove((run.key, run.id))
         self.island.values.drop(context, self.holder(run.key, run.id))
         self._unindex(run)
         self._size_bytes -= _size(run)
@@ -322,7 +340,7 @@ class ActorRuns:
 
     def due(self) -> int | None:
         """The stamp at which there is work for `tick`."""
-        return 0 if self._held.is_releasing else self._expiry.next()
+        return 0 if self._held.is_releasing or self.families.is_sweeping else self._expiry.next()
 
     def tick(self, context: Context) -> None:
         """Remove some of the runs that have expired. One that is held waits for `release`."""
@@ -437,6 +455,8 @@ class ActorRuns:
                 return
             self._unindex(old)
         self._index(new)
+        if new.state in ENDED or new.state == PAUSED:
+            self.pass_on_order(new)
         if new.state in _FINAL:  # a failed run stays until it is retried or deleted
             self._close(context, new)
             keep_s: Any = self._hosts.deployment.get("keep_runs_s", KEEP_RUNS_S)
@@ -465,13 +485,13 @@ class ActorRuns:
     # -- snapshots ----------------------------------------------------------------------------
 
     def snapshot(self) -> dict[str, Any]:
-        """Its part of the store's snapshot. Before the first run there is none."""
+        """Its part of the store's snapshot. Before the first run or child there is none."""
         if not self._last:
-            return {}
+            return self.families.snapshot()
         snapshot: dict[str, Any] = {"runs": (self._last, Frozen(self._runs), self._expiry.frozen())}
         if self._unread:  # snapshots of earlier feature levels must not have this key
             snapshot["unread signals"] = Frozen(self._unread)
-        snapshot |= self._held.snapshot() | self._of_timers.snapshot()
+        snapshot |= self._held.snapshot() | self._of_timers.snapshot() | self.families.snapshot()
         return snapshot | self.steps.snapshot()
 
     def load(self, snapshot: Any) -> None:
@@ -490,6 +510,7 @@ class ActorRuns:
                 if run.state == FAILED:
                     self._of_timers.note_failure(run)
         self._held.load(snapshot)
+        self.families.load(snapshot)
         self.steps.load(snapshot)
         if "unread signals" in snapshot:
             self._unread = load_rows(snapshot["unread signals"], 1)
@@ -497,7 +518,7 @@ class ActorRuns:
     def let_go(self) -> bool:
         """See `Pages.let_go`."""
         parts = self._runs, self._by_state, self._active, self._to_resume, self._expiry
-        return any(
+        return self.families.let_go() or any(
             part.let_go()
             for part in (*parts, self._unread, self._held, self._open, self._of_timers, self.steps)
         )

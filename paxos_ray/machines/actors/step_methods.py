@@ -5,7 +5,7 @@ from __future__ import annotations
 
 from typing import Final
 
-from paxos_ray.machines.actors.run_methods import RunMethods
+from paxos_ray.machines.actors.family_methods import FamilyMethods
 from paxos_ray.machines.actors.runs import wall_ms
 from paxos_ray.machines.actors.step_rows import AttemptName, AttemptView
 from paxos_ray.machines.context import Context
@@ -28,7 +28,7 @@ _NAME: Final = ArgumentKind("the name of an attempt", lambda value: _NAMES.fits(
 _for_steps = since(Feature.LONG_STEPS)
 
 
-class StepMethods(RunMethods):
+class StepMethods(FamilyMethods):
     """A base of `ActorStore`. Each `name` is a plain `AttemptName`.
     A process gets the answer of `attempt` to each of its changes."""
 

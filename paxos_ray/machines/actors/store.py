@@ -1,10 +1,10 @@
 """The store of a group of durable actors: their states as bytes, and all that hosts must not lose.
 
 It runs none of their code. Hosts do, and commit the outcomes; `durable.host.host` has the rules.
-This module has the states, and the methods for turns and messages; `HostMethods`, `RunMethods` and
-`StepMethods` have the others. The parts are `ActorHosts`, `ActorMail`, `ActorItems`, `ActorRuns`,
-`ActorCallers` and `Backlog`. Arguments and answers are plain values, whose fields are named in
-`rows` and `answers`.
+This module has the states, and the methods for turns and messages; `HostMethods`, `RunMethods`,
+`FamilyMethods` and `StepMethods` have the others. The parts are `ActorHosts`, `ActorMail`,
+`ActorItems`, `ActorRuns`, `ActorCallers` and `Backlog`. Arguments and answers are plain values,
+whose fields are named in `rows` and `answers`.
 """
 
 from __future__ import annotations
@@ -27,6 +27,7 @@ from paxos_ray.machines.actors.answers import (
     Summary,
 )
 from paxos_ray.machines.actors.callers import ActorCallers
+from paxos_ray.machines.actors.family_methods import FamilyMethods
 from paxos_ray.machines.actors.host_methods import HostMethods
 from paxos_ray.machines.actors.hosts import SLOT, ActorHosts
 from paxos_ray.machines.actors.island_services import IslandServices
@@ -58,7 +59,6 @@ from paxos_ray.machines.actors.rows import (
     named,
     plain,
 )
-from paxos_ray.machines.actors.run_methods import RunMethods
 from paxos_ray.machines.actors.run_rows import (
     FAILED,
     FOR_RUNS,
@@ -97,7 +97,7 @@ LOAD_BYTES: Final = 1 << 20
 _ROW_BYTES: Final = 100  # counted for each row of an answer, besides its content
 _LISTED: Final = 100  # the most messages and timers in the answer of `inspect`
 
-_WHILE_HELD: Final = frozenset({"post", "deliver", "revive", "drop", *RunMethods.changes})
+_WHILE_HELD: Final = frozenset({"post", "deliver", "revive", "drop", *FamilyMethods.changes})
 """The changes that neither need a host nor ask for one."""
 
 _TUPLE = ArgumentKind("a tuple", lambda value: type(value) is tuple)
@@ -108,7 +108,7 @@ T = TypeVar("T")
 class ActorStore(HostMethods):
     """The actors called `name`. The registry calls `connect`."""
 
-    __slots__ = ("_callers", "_mail", "_state_bytes", "_states")
+    __slots__ = ("_callers", "_state_bytes", "_states")
 
     kind = "actors"
     since = Feature.DURABLE_ACTORS
@@ -200,7 +200,7 @@ class ActorStore(HostMethods):
     @property
     def has_pending(self) -> bool:
         """Whether any timer is set, any message waits, or any step is under way."""
-        if self._mail.timer_count or self.backlog()["waiting"]:
+        if self._mail.timer_count or self.backlog()["waiting"] or self.is_sweeping:
             return True
         return RUNNING in self._runs.counts()
 
@@ -216,7 +216,8 @@ class ActorStore(HostMethods):
 
     def tick(self, context: Context) -> None:
         """See `ActorMail.tick` and `ActorRuns.tick`."""
-        self._mail.tick(context)
+        fired = self._mail.tick(context)
+        self._tick_families(context, fired)
         self._runs.tick(context)
 
     @property
@@ -299,6 +300,8 @@ class ActorStore(HostMethods):
                 self._apply_run(context, run)
         commit = commit.only(accepted)
         ended = self._apply_outcomes(context, commit)
+        if runs and self._runs.families:
+            self._lift_orders([run for run in runs if run.slot in accepted])
         if runs and commit.results:
             self._hold_called_runs(context, commit.results, runs)
         for row in items:  # after the deletions of actors
@@ -320,6 +323,8 @@ class ActorStore(HostMethods):
                 ended[row.caller] = None
         for attempt in commit.handled:
             self._hosts.slots[attempt.slot].starts.pop((NO_CALLER, attempt.number), None)
+            if self._runs.families:
+                self._note_attempt(attempt)
             noted = self._runs.before_attempt(context, attempt)
             self._mail.finish(context, noted)
         for order in commit.timers:

@@ -10,6 +10,7 @@ from collections import deque
 from collections.abc import Callable, Mapping, Sequence
 from typing import Any, Final
 
+from paxos_ray.machines.actors.families import ParentId
 from paxos_ray.machines.actors.holders import TAG_LENGTH, holder_in
 from paxos_ray.machines.actors.run_values import RunValues
 from paxos_ray.machines.actors.store import ActorStore
@@ -114,6 +115,12 @@ class MessageRouter:
     def close(self, holder: str) -> None:
         """See `IslandServices.close`."""
         self._keys.held.close(holder)
+
+    def cancel_children(self, parent: ParentId, force: bool) -> None:
+        """See `IslandServices.cancel_children`."""
+        for name, store in self.stores.items():
+            if store.begin_sweep(parent, force) and not self.is_held:
+                self._alarms.set(name, store.due())
 
     def release(self, context: Context, holder: str, kept: Sequence[str] = ()) -> None:
         """See `IslandServices.release`."""

@@ -298,6 +298,7 @@ class ObjectRegistry:
             case "retire", (str(name),):
                 has_code = name in self._deployed or name in self.messages.stores
                 if (store := self.messages.stores.get(name)) is not None:
+                    store.pass_on_orders()
                     self.messages.release(context, store.holder)
                     self.messages.values.drop(context, store.holder)
                 self._retire(name)

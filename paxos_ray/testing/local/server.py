@@ -79,9 +79,15 @@ class LocalServer:
         """Write an entry to the log, and apply it."""
         with self._lock:
             answer = self._apply(self._log.append(body))
+            while self._is_cancelling_children():  # a real leader writes these entries at once
+                self._apply(self._log.append(encode_pass()))
             if self._replica.quota.limit is not None:
                 self._watch_quota()
             return answer
+
+    def _is_cancelling_children(self) -> bool:
+        router = self._replica._objects.messages  # noqa: SLF001 - it has no copies
+        return not router.is_held and any(store.is_sweeping for store in router.stores.values())
 
     def _watch_quota(self) -> None:
         """Measure the state at once, so that a test always finds it full at the same call."""

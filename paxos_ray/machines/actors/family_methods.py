@@ -1,0 +1,222 @@
+"""The methods of the store of durable actors for parents and children. `families` has the rules."""
+
+from __future__ import annotations
+
+from collections.abc import Iterator, Mapping, Sequence
+from typing import Any, Final
+
+from paxos_ray.machines.actors.families import Link, ParentId, RunKey
+from paxos_ray.machines.actors.family_rows import FamilyPage, Parent
+from paxos_ray.machines.actors.keys import slot_of
+from paxos_ray.machines.actors.mail import ActorMail, FiredMessage
+from paxos_ray.machines.actors.rows import FAILED, AttemptRow
+from paxos_ray.machines.actors.run_methods import RunMethods
+from paxos_ray.machines.actors.run_rows import (
+    CANCEL_RUN,
+    CONTINUED,
+    END_RUN,
+    ENDED,
+    FOR_RUNS,
+    PAUSED,
+    RunRecord,
+    RunRow,
+)
+from paxos_ray.machines.context import Context
+from paxos_ray.machines.level import Feature
+from paxos_ray.machines.standard.base import first
+from paxos_ray.machines.standard.method_spec import change, query, since
+from paxos_ray.machines.standard.page_limit import PAGE_ENTRIES
+from paxos_ray.machines.values.argument_kinds import (
+    FLAG,
+    NATURAL,
+    POSITIVE,
+    TEXT,
+    ArgumentKind,
+    rows_of,
+)
+from paxos_ray.machines.values.paged_snapshot import Fields
+
+_STARTS: Final = "actors.start_run", "actors.start_child"
+_MESSAGES: Final = "actors.post", "actors.deliver"
+_PARENTS: Final = rows_of(Parent)
+_PARENT: Final = ArgumentKind("a run", lambda value: _PARENTS.fits([value]))
+_CHANGE: Final = ArgumentKind("a start or a message", lambda value: value in _STARTS + _MESSAGES)
+_ARGUMENTS: Final = ArgumentKind("a tuple", lambda value: type(value) is tuple)
+_for_families = since(Feature.FAMILIES)
+
+
+class FamilyMethods(RunMethods):
+    """A base of `ActorStore`. It reads the other stores of its island, but never changes them."""
+
+    __slots__ = ("_mail",)
+
+    _mail: ActorMail
+
+    @_for_families
+    @change(parent=_PARENT, method=_CHANGE, arguments=_ARGUMENTS)
+    def for_parent(self, context: Context, parent: Fields, method: str, arguments: Fields) -> int:
+        """Start a run, or accept a message, with the change `method`, and return its result. The
+        run that this creates, now or later, is a child of `parent`."""
+        latest_run = self._runs.last_number
+        number: int = self.apply(method, arguments, context)
+        key, name, *_ = arguments  # the id of the run, or the method of the message
+        deployment: Any = self._hosts.deployment
+        if method in _STARTS:
+            if self._runs.last_number != latest_run:
+                self._link(context, Parent._make(parent), (key, name))
+        elif name in deployment.get("workflows", ()):
+            mail = self._mail.get(slot_of(key), number)
+            timer_id = 0 if mail else self._mail.last_delayed_id
+            id = mail.id if mail else _id_of_delayed(timer_id)
+            self._link(context, Parent._make(parent), (key, id), timer_id)
+        return number
+
+    @_for_families
+    @change(parent=_PARENT, key=TEXT, id=TEXT)
+    def adopt_run(self, context: Context, parent: Fields, key: str, id: str) -> None:
+        """A call from `parent` has created a run. Its host sends this with the same commit."""
+        if self._runs.get(key, id) is not None:
+            self._link(context, Parent._make(parent), (key, id))
+
+    @_for_families
+    @change(key=TEXT, id=TEXT, force=FLAG, is_committed=FLAG)
+    def cancel_tree(
+        self, context: Context, key: str, id: str, force: bool, is_committed: bool
+    ) -> bool:
+        """Cancel a run as `notify_run` does, and then its descendants, even if it has ended."""
+        is_open = self.notify_run(context, key, id, _order_for(force), b"", is_committed)
+        if (run := self._runs.get(key, id)) is not None:
+            self._runs.families.order((key, id), force)
+            if run.state in ENDED or run.state == PAUSED:
+                self._runs.pass_on_order(run)
+        return is_open
+
+    @_for_families
+    @query(key=TEXT, id=TEXT, most=POSITIVE, group=TEXT, after=NATURAL)
+    def family(self, key: str, id: str, most: int, group: str = "", after: int = 0) -> Fields:
+        """A `FamilyPage`, by group and then in the order of arrival. The last two arguments are the
+        cursor of the former page."""
+        parent_id = self._runs.parent_id(self._known(key, id))
+        stores = sorted(self._stores.items())
+        most = min(most, PAGE_ENTRIES)
+        following = (
+            (name, place, child)
+            for name, store in stores
+            if name >= group
+            for place, child in store.children_of(parent_id, after if name == group else 0)
+        )
+        places = list(first(following, most))
+        records = ((name, self._stores[name].record_of(child)) for name, _, child in places)
+        children = [(name, tuple(record)) for name, record in records if record is not None]
+        total = sum(store.count_children(parent_id) for _, store in stores)
+        cursor = places[-1][:2] if len(places) == most else None
+        return tuple(FamilyPage(self._parent_of((key, id)), children, total, cursor))
+
+    # -- for the other stores and the replica ---------------------------------------------------
+
+    def children_of(self, parent: ParentId, after: int) -> Iterator[tuple[int, RunKey]]:
+        """See `Families.children`."""
+        return self._runs.families.children(parent, after)
+
+    def count_children(self, parent: ParentId) -> int:
+        """See `Families.count_children`."""
+        return self._runs.families.count_children(parent)
+
+    def record_of(self, name: RunKey) -> RunRecord | None:
+        """A run as programs get it; None if it is not known."""
+        run = self._runs.get(*name)
+        return None if run is None else RunRecord._make(self._for_programs(run, b""))
+
+    @property
+    def is_sweeping(self) -> bool:
+        """See `Families.is_sweeping`."""
+        return self._runs.families.is_sweeping
+
+    def begin_sweep(self, parent: ParentId, force: bool) -> bool:
+        """See `Families.begin_sweep`."""
+        return self._runs.families.begin_sweep(parent, force)
+
+    def pass_on_orders(self) -> None:
+        """The group is being retired, so its runs will never get their cancellations."""
+        for name in self._runs.families.ordered():
+            if (run := self._runs.get(*name)) is not None:
+                self._runs.pass_on_order(run)
+
+    # -- for the rest of the store --------------------------------------------------------------
+
+    def _tick_families(self, context: Context, fired: Sequence[FiredMessage]) -> None:
+        """Follow the delayed messages that were due, and go on with the sweeps."""
+        families = self._runs.families
+        for each in fired:
+            families.rename((each.key, _id_of_delayed(each.timer_id)), (each.key, each.id))
+        for child, force in families.take_swept():
+            self._cancel_child(context, child, force)
+
+    def _note_attempt(self, attempt: AttemptRow) -> None:
+        """A host has made an attempt at a message, which is still in the mail."""
+        mail = self._mail.get(attempt.slot, attempt.number)
+        if mail is None or attempt.outcome == FAILED:
+            return
+        run = self._runs.get(mail.key, mail.id)
+        if run is not None and mail.method in (CANCEL_RUN, END_RUN):
+            self._runs.pass_on_order(run)
+        elif run is None and mail.method not in FOR_RUNS:
+            self._runs.families.remove((mail.key, mail.id))
+
+    def _lift_orders(self, rows: Sequence[RunRow]) -> None:
+        """A run that has got its cancellation and continues as new has chosen to go on."""
+        for row in rows:
+            if row.state == CONTINUED and self._runs.active(row.key) == row.id:
+                self._runs.families.lift((row.key, row.id))
+
+    @property
+    def _stores(self) -> Mapping[str, FamilyMethods]:
+        return self.island.stores
+
+    def _link(self, context: Context, parent: Parent, child: RunKey, timer_id: int = 0) -> None:
+        families = self._runs.families
+        store = self._stores.get(parent.group)
+        if store is None or families.link_of(child) is not None:
+            return
+        runs = store._runs  # noqa: SLF001 - of the same class
+        run = runs.get(parent.key, parent.id)
+        # A late start from a deleted run may create a run with the same names.
+        if run is None or (store is self and child == (run.key, run.id)):
+            return
+        link = Link(*parent[:3], *runs.parent_id(run), parent.is_cleanup, timer_id)
+        families.add(child, link)
+        order = runs.families.order_of((run.key, run.id))
+        if order is not None and order.concerns(link):
+            self._cancel_child(context, child, order.force)
+
+    def _cancel_child(self, context: Context, child: RunKey, force: bool) -> None:
+        families = self._runs.families
+        link = families.link_of(child)
+        key, id = child
+        if link is not None and link.timer_id:
+            self._mail.withdraw(key, link.timer_id)
+            families.remove(child)
+        elif self._runs.get(key, id) is not None:
+            self.cancel_tree(context, key, id, force, is_committed=True)
+        else:  # its host drops the message, unless it has just started the run
+            self._runs.send(context, key, id, _order_for(force))
+            families.order(child, force)
+
+    def _parent_of(self, child: RunKey) -> tuple[str, Fields] | None:
+        link = self._runs.families.link_of(child)
+        store = None if link is None else self._stores.get(link.group)
+        if link is None or store is None:
+            return None
+        run = store.record_of((link.key, link.id))
+        if run is None or store._runs.parent_id(run) != (link.group_id, link.number):  # noqa: SLF001
+            return None  # it is gone, and another run may have its names
+        return link.group, tuple(run)
+
+
+def _order_for(force: bool) -> str:
+    return END_RUN if force else CANCEL_RUN
+
+
+def _id_of_delayed(timer_id: int) -> str:
+    """Stands for the id of a delayed message, which it gets when it is due."""
+    return f"\0 delayed {timer_id}"
