@@ -55,7 +55,7 @@ DURABLE = (
     *("activity", "status", "inspection", "stored_items"),
     # the caller's side of the protocol
     *("port", "run_waiting", "pending_calls", "caller", "context_base", "step_processes"),
-    *("collections", "code", "states", "workflows", "host"),
+    *("waiters", "collections", "code", "states", "workflows", "host"),
     # what programs use
     *("handles", "typed_methods", "actors", "viewer", "deploy", "island_actors"),
     # what methods use, and the threads that run them

@@ -115,35 +115,38 @@ async def events_of(run: paxos_ray.Run[str], after: int) -> AsyncIterator[str]:
         kind, data = ("reset", {}) if output.is_reset else output.value
         data["step"] = output.step
         yield f"id: {output.offset}\nevent: {kind}\ndata: {json.dumps(data)}\n\n"
-    status = await asyncio.to_thread(run.status)
+    status = await run.status_async()
     yield f"event: end\ndata: {json.dumps({'state': status.state})}\n\n"
 
 
 def make_api() -> FastAPI:
-    """The routes. They are not `async`, so FastAPI gives them threads in which they can wait."""
+    """The routes. None of them holds a thread while it waits."""
     api, chats = FastAPI(), paxos_ray.attach("agent").actors("chats")
 
     @api.post("/chats/{chat}", status_code=202)
-    def ask(
+    async def ask(
         chat: str, text: Annotated[str, Body(embed=True)], idempotency_key: Annotated[str, Header()]
     ) -> dict[str, str]:
-        return {"run": chats[chat].ask.options(run_id=idempotency_key).start(text).id}
+        run = await chats[chat].ask.options(run_id=idempotency_key).start_async(text)
+        return {"run": run.id}
 
     @api.get("/chats/{chat}/{id}/events")
-    def events(chat: str, id: str, last_event_id: Annotated[int, Header(ge=0)] = 0) -> Any:
+    async def events(chat: str, id: str, last_event_id: Annotated[int, Header(ge=0)] = 0) -> Any:
         run = chats.run(chat, id)
-        run.status()  # refuses an unknown run before the stream begins
+        await run.status_async()  # refuses an unknown run before the stream begins
         return StreamingResponse(events_of(run, last_event_id), media_type="text/event-stream")
 
     @api.post("/chats/{chat}/{id}/approvals/{call}")
-    def approve(chat: str, id: str, call: str, approved: Annotated[bool, Body(embed=True)]) -> None:
-        chats.run(chat, id).signal(f"approval {call}", approved, idempotency_key=call)
+    async def approve(
+        chat: str, id: str, call: str, approved: Annotated[bool, Body(embed=True)]
+    ) -> None:
+        await chats.run(chat, id).signal_async(f"approval {call}", approved, idempotency_key=call)
 
     @api.post("/chats/{chat}/{id}/stop")
-    def stop(chat: str, id: str) -> dict[str, bool]:
-        return {"stopped": chats.run(chat, id).cancel()}
+    async def stop(chat: str, id: str) -> dict[str, bool]:
+        return {"stopped": await chats.run(chat, id).cancel_async()}
 
-    def refuse(_: Request, error: Exception) -> JSONResponse:
+    async def refuse(_: Request, error: Exception) -> JSONResponse:
         return JSONResponse({"detail": str(error)}, HTTP_STATUS.get(type(error), 400))
 
     for kind in HTTP_STATUS:

@@ -21,6 +21,7 @@ from paxos_ray.durable.inspection import ActorInspection, inspection_of
 from paxos_ray.durable.protocol import CANCEL_TURN, DELETE, DROP_MESSAGE, FORCE_DELETE, STOPPING
 from paxos_ray.durable.status import ActorsStatus, status_of
 from paxos_ray.durable.stored_items import read_items
+from paxos_ray.durable.waiters import Blocking, Waiter, awaiting, finish
 from paxos_ray.durable.workflows import reports
 from paxos_ray.durable.workflows.reports import RunStatus
 from paxos_ray.durable.workflows.run import Run
@@ -219,13 +220,29 @@ class Actors(Messages, Generic[T]):
     ) -> list[RunStatus]:
         """One page of the runs in this state, in these, or in any; the latest first. It has the
         first `limit`, at most 1,000, that follow the run `after`, or its `number`."""
+        return finish(self._runs(Blocking(self._client), state, after, limit, timeout_s))
+
+    async def runs_async(
+        self,
+        state: RunState | Iterable[RunState] | None = None,
+        *,
+        after: RunStatus | int | None = None,
+        limit: int = 100,
+        timeout_s: Duration = TIMEOUT_S,
+    ) -> list[RunStatus]:
+        """Async version of `runs`."""
+        return await self._runs(awaiting(self._client), state, after, limit, timeout_s)
+
+    async def _runs(
+        self, waiter: Waiter, state: object, after: object, limit: int, timeout_s: Duration
+    ) -> list[RunStatus]:
         states = _checked_states(state)
         before = maxsize
         if after is not None:
             before = integer("after", getattr(after, "number", after), 1)
-        feature_level.require(self._client, Feature.WORKFLOWS)
-        page = self._read("runs", states, before, integer("limit", limit, 1), timeout_s=timeout_s)
-        return list(map(reports.status_of, page))
+        await waiter.require(Feature.WORKFLOWS)
+        ask = partial(waiter.ask, self.name, timeout_s=timeout_s)
+        return await reports.read_statuses(ask, states, before, integer("limit", limit, 1))
 
     def status(self, *, timeout_s: Duration = TIMEOUT_S) -> ActorsStatus:
         """The numbers of actors and messages, and the hosts."""

@@ -9,6 +9,7 @@ from typing import Any
 from paxos_ray.client.response import Response
 from paxos_ray.durable.protocol import ActorName, Origin
 from paxos_ray.handles.sending import Call
+from paxos_ray.machines.actors.family_rows import Parent
 
 
 class CallingContext:
@@ -23,6 +24,10 @@ class CallingContext:
     def holder_on(self, island: str) -> str:
         """The holder of the runs that it starts on an island; empty if it holds none."""
         return ""
+
+    def parent_on(self, island: str) -> Parent | None:
+        """The parent of the runs that it starts on an island; None if they have none."""
+        return None
 
     def is_of(self, island: str, actor: ActorName | None) -> bool:
         """See `ActorContext.is_of`."""

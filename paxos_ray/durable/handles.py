@@ -5,10 +5,10 @@ from __future__ import annotations
 import asyncio
 from collections.abc import Mapping
 from contextlib import suppress
+from functools import partial
 from typing import Any, Literal, Self, TypeVar
 from uuid import uuid4
 
-from paxos_ray.client import feature_level
 from paxos_ray.client.client import Client
 from paxos_ray.client.flow_control import CALL_BYTES
 from paxos_ray.client.home import AtHome
@@ -30,14 +30,16 @@ from paxos_ray.durable.large_values import (
 from paxos_ray.durable.pending_calls import Call
 from paxos_ray.durable.protocol import STOPPING, ActorName, Keyed
 from paxos_ray.durable.values import MESSAGE_BYTES, pack_arguments, too_large
+from paxos_ray.durable.waiters import Blocking, Waiter, awaiting, finish
 from paxos_ray.durable.workflows.run import Run, checked_id
 from paxos_ray.handles.idempotency import IdempotencyKey, current_step
 from paxos_ray.handles.messages import TIMEOUT_S
 from paxos_ray.handles.methods import Callee
 from paxos_ray.handles.objects import ClassHandle, ObjectMethod
-from paxos_ray.handles.recipients import Recipient
+from paxos_ray.handles.recipients import Recipient, check_message_async
 from paxos_ray.handles.sending import Message, send_with_turn
 from paxos_ray.machines.actors.answers import hosts_in
+from paxos_ray.machines.actors.family_rows import Parent, for_parent
 from paxos_ray.machines.actors.keys import decode_key
 from paxos_ray.machines.classes.call_digest import call_digest
 from paxos_ray.machines.classes.running_method import (
@@ -69,17 +71,22 @@ def about(client: Client, name: str, fresh: bool = False) -> About:
     to be `fresh`. Raises `UnknownObject`, `WrongKind`."""
     caller = ActorCaller.of(client, name)
     if caller.about is None or fresh:
-        read = _read_about(client, name)
-        is_other_group = caller.about is not None and caller.about["id"] != read["id"]
-        if is_other_group and not caller.busy:
-            # The actors were retired, and the new ones do not know this caller.
-            caller = ActorCaller(client.core, name)
-            client.callers[name] = caller
-        recipient = _recipient_of(read)
-        caller.about = read
-        client.recipients[name] = recipient
-        _note_kinds(caller, read)
+        return _note_about(client, name, _read_about(client, name))
     return caller.about
+
+
+def _note_about(client: Client, name: str, read: About) -> About:
+    caller = ActorCaller.of(client, name)
+    is_other_group = caller.about is not None and caller.about["id"] != read["id"]
+    if is_other_group and not caller.busy:
+        # The actors were retired, and the new ones do not know this caller.
+        caller = ActorCaller(client.core, name)
+        client.callers[name] = caller
+    recipient = _recipient_of(read)
+    caller.about = read
+    client.recipients[name] = recipient
+    _note_kinds(caller, read)
+    return read
 
 
 def _read_about(client: Client, name: str) -> About:
@@ -157,16 +164,25 @@ class ActorMethod(ObjectMethod):
         In a method of a durable actor it is a message, so the run exists only after the commit.
         Raises `IdempotencyConflict` if the id was used with other arguments, `UnknownMethod` if the
         method is no workflow, and the errors of `send`."""
+        return finish(self._start(Blocking(self._client), args, kwargs))
+
+    async def start_async(self, /, *args: Any, **kwargs: Any) -> Run[Any]:
+        """Async version of `start`. If it is cancelled, the run may still start."""
+        return await self._start(awaiting(self._client), args, kwargs)
+
+    async def _start(
+        self, waiter: Waiter, args: tuple[Any, ...], kwargs: dict[str, Any]
+    ) -> Run[Any]:
         client = self._client
         context = current_context.get()
-        payload, digest = self._start_arguments(args, kwargs)
+        payload, digest = await self._start_arguments(waiter, args, kwargs)
         id = self._run_id or uuid4().hex
         if self._run_id is None and isinstance(context, CallingContext):  # its method may run again
             id = context.id_for((self, args, kwargs))
         holder = context.holder_on(client.island) if isinstance(context, CallingContext) else ""
         loan = None
         if len(payload) > MESSAGE_BYTES:
-            loan = lend_arguments(client, self._method, payload)
+            loan = await waiter.lend(self._method, payload)
             payload = placeholder(loan.content, is_call=True)
 
         def operation(is_committed: bool) -> Operation:
@@ -174,6 +190,7 @@ class ActorMethod(ObjectMethod):
             start: Operation = self._object, "actors.start_run", arguments
             if holder:
                 start = self._object, "actors.start_child", (*arguments, holder)
+            start = for_parent(self._parent, start)
             if loan is None:
                 return start
             return RunName(self._object, self._actor, id).keeping(loan.content, start)
@@ -188,8 +205,13 @@ class ActorMethod(ObjectMethod):
         )
         is_sent = send_with_turn(client, message)
         if not is_sent:
+            weight = CALL_BYTES + len(payload)
             with ending_on_error(loan):
-                response = self._admit((self._object, self._method, (payload,)), self.patience_s)
+                refuse_nested_call(client.island)
+                has_entered = client.flow_control.enter(weight)
+                if not has_entered:
+                    await waiter.wait_for_capacity(weight, self.patience_s)
+            response = Response[Any](weight)
             if loan is not None:
                 loan.end_with(response)
             if (step := current_step.get()) is not None:  # its id serves as its key
@@ -197,11 +219,19 @@ class ActorMethod(ObjectMethod):
             start = operation(is_committed=False)
             call = Call(self._actor, self._method, b"", response, operation=start)
             ActorCaller.of(client, self._object).add(call)
-            response.result()
+            await waiter.result(response, limit_s=None)
         return Run(client, self._object, decode_key(self._actor), id)
 
-    def _start_arguments(
-        self, args: tuple[Any, ...], kwargs: dict[str, Any]
+    @property
+    def _parent(self) -> Parent | None:
+        """The run whose method or step is using this method, if any."""
+        context = current_context.get()
+        if not isinstance(context, CallingContext):
+            return None
+        return context.parent_on(self._client.island)
+
+    async def _start_arguments(
+        self, waiter: Waiter, args: tuple[Any, ...], kwargs: dict[str, Any]
     ) -> tuple[bytes, bytes]:
         """The pickle of the arguments, and their digest if the run has a given id."""
         if self._key is not None or self._delay_ms:
@@ -211,16 +241,22 @@ class ActorMethod(ObjectMethod):
             )
         if not in_workflow():
             refuse_nested_call(self._client.island)
-            feature_level.require(self._client, Feature.WORKFLOWS, self.patience_s)
-        self._check_message(args, kwargs)
+            await waiter.require(Feature.WORKFLOWS, self.patience_s)
+        if isinstance(waiter, Blocking):
+            self._check_message(args, kwargs)
+        else:
+            await self._check_message_async(waiter, args, kwargs)
         if self.references.among(args, kwargs):
             try:
-                args, kwargs = self.references.resolved(args, kwargs, self.patience_s or None)
+                args, kwargs = await waiter.resolve((args, kwargs), self.patience_s or None)
             except ArgumentFailed as failed:
                 raise failed.error from None
         payload = pack_arguments(self._client, self._method, args, kwargs, may_be_large=True)
         if self._run_id is None:
             return payload, b""
+        if ActorCaller.of(self._client, self._object).about is None and not in_workflow():
+            read = await waiter.ask(self._object, "deployment", ABOUT)
+            _note_about(self._client, self._object, read)
         parameters = self._description_field("signatures").get(self._method, ([], {}))
         try:
             with AtHome(self._client):
@@ -340,9 +376,21 @@ class ActorMethod(ObjectMethod):
         return self._object
 
     def _read_recipient(self, limit_s: float) -> Recipient | None:
-        described = self._client.read((self._object, "actors.deployment", (ABOUT,)), limit_s)
-        summary = self._client.read((self._object, "actors.summary", ()), limit_s).result(limit_s)
-        read: About = described.result(limit_s)
+        return finish(self._ask_recipient(Blocking(self._client), limit_s))
+
+    async def _check_message_async(
+        self, waiter: Waiter, args: tuple[Any, ...], kwargs: dict[str, Any]
+    ) -> None:
+        read = partial(self._ask_recipient, waiter)
+        await check_message_async(
+            self._client, self._object, read, self._method, args, kwargs, self.patience_s
+        )
+
+    async def _ask_recipient(self, waiter: Waiter, limit_s: float) -> Recipient | None:
+        described = await waiter.read((self._object, "actors.deployment", (ABOUT,)), limit_s)
+        summarized = await waiter.read((self._object, "actors.summary", ()), limit_s)
+        summary = await waiter.result(summarized, limit_s)
+        read: About = await waiter.result(described, limit_s)
         if any(host.version != read["version"] for host in hosts_in(summary)):
             return None  # other code still runs, and stays if the new hosts cannot start
         return _recipient_of(read)
@@ -365,7 +413,12 @@ class ActorMethod(ObjectMethod):
             subject = f"the arguments of {self._method}"
             raise refusal(subject, payload, "Use start instead of send, in a program or a step")
         keyed = _key_of(operation)
-        stored = self._object, method, (self._actor, self._method, payload, self._delay_ms, size)
+        stored: Operation = (
+            self._object,
+            method,
+            (self._actor, self._method, payload, self._delay_ms, size),
+        )
+        stored = for_parent(self._parent, stored)
         if keyed is None:
             return stored
         # A message has no result for a call to return, so it must not count as the same call.

@@ -13,6 +13,7 @@ from collections.abc import Callable
 from dataclasses import dataclass
 from typing import Any, Final, NamedTuple, Protocol, Self
 
+from paxos_ray.machines.actors.family_rows import Parent
 from paxos_ray.machines.actors.rows import named, plain
 from paxos_ray.machines.errors import MachineError, OperationFailed, describe
 from paxos_ray.machines.operations import Operation
@@ -21,6 +22,8 @@ from paxos_ray.machines.values.paged_snapshot import Fields
 
 BATCH_BYTES: Final = 1 << 20
 """A commit takes no more turns when it has this size."""
+
+_CLEANUP_MARK: Final = "\0 cleanup"
 
 
 class Keyed(NamedTuple):
@@ -44,6 +47,20 @@ class Origin(NamedTuple):
     group: str
     key: str
     turn_id: str
+
+    def cleaning_up(self) -> Origin:
+        """The origin of a call whose `parent` is cleaning up. It is marked within the id, since
+        hosts of earlier releases accept no further field."""
+        return self._replace(turn_id=self.turn_id + _CLEANUP_MARK)
+
+    def unmarked(self) -> Origin:
+        """The inverse of `cleaning_up`."""
+        return self._replace(turn_id=self.turn_id.removesuffix(_CLEANUP_MARK))
+
+    @property
+    def parent(self) -> Parent:
+        """The parent of a run that the call starts. The store finds out whether it is a run."""
+        return Parent(*self.unmarked(), is_cleanup=self.turn_id.endswith(_CLEANUP_MARK))
 
 
 class WireCall(NamedTuple):

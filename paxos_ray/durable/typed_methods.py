@@ -45,6 +45,9 @@ class TypedMethod(Protocol[P, R]):
     def start(self, /, *args: P.args, **kwargs: P.kwargs) -> Run[R]:
         """Start a run of this workflow."""
 
+    async def start_async(self, /, *args: P.args, **kwargs: P.kwargs) -> Run[R]:
+        """Async version of `start`."""
+
     @property
     def send(self) -> TypedSend[P]:
         """Sends the call as a message."""

@@ -17,7 +17,12 @@ from paxos_ray.durable.status import ActorsStatus, status_of
 from paxos_ray.durable.status import methods_in as methods_in
 from paxos_ray.durable.status import turns_in as turns_in
 from paxos_ray.durable.stored_items import read_items
+from paxos_ray.durable.waiters import finish
 from paxos_ray.durable.workflows import reports
+from paxos_ray.durable.workflows.relatives import NO_FAMILY as NO_FAMILY
+from paxos_ray.durable.workflows.relatives import Family as Family
+from paxos_ray.durable.workflows.relatives import Relative as Relative
+from paxos_ray.durable.workflows.relatives import read_family
 from paxos_ray.handles.island_objects import IslandObjects
 from paxos_ray.machines.actors.answers import MailPage
 from paxos_ray.machines.actors.keys import (
@@ -29,6 +34,7 @@ from paxos_ray.machines.actors.keys import (
 )
 from paxos_ray.machines.actors.rows import DeadMail
 from paxos_ray.machines.actors.run_rows import FOR_RUNS, STATES
+from paxos_ray.machines.errors import UnknownMethod
 from paxos_ray.machines.operations import REGISTRY, Operation, runs_code, without_key
 from paxos_ray.machines.standard.backlog import ListedLetter
 from paxos_ray.retry import Deadline
@@ -120,7 +126,14 @@ class Viewer:
 
     def history(self, group: str, key: ActorKey, id: str) -> reports.RunHistory:
         """See `Run.history`."""
-        return reports.read_history(partial(self._ask, group), encode_key(key), id)
+        return finish(reports.read_history(self._asking(group), encode_key(key), id))
+
+    def family(self, group: str, key: ActorKey, id: str, most: int) -> Family:
+        """See `read_family`."""
+        try:
+            return finish(read_family(self._asking(group), encode_key(key), id, most))
+        except UnknownMethod:  # from a citizen of release 0.11 or earlier
+            return NO_FAMILY
 
     def waiting(self, group: str, most: int) -> list[StoredMessage]:
         """Up to `most` of the messages that wait for the group's methods, slot by slot."""
@@ -161,6 +174,12 @@ class Viewer:
 
     def _ask(self, group: str, method: str, *arguments: Any) -> Any:
         return self.read(group, f"actors.{method}", *arguments)
+
+    def _asking(self, group: str) -> reports.Ask:
+        async def ask(method: str, *arguments: Any) -> Any:
+            return self._ask(group, method, *arguments)
+
+        return ask
 
     def _deployment(self, group: str) -> Layouts:
         layouts: Layouts = self.read(group, "actors.deployment", ["class", "layouts"])

@@ -35,6 +35,7 @@ from paxos_ray.durable.workflows.step_identity import digest_of
 from paxos_ray.durable.workflows.steps import Attempt
 from paxos_ray.handles.idempotency import DEFAULT_TTL_MS, IdempotencyKey
 from paxos_ray.handles.sending import Call, Message
+from paxos_ray.machines.actors.family_rows import Parent, without_parent
 from paxos_ray.machines.actors.holders import holder_of_run, with_holder
 from paxos_ray.machines.actors.items import ITEM_BYTES
 from paxos_ray.machines.actors.step_rows import AttemptView
@@ -89,6 +90,17 @@ class _ContextOfRun(ActorContext):
             return ""
         return holder_of_run(self._group.id, self._invocation.actor_key, self.run_id)
 
+    def parent_on(self, island: str) -> Parent | None:
+        """See `CallingContext.parent_on`."""
+        if self._group.level() < Feature.FAMILIES or island != self._group.island.name:
+            return None
+        return Parent(self._group.name, self._invocation.actor_key, self.run_id, self._is_cleanup)
+
+    @property
+    def _is_cleanup(self) -> bool:
+        """See `Parent`."""
+        raise NotImplementedError
+
 
 class RunContext(_ContextOfRun):
     """The context of a workflow's method. All that it returns is the same in each replay.
@@ -128,6 +140,10 @@ class RunContext(_ContextOfRun):
         """Whether this line has run before, or the run is being dropped from memory. Use it only to
         leave out logging."""
         return self._execution.is_replaying
+
+    @property
+    def _is_cleanup(self) -> bool:
+        return self._execution.is_cancelled
 
     def uuid(self) -> UUID:
         """A new UUID."""
@@ -190,7 +206,7 @@ class RunContext(_ContextOfRun):
     def send(self, message: Message) -> None:
         """For handles. A full store does not refuse it, since a replay could not repeat that."""
         self._check_message(message)
-        target, method, arguments = without_key(message.operation)
+        target, method, arguments = without_parent(without_key(message.operation))
         if method == "actors.deliver":
             _, method, *_ = arguments
         elif method == "actors.start_child":  # journals and histories have one name for a start
@@ -356,6 +372,10 @@ class StepContext(_ContextOfRun):
         client = self._group.island._client  # noqa: SLF001 - of this package
         return client.read((self._group.name, f"actors.{method}", arguments)).result()
 
+    @property
+    def _is_cleanup(self) -> bool:
+        return self._attempt.step.is_cleanup
+
     def _check_wanted(self) -> None:
         if self.is_cancelled:
             raise TurnCancelled(f"the step {self._attempt.method} has ended or was cancelled")
@@ -420,7 +440,8 @@ class StepContext(_ContextOfRun):
         origin = super().note_call(island, target, response)
         if origin is None:
             return None
-        return origin._replace(turn_id=self.run_id)  # its actor's other calls wait for the run
+        origin = origin._replace(turn_id=self.run_id)  # its actor's other calls wait for the run
+        return origin.cleaning_up() if self._is_cleanup and self.parent_on(island) else origin
 
 
 keep_names(__name__)

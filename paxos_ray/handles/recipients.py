@@ -7,7 +7,7 @@ island cannot tell, the message is sent.
 
 from __future__ import annotations
 
-from collections.abc import Callable, Mapping
+from collections.abc import Awaitable, Callable, Mapping
 from typing import Any, Final, NamedTuple
 
 from paxos_ray.client.client import Client
@@ -27,6 +27,8 @@ UNCHECKED_S: Final = 10.0
 """If the island could not tell them, it is not asked again for this time."""
 
 GENERATOR_ADVICE: Final = "is a generator, so its body would never run: return a list instead"
+
+_Call = tuple[str, int, tuple[str, ...]]  # the arguments of `Recipient.refusal`
 
 
 class Recipient(NamedTuple):
@@ -60,19 +62,53 @@ def check_message(
 ) -> None:
     """Raises the `Recipient.refusal`, if there is one. The client remembers the recipient under
     `key`. `read` asks the island for it, within a number of seconds."""
-    known, call = client.recipients.get(key), (method, len(args), tuple(kwargs))
-    if isinstance(known, Recipient):
-        if known.refusal(*call) is None:
-            return
-    elif isinstance(known, Deadline) and not known.expired:
+    call = method, len(args), tuple(kwargs)
+    if _passes(client, key, call):
         return
     if in_event_loop() and current_context.get() is None:  # the loop of a turn serves nobody else
         patience_s = 0.0
-    limit_s = READ_TIMEOUT_S if patience_s is None else min(patience_s, READ_TIMEOUT_S)
     try:
-        recipient = read(max(limit_s, MAX_LOOP_BLOCK_S))
+        recipient = read(_limit_s(patience_s))
     except PaxosError:  # it is not deployed yet, or the island is away, or of an earlier release
         recipient = None
+    _check_with(client, key, recipient, call)
+
+
+async def check_message_async(
+    client: Client,
+    key: str,
+    read: Callable[[float], Awaitable[Recipient | None]],
+    method: str,
+    args: tuple[Any, ...],
+    kwargs: dict[str, Any],
+    patience_s: float | None,
+) -> None:
+    """Async version of `check_message`."""
+    call = method, len(args), tuple(kwargs)
+    if _passes(client, key, call):
+        return
+    try:
+        recipient = await read(_limit_s(patience_s))
+    except PaxosError:
+        recipient = None
+    _check_with(client, key, recipient, call)
+
+
+def _limit_s(patience_s: float | None) -> float:
+    limit_s = READ_TIMEOUT_S if patience_s is None else min(patience_s, READ_TIMEOUT_S)
+    return max(limit_s, MAX_LOOP_BLOCK_S)
+
+
+def _passes(client: Client, key: str, call: _Call) -> bool:
+    """Whether a message can be sent without asking the island."""
+    known = client.recipients.get(key)
+    if isinstance(known, Recipient):
+        return known.refusal(*call) is None
+    return isinstance(known, Deadline) and not known.expired
+
+
+def _check_with(client: Client, key: str, recipient: Recipient | None, call: _Call) -> None:
+    """Remember the island's answer, and raise its refusal."""
     client.recipients[key] = recipient or Deadline(UNCHECKED_S)
     if recipient and (error := recipient.refusal(*call)):
         raise error

@@ -8,7 +8,7 @@ import paxos_ray
 from paxos_ray.client import response
 from paxos_ray.client.leader_calls import LeaderCalls
 from paxos_ray.core.position import Position
-from paxos_ray.durable.workflows import run as run_module
+from paxos_ray.durable import waiters
 from paxos_ray.machines import EXPIRED, LEVEL, OK, Reply, encode_replies
 from paxos_ray.wire.messages import ClientAnswer
 from tests.durable import outside
@@ -100,7 +100,7 @@ def test_a_call_waits_for_a_majority(island, paying, interruptions, call):
 
 def test_a_default_time_limit_does_not_hold_in_a_step(island, paying, interruptions, monkeypatch):
     run = paying(CALLS["signal"])
-    monkeypatch.setattr(run_module, "TIMEOUT_S", type(run_module.TIMEOUT_S)(0))
+    monkeypatch.setattr(waiters, "TIMEOUT_S", type(waiters.TIMEOUT_S)(0))
     with island.without_quorum():
         outside.release("pay")
         until(lambda: interruptions)

@@ -183,8 +183,8 @@ def test_a_late_attempt_repeats_no_call_after_its_run_was_deleted(island, start,
 def test_a_retry_during_a_deletion_keeps_its_keys(island, start, monkeypatch, needed_level):
     monkeypatch.setattr(Feature, "CHECKED_DELETIONS", needed_level)
 
-    def read_and_retry(*arguments):
-        keys = reports.read_kept_keys(*arguments)
+    async def read_and_retry(*arguments):
+        keys = await reports.read_kept_keys(*arguments)
         run.retry()
         outside.wait("late")
         run.cancel()
@@ -201,7 +201,7 @@ def test_a_retry_during_a_deletion_keeps_its_keys(island, start, monkeypatch, ne
         await step(pay)
     """)
     reaches(run, "failed")
-    monkeypatch.setattr("paxos_ray.durable.workflows.run.read_kept_keys", read_and_retry)
+    monkeypatch.setattr("paxos_ray.durable.workflows.run_requests.read_kept_keys", read_and_retry)
     run.delete()
     outside.release("late")
     outside.wait("done")

@@ -44,6 +44,7 @@ async def runs(orders: Actors[Order]) -> None:
     run = assert_type(orders.run("ann", "first", Order.place), Run[int])
     assert_type(run.result(), int)
     assert_type(await run, int)
+    assert_type(await run.result_async(5), int)
     assert_type(await step(run.result), int)
 
 
@@ -53,6 +54,7 @@ async def typed_methods(orders: Actors[Order]) -> TypedMethod[..., Any]:
     assert_type(place.options(run_id="first").start(article="rope"), Run[int])
     assert_type(await place.submit("rope"), Response[int])
     assert_type(await step(place, "rope"), int)
+    assert_type(await place.start_async(article="rope"), Run[int])
     place.options(run_id="first").start(1)  # type: ignore[arg-type]
     place.options(id="first")  # type: ignore[call-arg]
     return orders["ann"].place  # the real method has all that the protocol promises

@@ -36,6 +36,7 @@ from paxos_ray.cli.commands.data import (
     value_json,
     value_text,
 )
+from paxos_ray.cli.commands.run_family import family_json, family_lines, family_of
 from paxos_ray.cli.commands.run_output import (
     history_json,
     history_lines,
@@ -172,11 +173,15 @@ def show(
         history = within(timeout, run.history)
         is_running = history.status.state == "running"
         host = within(timeout, partial(_host_of, name, run, timeout)) if is_running else None
+        family = within(timeout, partial(family_of, run, is_whole=as_json))
     if as_json:
         process = host and fields_json(host, "id", "node_id", "pid")
-        print_json({**_run_json(name, run), **history_json(history), "host": process})
+        fields = {**history_json(history), **family_json(family), "host": process}
+        print_json({**_run_json(name, run), **fields})
         return
     for line in history_lines(group, history):
+        print_row(line)
+    for line in family_lines(family):
         print_row(line)
     if host is not None:
         print_row(f"runs in host {host.id}: process {host.pid} on node {host.node_id}")
@@ -263,6 +268,9 @@ def cancel(
     force: Annotated[
         bool, typer.Option("--force", help="End it without its method, even if it is paused.")
     ] = False,
+    children: Annotated[
+        bool, typer.Option("--children", help="Also cancel its children, and theirs.")
+    ] = False,
     key_type: OfType = KeyType.TEXT,
     address: Address = None,
     timeout: Timeout = 30.0,
@@ -273,7 +281,7 @@ def cancel(
     Its method may still take steps to clean up. The command does not wait for that.
     """
     with _found(name, group, actor, id, key_type, address, timeout) as run:
-        cancelled = int(within(timeout, partial(run.cancel, force=force)))
+        cancelled = int(within(timeout, partial(run.cancel, force=force, children=children)))
     print_result(as_json, cancelled, **_run_json(name, run), cancelled=cancelled)
 
 

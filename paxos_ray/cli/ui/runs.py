@@ -11,6 +11,7 @@ from paxos_ray.cli.commands.run_output import duration, remark
 from paxos_ray.cli.ui import texts, timeline
 from paxos_ray.cli.ui.actor_links import ActorKey, actor_link, parse_key, run_link
 from paxos_ray.cli.ui.objects import Request
+from paxos_ray.cli.ui.run_family import family_tables
 from paxos_ray.cli.ui.sheets import PAGE_ROWS, Cell, Choice, Sheet, Table, code, error, first_rows
 
 if TYPE_CHECKING:
@@ -82,7 +83,9 @@ class RunSheets:
         }
         start = int(request.start or 0)
         page = timeline.page_of(journal.rows, request.choice, request.search, start, now)
-        return Sheet(texts.plain(id), "run", facts, journal.tables, page)
+        family = request.viewer.family(request.name, run.key, id, PAGE_ROWS)
+        tables = [*journal.tables, *family_tables(family, _TONES)]
+        return Sheet(texts.plain(id), "run", facts, tables, page)
 
     def _journal(self, request: Request, key: ActorKey, id: str) -> _Journal:
         viewer, group, last = request.viewer, request.name, self._last

@@ -13,6 +13,7 @@ from functools import partial
 from sys import maxsize
 from typing import Protocol
 
+from paxos_ray.durable.effects import Outgoing
 from paxos_ray.durable.host.cache import ActorCache
 from paxos_ray.durable.host.growing_runs import GrowingRuns
 from paxos_ray.durable.host.handover import Handover
@@ -30,7 +31,7 @@ from paxos_ray.durable.host.slots import (
 from paxos_ray.durable.host.step_queue import StepQueue
 from paxos_ray.durable.host.store_client import StoreClient
 from paxos_ray.durable.host.waits import Wait
-from paxos_ray.durable.protocol import BATCH_BYTES, NO_RESULT, encode_run_id
+from paxos_ray.durable.protocol import BATCH_BYTES, NO_RESULT, Origin, encode_run_id
 from paxos_ray.durable.workflows import journal
 from paxos_ray.durable.workflows.journal import Entry
 from paxos_ray.durable.workflows.steps import Attempt
@@ -174,6 +175,14 @@ class Runs:
             if actor.run is not None:
                 self.steps.stop_all(actor.run, continues=True)
                 self._turns.cache.set_instance(actor, None)
+
+    def with_parent(self, start: Turn, origin: Origin, outcome: Outcome) -> Outcome:
+        """The outcome of a call that has started a run, with the message that names its parent."""
+        if self.level < Feature.FAMILIES or start.is_retry:
+            return outcome
+        arguments = tuple(origin.parent), start.actor.key, start.run_id
+        adoption = Outgoing((self._store.name, "actors.adopt_run", arguments), 0, ITEM_BYTES)
+        return outcome._replace(messages=[*outcome.messages, adoption])
 
     def recorded(self, turn: Turn, update: RunUpdate) -> None:
         """The outcome of a turn that has started or activated a run is in its batch."""

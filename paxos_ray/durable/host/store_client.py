@@ -82,7 +82,7 @@ class StoreClient:
         on_error: Callable[[Exception], None],
         batch_bytes: int = BATCH_BYTES,
     ) -> None:
-        self._name = name
+        self.name = name
         self._host = host
         self.group_id, _, _ = host.rpartition("-")
         """The ids of the group's hosts and plain messages begin with this."""
@@ -199,7 +199,7 @@ class StoreClient:
             else:
                 then(None if rows is None else named(ClaimedSlot, rows))
 
-        self._island.write((self._name, f"actors.{method}", (self._host, slots)), 0, done)
+        self._island.write((self.name, f"actors.{method}", (self._host, slots)), 0, done)
 
     def flush(self, now: float, backlog_s: float, has_room: bool = True) -> None:
         """Send what can be sent. The next turn has been waiting to run for `backlog_s` seconds.
@@ -224,7 +224,7 @@ class StoreClient:
         loads = list(islice(self._loads.values(), MAX_REQUESTS - count)) if has_room else []
         self._reading = True
         self._read_asked_at = now
-        query = self._name, "actors.fetch", ([read.request for read in taken + loads],)
+        query = self.name, "actors.fetch", ([read.request for read in taken + loads],)
         self._island.read(query, partial(self._on_fetched, taken, loads))
 
     def _commit(self) -> None:
@@ -252,8 +252,8 @@ class StoreClient:
         runs = [row for _, batch in taken for row in batch.runs]
         if items or runs:
             plain_runs = [row.plain() for row in runs]
-            return self._name, "actors.commit_with_items", (commit, plain(items), plain_runs)
-        return self._name, "actors.commit", commit
+            return self.name, "actors.commit_with_items", (commit, plain(items), plain_runs)
+        return self.name, "actors.commit", commit
 
     def _commit_of(self, taken: list[tuple[Slot, Batch]]) -> Commit:
         commit = Commit(

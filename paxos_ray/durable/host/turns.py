@@ -547,6 +547,8 @@ class Turns:
         if outcome.state is not None:
             actor.version = outcome.version
             self.cache.set_state(actor, outcome.state)
+        if turn.origin is not None and outcome.run is not None:
+            outcome = self.runs.with_parent(turn, turn.origin, outcome)
         self._recorder.record(turn, outcome)
         if outcome.run is not None:
             self.runs.recorded(turn, outcome.run)

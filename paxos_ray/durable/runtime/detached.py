@@ -99,6 +99,8 @@ class DetachedSteps:
                 f"be pickled: {format_error(error)}. Create connections and locks in the function"
             ) from None
         fields = {name: getattr(step, name) for name in _STEP_FIELDS}
+        if step.is_cleanup:  # a process of an earlier release does not know this field
+            fields["is_cleanup"] = True
         run_call_id = step.variables[current_context].call_id
         name = name_of(attempt)
         return StepJob(

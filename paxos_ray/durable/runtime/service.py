@@ -309,7 +309,7 @@ class HostService:
 
     async def _break_circle(self, actor: Actor, running: Turn | ActiveRun) -> None:
         with self._lock:
-            waiting = [(turn, turn.origin) for turn in actor.queue if turn.origin is not None]
+            waiting = [(turn, turn.origin.unmarked()) for turn in actor.queue if turn.origin]
         origins = [origin for _, origin in waiting]
         name = ActorName(self._name, actor.key)
         circle = await find_circle(self._client, name, origins) if origins else None

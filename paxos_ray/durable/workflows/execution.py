@@ -258,6 +258,7 @@ class Execution:
         step = Step(key, call, target, options, copy_context(), future, is_new)
         step.seed = self.seed
         step.holds = self.version >= 2
+        step.is_cleanup = self.is_cancelled
         if self._attempts:
             step.begun = self._attempts.pop(key, 0)
             step.redone = self._redone[key]

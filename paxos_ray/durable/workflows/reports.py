@@ -3,7 +3,7 @@
 from __future__ import annotations
 
 import pickle
-from collections.abc import Callable, Iterable, Iterator
+from collections.abc import Awaitable, Callable, Iterable
 from contextlib import suppress
 from dataclasses import dataclass, field, replace
 from datetime import datetime
@@ -29,6 +29,9 @@ from paxos_ray.machines.actors.step_rows import AttemptName, AttemptRecord
 from paxos_ray.machines.values.paged_snapshot import Fields
 
 AttemptState = Literal["running", "completed", "failed", "cancelled", "abandoned", "lost"]
+
+Ask = Callable[..., Awaitable[Any]]
+"""Sends a query to a store, and returns its answer: see `Waiter.ask`."""
 
 _UNREAD: Final = "unread signal"
 _NO_EVENTS: Final = journal.BEGIN, journal.OUTPUT, journal.CHECKPOINT, journal.NEXT_ATTEMPT
@@ -183,22 +186,31 @@ def status_of(fields: Fields) -> RunStatus:
     )
 
 
-def read_history(ask: Callable[..., Any], key: str, id: str) -> RunHistory:
-    """The history of a run. `ask` sends a query to the store."""
-    fields = ask("run", key, id, True)
-    deployment = ask("deployment", ["class", "layouts"])
+async def read_status(ask: Ask, key: str, id: str) -> RunStatus:
+    """The status of a run."""
+    return status_of(await ask("run", key, id, False))
+
+
+async def read_statuses(ask: Ask, states: list[str], before: int, most: int) -> list[RunStatus]:
+    """See `Actors.runs`."""
+    return list(map(status_of, await ask("runs", states, before, most)))
+
+
+async def read_history(ask: Ask, key: str, id: str) -> RunHistory:
+    """The history of a run."""
+    fields = await ask("run", key, id, True)
+    deployment = await ask("deployment", ["class", "layouts"])
     status = status_of(fields)
     record = RunRecord._make(fields)
     reader = _Reader(deployment, status.created)
-    for entry in _entries(ask, record):
-        reader.add(entry)
+    await _read_entries(ask, record, reader.add)
     steps = list(reader.steps.values())
     if status.has_ended:
         _end(steps, status.changed, "cancelled")
     elif status.state == PAUSED:
         _end(reader.in_host(), status.changed, "lost")
     if reader.has_detached:
-        rows = ask("attempts", [key, id])
+        rows = await ask("attempts", [key, id])
         attempts = ((AttemptName._make(name), AttemptRecord._make(each)) for name, each in rows)
         for whereabouts in whereabouts_of(attempts):
             reader.add_whereabouts(whereabouts)
@@ -325,26 +337,30 @@ class _Reader:
         attempt.is_late = True
 
 
-def read_kept_keys(ask: Callable[..., Any], run: RunRecord) -> list[tuple[str, str]]:
+async def read_kept_keys(ask: Ask, run: RunRecord) -> list[tuple[str, str]]:
     """The `Entry.kept_keys` of a run's steps that have begun only once. A second attempt may
     outlive the run, and would repeat the calls of the first without their keys."""
     kept: dict[str, tuple[tuple[str, str], ...]] = {}
-    for entry in _entries(ask, run):
+
+    def add(entry: Entry) -> None:
         if entry.kept_keys:
             kept[entry.name] = entry.kept_keys
         for step in entry.began:
             kept.pop(step, None)
+
+    await _read_entries(ask, run, add)
     return [each for keys in kept.values() for each in keys]
 
 
-def _entries(ask: Callable[..., Any], run: RunRecord) -> Iterator[Entry]:
+async def _read_entries(ask: Ask, run: RunRecord, add: Callable[[Entry], None]) -> None:
     count = 0
     while count < run.entries:
-        rows = RunPage._make(ask("run_page", run.key, run.id, False, count)).rows
+        rows = RunPage._make(await ask("run_page", run.key, run.id, False, count)).rows
         if not rows:
             return
         # The journal may have grown since the record was read.
-        yield from map(Entry.unpack, rows[: run.entries - count])
+        for row in rows[: run.entries - count]:
+            add(Entry.unpack(row))
         count += len(rows)
 
 

@@ -4,79 +4,62 @@ from __future__ import annotations
 
 import asyncio
 import pickle
-import time
 from collections import deque
 from collections.abc import Coroutine, Generator, Iterator
 from concurrent.futures import Future, wait
 from contextlib import contextmanager, suppress
 from contextvars import ContextVar
+from sys import maxsize
 from typing import Any, Final, Generic, Self, TypeVar
 
-from paxos_ray.client import feature_level
 from paxos_ray.client.client import Client
 from paxos_ray.client.event_loop import shared_loop
-from paxos_ray.client.flow_control import CALL_BYTES
 from paxos_ray.client.home import AtHome
 from paxos_ray.client.live_iterator import ANSWER_S, limit_of
 from paxos_ray.client.program_end import result_of, result_of_async
 from paxos_ray.client.response import Response
-from paxos_ray.durable.caller import ActorCaller
 from paxos_ray.durable.context_base import CallingContext
-from paxos_ray.durable.large_values import RunName, content_of, expand, lend_arguments, placeholder
-from paxos_ray.durable.pending_calls import Call
-from paxos_ray.durable.protocol import RESTART_STEP, ActorName, decode_reply
+from paxos_ray.durable.large_values import RunName, content_of, expand
+from paxos_ray.durable.protocol import ActorName, decode_reply
 from paxos_ray.durable.run_waiting import read_until, reply_of
-from paxos_ray.durable.values import MESSAGE_BYTES, pack_arguments
+from paxos_ray.durable.waiters import Blocking, awaiting, finish
 from paxos_ray.durable.workflows.journal import OutputRow
+from paxos_ray.durable.workflows.relatives import Family, Relative
 from paxos_ray.durable.workflows.reports import (
     RunHistory,
     RunOutput,
     RunStatus,
     RunStep,
-    read_history,
-    read_kept_keys,
-    status_of,
 )
-from paxos_ray.handles.idempotency import IdempotencyKey, current_step
+from paxos_ray.durable.workflows.run_requests import RunRequests
+from paxos_ray.handles.idempotency import current_step
 from paxos_ray.handles.identified import Identified
 from paxos_ray.handles.messages import TIMEOUT_S
-from paxos_ray.handles.sending import Message, send_with_turn
 from paxos_ray.machines.actors.keys import ActorKey, encode_key
 from paxos_ray.machines.actors.run_rows import (
-    CANCEL_RUN,
-    END_RUN,
     ENDED,
-    RUNNING,
-    SIGNAL_RUN,
     RunPage,
-    RunRecord,
     topic,
 )
 from paxos_ray.machines.classes.results import value_of
 from paxos_ray.machines.classes.running_method import refuse_nested_call
 from paxos_ray.machines.context import current_context
-from paxos_ray.machines.level import Feature
-from paxos_ray.machines.operations import Operation
 from paxos_ray.machines.pickling.changed_classes import unpack_result
-from paxos_ray.machines.values.checks import Duration, flag, integer, text
-from paxos_ray.retry import Deadline
+from paxos_ray.machines.values.checks import Duration, integer, text
 from paxos_ray.wire.errors import InvalidArgument, TimedOut
-from paxos_ray.wire.large_values import Content
 
 R = TypeVar("R")
 T = TypeVar("T")
 
 MAX_ID_LENGTH: Final = 256
 
-_KEYS_PER_WRITE: Final = 1_000
-_RESTART_DELAY_S: Final = 0.1
-
 _pickled_ids: ContextVar[set[str] | None] = ContextVar("paxos_ray pickled runs", default=None)
 
 
 class Run(Identified, Generic[R]):
     """The run `id` of the actor `key` in the group called `group`, whose result has the type `R`.
-    `method.start(…)` and `Actors.run` return one. `await run` is the async form of `result()`.
+    `method.start(…)` and `Actors.run` return one. Each method that waits has an async version,
+    such as `status_async`, and `await run` is short for `result_async()`.
 
     It can be passed to any process, and be kept in a state. Its methods raise `UnknownRun` if there
     is no such run. In a method of a durable actor, `signal` and `cancel` are messages: they leave
@@ -113,34 +96,87 @@ class Run(Identified, Generic[R]):
         limit_s = limit_of(timeout_s)
         is_needed = False
         if current_step.get() is not None:
-            answer_s = TIMEOUT_S if limit_s is None else max(limit_s, ANSWER_S)
-            is_needed = not self.status(timeout_s=answer_s).has_ended
+            is_needed = not self.status(timeout_s=_status_s(limit_s)).has_ended
         reply = self._reply(is_needed)
         try:
             waited = wait([reply], limit_s)
             if not waited.done:
-                self._check_ended(limit_s)
-            return self._value(
-                result_of(reply), None if limit_s is None else max(limit_s, ANSWER_S)
-            )
+                finish(self._check_ended(self._blocking, limit_s))
+            return self._value(result_of(reply), _answer_s(limit_s))
         finally:
             reply.cancel()
 
+    async def result_async(self, timeout_s: Duration | None = None) -> R:
+        """Async version of `result`. Cancelling it does not cancel the run."""
+        limit_s = limit_of(timeout_s)
+        is_needed = False
+        if current_step.get() is not None:
+            status = await self.status_async(timeout_s=_status_s(limit_s))
+            is_needed = not status.has_ended
+        reply = self._reply(is_needed)
+        try:
+            if limit_s is not None and not await _is_done_within(reply, limit_s):
+                await self._check_ended(self._awaiting, limit_s)
+            packed = await result_of_async(reply)
+        finally:
+            reply.cancel()
+        if content_of(packed) is None:
+            return self._value(packed)
+        return await asyncio.to_thread(self._value, packed, _answer_s(limit_s))
+
     def __await__(self) -> Generator[Any, None, R]:
-        return self._result_async().__await__()
+        return self.result_async().__await__()
 
     def status(self, *, timeout_s: Duration = TIMEOUT_S) -> RunStatus:
         """Its state, and what it waits for or why it has failed."""
-        return status_of(self._read("run", self._actor, self.id, False, timeout_s=timeout_s))
+        return finish(self._blocking.status(timeout_s))
+
+    async def status_async(self, *, timeout_s: Duration = TIMEOUT_S) -> RunStatus:
+        """Async version of `status`."""
+        return await self._awaiting.status(timeout_s)
 
     def steps(self) -> list[RunStep]:
         """Its steps, in the order in which they began, each with its attempts and its result."""
         return self.history().steps
 
+    async def steps_async(self) -> list[RunStep]:
+        """Async version of `steps`."""
+        return (await self.history_async()).steps
+
     def history(self) -> RunHistory:
         """Its status and steps, and also its timers, signals and replays. It needs neither your
         classes nor a host."""
-        return read_history(self._read, self._actor, self.id)
+        return finish(self._blocking.history())
+
+    async def history_async(self) -> RunHistory:
+        """Async version of `history`."""
+        return await self._awaiting.history()
+
+    def parent(self) -> Run[Any] | None:
+        """The run that has started this one. None if no run has, or if that one was deleted or has
+        expired. Raises `UpgradeNeeded`."""
+        parent = self._family(most=1).parent
+        return None if parent is None else self._handle_of(parent)
+
+    async def parent_async(self) -> Run[Any] | None:
+        """Async version of `parent`."""
+        parent = (await self._awaiting.family(most=1)).parent
+        return None if parent is None else self._handle_of(parent)
+
+    def children(self) -> list[Run[Any]]:
+        """The runs that this one has started on its island, and that still exist: by the names of
+        their groups, and then in the order in which they arrived. Raises `UpgradeNeeded`.
+
+        A child is a run that a `start`, a call or a message of the method or of its steps has
+        created. That excludes a run whose id existed already, and whatever a timer, a Ray task, a
+        plain method of another actor, or a thread without the step's context starts. A call or a
+        message creates its run only when the actor is free."""
+        return list(map(self._handle_of, self._family().children))
+
+    async def children_async(self) -> list[Run[Any]]:
+        """Async version of `children`."""
+        family = await self._awaiting.family()
+        return list(map(self._handle_of, family.children))
 
     def follow(self, after: int = 0, *, timeout_s: Duration | None = None) -> RunFollower:
         """Iterate over its output with `for` or `async for`, until the run has ended. It begins
@@ -151,31 +187,34 @@ class Run(Identified, Generic[R]):
         """Give the method a value, which it gets from `context().receive(name)`. Returns when that
         is in the log. Of several signals with one `idempotency_key`, only the first is sent. Raises
         `WrongRunState` if the run has ended; `TooLarge`, `TooManyMessages`, `IslandFull`."""
-        name = text("a signal's name", name)
-        key = IdempotencyKey.checked(idempotency_key, None)
-        packed_value = pack_arguments(self._client, "signal", (value,), {}, may_be_large=True)
-        step = current_step.get()
-        if key is None and step is not None:  # the step may run again
-            key = step.key_for((self, (name, value), {}))
-        if key is not None:  # a key counts only for this run
-            key = key.within(topic(self._actor, f"{len(self.id)}:{self.id}"))
-        if len(packed_value) <= MESSAGE_BYTES:
-            self._notify(SIGNAL_RUN, pickle.dumps((name, packed_value), 5), key, name, value)
-            return
-        loan = lend_arguments(self._client, "signal", packed_value)
-        try:
-            payload = pickle.dumps((name, placeholder(loan.content, is_call=True)), 5)
-            self._notify(SIGNAL_RUN, payload, key, name, value, content=loan.content)
-        finally:
-            loan.end()
+        finish(self._blocking.signal(name, value, idempotency_key))
 
-    def cancel(self, *, force: bool = False) -> bool:
+    async def signal_async(
+        self, name: str, value: Any = None, *, idempotency_key: str | None = None
+    ) -> None:
+        """Async version of `signal`."""
+        await self._awaiting.signal(name, value, idempotency_key)
+
+    def cancel(self, *, force: bool = False, children: bool = False) -> bool:
         """Raise `asyncio.CancelledError` in the method, once, and cancel the steps that it waits
         for. It may then take further steps, which begin when those have ended. With `force`, the
         run ends without its method, which is the only way for a paused one. Returns False if it has
-        ended already, and does not wait for its end. Raises `WrongRunState`."""
-        order = END_RUN if flag("force", force) else CANCEL_RUN
-        return self._notify(order, payload=b"", key=None)
+        ended already, and does not wait for its end. Raises `WrongRunState`, `UpgradeNeeded`.
+
+        With `children`, the island then cancels its children in the same way, and theirs, also
+        below runs that have ended. A child whose start is still on its way is cancelled when it
+        arrives, and may have begun its first steps by then. Without `force`, it spares the children
+        that a method has started after its own cancellation, and a paused child gets its
+        cancellation when it continues.
+
+        A deleted or expired run, or a retired group, does not lead to its children any more, nor
+        to those that arrive late. A run that is retried, or that catches its cancellation and
+        continues as new, can start children again."""
+        return finish(self._blocking.cancel(force, children))
+
+    async def cancel_async(self, *, force: bool = False, children: bool = False) -> bool:
+        """Async version of `cancel`."""
+        return await self._awaiting.cancel(force, children)
 
     def retry(self, *, from_step: str | None = None) -> None:
         """Let a failed or paused run go on, with the present code. Steps whose errors were the last
@@ -190,19 +229,11 @@ class Run(Identified, Generic[R]):
         get new `call_id`s, and messages are sent again. The method gets its signals again, and the
         runs that it has started stay as they are. Raises `InvalidArgument` unless exactly one step
         fits; `UpgradeNeeded`."""
-        if from_step is None:
-            self._write((self.group, "actors.retry_run", (self._actor, self.id)))
-            return
-        name = text("from_step", from_step)
-        feature_level.require(self._client, Feature.JOURNALS_2)
-        ids = [step.id for step in self.steps() if name in (step.name, step.id)]
-        if len(ids) != 1:
-            raise InvalidArgument(
-                f"{self!r} has {len(ids):,} steps named {name!r}, so it was not retried. Pass the "
-                "id of one, from run.steps() or `paxos-ray runs show --json`"
-            )
-        options = pickle.dumps(((), {"from_step": ids[0]}), 5)
-        self._write((self.group, "actors.retry_run_with", (self._actor, self.id, options)))
+        finish(self._blocking.retry(from_step))
+
+    async def retry_async(self, *, from_step: str | None = None) -> None:
+        """Async version of `retry`."""
+        await self._awaiting.retry(from_step)
 
     def restart_step(self, name: str, *, timeout_s: Duration = TIMEOUT_S) -> bool:
         """Cancel the running attempt at the step with this `name` or `id`, and begin a new one at
@@ -216,66 +247,38 @@ class Run(Identified, Generic[R]):
 
         It first reads the run's status. Like any read, that waits while this process has too many
         unanswered calls; then use another process, or `paxos-ray runs restart-step`."""
-        name = text("a step's name", name)
-        limit_s = limit_of(timeout_s)
-        feature_level.require(self._client, Feature.RESTARTED_STEPS, limit_s)
-        if self.status(timeout_s=timeout_s).state != RUNNING:
-            return False
-        deadline = Deadline(limit_s)
-        count = self._restart(name, limit_s)
-        while not count and self._runs_detached(name):  # a new host has yet to replay the run
-            if deadline.expired:
-                raise TimedOut(f"the step {name!r} was not restarted: no host has taken up its run")
-            time.sleep(_RESTART_DELAY_S)
-            count = self._restart(name, limit_s)
-        if count > 1:
-            raise InvalidArgument(
-                f"{count:,} steps named {name!r} are running, so none was restarted. Pass the id "
-                "of one, from run.steps() or `paxos-ray runs show`"
-            )
-        return count == 1
+        return finish(self._blocking.restart_step(name, timeout_s))
+
+    async def restart_step_async(self, name: str, *, timeout_s: Duration = TIMEOUT_S) -> bool:
+        """Async version of `restart_step`."""
+        return await self._awaiting.restart_step(name, timeout_s)
 
     def delete(self) -> None:
         """Delete a run that has ended, so that its id is free. It also frees the idempotency keys
         of each failed step that had only one attempt. Raises `WrongRunState`."""
-        feature_level.require(self._client, Feature.WORKFLOWS)
-        record = RunRecord._make(self._read("run", self._actor, self.id, False))
-        keys = read_kept_keys(self._read, record)
-        deleted = self._write((self.group, "actors.delete_run", (self._actor, self.id)))
-        if deleted != (record.number, record.entries):
-            return  # it may have been retried meanwhile, and that attempt may still need the keys
-        for start in range(0, len(keys), _KEYS_PER_WRITE):  # only now, when there can be no retry
-            self._write((self.group, "actors.free_keys", (keys[start : start + _KEYS_PER_WRITE],)))
+        finish(self._blocking.delete())
+
+    async def delete_async(self) -> None:
+        """Async version of `delete`."""
+        await self._awaiting.delete()
 
     @property
     def _identity(self) -> tuple[str, ...]:
         return self._client.island, self.group, self._actor, self.id
 
-    def _restart(self, name: str, limit_s: float | None) -> int:
-        """See `StepQueue.restart`."""
-        payload = pickle.dumps((self.id, name), 5)
-        response = Response[int](CALL_BYTES)
-        self._client.flow_control.force(CALL_BYTES)  # calls behind the run may take all capacity
-        call = Call(self._actor, RESTART_STEP, payload, response)
-        ActorCaller.of(self._client, self.group).add(call)
-        return response.result(limit_s)
+    @property
+    def _blocking(self) -> RunRequests:
+        return RunRequests(Blocking(self._client), RunName(self.group, self._actor, self.id), self)
 
-    def _runs_detached(self, name: str) -> bool:
-        history = self.history()
-        named = (step for step in history.steps if name in (step.name, step.id))
-        has_process = any(step.attempts[-1].phase == "running" for step in named)
-        return has_process and history.status.state == RUNNING
+    @property
+    def _awaiting(self) -> RunRequests:
+        return RunRequests(awaiting(self._client), RunName(self.group, self._actor, self.id), self)
 
-    async def _result_async(self) -> R:
-        is_needed = False
-        if current_step.get() is not None:  # all steps of its host share this loop
-            query = self.group, "actors.run", (self._actor, self.id, False)
-            response = await self._client.read_async(query)
-            is_needed = not status_of(await response).has_ended
-        reply = await result_of_async(self._reply(is_needed))
-        if content_of(reply) is None:
-            return self._value(reply)
-        return await asyncio.to_thread(self._value, reply)
+    def _family(self, most: int = maxsize) -> Family:
+        return finish(self._blocking.family(most))
+
+    def _handle_of(self, relative: Relative) -> Run[Any]:
+        return Run(self._client, relative.group, relative.status.key, relative.status.id)
 
     def _reply(self, is_needed: bool) -> Future[bytes]:
         """Its actor `is_needed` if a step waits for this run, and that has not ended."""
@@ -295,11 +298,11 @@ class Run(Identified, Generic[R]):
             value: R = value_of(decode_reply(reply))
         return value
 
-    def _check_ended(self, limit_s: float | None) -> None:
+    async def _check_ended(self, requests: RunRequests, limit_s: float | None) -> None:
         """Raises `TimedOut`, unless the run has ended and only its reply is still on the way."""
         detail = ""
         with suppress(TimedOut):
-            status = self.status(timeout_s=ANSWER_S)
+            status = await requests.status(ANSWER_S)
             if status.has_ended:
                 return
             detail = f". It is {status.state}"
@@ -308,43 +311,6 @@ class Run(Identified, Generic[R]):
             elif status.waits_for:
                 detail += f": it waits for {status.waits_for}"
         raise TimedOut(f"{self!r} has not ended within {limit_s:g} s{detail}")
-
-    def _notify(
-        self,
-        order: str,
-        payload: bytes,
-        key: IdempotencyKey | None,
-        *args: Any,
-        content: Content | None = None,
-    ) -> bool:
-        def operation(is_committed: bool) -> Operation:
-            arguments = self._actor, self.id, order, payload, is_committed
-            plain: Operation = self.group, "actors.notify_run", arguments
-            if content is not None:
-                plain = RunName(self.group, self._actor, self.id).keeping(content, plain)
-            return plain if key is None else key.attach(plain, ([], {}), args, {})
-
-        message = Message(
-            island=self._client.island,
-            store=self.group,
-            operation=operation(is_committed=True),
-            delay_ms=0,
-            size=len(payload),
-            call=(self, (order, *args), {}),
-        )
-        is_sent = send_with_turn(self._client, message)
-        if is_sent:
-            return True
-        return bool(self._write(operation(is_committed=False)))
-
-    def _read(self, method: str, *arguments: Any, timeout_s: Duration = TIMEOUT_S) -> Any:
-        limit_s = limit_of(timeout_s)
-        query = self.group, f"actors.{method}", arguments
-        return self._client.read(query, limit_s).result(limit_s)
-
-    def _write(self, operation: Operation) -> Any:
-        feature_level.require(self._client, Feature.WORKFLOWS)
-        return self._client.write(operation).result(TIMEOUT_S)
 
 
 class RunFollower:
@@ -396,7 +362,7 @@ class RunFollower:
 
         query = (self._run.group, "actors.run_page", (key, id, True, self.offset))
         name = topic(key, id)
-        first_limit_s = None if limit_s is None else max(limit_s, ANSWER_S)
+        first_limit_s = _answer_s(limit_s)
         with suppress(TimeoutError):
             async with asyncio.timeout(first_limit_s) as limit:
                 answer = await read_until(
@@ -440,6 +406,25 @@ def checked_id(id: object) -> str:
             f"a run's id has {len(checked):,} characters, and may have {MAX_ID_LENGTH}"
         )
     return checked
+
+
+def _answer_s(limit_s: float | None) -> float | None:
+    """Even within a short time limit, the island may take this long for one answer."""
+    return None if limit_s is None else max(limit_s, ANSWER_S)
+
+
+def _status_s(limit_s: float | None) -> float:
+    return TIMEOUT_S if limit_s is None else max(limit_s, ANSWER_S)
+
+
+async def _is_done_within(future: Future[Any], limit_s: float) -> bool:
+    """Unlike `asyncio.wait_for`, it does not cancel the future."""
+    is_done = Response[None]()
+    future.add_done_callback(lambda _: is_done.set_result(None))
+    with suppress(TimeoutError):
+        async with asyncio.timeout(limit_s):
+            await is_done
+    return future.done()
 
 
 def _submit(run: Run[Any], work: Coroutine[Any, Any, T]) -> Future[T]:

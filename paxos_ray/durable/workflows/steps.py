@@ -92,6 +92,7 @@ class Step:
     notes_start: bool = False  # its next attempt waits for a note that it starts
     seed: str = ""  # of its run
     holds: bool = False  # whether its run holds keys and children
+    is_cleanup: bool = False  # the method asked for it after it had got a cancellation
 
     @property
     def tag(self) -> str:

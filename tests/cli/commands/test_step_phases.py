@@ -16,6 +16,7 @@ from paxos_ray.cli.ui import timeline
 from paxos_ray.coordinator.maintenance import metrics
 from paxos_ray.durable.status import alarms_of
 from paxos_ray.durable.viewer import Viewer
+from paxos_ray.durable.waiters import Blocking, finish
 from paxos_ray.durable.workflows.reports import read_history
 from paxos_ray.machines.actors.keys import encode_key
 from paxos_ray.machines.actors.step_rows import IN_USE, MISSING
@@ -83,7 +84,7 @@ def reaches(run, *wanted):
 
 def note_shortage(shop, run, shortage):
     for name, _ in Viewer(shop).read("jobs", "actors.attempts", []):
-        run._write(("jobs", "actors.note_shortage", (name, shortage, "1 GPU")))
+        run._client.write(("jobs", "actors.note_shortage", (name, shortage, "1 GPU"))).result()
 
 
 def alarms(shop):
@@ -176,9 +177,10 @@ def test_a_run_without_detached_steps_is_read_as_before(shop, jobs):
 
     def ask(method, *arguments):
         methods.add(method)
-        return run._read(method, *arguments)
+        return Blocking(run._client).ask("jobs", method, *arguments)
 
-    assert read_history(ask, encode_key("a"), run.id).status.waits_for == "the step train"
+    history = finish(read_history(ask, encode_key("a"), run.id))
+    assert history.status.waits_for == "the step train"
     assert methods == {"run", "deployment", "run_page"}
     shop.map("gates").put("1", True)
 

@@ -1,0 +1,161 @@
+"""Lets one coroutine serve both a method that blocks, and its async version.
+
+The coroutine leaves all its waits to a `Waiter`. Those of a `Blocking` one never suspend it, so
+`finish` can run it in the calling thread, without an event loop.
+"""
+
+from __future__ import annotations
+
+import asyncio
+import time
+from collections.abc import Awaitable, Coroutine
+from typing import Any, TypeVar
+
+from paxos_ray.client import feature_level
+from paxos_ray.client.client import Client
+from paxos_ray.client.interfaces import References
+from paxos_ray.client.live_iterator import limit_of
+from paxos_ray.client.response import Response
+from paxos_ray.durable.large_values import Loan, lend_arguments
+from paxos_ray.handles.messages import TIMEOUT_S
+from paxos_ray.machines.classes.running_method import in_workflow
+from paxos_ray.machines.operations import Operation
+from paxos_ray.machines.values.checks import Duration
+from paxos_ray.wire.errors import TimedOut
+
+T = TypeVar("T")
+
+Arguments = tuple[tuple[Any, ...], dict[str, Any]]
+
+
+class Waiter:
+    """Waits for the island of a `client`, in the caller's event loop."""
+
+    __slots__ = ("client",)
+
+    def __init__(self, client: Client) -> None:
+        self.client = client
+
+    async def ask(
+        self, group: str, method: str, *arguments: Any, timeout_s: Duration = TIMEOUT_S
+    ) -> Any:
+        """The answer to a query of the store of a group."""
+        limit_s = limit_of(timeout_s)
+        response = await self.read((group, f"actors.{method}", arguments), limit_s)
+        return await self.result(response, limit_s)
+
+    async def read(self, query: Operation, limit_s: float | None) -> Response[Any]:
+        """See `Client.read`."""
+        return await self.client.read_async(query, limit_s)
+
+    async def write(self, operation: Operation) -> Any:
+        """The result of an operation."""
+        return await self.result(await self._write(operation), limit_of(TIMEOUT_S))
+
+    async def result(self, response: Response[T], limit_s: float | None) -> T:
+        """See `Response.result`."""
+        return await _within(response, limit_s, "the call goes on")
+
+    async def require(self, level: int, limit_s: float | None = None) -> None:
+        """See `feature_level.require`."""
+        if self.client.level < level:
+            limit_s = None if limit_s is None else max(limit_s, feature_level.MAX_LOOP_BLOCK_S)
+            check = feature_level.require_async(self.client, level)
+            await _within(check, limit_s, "the call was not made")
+
+    async def wait_for_capacity(self, weight: int, limit_s: float | None) -> None:
+        """See `FlowControl.wait`."""
+        await self.client.flow_control.wait_async(weight, limit_s)
+
+    async def resolve(self, arguments: Arguments, limit_s: float | None) -> Arguments:
+        """See `References.resolved`."""
+        return await self._references.resolved_async(*arguments, limit_s)
+
+    async def sleep(self, seconds: float) -> None:
+        """Let time pass."""
+        await asyncio.sleep(seconds)
+
+    async def lend(self, method: str, pickled: bytes) -> Loan:
+        """See `lend_arguments`. Only this needs a thread."""
+        work = asyncio.to_thread(lend_arguments, self.client, method, pickled)
+        lending = asyncio.ensure_future(work)
+        try:
+            return await asyncio.shield(lending)
+        except asyncio.CancelledError:  # the thread goes on, and its value must not stay
+            lending.add_done_callback(_end_loan)
+            raise
+
+    @property
+    def _references(self) -> References:
+        return self.client.link.references
+
+    async def _write(self, operation: Operation) -> Response[Any]:
+        return await self.client.write_async(operation)
+
+
+class Blocking(Waiter):
+    """Waits in the calling thread."""
+
+    __slots__ = ()
+
+    async def read(self, query: Operation, limit_s: float | None) -> Response[Any]:
+        """See `Waiter`."""
+        return self.client.read(query, limit_s)
+
+    async def result(self, response: Response[T], limit_s: float | None) -> T:
+        """See `Waiter`."""
+        return response.result(limit_s)
+
+    async def require(self, level: int, limit_s: float | None = None) -> None:
+        """See `Waiter`."""
+        feature_level.require(self.client, level, limit_s)
+
+    async def wait_for_capacity(self, weight: int, limit_s: float | None) -> None:
+        """See `Waiter`."""
+        self.client.flow_control.wait(weight, limit_s)
+
+    async def resolve(self, arguments: Arguments, limit_s: float | None) -> Arguments:
+        """See `Waiter`."""
+        return self._references.resolved(*arguments, limit_s)
+
+    async def sleep(self, seconds: float) -> None:
+        """See `Waiter`."""
+        time.sleep(seconds)  # noqa: ASYNC251 - there is no event loop
+
+    async def lend(self, method: str, pickled: bytes) -> Loan:
+        """See `Waiter`."""
+        return lend_arguments(self.client, method, pickled)
+
+    async def _write(self, operation: Operation) -> Response[Any]:
+        return self.client.write(operation)
+
+
+def awaiting(client: Client) -> Waiter:
+    """The waiter of an async method. The loop of a workflow's method cannot wait for the island:
+    there the method sends a message or raises, as the one that blocks does."""
+    return Blocking(client) if in_workflow() else Waiter(client)
+
+
+def finish(work: Coroutine[Any, Any, T]) -> T:
+    """The result of a coroutine that never suspends."""
+    try:
+        work.send(None)
+    except StopIteration as end:
+        result: T = end.value
+        return result
+    raise AssertionError("a coroutine has waited for an event loop")
+
+
+def _end_loan(lending: asyncio.Future[Loan]) -> None:
+    if not lending.cancelled() and lending.exception() is None:
+        lending.result().end()
+
+
+async def _within(work: Awaitable[T], limit_s: float | None, consequence: str) -> T:
+    try:
+        async with asyncio.timeout(limit_s) as limit:
+            return await work
+    except TimeoutError:
+        if not limit.expired():
+            raise
+    raise TimedOut(f"no result within {limit_s:g} s; {consequence}")

@@ -1,0 +1,48 @@
+"""Reads the parent and the children of a run."""
+
+from __future__ import annotations
+
+from itertools import starmap
+from sys import maxsize
+from typing import Final, NamedTuple
+
+from paxos_ray.durable.workflows.reports import Ask, RunStatus, status_of
+from paxos_ray.machines.actors.family_rows import FamilyPage
+from paxos_ray.machines.standard.page_limit import PAGE_ENTRIES
+from paxos_ray.machines.values.paged_snapshot import Fields
+
+
+class Relative(NamedTuple):
+    """A run of this `group`. Its status has no latest output."""
+
+    group: str
+    status: RunStatus
+
+
+class Family(NamedTuple):
+    """See `FamilyPage`. It has a `cursor` if further children were left out."""
+
+    parent: Relative | None
+    children: list[Relative]
+    total: int
+    cursor: tuple[str, int] | None
+
+
+NO_FAMILY: Final = Family(parent=None, children=[], total=0, cursor=None)
+
+
+async def read_family(ask: Ask, key: str, id: str, most: int = maxsize) -> Family:
+    """The parent of a run, and those among its first `most` children that have a run."""
+    children: list[Relative] = []
+    cursor: Fields | None = ()
+    while cursor is not None and most > 0:
+        page = FamilyPage._make(await ask("family", key, id, min(most, PAGE_ENTRIES), *cursor))
+        children += starmap(_relative, page.children)
+        cursor = page.cursor
+        most -= PAGE_ENTRIES
+    parent = None if page.parent is None else _relative(*page.parent)
+    return Family(parent, children, page.total, page.cursor)
+
+
+def _relative(group: str, record: Fields) -> Relative:
+    return Relative(group, status_of(record))

@@ -1,0 +1,213 @@
+"""What the methods of `Run` ask of the island, whether they block or are awaited."""
+
+from __future__ import annotations
+
+import pickle
+from functools import partial
+from sys import maxsize
+from typing import Any, Final
+
+from paxos_ray.client.flow_control import CALL_BYTES
+from paxos_ray.client.live_iterator import limit_of
+from paxos_ray.client.response import Response
+from paxos_ray.durable.caller import ActorCaller
+from paxos_ray.durable.large_values import RunName, placeholder
+from paxos_ray.durable.pending_calls import Call
+from paxos_ray.durable.protocol import RESTART_STEP
+from paxos_ray.durable.values import MESSAGE_BYTES, pack_arguments
+from paxos_ray.durable.waiters import Waiter
+from paxos_ray.durable.workflows.relatives import Family, read_family
+from paxos_ray.durable.workflows.reports import (
+    RunHistory,
+    RunStatus,
+    read_history,
+    read_kept_keys,
+    read_status,
+)
+from paxos_ray.handles.idempotency import IdempotencyKey, current_step
+from paxos_ray.handles.sending import Message, send_with_turn, sending_context
+from paxos_ray.machines.actors.run_rows import (
+    CANCEL_RUN,
+    END_RUN,
+    RUNNING,
+    SIGNAL_RUN,
+    RunRecord,
+    topic,
+)
+from paxos_ray.machines.level import Feature
+from paxos_ray.machines.operations import Operation
+from paxos_ray.machines.values.checks import Duration, flag, text
+from paxos_ray.retry import Deadline
+from paxos_ray.wire.errors import InvalidArgument, TimedOut, UpgradeNeeded
+from paxos_ray.wire.large_values import Content
+
+_KEYS_PER_WRITE: Final = 1_000
+_RESTART_DELAY_S: Final = 0.1
+
+
+class RunRequests:
+    """For the run with this `name`. Its `handle` stands for it in errors, and in the digests of
+    messages. The methods are described in `Run`."""
+
+    __slots__ = ("_ask", "_client", "_handle", "_name", "_waiter")
+
+    def __init__(self, waiter: Waiter, name: RunName, handle: object) -> None:
+        self._waiter = waiter
+        self._client = waiter.client
+        self._name = name
+        self._handle = handle
+        self._ask = partial(waiter.ask, name.group)
+
+    async def status(self, timeout_s: Duration) -> RunStatus:
+        """See `Run.status`."""
+        ask = partial(self._ask, timeout_s=timeout_s)
+        return await read_status(ask, self._name.key, self._name.id)
+
+    async def history(self) -> RunHistory:
+        """See `Run.history`."""
+        return await read_history(self._ask, self._name.key, self._name.id)
+
+    async def family(self, most: int = maxsize) -> Family:
+        """See `read_family`."""
+        await self._waiter.require(Feature.FAMILIES)
+        return await read_family(self._ask, self._name.key, self._name.id, most)
+
+    async def signal(self, name: str, value: Any, idempotency_key: str | None) -> None:
+        """See `Run.signal`."""
+        name = text("a signal's name", name)
+        key = IdempotencyKey.checked(idempotency_key, None)
+        packed_value = pack_arguments(self._client, "signal", (value,), {}, may_be_large=True)
+        step = current_step.get()
+        if key is None and step is not None:  # the step may run again
+            key = step.key_for((self._handle, (name, value), {}))
+        if key is not None:  # a key counts only for this run
+            _, actor, id = self._name
+            key = key.within(topic(actor, f"{len(id)}:{id}"))
+        if len(packed_value) <= MESSAGE_BYTES:
+            await self._notify(SIGNAL_RUN, pickle.dumps((name, packed_value), 5), key, name, value)
+            return
+        loan = await self._waiter.lend("signal", packed_value)
+        try:
+            payload = pickle.dumps((name, placeholder(loan.content, is_call=True)), 5)
+            await self._notify(SIGNAL_RUN, payload, key, name, value, content=loan.content)
+        finally:
+            loan.end()
+
+    async def cancel(self, force: bool, children: bool) -> bool:
+        """See `Run.cancel`."""
+        force = flag("force", force)
+        order = END_RUN if force else CANCEL_RUN
+        if not flag("children", children):
+            return await self._notify(order, payload=b"", key=None)
+        if sending_context(self._client) is None:
+            await self._waiter.require(Feature.FAMILIES)
+        elif self._client.level < Feature.FAMILIES:  # a method cannot wait for the island's answer
+            raise UpgradeNeeded("cancelling children needs a newer paxos_ray: renew the island")
+        message = self._operation("cancel_tree", force, True)
+        if self._send_with_turn(message, size=0, call=(order,)):
+            return True
+        return bool(await self._write(self._operation("cancel_tree", force, False)))
+
+    async def retry(self, from_step: str | None) -> None:
+        """See `Run.retry`."""
+        if from_step is None:
+            await self._write(self._operation("retry_run"))
+            return
+        name = text("from_step", from_step)
+        await self._waiter.require(Feature.JOURNALS_2)
+        history = await self.history()
+        ids = [step.id for step in history.steps if name in (step.name, step.id)]
+        if len(ids) != 1:
+            raise InvalidArgument(
+                f"{self._handle!r} has {len(ids):,} steps named {name!r}, so it was not retried. "
+                "Pass the id of one, from run.steps() or `paxos-ray runs show --json`"
+            )
+        options = pickle.dumps(((), {"from_step": ids[0]}), 5)
+        await self._write(self._operation("retry_run_with", options))
+
+    async def restart_step(self, name: str, timeout_s: Duration) -> bool:
+        """See `Run.restart_step`."""
+        name = text("a step's name", name)
+        limit_s = limit_of(timeout_s)
+        await self._waiter.require(Feature.RESTARTED_STEPS, limit_s)
+        status = await self.status(timeout_s)
+        if status.state != RUNNING:
+            return False
+        deadline = Deadline(limit_s)
+        count = await self._restart(name, limit_s)
+        while not count and await self._runs_detached(name):  # a new host has yet to replay the run
+            if deadline.expired:
+                raise TimedOut(f"the step {name!r} was not restarted: no host has taken up its run")
+            await self._waiter.sleep(_RESTART_DELAY_S)
+            count = await self._restart(name, limit_s)
+        if count > 1:
+            raise InvalidArgument(
+                f"{count:,} steps named {name!r} are running, so none was restarted. Pass the id "
+                "of one, from run.steps() or `paxos-ray runs show`"
+            )
+        return count == 1
+
+    async def delete(self) -> None:
+        """See `Run.delete`."""
+        group, actor, id = self._name
+        await self._waiter.require(Feature.WORKFLOWS)
+        record = RunRecord._make(await self._ask("run", actor, id, False))
+        keys = await read_kept_keys(self._ask, record)
+        deleted = await self._write(self._operation("delete_run"))
+        if deleted != (record.number, record.entries):
+            return  # it may have been retried meanwhile, and that attempt may still need the keys
+        for start in range(0, len(keys), _KEYS_PER_WRITE):  # only now, when there can be no retry
+            await self._write((group, "actors.free_keys", (keys[start : start + _KEYS_PER_WRITE],)))
+
+    async def _restart(self, name: str, limit_s: float | None) -> int:
+        """See `StepQueue.restart`."""
+        group, actor, id = self._name
+        response = Response[int](CALL_BYTES)
+        self._client.flow_control.force(CALL_BYTES)  # calls behind the run may take all capacity
+        call = Call(actor, RESTART_STEP, pickle.dumps((id, name), 5), response)
+        ActorCaller.of(self._client, group).add(call)
+        return await self._waiter.result(response, limit_s)
+
+    async def _runs_detached(self, name: str) -> bool:
+        history = await self.history()
+        named = (step for step in history.steps if name in (step.name, step.id))
+        has_process = any(step.attempts[-1].phase == "running" for step in named)
+        return has_process and history.status.state == RUNNING
+
+    async def _notify(
+        self,
+        order: str,
+        payload: bytes,
+        key: IdempotencyKey | None,
+        *args: Any,
+        content: Content | None = None,
+    ) -> bool:
+        def operation(is_committed: bool) -> Operation:
+            plain = self._operation("notify_run", order, payload, is_committed)
+            if content is not None:
+                plain = self._name.keeping(content, plain)
+            return plain if key is None else key.attach(plain, ([], {}), args, {})
+
+        if self._send_with_turn(operation(is_committed=True), len(payload), (order, *args)):
+            return True
+        return bool(await self._write(operation(is_committed=False)))
+
+    def _send_with_turn(self, operation: Operation, size: int, call: tuple[Any, ...]) -> bool:
+        """See `send_with_turn`. A replay knows the message by the arguments in `call`."""
+        message = Message(
+            island=self._client.island,
+            store=self._name.group,
+            operation=operation,
+            delay_ms=0,
+            size=size,
+            call=(self._handle, call, {}),
+        )
+        return send_with_turn(self._client, message)
+
+    def _operation(self, method: str, *arguments: Any) -> Operation:
+        group, actor, id = self._name
+        return group, f"actors.{method}", (actor, id, *arguments)
+
+    async def _write(self, operation: Operation) -> Any:
+        await self._waiter.require(Feature.WORKFLOWS)
+        return await self._waiter.write(operation)
