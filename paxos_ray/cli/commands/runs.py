@@ -68,7 +68,7 @@ from paxos_ray.cli.signals import until_pipe_closes
 if TYPE_CHECKING:
     from paxos_ray import HostStatus, Run, RunStatus
 
-_PAGE_RUNS = 1_000
+_PAGE_RUNS = 200  # a longer page has less room for the latest output of each run
 _ANSWER_TIMEOUT_S = 30.0
 
 app = registration.new_app("runs", "Use the runs of workflows.", exit_codes())
@@ -103,8 +103,8 @@ def ls(
 ) -> None:
     """List the runs of a group, the latest first.
 
-    A line has the run's number, key, id, method, state and time of creation, and its error or what
-    it waits for.
+    A line has the run's number, key, id, method, state and time of creation; its error or what it
+    waits for; and its latest output, if it has any.
     """
     wanted: list[Any] = [state.value for state in states or State]
     left = count or sys.maxsize
@@ -164,22 +164,26 @@ def show(
     address: Address = None,
     timeout: Timeout = 30.0,
     as_json: Json = False,
+    is_whole: Annotated[
+        bool, typer.Option("--all", help="List every attempt, wait and event, as --json does.")
+    ] = False,
 ) -> None:
-    """Show the steps, waits and outcome of a run.
+    """Show how far a run is, its problems, and its outcome.
 
-    This runs none of its code, and needs no host.
+    After a summary of the steps by name, it lists up to 20 problems, and the 10 oldest steps that
+    are under way. This runs none of the run's code, and needs no host.
     """
     with _found(name, group, actor, id, key_type, address, timeout) as run:
         history = within(timeout, run.history)
         is_running = history.status.state == "running"
         host = within(timeout, partial(_host_of, name, run, timeout)) if is_running else None
-        family = within(timeout, partial(family_of, run, is_whole=as_json))
+        family = within(timeout, partial(family_of, run, is_whole=is_whole or as_json))
     if as_json:
         process = host and fields_json(host, "id", "node_id", "pid")
         fields = {**history_json(history), **family_json(family), "host": process}
         print_json({**_run_json(name, run), **fields})
         return
-    for line in history_lines(group, history):
+    for line in history_lines(group, history, is_whole):
         print_row(line)
     for line in family_lines(family):
         print_row(line)

@@ -128,7 +128,7 @@ class Run(Identified, Generic[R]):
         return self.result_async().__await__()
 
     def status(self, *, timeout_s: Duration = TIMEOUT_S) -> RunStatus:
-        """Its state, and what it waits for or why it has failed."""
+        """Its state, its latest output, and what it waits for or why it has failed."""
         return finish(self._blocking.status(timeout_s))
 
     async def status_async(self, *, timeout_s: Duration = TIMEOUT_S) -> RunStatus:
