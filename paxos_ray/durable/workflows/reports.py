@@ -32,7 +32,9 @@ from paxos_ray.machines.actors.step_rows import AttemptName, AttemptRecord
 from paxos_ray.machines.errors import UnknownMethod
 from paxos_ray.machines.values.paged_snapshot import Fields
 
-AttemptState = Literal["running", "completed", "failed", "cancelled", "abandoned", "lost"]
+AttemptState = Literal[
+    "waiting", "running", "completed", "failed", "cancelled", "abandoned", "lost"
+]
 
 Ask = Callable[..., Awaitable[Any]]
 """Sends a query to a store, and returns its answer: see `Waiter.ask`."""
@@ -48,9 +50,9 @@ class RunStatus:
 
     Its `state` is one of these:
 
-    - `"queued"`: it waits for its actor.
+    - `"queued"`: it waits for its actor, or for `max_runs`.
     - `"running"`: steps are under way.
-    - `"waiting"`: for a timer, a signal, or the next attempt at a step.
+    - `"waiting"`: for a timer, a signal, a limit, or the next attempt at a step.
     - `"paused"`: it cannot go on with the present code.
     - `"completed"`, `"failed"`, `"cancelled"`: it has ended.
 
@@ -89,6 +91,7 @@ class RunStatus:
 class StepAttempt:
     """One attempt at a step. It `began` when the method asked for it, and was `"lost"` if its host
     ended first; for a detached step, its process. A failed one has the traceback as its `error`.
+    Under a limit, it is `"waiting"` until it has a permit, and has then begun anew.
 
     One that `is_late` has completed or failed after it was cancelled or had timed out, so the
     method did not get its outcome. One that is `"abandoned"` was cancelled, and has not ended
@@ -308,6 +311,9 @@ class _Reader:
         time = time_of(entry.time_ms)
         if entry.kind in (journal.RESULT, journal.ERROR, journal.FAILED_ATTEMPT):
             self._add_outcome(entry, time)
+        elif entry.kind == journal.PUT_BACK:
+            if entry.name in self.steps:
+                self.steps[entry.name].attempts[-1].state = "waiting"
         elif entry.kind == journal.SIGNAL:
             self.events.append(self._add_signal(entry))
         elif entry.kind not in _NO_EVENTS:
@@ -323,7 +329,10 @@ class _Reader:
         _end([self.steps[key] for key in entry.stopped if key in self.steps], time, "cancelled")
         for key in entry.began:
             attempt = StepAttempt(time)
-            self.steps.setdefault(key, RunStep(key, name_in(key))).attempts.append(attempt)
+            attempts = self.steps.setdefault(key, RunStep(key, name_in(key))).attempts
+            if attempts and attempts[-1].state == "waiting":
+                attempts.pop()
+            attempts.append(attempt)
             self._attempts.setdefault(key, []).append(attempt)
         for key, label in zip(entry.began, entry.labels, strict=False):
             self.steps[key].label = label or self.steps[key].label
@@ -420,10 +429,10 @@ def _take_back(steps: dict[str, RunStep], keys: tuple[str, ...]) -> None:
 
 
 def _end(steps: Iterable[RunStep], time: datetime, state: AttemptState, error: str = "") -> None:
-    """End the attempts at these steps that are still running."""
+    """End the attempts at these steps that are still running. Those that wait are never lost."""
     for step in steps:
         attempt = step.attempts[-1]
-        if attempt.state == "running":
+        if attempt.state == "running" or (attempt.state == "waiting" and state != "lost"):
             attempt.ended = max(time, attempt.began)
             attempt.state = state
             attempt.error = error or None
