@@ -357,3 +357,12 @@ def test_an_earlier_level_has_no_families(island, parents, children, monkeypatch
             ask()
     stores = island._server._replica._objects.messages.stores.values()
     assert not any("families" in store.snapshot() for store in stores)
+
+
+def test_children_that_wait_for_max_runs_are_cancelled(island, parents):
+    children = island.actors("children", Node, hosts=1, max_runs=1)
+    root = parents["a"].bear_many.start(children, 3)
+    found = children_of(root, 3)
+    assert sorted(states(island, *found)) == ["queued", "queued", "waiting"]
+    root.cancel(children=True)
+    assert states(island, *found) == ["cancelled"] * 3
