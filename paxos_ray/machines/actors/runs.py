@@ -13,6 +13,7 @@ from itertools import islice
 from sys import maxsize
 from typing import Any, Final
 
+from paxos_ray.machines.actors.families import Families, ParentId
 from paxos_ray.machines.actors.held_runs import HeldRuns
 from paxos_ray.machines.actors.holders import RUN_HOLDER_LENGTH, holder_of_run
 from paxos_ray.machines.actors.hosts import ActorHosts
@@ -99,7 +100,7 @@ class ActorRuns:
     __slots__ = (
         *("_active", "_by_state", "_expiry", "_held", "_hosts", "_items", "_last", "_mail"),
         *("_of_timers", "_open", "_runs", "_to_resume", "_unread", "_size_bytes"),
-        *("held_count", "island", "limits", "max_runs", "steps"),
+        *("families", "held_count", "island", "limits", "max_runs", "steps"),
     )
 
     island: IslandServices
@@ -109,6 +110,7 @@ class ActorRuns:
         self._mail = mail
         self._items = items
         self._held = HeldRuns()
+        self.families = Families()
         self._of_timers = TimerRuns()
         self.max_runs = NO_BOUND
         self.limits = ActorLimits()
@@ -128,7 +130,13 @@ class ActorRuns:
     @property
     def size_bytes(self) -> int:
         """About the memory of the records of runs and steps."""
-        return self._size_bytes + self.steps.size_bytes + self.limits.size_bytes
+        parts = self.steps, self.limits, self.families
+        return self._size_bytes + sum(part.size_bytes for part in parts)
+
+    @property
+    def last_number(self) -> int:
+        """The number of the latest run."""
+        return self._last
 
     @property
     def begun_count(self) -> int:
@@ -159,6 +167,10 @@ class ActorRuns:
     def holder(self, key: str, id: str) -> str:
         """The holder that stands for a run."""
         return holder_of_run(self._hosts.group_id, key, id)
+
+    def parent_id(self, run: RunRecord) -> ParentId:
+        """That by which the children of a run know it."""
+        return self._hosts.group_id, run.number
 
     def is_open(self, holder: str) -> bool:
         """Whether the run of a holder is one of these, and can go on or be retried."""
@@ -232,6 +244,7 @@ class ActorRuns:
     def retry(self, context: Context, run: RunRecord, options: bytes = _NO_ARGUMENTS) -> None:
         """Queue a failed run again. Its host gets the `options` in place of arguments."""
         self._of_timers.remove(run)
+        self.families.lift((run.key, run.id))
         # A run that has begun has its arguments in its journal.
         payload = options if run.entries else run.payload
         queued = run._replace(state=QUEUED, note="", payload=payload, signals=())
@@ -371,11 +384,17 @@ class ActorRuns:
         self._held.release(holder, kept)
         return self._held.is_releasing
 
+    def pass_on_order(self, run: RunRecord) -> None:
+        """Have the children of a run cancelled, if an order waits for that: see `families`."""
+        if (order := self.families.take_effect((run.key, run.id))) is not None:
+            self.island.cancel_children(self.parent_id(run), order.force)
+
     def delete(self, context: Context, run: RunRecord) -> None:
         """Remove a run that has ended."""
         if run.state not in _FINAL:
             self._close(context, run)
         self._held.remove(run.key, run.id)
+        self.families.remove((run.key, run.id))
         self.island.values.drop(context, self.holder(run.key, run.id))
         self._unindex(run)
         self._size_bytes -= _size(run)
@@ -387,7 +406,7 @@ class ActorRuns:
 
     def due(self) -> int | None:
         """The stamp at which there is work for `tick`."""
-        if self._held.is_releasing or self._can_admit():
+        if self._held.is_releasing or self.families.is_sweeping or self._can_admit():
             return 0
         due = [each for each in (self._expiry.next(), self.limits.due()) if each is not None]
         return min(due, default=None)
@@ -507,8 +526,9 @@ class ActorRuns:
                 return
             self._unindex(old)
         self._index(new)
-        if new.state in ENDED or new.state == PAUSED:  # it would never use an offer
-            self.limits.withdraw_run(new.key, new.id)
+        if new.state in ENDED or new.state == PAUSED:
+            self.limits.withdraw_run(new.key, new.id)  # it would never use an offer
+            self.pass_on_order(new)
         if new.state in _FINAL:  # a failed run stays until it is retried or deleted
             self._close(context, new)
             keep_s: Any = self._hosts.deployment.get("keep_runs_s", KEEP_RUNS_S)
@@ -539,8 +559,8 @@ class ActorRuns:
     # -- snapshots ----------------------------------------------------------------------------
 
     def snapshot(self) -> dict[str, Any]:
-        """Its part of the store's snapshot. Before the first run or limit there is none."""
-        snapshot = self.limits.snapshot()
+        """Its part of the store's snapshot. Before the first run, limit or child there is none."""
+        snapshot = self.limits.snapshot() | self.families.snapshot()
         if self.max_runs:
             snapshot["max runs"] = self.max_runs
         if not self._last:
@@ -569,6 +589,7 @@ class ActorRuns:
                 if run.state == FAILED:
                     self._of_timers.note_failure(run)
         self._held.load(snapshot)
+        self.families.load(snapshot)
         self.steps.load(snapshot)
         if "unread signals" in snapshot:
             self._unread = load_rows(snapshot["unread signals"], 1)
@@ -576,7 +597,7 @@ class ActorRuns:
     def let_go(self) -> bool:
         """See `Pages.let_go`."""
         parts = self._runs, self._by_state, self._active, self._to_resume, self._expiry, self.limits
-        return any(
+        return self.families.let_go() or any(
             part.let_go()
             for part in (*parts, self._unread, self._held, self._open, self._of_timers, self.steps)
         )
