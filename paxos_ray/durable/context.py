@@ -252,6 +252,7 @@ class ActorContext(CallingContext):
         the week, where 0 and 7 are Sunday. They take lists, ranges, steps and names, as in
         `*/15 9-17 * JAN,JUL MON-FRI`. `L` is the last day of the month, `5L` its last Friday, and
         `1#2` its second Monday. If neither kind of day begins with `*`, one of them must match.
+        A step begins anew with its field: `*/45` is the minutes 0 and 45, and `*/90` is refused.
 
         A time that the clocks skip fires right after the change, and one that they repeat fires
         the first time. But if the minute or the hour begins with `*`, it fires whenever the clocks

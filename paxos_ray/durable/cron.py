@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import re
 from datetime import UTC, datetime, tzinfo
 from typing import Final, NamedTuple, Self
 from zoneinfo import ZoneInfo, ZoneInfoNotFoundError
@@ -15,6 +16,8 @@ MAX_EXPRESSION_LENGTH: Final = 500
 """Enough to list every value of every field."""
 
 _DAY_MS: Final = 86_400_000
+_LONGEST_STEPS: Final = (60, 24, 31, 12, 7)
+_UNTIL_SUNDAY: Final = re.compile(r"(MON|TUE|WED|THU|FRI|SAT|[1-6])-SUN", re.IGNORECASE)
 _FIELDS: Final = "minute, hour, day of the month, month and day of the week, as in '30 2 * * *'"
 
 
@@ -34,7 +37,20 @@ class Cron(NamedTuple):
         # Libraries disagree on whether a sixth field has seconds or years, and where.
         if len(fields) != 5:
             raise InvalidArgument(f"the cron expression {joined!r} needs five fields: {_FIELDS}")
+        for field, longest in zip(fields, _LONGEST_STEPS, strict=True):
+            for step in re.findall(r"/([0-9]+)", field):
+                if int(step) > longest:
+                    raise InvalidArgument(
+                        f"the cron expression {joined!r} would not keep its step of {step}, "
+                        f"because that field begins anew after {longest}. Use context().every or "
+                        "context().at for such a period"
+                    )
         name = zone.key if isinstance(zone, ZoneInfo) else "UTC" if zone is UTC else zone
+        if name == "localtime":
+            raise InvalidArgument(
+                "the time zone 'localtime' can differ between nodes. Pass a name such as "
+                "'Europe/Berlin'"
+            )
         return cls(joined, text("zone, the name of a time zone such as 'Europe/Berlin',", name))
 
     def pack(self) -> bytes:
@@ -50,7 +66,8 @@ class Cron(NamedTuple):
         """Its first time after this one, in ms since 1970. Raises `InvalidArgument`."""
         after = datetime.fromtimestamp(after_ms // 1000, _load_zone(self.zone))
         try:
-            times = CronSim(self.expression, after)
+            # It reads SUN as 0, with which no range from another day could end.
+            times = CronSim(_UNTIL_SUNDAY.sub(r"\1-7", self.expression), after)
         # Some mixtures of `#`, `L` and `/` get past its checks.
         except (CronSimError, AssertionError, TypeError) as error:
             why = str(error).lower() if isinstance(error, CronSimError) else "bad day-of-week"

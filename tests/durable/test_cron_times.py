@@ -82,6 +82,18 @@ CASES = {
         ("0 0 13 * FRI", "UTC", "2027-01-09T00:00Z"),
         ["01-13 00:00+0000", "01-15 00:00+0000"],
     ),
+    "a range that ends on Sunday": (
+        ("0 0 * * sat-sun", "UTC", "2027-01-08T00:00Z"),
+        ["01-09 00:00+0000", "01-10 00:00+0000", "01-16 00:00+0000"],
+    ),
+    "a range of only Sunday": (
+        ("0 0 * * SUN-SUN,0-SUN", "UTC", "2027-01-08T00:00Z"),
+        ["01-10 00:00+0000", "01-17 00:00+0000"],
+    ),
+    "steps as long as their fields": (
+        ("*/60 */24 * * *", "UTC", "2027-01-08T00:00Z"),
+        ["01-09 00:00+0000", "01-10 00:00+0000"],
+    ),
     "the last day": (
         ("0 0 L * *", "UTC", "2028-01-31T00:00Z"),
         ["02-29 00:00+0000"],
@@ -108,6 +120,11 @@ def test_the_next_times(case):
         ("0 30 2 * * *", "five fields"),
         ("61 * * * *", "bad minute"),
         ("*/0 * * * *", "bad minute"),
+        ("*/90 * * * *", "step of 90"),
+        ("0 1,2/48 * * *", "step of 48"),
+        ("0 0 */45 * *", "step of 45"),
+        ("0 0 1 */18 *", "step of 18"),
+        ("0 0 * * MON/14", "step of 14"),
         ("0 0 * * ?", "bad day-of-week"),
         ("0 0 * * 1#2/3", "bad day-of-week"),
         ("0 0 30 2 *", "never matches"),
@@ -126,6 +143,7 @@ def test_a_wrong_expression_is_refused(expression, why):
         "Berlin",
         "Europe",
         "+02:00",
+        "localtime",
         "",
         "../UTC",
         "a\0",

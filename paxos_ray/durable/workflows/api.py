@@ -230,7 +230,7 @@ step: Final = StepCaller(StepOptions())
 def _checked_label(label: object) -> str | None:
     """Labels are made of data, so no string may fail a run: an empty one is no label."""
     if not isinstance(label, str):
-        raise InvalidArgument(f"label must be a string, not a {type(label).__name__}: use str()")
+        raise InvalidArgument(f"label must be a string, not {type(label).__name__}: use str()")
     plain = str.__str__(label)  # the journal must not depend on a subclass
     if len(plain) <= _MAX_LABEL_LENGTH:
         return plain or None
