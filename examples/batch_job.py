@@ -2,8 +2,9 @@
 
     python examples/batch_job.py
 
-Each task is a step of a workflow, so only those that were under way in a crash run again. This
-program starts its own Ray, in order to end it.
+Each task is a step of a workflow, so only those that were under way in a crash run again. A limit
+lets 50 run at once, also if there are several such jobs. This program starts its own Ray, in
+order to end it.
 """
 
 import asyncio
@@ -35,13 +36,10 @@ class Batch:
     @paxos_ray.workflow
     async def add_squares(self, count: int, trace: Path) -> int:
         """Run the tasks, and emit the progress."""
-        limit, total = asyncio.Semaphore(AT_ONCE), 0
-
-        async def work(number: int) -> int:
-            async with limit:
-                return await paxos_ray.step(square.remote, number, trace)
-
-        for done, result in enumerate(asyncio.as_completed([work(n) for n in range(count)]), 1):
+        limited = paxos_ray.step.options(limit="tasks")
+        steps = [limited.options(label=f"{n}²")(square.remote, n, trace) for n in range(count)]
+        total = 0
+        for done, result in enumerate(asyncio.as_completed(steps), 1):
             total += await result
             if done % 100 == 0:
                 paxos_ray.context().emit(done)
@@ -50,7 +48,8 @@ class Batch:
 
 def start_job(island: paxos_ray.Island, folder: Path) -> paxos_ray.Run[int]:
     """Start the run, or return the one that has this id. Each driver begins with this."""
-    batch = island.actors("batches", Batch, hosts=1, progress=False)["squares"]
+    limits = {"tasks": paxos_ray.Limit(at_once=AT_ONCE)}
+    batch = island.actors("batches", Batch, hosts=1, limits=limits, progress=False)["squares"]
     return batch.add_squares.options(run_id="monday").start(TASKS, folder / "trace")
 
 

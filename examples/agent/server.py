@@ -56,7 +56,8 @@ class DurableModel(WrapperModel):
 
     async def request(self, *request: Any) -> ModelResponse:
         """The step has a key, because messages hold times and ids that differ in a replay."""
-        return await paxos_ray.step.options(key="model", attempts=3)(self._stream, *request)
+        step = paxos_ray.step.options(key="model", attempts=3, limit="model")
+        return await step(self._stream, *request)
 
     async def _stream(self, *request: Any) -> ModelResponse:
         async with self.wrapped.request_stream(*request) as stream:
@@ -166,7 +167,8 @@ def start(port: int) -> paxos_ray.Island:
     quiet = {"PYDANTIC_AI_NO_BANNER": "1", "PYDANTIC_AI_NO_VERSION_CHECK": "1"}
     ray.init(include_dashboard=False, runtime_env={"env_vars": quiet})
     island = paxos_ray.launch("agent", progress=False)
-    island.actors("chats", Chat, hosts=1)
+    limits = {"model": paxos_ray.Limit(at_once=20, per_minute=500)}  # for all chats together
+    island.actors("chats", Chat, hosts=1, limits=limits)
     serve.start(http_options={"host": "127.0.0.1", "port": port})
     serve.run(Server.bind())
     return island
