@@ -90,7 +90,7 @@ def offer_to_an_ended_run(patch: pytest.MonkeyPatch) -> None:
 @mutant(PROGRESS, run=limits)
 def replay_forgets_an_offer(patch: pytest.MonkeyPatch) -> None:
     """Nobody starves: a run that gets an offer leaves its step in the queue."""
-    plant(patch, Execution, "_take_offer", "self._due.add(step)", "pass")
+    plant(patch, Execution, "_take_offers", "self._due.add(step)", "pass")
 
 
 @mutant(MAX_RUNS, run=limits)

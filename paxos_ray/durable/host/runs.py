@@ -62,6 +62,7 @@ from paxos_ray.machines.errors import UnknownMethod, format_error
 from paxos_ray.machines.level import FIRST, Feature
 from paxos_ray.wire.errors import UpgradeNeeded
 
+_BATCHED = journal.SIGNAL, journal.NEXT_ATTEMPT  # one activation takes many of these messages
 _HANDLED = Outcome(NO_RESULT)
 _UNUSED = Outcome(NO_RESULT, "its run has ended", retry=False)  # see `ActorRuns.before_attempt`
 
@@ -386,7 +387,7 @@ class Runs:
         turn.make_activation(run)
         turn.method = run.method
         turn.journal = run.journal
-        leads_signals = turn.entry is None or turn.entry.kind == journal.SIGNAL
+        leads_signals = turn.entry is None or turn.entry.kind in _BATCHED
         if leads_signals and not (turn.suspicious or turn.actor.slot.draining):
             turn.signals = _take_signals(run)
         has_begun = self._turns.begin_first(turn)
@@ -413,7 +414,7 @@ def _note_outdated(turn: Turn, is_outdated: bool) -> None:
 
 
 def _take_signals(run: ActiveRun) -> tuple[Turn, ...]:
-    """Remove the signals at the front of a run's mail, up to the size of a commit."""
+    """Remove the signals and offers at the front of a run's mail, up to the size of a commit."""
     signals = []
     size = 0
     while run.mail and size < BATCH_BYTES:
@@ -421,7 +422,7 @@ def _take_signals(run: ActiveRun) -> tuple[Turn, ...]:
         if first.entry is None and not first.number:  # any activation is a resumption, too
             run.mail.popleft()
             continue
-        if first.suspicious or first.entry is None or first.entry.kind != journal.SIGNAL:
+        if first.suspicious or first.entry is None or first.entry.kind not in _BATCHED:
             break
         signals.append(run.mail.popleft())
         size += ITEM_BYTES + len(first.entry.payload)

@@ -222,8 +222,8 @@ class Execution:
                 self._record(result, now_ms)
 
     def activate(self, mail: Sequence[Entry], events: deque[Event], now_ms: int) -> Effects:
-        """Give the method as many of the `events` as fit into a commit, and its `mail`: signals, or
-        one other message. Another thread may add events meanwhile."""
+        """Give the method as many of the `events` as fit into a commit, and its `mail`: signals and
+        offers, or one other message. Another thread may add events meanwhile."""
         signals = [entry for entry in mail if entry.kind == journal.SIGNAL]
         is_batched = self.version >= 2
         if self.main is None and not is_batched:
@@ -239,7 +239,10 @@ class Execution:
             if self.has_ended or self.loop.is_spinning or self._effects.size >= BATCH_BYTES:
                 break
             self._take_event(events.popleft(), now_ms)
-        if mail and not signals and not self.has_ended:
+        offers = [entry.name for entry in mail if entry.kind == journal.NEXT_ATTEMPT]
+        if offers and not self.has_ended:
+            self._take_offers(offers, now_ms)
+        elif mail and not signals and not self.has_ended:
             self._take_mail(mail[0], now_ms)
         effects = self._effects
         effects.waits = self._queued.take_changes()
@@ -415,8 +418,6 @@ class Execution:
     def _take_mail(self, entry: Entry, now_ms: int) -> None:
         if entry.kind == journal.CANCEL and not self.is_cancelled:
             self._record(entry, now_ms)
-        elif entry.kind == journal.NEXT_ATTEMPT:
-            self._take_offer(entry.name, now_ms)
         elif entry.kind == journal.TIMER and 0 < self.wake_ms <= entry.due_ms:
             # The store's clock has reached that time, whatever the host's says.
             timer = self.loop.next_timer()
@@ -426,15 +427,19 @@ class Execution:
             else:
                 self._record(Entry(journal.NEXT_ATTEMPT), now_ms)
 
-    def _take_offer(self, key: str, now_ms: int) -> None:
-        """A limit has room for the step with this key. An offer may come late, or twice."""
-        step = self._steps.get(key)
-        if step is not None and key in self._queued:
-            step.due_ms = 0
-            self._due.add(step)
+    def _take_offers(self, keys: list[str], now_ms: int) -> None:
+        """Limits have room for the steps with these keys. An offer may come late, or twice."""
+        is_any_due = False
+        for key in dict.fromkeys(keys):
+            step = self._steps.get(key)
+            if step is not None and key in self._queued:
+                step.due_ms = 0
+                self._due.add(step)
+                is_any_due = True
+            elif step is None or step.attempt is None or not step.options.limit:
+                self._queued.withdraw(key)  # the offer would reserve its room for ever
+        if is_any_due:
             self._record(Entry(journal.NEXT_ATTEMPT), now_ms)
-        elif step is None or step.attempt is None or not step.options.limit:
-            self._queued.withdraw(key)  # the offer would reserve its room for ever
 
     def _record(self, entry: Entry, now_ms: int) -> None:
         """Apply a new entry, and add it to the journal together with the response to it."""
