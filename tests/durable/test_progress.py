@@ -13,6 +13,7 @@ import pytest
 
 import paxos_ray
 from paxos_ray import context, step, testing, workflow
+from paxos_ray.durable.waiters import Blocking
 from paxos_ray.durable.workflows.journal import Entry, OutputRow
 from paxos_ray.machines.actors import run_methods
 from paxos_ray.machines.actors.keys import encode_key
@@ -181,10 +182,8 @@ def test_a_page_of_runs_is_one_read(jobs, monkeypatch):
     for key in range(3):
         ended(jobs[key].report.start())
     queries = []
-    read = jobs._read
-    monkeypatch.setattr(
-        type(jobs), "_read", lambda _, *args, **kw: queries.append(args) or read(*args, **kw)
-    )
+    read = Blocking.read
+    monkeypatch.setattr(Blocking, "read", lambda *args: queries.append(args) or read(*args))
     assert all(each.latest_output for each in jobs.runs())
     assert len(queries) == 1
 
