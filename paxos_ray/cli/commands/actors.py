@@ -387,23 +387,27 @@ def limit(
     ],
     at_once: Annotated[int | None, number("The most attempts, or runs, at once.")] = None,
     per_minute: Annotated[int | None, number("The most attempts that begin in a minute.")] = None,
+    lift: Annotated[
+        bool, typer.Option("--lift", help="Remove the bounds that you do not name.")
+    ] = False,
     address: Address = None,
     timeout: Timeout = 30.0,
     as_json: Json = False,
 ) -> None:
-    """Change a limit, while runs go on. A bound that you do not name stays as it is."""
-    if at_once is None and per_minute is None:
-        raise typer.BadParameter("Pass --at-once or --per-minute.")
+    """Change a limit, while runs go on. A bound that you do not name stays, except with --lift."""
+    if at_once is None and per_minute is None and not lift:
+        raise typer.BadParameter("Pass --at-once, --per-minute or --lift.")
     if limit_name == "max_runs" and per_minute is not None:
         raise typer.BadParameter("max_runs has no rate.", param_hint="'--per-minute'")
     with cluster.running(address):
         actors = find_actors(name, group, timeout)
         limits = within(timeout, actors.status).limits
         if limit_name == "max_runs":
-            change = partial(secret.attach(name).actors, group, max_runs=at_once)
+            change = partial(secret.attach(name).actors, group, max_runs=at_once or math.inf)
         elif (old := limits.get(limit_name)) is not None:
+            kept = paxos_ray.Limit() if lift else old
             new = paxos_ray.Limit(
-                at_once=at_once or old.at_once, per_minute=per_minute or old.per_minute
+                at_once=at_once or kept.at_once, per_minute=per_minute or kept.per_minute
             )
             change = partial(secret.attach(name).actors, group, limits={limit_name: new})
         else:

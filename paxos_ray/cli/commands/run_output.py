@@ -50,7 +50,7 @@ def remark(run: RunStatus) -> str:
     if run.unread_signals and run.state in ("completed", "cancelled"):
         return texts.count(run.unread_signals, "unread signal")
     if run.state == "queued":
-        return "waits for its actor"
+        return f"waits for {run.waits_for or 'its actor'}"
     return f"waits for {run.waits_for}" if run.waits_for else last_exception(run.error or "")
 
 

@@ -80,8 +80,8 @@ class _Results(_Console):
         return super().file if _output is None else _output
 
 
-out = _Results()
-err = _Console(stderr=True)
+out = _Results(emoji=False)
+err = _Console(stderr=True, emoji=False)
 
 
 def beginning(text: str, length: int) -> str:

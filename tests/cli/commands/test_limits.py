@@ -15,7 +15,7 @@ from paxos_ray.cli.ui.objects import Request
 from paxos_ray.coordinator.maintenance import metrics
 from paxos_ray.durable.viewer import Viewer
 
-NAME = "[b]<i>model"
+NAME = "[b]<i>:robot:model"
 
 
 class Job:
@@ -50,12 +50,30 @@ def test_the_command_changes_only_the_bound_that_it_names(shop, program):
     }
 
 
+def test_the_command_lifts_the_bounds_that_it_does_not_name(shop, program):
+    program("actors", "limit", "shop", "jobs", "max_runs", "--lift")
+    assert list(shop.actors("jobs").status().limits) == [NAME]
+    program("actors", "limit", "shop", "jobs", NAME, "--lift", "--at-once", 7)
+    limit = shop.actors("jobs").status().limits[NAME]
+    assert (limit.at_once, limit.per_minute) == (7, None)
+
+
+def test_a_queued_run_is_listed_with_what_it_waits_for(shop, program):
+    shop.actors("jobs")[4].ask.start()
+    lines = program("runs", "ls", "shop", "jobs", "--state", "queued").out.splitlines()
+    assert [line.split("\t")[-1] for line in lines] == [
+        "waits for its actor",
+        "waits for the limit max_runs",
+        "waits for the limit max_runs",
+    ]
+
+
 @pytest.mark.parametrize(
     ("words", "code", "says"),
     [
         (["modle", "--at-once", 1], 4, "has no limit 'modle'"),
         ([NAME, "--at-once", 0], 2, "--at-once"),
-        ([NAME], 2, "Pass --at-once or --per-minute"),
+        ([NAME], 2, "Pass --at-once, --per-minute or --lift"),
         (["max_runs", "--per-minute", 1], 2, "has no rate"),
     ],
 )
