@@ -113,8 +113,8 @@ class IslandActors(IslandObjects):
         - `keep_runs_s`: how long a run of a workflow is kept after it has completed or was
           cancelled; at first a day, and at least 10 s.
         - `max_runs`: the most runs that have begun and not ended; at first `math.inf`.
-        - `limits`: a `Limit` for each name that steps use, at most 100. None removes a limit, and
-          those that are not named stay.
+        - `limits`: a `Limit` for each name that steps use, at most 100. Those that are not named
+          stay. None removes a limit, and the steps that wait for it then raise `InvalidArgument`.
         - `timeout_s`, `progress`: as for `Actors.scale`.
 
         `max_runs` and `limits` replace no host, and can also be changed without `cls`. Passing the
