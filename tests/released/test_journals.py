@@ -4,12 +4,13 @@ run that waits for its signal. `journals.py` wrote `journal-2`."""
 from __future__ import annotations
 
 import pickle
+from datetime import timedelta
 
 import pytest
 
-from paxos_ray import testing
+from paxos_ray import Limit, testing
 from paxos_ray.machines.classes.deployed_class import PYTHON
-from tests.released import trainings
+from tests.released import batches, trainings
 from tests.released.groups import adopt
 from tests.released.journals import FOLDER, RESULTS
 from tests.released.shop import HERE
@@ -50,3 +51,17 @@ def test_steps_go_on_from_their_checkpoints_and_outcomes():
         assert results == trainings.RESULTS
         assert island.counter("starts").value() == 0
         assert [item.value for item in group.run("detached", "detached").follow()] == ["begun"]
+
+
+def test_runs_go_on_with_their_limits_labels_children_and_schedules():
+    with testing.island() as island:
+        group = adopt(island, "batches", pickle.loads(batches.FILE.read_bytes()))
+        parent, child = group.run("parent", "p"), group.run("child", "c")
+        assert [each.waiting for each in group.status().limits.values()] == [1, 1]
+        island.actors("batches", limits={"model": Limit()})
+        assert (parent.result(SOON_S), child.result(SOON_S)) == ([1, 2], "child")
+        assert [step.label for step in parent.steps()] == ["file 1", "file 2"]
+        assert child.parent() == parent
+        island.advance(timedelta(days=2))
+        assert island.counter("nights").value() >= 1
+        assert [timer.cron for timer in group.inspect("clock").timers] == ["30 2 * * *"]
