@@ -132,24 +132,43 @@ def import_all(name: str) -> None:
 
 
 def work(arguments: list[str]) -> None:
-    """Be the worker with this command line. A worker that needs more of its runtime environment
-    than a priority is started in Ray's own way."""
+    """Be the worker with this command line. If its runtime environment needs a new interpreter, it
+    is started in Ray's own way."""
     import importlib
-    import json
     import runpy
+    import shlex
 
-    program = arguments[0]
-    context = json.loads(option(arguments, CONTEXT) or "{}")
-    variables = context.get("env_vars", {})
-    if context.get("command_prefix") or variables.keys() - {"RAY_worker_niceness"}:
-        setup = os.path.join(os.path.dirname(program), "setup_worker.py")
-        os.execv(sys.executable, [sys.executable, setup, *arguments])
-    os.environ.update(variables)
+    from ray._private.runtime_env.context import RuntimeEnvContext
+    from ray._private.utils import update_envs
+    from ray.core.generated.common_pb2 import Language
+
+    context = RuntimeEnvContext.deserialize(option(arguments, CONTEXT) or "{}")
     sys.argv[:] = [each for each in arguments if not each.startswith((CONTEXT, "--language"))]
-    sys.path[0] = os.path.dirname(program)
+    paths = context.env_vars.get("PYTHONPATH", "").split(os.pathsep)
+    paths = [path for path in paths if path and path not in sys.path]
+    if needs_interpreter(context, paths):
+        context.exec_worker(sys.argv, Language.PYTHON)
+    if context.command_prefix:
+        os.chdir(*shlex.split(context.command_prefix[1]))
+    update_envs(context.env_vars)
+    sys.path[:1] = os.path.dirname(sys.argv[0]), *paths
     if not WITH_PACKAGE:
         importlib.invalidate_caches()
-    runpy.run_path(program, run_name="__main__")
+    runpy.run_path(sys.argv[0], run_name="__main__")
+
+
+def needs_interpreter(context, paths: list[str]) -> bool:
+    """Whether Ray's `context` for a worker does more than change the folder, or could change what
+    was imported already: by a variable, or by a module in the new `paths`."""
+    import pkgutil
+
+    variables = context.env_vars.keys() - {"RAY_worker_niceness", "PYTHONPATH"}
+    return (
+        context.py_executable != sys.executable
+        or context.command_prefix[::2] not in ([], ["cd", "&&"])
+        or any("RAY_" in name or name.startswith("PYTHON") for name in variables)
+        or any(module.name in sys.modules for module in pkgutil.iter_modules(paths))
+    )
 
 
 if __name__ == "__main__":
