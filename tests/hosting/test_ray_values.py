@@ -15,9 +15,11 @@ PROGRAM = """
 import logging, os, pickle, sys, warnings
 import ray, paxos_ray
 from paxos_ray import testing
+from tests.support.lean_node import lean_init
 
 warnings.simplefilter("ignore")
 os.environ["RAY_worker_niceness"] = "1"  # or the workers of Model starve beside other tests
+os.environ["WORKER_ORIGINS"] = "1"
 seen, logged = {}, []
 logging.getLogger("paxos_ray").addFilter(lambda record: logged.append(record.getMessage()))
 
@@ -48,7 +50,8 @@ def renew(scorer):
     scorer.own = Model.remote()
 
 def launch():
-    ray.init(address="local", num_cpus=2, include_dashboard=False, log_to_driver=False)
+    with lean_init():
+        ray.init(address="local", num_cpus=2, include_dashboard=False, log_to_driver=False)
     return paxos_ray.launch("scores", 1, storage=sys.argv[1])
 
 island = launch()
