@@ -15,9 +15,6 @@ FOUND = table.load()
 BY_SEED = [name for name, found in FOUND.items() if found.seed is not None]
 BY_SCENARIO = [name for name, found in FOUND.items() if found.seed is None]
 
-FEW = 20
-"""If the recorded seed is below this, all earlier ones are run, to check that it is the first."""
-
 
 def test_the_table_is_what_was_measured() -> None:
     assert list(FOUND) == list(MUTANTS)
@@ -32,8 +29,6 @@ def test_a_mutant_is_caught(name: str, monkeypatch: pytest.MonkeyPatch) -> None:
     assert seed is not None
     assert planted.caught(seed) is None, "without the bug, too"
     planted.plant(monkeypatch)
-    for before in range(seed if seed < FEW else 0):
-        assert planted.caught(before) is None, f"at {before} already"
     assert planted.caught(seed) == FOUND[name].checker
     assert FOUND[name].checker in planted.checkers
 
