@@ -46,6 +46,9 @@ os.environ.pop("PYTHONUNBUFFERED", None)
 os.environ.pop("PYTHONDONTWRITEBYTECODE", None)
 sys.dont_write_bytecode = False
 
+# At Python's default of 700, the garbage collector takes a twentieth of the tests' time.
+gc.set_threshold(10_000)
+
 # No deadlines: the machine may be busy.
 settings.register_profile("unhurried", deadline=None, suppress_health_check=[HealthCheck.too_slow])
 settings.load_profile("unhurried")

@@ -47,7 +47,6 @@ def test_the_reference_has_each_public_name_once() -> None:
     assert shown == Counter(paxos_ray.__all__)
 
 
-@pytest.mark.slow
 def test_a_method_of_a_handle_is_shown_as_a_method(package: Any) -> None:
     put = package["Map.put"]
     assert [parameter.name for parameter in put.parameters] == [
