@@ -7,24 +7,23 @@ processes keep the release that they have loaded, and new ones load the new rele
 
 from __future__ import annotations
 
-import atexit
 import contextlib
+import hashlib
 import json
 import os
 import select
-import shutil
 import subprocess
 import sys
 import tempfile
 import zipfile
 from collections.abc import Iterator
-from functools import cache
 from pathlib import Path
 from typing import Any
 
 import paxos_ray
 
 CLIENT = Path(__file__).with_name("client.py")
+UNPACKED = Path(__file__).parents[2] / ".pytest_cache" / "releases"
 LIMIT_S = 150
 ENDS_S = 20
 
@@ -37,13 +36,16 @@ def version_of(release: Path) -> tuple[int, ...]:
 NEWEST_WHEEL = max(Path(__file__).parent.glob("*/*.whl"), key=lambda path: version_of(path.parent))
 
 
-@cache
 def unpacked(wheel: Path) -> Path:
-    """A directory to import a release from. Tests share it, so that Python compiles it once."""
-    folder = Path(tempfile.mkdtemp(prefix="paxos-ray-release-"))
-    atexit.register(shutil.rmtree, folder, ignore_errors=True)
-    with zipfile.ZipFile(wheel) as packed:
-        packed.extractall(folder)
+    """A directory to import a release from. All test processes share it, so that Python compiles
+    the release once."""
+    folder = UNPACKED / hashlib.sha256(wheel.read_bytes()).hexdigest()[:16]
+    if not folder.exists():
+        UNPACKED.mkdir(parents=True, exist_ok=True)
+        with tempfile.TemporaryDirectory(dir=UNPACKED) as draft, zipfile.ZipFile(wheel) as packed:
+            packed.extractall(Path(draft, "release"))
+            with contextlib.suppress(OSError):  # another process was faster
+                Path(draft, "release").rename(folder)
     return folder
 
 
