@@ -11,25 +11,20 @@ from pathlib import Path
 import pytest
 import ray
 
+from tests.support.lean_node import LEAN_PYTHON
+
 pytestmark = [pytest.mark.slow, pytest.mark.usefixtures("cluster")]
 
 ROOT = Path(__file__).parents[1]
 LIMIT_S = 180
-WITH_LEAN_RAY = """
-import runpy, sys
-from tests.support.lean_node import lean_init
-with lean_init():
-    runpy.run_path(sys.argv.pop(1), run_name="__main__")
-"""
 
 
 def run(example: str, *arguments: object, starts_ray: bool = False) -> str:
     """Run an example, and return its output. It uses the cluster that the tests share, because
     starting Ray takes seconds; one that `starts_ray` itself gets a lean one."""
-    python = [sys.executable, "-c", WITH_LEAN_RAY] if starts_ray else [sys.executable]
+    python = LEAN_PYTHON if starts_ray else [sys.executable]
     address = ray.get_runtime_context().gcs_address
     environment = {**os.environ, "RAY_ADDRESS": address, "PYTHONPATH": str(ROOT)}
-    environment["WORKER_ORIGINS"] = "1"  # a Ray of its own has few workers
     done = subprocess.run(
         [*python, str(ROOT / "examples" / example), *map(str, arguments)],
         env=environment,

@@ -6,7 +6,6 @@ import os
 import re
 import signal
 import subprocess
-import sys
 import tomllib
 from pathlib import Path
 
@@ -14,6 +13,7 @@ import pytest
 import ray
 
 from tests.shown import ROOT, not_printed, programs
+from tests.support.lean_node import LEAN_PYTHON
 
 README = (ROOT / "README.md").read_text()
 PROGRAMS = programs("README.md")
@@ -33,7 +33,7 @@ def test_each_program_prints_what_its_comments_say(program: str, tmp_path: Path)
     path.write_text(program)
     address = ray.get_runtime_context().gcs_address
     ran = subprocess.run(
-        [sys.executable, path],
+        [*LEAN_PYTHON, path],
         cwd=tmp_path,
         env={**os.environ, "RAY_ADDRESS": address, "PYTHONPATH": str(ROOT)},
         capture_output=True,

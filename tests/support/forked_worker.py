@@ -104,8 +104,7 @@ def preload() -> None:
     serialization_addons.apply(Mock())  # each worker does so, which imports more
     import_all("ray._common.usage")
     if WITH_PACKAGE:
-        import pytest  # noqa: F401
-
+        import_all("pytest")
         import_all("paxos_ray")
         with contextlib.suppress(ImportError):  # the package may come with a runtime environment
             from paxos_ray.citizen.actor import CitizenActor

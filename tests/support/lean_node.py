@@ -1,11 +1,18 @@
 """Makes the nodes of Ray that the tests start take less processor time.
 
 It imports nothing else of the tests, so that programs with any release can load it by its path.
+
+    python tests/support/lean_node.py PROGRAM ARGUMENTS…
+
+runs a program that starts its own Ray, on a lean node.
 """
 
 from __future__ import annotations
 
 import contextlib
+import os
+import runpy
+import sys
 from collections.abc import Iterator
 from importlib import import_module
 from pathlib import Path
@@ -18,6 +25,9 @@ PYTHON = "_build_python_executable_command_memory_profileable"
 """The function of `ray._private.services` that says how to run the programs of a node."""
 
 HERE = Path(__file__).parent
+
+LEAN_PYTHON = [sys.executable, __file__]
+"""The command that runs a program with a Ray of its own."""
 
 QUIET = {
     "enable_metrics_collection": False,
@@ -74,3 +84,15 @@ def skip_disassembly() -> None:
     of a second for a citizen, and gives a hash that Ray stores and never reads."""
     manager: Any = import_module("ray._private.function_manager").FunctionActorManager
     manager.compute_collision_identifier = lambda *_: b""
+
+
+if __name__ == "__main__":
+    del sys.argv[0]
+    sys.path[0] = os.path.dirname(os.path.realpath(sys.argv[0]))
+    os.environ.setdefault("WORKER_ORIGINS", "1")  # one program has few workers
+    os.environ.setdefault("RAY_prestart_worker_first_driver", "0")
+    # At Ray's default of 15, workers get almost no time beside busy processes.
+    os.environ.setdefault("RAY_worker_niceness", "1")
+    skip_disassembly()
+    with lean_init():
+        runpy.run_path(sys.argv[0], run_name="__main__")
