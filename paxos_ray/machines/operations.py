@@ -66,8 +66,8 @@ def sends_to_code(operation: Operation) -> bool:
             return True
         case _, "actors.commit", (_, _, _, _, _, _, list(messages), _, _):
             return any(map(_is_sent_to_code, messages))
-        case str(name), "actors.commit_with_items", (tuple(commit), _, _):
-            return sends_to_code((name, "actors.commit", commit))
+        case _, "actors.commit_with_items" | "actors.commit_with_permits", (tuple(commit), *_):
+            return sends_to_code((operation[0], "actors.commit", commit))
     return False
 
 
