@@ -614,6 +614,9 @@ class Execution:
                 raise self._missing_step(key)
             if key in self._steps and not lost.is_detached:
                 self._steps[key].note_losses(lost, notes_start=self.version >= 2)
+        for key, earlier in history.queued.items():
+            if key in self._steps and earlier is not None:
+                self._steps[key].note_losses(earlier, notes_start=self.version >= 2)
 
     def _adopt_detached(self, history: History, late: Container[str]) -> None:
         """Go on with the attempts that have outlived their host, even if new code does not detach

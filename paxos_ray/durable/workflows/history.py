@@ -27,8 +27,8 @@ class History:
         self.entries: list[Entry] = []
         """All but the notes, and what retries have dropped."""
         self.unfinished: dict[str, Unfinished] = {}
-        self.queued: dict[str, Unfinished] = {}
-        """The steps that wait for a limit. They keep their deaths meanwhile."""
+        self.queued: dict[str, Unfinished | None] = {}
+        """The steps that wait for a limit. Those that have lost an attempt keep their deaths."""
         self.with_output: set[str] = set()
         """The steps whose last attempt has emitted something."""
         self.with_checkpoint: set[str] = set()
@@ -46,6 +46,7 @@ class History:
         """How often a retry has dropped the result of each step."""
         self._void: dict[str, int] = {}  # by step, the last attempt whose result is not to be used
         self._last_errors: set[str] = set()  # the steps after whose failure nothing new was done
+        self._after_loss: set[str] = set()  # the steps whose last attempt has followed a lost one
         self._version = 1
         for entry in map(Entry.unpack, packed):
             if entry.kind in journal.NOTES:
@@ -75,7 +76,8 @@ class History:
         elif entry.kind == ERROR:
             self._last_errors.add(entry.name)
         elif entry.kind == journal.PUT_BACK:
-            self.queued[entry.name] = self.unfinished.pop(entry.name)
+            put_back = self.unfinished.pop(entry.name)
+            self.queued[entry.name] = put_back if entry.name in self._after_loss else None
         elif entry.kind == journal.OUTPUT:
             self.with_output.add(entry.name)
         elif entry.kind == journal.CHECKPOINT:
@@ -109,7 +111,9 @@ class History:
         that is done only after a loss, and from version 2 on."""
         earlier = self.unfinished.get(key) or self.queued.pop(key, None)
         deaths = 1
+        self._after_loss.discard(key)
         if earlier is not None:
+            self._after_loss.add(key)
             deaths = earlier.deaths if self._version >= 2 else earlier.deaths + 1
         self.unfinished[key] = Unfinished(deaths, time_ms)
         self.attempts[key] += 1
