@@ -364,6 +364,8 @@ class ActorMethod(ObjectMethod):
             target = ActorName(name, self._actor) if waits else None
             if current_step.get() and context.is_of(client.island, target) and self._is_query:
                 target = None  # a query does not wait for a run
+            if current_step.get() and caller.about and caller.about["methods"].get(self._method):
+                current_step.get()._note_query(response)  # noqa: SLF001 - not for users
             call.origin = context.note_call(client.island, target, response)
         if (step := current_step.get()) is not None and (call.keyed or self._is_query):
             response.may_repeat = step.may_repeat

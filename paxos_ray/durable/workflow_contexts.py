@@ -7,6 +7,7 @@ import pickle
 import threading
 from collections.abc import Callable
 from datetime import datetime
+from functools import partial
 from hashlib import blake2b
 from random import Random
 from typing import TYPE_CHECKING, Any, Final, NoReturn, Protocol
@@ -228,7 +229,7 @@ class StepContext(_ContextOfRun):
     """The context of a step. Its `call_id` is the same in all attempts, and after a crash. It has
     no timers, and its messages leave at once."""
 
-    __slots__ = ("_attempt", "_checkpoint", "_report", "_saving")
+    __slots__ = ("_attempt", "_checkpoint", "_queries", "_report", "_saving")
 
     _group: StepGroup
 
@@ -245,6 +246,7 @@ class StepContext(_ContextOfRun):
         self._report = report
         self._checkpoint: bytes | None = None  # None until it is read or saved
         self._saving = threading.Lock()
+        self._queries: set[Response[Any]] = set()  # those among its unanswered calls
         self._holds = attempt.step.holds
         self.closed = "a step is not part of a turn. Do that in the workflow's method"
         self.run_id = run_id
@@ -447,6 +449,18 @@ class StepContext(_ContextOfRun):
             return None
         origin = origin._replace(turn_id=self.run_id)  # its actor's other calls wait for the run
         return origin.cleaning_up() if self._is_cleanup and self.parent_on(island) else origin
+
+    def _note_query(self, response: Response[Any]) -> None:
+        """Before `note_call`: the call is a query, which never waits for a run."""
+        self._queries.add(response)
+        response.when_done(partial(self._queries.discard, response))
+
+    def _awaited_runs(self) -> list[ActorName]:
+        """As `_awaited_actors`, but only those whose runs have to go on. For any thread."""
+        calls = self._calls.copy().items()
+        changes = (each for each in calls if each[0] not in self._queries)
+        called = [target for response, target in changes if target and not response.done()]
+        return [*called, *self._waits.copy().values()]
 
 
 keep_names(__name__)

@@ -192,10 +192,10 @@ class HostService:
         return depths
 
     def awaited_keys(self) -> list[str]:
-        """The keys of the actors of its own group that its steps wait for."""
+        """The keys of the actors of its own group for whose runs its steps may wait."""
         with self._lock:
             contexts = [attempt.context for attempt in self.host.turns.runs.steps.running]
-        actors = (actor for each in contexts if each for actor in each._awaited_actors())  # noqa: SLF001
+        actors = (actor for each in contexts if each for actor in each._awaited_runs())  # noqa: SLF001
         return [key for group, key in actors if group == self._name]
 
     def hurry(self, depths: Mapping[str, int]) -> None:
