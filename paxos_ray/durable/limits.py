@@ -28,6 +28,10 @@ class Limit:
     gone. And Ray cannot kill the method of a Ray actor, so that counts only until 5 s after its
     `grace_s`.
 
+    A step that calls a durable actor, or waits for a run, counts only while it waits. That work
+    goes on if the step is cancelled, or if its host dies or is replaced, and other steps then begin
+    beside it. To limit runs exactly, give their group `max_runs`.
+
     A rate allows bursts: `per_minute` attempts can begin at once, and the next ones a minute later.
     That minute begins when an attempt has ended, or has run for a second. A detached step counts as
     running while it waits for resources."""

@@ -20,6 +20,9 @@ START_S: Final = 1.0
 """An attempt is reported as begun when it has run for this time, or has ended. By then its function
 has been called, even in a busy host."""
 
+MAX_ASKED: Final = 1_000
+"""See `to_ask_for`."""
+
 
 class Permits:
     """`begun` and `ended` have the names of the permits that are still to be reported."""
@@ -85,6 +88,15 @@ class Permits:
         self.ended = []
         self.is_due = False
         return reports
+
+
+def to_ask_for(attempts: list[Attempt]) -> list[Attempt]:
+    """Those of an activation's attempts for which it asks for permits. The others are put back, and
+    join their queues in later commits, so that no entry keeps the island busy for seconds."""
+    for attempt in attempts[MAX_ASKED:]:
+        if not attempt.is_detached:  # only the store can refuse the order for its process
+            attempt.refusal = Entry(PUT_BACK, attempt.step.key)
+    return [attempt for attempt in attempts if attempt.refusal is None]
 
 
 def _unknown(attempt: Attempt, limits: list[str]) -> Entry:

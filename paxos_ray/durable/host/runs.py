@@ -18,6 +18,7 @@ from paxos_ray.durable.effects import Outgoing
 from paxos_ray.durable.host.cache import ActorCache
 from paxos_ray.durable.host.growing_runs import GrowingRuns
 from paxos_ray.durable.host.handover import Handover
+from paxos_ray.durable.host.permits import to_ask_for
 from paxos_ray.durable.host.slots import (
     CALLS,
     ActiveRun,
@@ -235,6 +236,7 @@ class Runs:
         elif limited or update.waits:
             slot = actor.slot
             batch = slot.batches[actor.commit - slot.committed - 1]
+            limited = to_ask_for(limited)
             rows = list(map(self._store.permits.row_for, limited))
             batch.asking += zip((row.permit for row in rows), limited, strict=True)
             rows += [

@@ -12,6 +12,7 @@ INTERVAL_S: Final = 0.05
 """The pause between two rounds."""
 
 _UNLIMITED_INTERVAL_S: Final = 1.0  # while the group has no `max_runs`
+_KEYS_PER_CALL: Final = 500  # the island does nothing else meanwhile
 _PAUSE_PER_KEY_S: Final = 1e-4  # so that the rounds take only a small part of a host's time
 
 
@@ -22,6 +23,8 @@ async def admit_awaited(group: str, ask: Ask, awaited: Callable[[], list[str]]) 
         await asyncio.sleep(_UNLIMITED_INTERVAL_S)
         return
     keys = awaited()
-    if keys and (held := await ask((group, "actors.held_runs", (keys,)), True)):
-        await ask((group, "actors.admit_runs", (held,)), False)
+    for start in range(0, len(keys), _KEYS_PER_CALL):
+        part = keys[start : start + _KEYS_PER_CALL]
+        if held := await ask((group, "actors.held_runs", (part,)), True):
+            await ask((group, "actors.admit_runs", (held,)), False)
     await asyncio.sleep(INTERVAL_S + _PAUSE_PER_KEY_S * len(keys))

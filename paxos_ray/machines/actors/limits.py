@@ -109,7 +109,9 @@ class ActorLimits:
 
     def wait(self, name: StepName, limit: str) -> None:
         """Queue a step. It keeps its place, but gets its offer again: it may have missed that."""
-        self._put_request(name, self._request(name, limit)._replace(is_offered=False))
+        request = self._request(name, limit)
+        if request.is_offered or self._requests.get(name) != request:  # each replay repeats all
+            self._put_request(name, request._replace(is_offered=False))
 
     def withdraw(self, name: StepName) -> None:
         """A step does not wait any more."""

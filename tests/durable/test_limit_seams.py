@@ -1,0 +1,109 @@
+"""Limits where they meet other features."""
+
+import asyncio
+
+import pytest
+
+import paxos_ray
+from paxos_ray import Limit, context, query, step, workflow
+from paxos_ray.durable.host import permits
+from paxos_ray.durable.runtime import awaited_runs
+from paxos_ray.durable.workflows import steps
+from paxos_ray.machines.actors.rows import Commit, SentRow
+from paxos_ray.machines.actors.store import ActorStore
+from paxos_ray.machines.operations import sends_to_code
+from tests.durable.test_limits import Job, gated, start_gated, starts, use
+from tests.support.soon import until
+
+
+class Watched(Job):
+    @query
+    def look(self):
+        return gated("look")
+
+    @workflow
+    async def watch(self, key):
+        return await step(context().actors[key].look)
+
+    @workflow
+    async def remove(self, key):
+        await step(context().actors[key].wait.start)
+        await step(context().actors.delete, key)
+
+
+def test_a_query_of_a_step_lets_no_run_begin_beyond_max_runs(island):
+    jobs = island.actors("jobs", Watched, max_runs=1)
+    blocking = jobs["a"].wait.start()
+    island.advance(0)
+    watching = jobs["watcher"].watch.start("b")
+    island.advance(0)
+    jobs["b"].wait.start()
+    island.advance(0)
+    blocking.signal("go")
+    until(lambda: "look" in starts(island))
+    awaited = [key for each in island._hosts._services.values() for key in each.awaited_keys()]
+    island.map("gates").put("all", True)
+    watching.result(10)
+    assert awaited == []
+
+
+def test_a_deletion_that_a_step_waits_for_lets_the_run_before_it_begin(island):
+    island.actors("jobs", Watched, max_runs=1)["a"].remove.start("b")
+    until(lambda: starts(island) == ["b"])
+
+
+def test_a_step_that_kills_its_hosts_is_given_up_although_it_waits_in_between(island, monkeypatch):
+    monkeypatch.setattr(steps, "MAX_LOSSES", 2)
+    jobs = island.actors("jobs", Job, limits={"model": Limit(at_once=1)})
+    first, second = start_gated(jobs, "ab")
+    for count, waiting in enumerate((second, first, second), 1):
+        until(lambda: len(starts(island)) == count and waiting.status().state == "waiting")  # noqa: B023
+        assert use(jobs) == (1, 1)
+        island.kill_hosts()
+    island.map("gates").put("all", True)
+    with pytest.raises(paxos_ray.HostCrashed):
+        first.result(10)
+    assert second.result(10) == "b"
+
+
+@pytest.mark.parametrize("name", [name for name in ActorStore.changes if "commit" in name])
+def test_each_kind_of_commit_is_known_to_run_the_code_of_deployed_objects(name):
+    """A citizen with another version of Python must not apply it."""
+    message = SentRow(0, "counter", "add", (b"",), 0, 0)
+    commit = Commit("host", *[[]] * 8)._replace(messages=[message]).plain()
+    arguments = {
+        "commit": commit,
+        "commit_with_items": (commit, [], []),
+        "commit_with_permits": (commit, [], [], [], [], []),
+    }
+    assert sends_to_code(("jobs", f"actors.{name}", arguments[name]))
+
+
+def test_many_awaited_runs_are_admitted_in_small_entries(monkeypatch):
+    monkeypatch.setattr(awaited_runs, "_PAUSE_PER_KEY_S", 0)
+    keys = list(map(str, range(5_000)))
+    admitted = []
+
+    async def ask(operation, is_query):
+        _, _, (asked,) = operation
+        assert len(asked) <= 500
+        if not is_query:
+            admitted.extend(asked)
+        return asked
+
+    asyncio.run(awaited_runs.admit_awaited("jobs", ask, lambda: keys))
+    assert admitted == keys
+
+
+def test_a_commit_asks_for_the_permits_of_only_so_many_steps_of_a_run(island, monkeypatch):
+    monkeypatch.setattr(permits, "MAX_ASKED", 10)
+    apply_permits, asked = ActorStore._apply_permits, []
+
+    def count_and_apply(store, context, host, rows):
+        asked.append(sum(bool(row.permit) for row in rows))
+        return apply_permits(store, context, host, rows)
+
+    monkeypatch.setattr(ActorStore, "_apply_permits", count_and_apply)
+    jobs = island.actors("jobs", Job, limits={"model": Limit(at_once=5)})
+    assert jobs["a"].many(40) == sum(range(40))
+    assert max(asked) == 10
