@@ -53,6 +53,7 @@ DURABLE = (
         "deployment_fields",
         "transient",
         "limits",
+        "later_fields",
     ),
     *("activity", "status", "shapes", "inspection", "stored_items"),
     # the caller's side of the protocol

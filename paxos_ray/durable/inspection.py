@@ -18,6 +18,7 @@ from zoneinfo import ZoneInfo
 from paxos_ray.durable.activity import RunningTurn
 from paxos_ray.durable.cron import Cron
 from paxos_ray.durable.deployment_fields import Layouts, layouts_of
+from paxos_ray.durable.later_fields import gains_fields
 from paxos_ray.durable.shapes import frame_shape, is_frame
 from paxos_ray.machines.actors.answers import Inspection, ListedMessage, ListedTimer
 from paxos_ray.machines.actors.keys import ActorKey, decode_key
@@ -71,6 +72,7 @@ class StoredCollection:
         return f"<Durable{self.kind.title()} of {items}, {self.size_bytes:,} bytes>"
 
 
+@gains_fields
 @dataclass(frozen=True, slots=True)
 class ActorTimer:
     """A timer or a delayed message. `name` is None if it has none. `due` is when it next calls

@@ -8,6 +8,7 @@ from dataclasses import dataclass, field
 from operator import add
 
 from paxos_ray.durable.activity import HostActivity, MethodStats, RunningTurn, stall_alarms
+from paxos_ray.durable.later_fields import gains_fields
 from paxos_ray.machines.actors.answers import (
     HostSummary,
     Summary,
@@ -53,6 +54,7 @@ class LimitStatus:
     waiting: int
 
 
+@gains_fields
 @dataclass(frozen=True, slots=True)
 class ActorsStatus:
     """The status of the actors called `name`, of the class `class_name`.

@@ -19,6 +19,9 @@ def gains_fields(cls: C) -> C:
 def _set_state(self: Any, state: Any) -> None:
     declared = fields(self)
     values = {each.name: each.default for each in declared if each.default is not MISSING}
+    for each in declared:
+        if each.default_factory is not MISSING:
+            values[each.name] = each.default_factory()
     if isinstance(state, list):  # a frozen one is pickled by position
         values.update(zip((each.name for each in declared), state, strict=False))
     else:
