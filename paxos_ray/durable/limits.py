@@ -29,12 +29,12 @@ class Limit:
     `grace_s`.
 
     A step that calls a durable actor, or waits for a run, counts only while it waits. That work
-    goes on if the step is cancelled, or if its host dies or is replaced, and other steps then begin
-    beside it. To limit runs exactly, give their group `max_runs`.
+    goes on if the step is cancelled, or if its host dies or is replaced. The next host puts the
+    step first in the queue, but a step of another run may have taken its room by then.
 
     A rate allows bursts: `per_minute` attempts can begin at once, and the next ones a minute later.
     That minute begins when an attempt has ended, or has run for a second. A detached step counts as
-    running while it waits for resources."""
+    running while it waits for resources, and a Ray task even counts as begun."""
 
     at_once: int | None = None
     per_minute: int | None = None

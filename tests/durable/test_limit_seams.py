@@ -30,6 +30,12 @@ class Watched(Job):
         await step(context().actors[key].wait.start)
         await step(context().actors.delete, key)
 
+    @workflow
+    async def fan_out(self, count):
+        children = context().island.actors("children")
+        limited = step.options(limit="children")
+        return await asyncio.gather(*(limited(children[each].wait) for each in range(count)))
+
 
 def test_a_query_of_a_step_lets_no_run_begin_beyond_max_runs(island):
     jobs = island.actors("jobs", Watched, max_runs=1)
@@ -50,6 +56,24 @@ def test_a_query_of_a_step_lets_no_run_begin_beyond_max_runs(island):
 def test_a_deletion_that_a_step_waits_for_lets_the_run_before_it_begin(island):
     island.actors("jobs", Watched, max_runs=1)["a"].remove.start("b")
     until(lambda: starts(island) == ["b"])
+
+
+@pytest.mark.parametrize("is_killed", [False, True])
+def test_children_that_outlast_their_parents_host_keep_their_room(island, is_killed):
+    children = island.actors("children", Job)
+    jobs = island.actors("jobs", Watched, limits={"children": Limit(at_once=2)})
+    parent = jobs["a"].fan_out.start(5)
+    island.advance(0)
+    if is_killed:
+        island.kill_hosts()
+    else:
+        island.actors("jobs", Watched, drain_s=77)
+    island.advance(0)
+    assert children.status().runs == {"waiting": 2}
+    while waiting := children.runs("waiting"):
+        children.run(waiting[0].key, waiting[0].id).signal("go", waiting[0].key)
+        island.advance(0)
+    assert parent.result(10) == list(range(5))
 
 
 def test_a_step_that_kills_its_hosts_is_given_up_although_it_waits_in_between(island, monkeypatch):

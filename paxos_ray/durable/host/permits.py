@@ -46,7 +46,8 @@ class Permits:
             self._last += 1
             name = str(self._last)
         place = actor.slot.index, actor.key, attempt.run_id, step.key
-        return PermitRow(*place, step.options.limit, name, attempt.is_detached)
+        is_resumed = attempt.number == step.resuming
+        return PermitRow(*place, step.options.limit, name, attempt.is_detached, is_resumed)
 
     def on_answer(self, asked: Iterable[tuple[str, Attempt]], refusals: Refusals | None) -> None:
         """A commit has asked for permits of these names. If its outcome is unknown, there are no

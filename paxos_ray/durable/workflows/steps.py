@@ -90,6 +90,7 @@ class Step:
     begun: int = 0  # the number of its attempts in the journal
     redone: int = 0  # see `History.redone`
     notes_start: bool = False  # its next attempt waits for a note that it starts
+    resuming: int = -1  # the number of the attempt that `is_resumed`: see `PermitRow`
     seed: str = ""  # of its run
     holds: bool = False  # whether its run holds keys and children
     is_cleanup: bool = False  # the method asked for it after it had got a cancellation
@@ -128,6 +129,8 @@ class Step:
 
     def note_losses(self, lost: Unfinished, notes_start: bool) -> None:
         """It may be what kills its hosts. Each step gets another delay, which sets them apart."""
+        if self.target.is_repeatable:
+            self.resuming = self.begun + 1
         if self.target.is_remote:
             return
         self.notes_start = notes_start

@@ -25,7 +25,9 @@ class PermitRow(NamedTuple):
 
     If it names a `permit`, an attempt is to begin under this `limit`. The host chooses that name,
     and never uses it again; for an attempt that `is_detached`, it is the name of its process.
-    Otherwise the step waits for the `limit`, or no longer waits if that is empty."""
+    Otherwise the step waits for the `limit`, or no longer waits if that is empty.
+
+    An attempt `is_resumed` if it waits for work that a lost attempt may have begun elsewhere."""
 
     slot: int
     key: str
@@ -34,6 +36,7 @@ class PermitRow(NamedTuple):
     limit: str
     permit: str = ""
     is_detached: bool = False
+    is_resumed: bool = False
 
 
 class Refusals(NamedTuple):

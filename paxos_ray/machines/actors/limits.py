@@ -94,11 +94,14 @@ class ActorLimits:
         name = row.key, row.id, row.step
         limit = row.limit
         self._drop_old_starts(limit, stamp)
+        goes_first = row.is_resumed and name not in self._requests  # its work is using room
         request = self._request(name, limit)
-        if request.is_offered:  # the limit may have been lowered since
+        if goes_first:
+            request = request._replace(ticket=-request.ticket)
+        if goes_first or request.is_offered:  # the room of an offer may have been lost since
             has_room = self._room(limit) > 0
         else:
-            is_next = self._queues.count((limit, 0), (limit, request.ticket)) == 0
+            is_next = self._queues.count((limit, -maxsize), (limit, request.ticket)) == 0
             has_room = is_next and self._room(limit) > self._offered[limit]
         if has_room:
             self._put_request(name, None)
