@@ -119,6 +119,21 @@ def test_many_awaited_runs_are_admitted_in_small_entries(monkeypatch):
     assert admitted == keys
 
 
+def test_a_wait_that_has_ended_meanwhile_admits_no_later_run_of_its_actor():
+    awaited, admitted = ["ended", "open"], []
+
+    async def ask(operation, is_query):
+        _, _, (asked,) = operation
+        if not is_query:
+            admitted.extend(asked)
+        elif asked:
+            awaited.remove("ended")
+        return asked
+
+    asyncio.run(awaited_runs.admit_awaited("jobs", ask, awaited.copy))
+    assert admitted == ["open"]
+
+
 def test_a_commit_asks_for_the_permits_of_only_so_many_steps_of_a_run(island, monkeypatch):
     monkeypatch.setattr(permits, "MAX_ASKED", 10)
     apply_permits, asked = ActorStore._apply_permits, []

@@ -23,8 +23,14 @@ async def admit_awaited(group: str, ask: Ask, awaited: Callable[[], list[str]]) 
         await asyncio.sleep(_UNLIMITED_INTERVAL_S)
         return
     keys = awaited()
-    for start in range(0, len(keys), _KEYS_PER_CALL):
-        part = keys[start : start + _KEYS_PER_CALL]
-        if held := await ask((group, "actors.held_runs", (part,)), True):
-            await ask((group, "actors.admit_runs", (held,)), False)
+    held: set[str] = set()
+    for part in _parts(keys):
+        held.update(await ask((group, "actors.held_runs", (part,)), True) or ())
+    if held:  # a wait that has ended meanwhile was for an earlier run of its actor
+        for part in _parts([key for key in awaited() if key in held]):
+            await ask((group, "actors.admit_runs", (part,)), False)
     await asyncio.sleep(INTERVAL_S + _PAUSE_PER_KEY_S * len(keys))
+
+
+def _parts(keys: list[str]) -> list[list[str]]:
+    return [keys[start : start + _KEYS_PER_CALL] for start in range(0, len(keys), _KEYS_PER_CALL)]
