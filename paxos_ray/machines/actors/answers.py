@@ -218,7 +218,15 @@ class _Hold(TypedDict, total=False):
     held: bool  # whether the island is held; releases up to 0.7 leave it out
 
 
-class Summary(HostsSummary, BacklogCounts, _Contents, _Hold):
+class LimitsSummary(TypedDict, total=False):
+    """The part of `Summary` about limits; from release 0.12 on."""
+
+    max_runs: Fields  # its `LimitUse`, if the group has that limit
+    limits: dict[str, Fields]  # likewise, by name
+    departed: list[str]  # the hosts with permits that are not among its `hosts`
+
+
+class Summary(HostsSummary, BacklogCounts, LimitsSummary, _Contents, _Hold):
     """A group of actors: `ActorsStatus` describes its fields."""
 
     alarms: NotRequired[list[str]]  # from release 0.8 on
@@ -228,9 +236,6 @@ class Summary(HostsSummary, BacklogCounts, _Contents, _Hold):
     stuck: NotRequired[list[Fields]]  # the `RunRecord` of the latest paused and failed run
     detached: NotRequired[int]  # the number of attempts at detached steps, if there are any
     without_node: NotRequired[tuple[int, Fields, Fields] | None]  # see `ActorSteps.without_node`
-    max_runs: NotRequired[Fields]  # its `LimitUse`, if the group has that limit
-    limits: NotRequired[dict[str, Fields]]  # likewise, by name
-    departed: NotRequired[list[str]]  # the hosts with permits that are not among its `hosts`
 
 
 def group_summary(name: str, backlog: BacklogCounts) -> Summary | None:

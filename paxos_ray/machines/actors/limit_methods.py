@@ -6,7 +6,7 @@ from __future__ import annotations
 from collections.abc import Iterable
 from typing import Any, Final
 
-from paxos_ray.machines.actors.answers import Summary
+from paxos_ray.machines.actors.answers import LimitsSummary
 from paxos_ray.machines.actors.limit_rows import (
     MAX_LIMITS,
     NO_BOUND,
@@ -146,8 +146,8 @@ class LimitMethods(StepMethods):
         """Those that the group has given up or let go, and whose attempts may still be running."""
         return [host for host in self._runs.limits.owners() if self._hosts.view(host) is None]
 
-    def _add_limits(self, summary: Summary) -> None:
-        """Add its part to the store's summary."""
+    def _limits_summary(self) -> LimitsSummary:
+        summary: LimitsSummary = {}
         runs = self._runs
         if runs.max_runs:
             use = LimitUse(runs.max_runs, NO_BOUND, runs.begun_count, 0, runs.held_count)
@@ -156,6 +156,7 @@ class LimitMethods(StepMethods):
             summary["limits"] = {name: tuple(runs.limits.use(name)) for name in runs.limits.bounds}
         if departed := self._departed_hosts():
             summary["departed"] = departed
+        return summary
 
 
 def without_refused(rows: list[RunRow], refusals: Refusals) -> list[RunRow]:

@@ -545,10 +545,10 @@ class ActorStore(HostMethods):
             "stuck": [*latest_paused, *latest_failed],
             "detached": self._runs.steps.attempt_count,
             "without_node": self._runs.steps.without_node(),
+            **self._limits_summary(),
         }
         if not summary["detached"]:
             del summary["detached"], summary["without_node"]
-        self._add_limits(summary)
         return summary
 
     # -- calls: below all uses of the decorator `query`, which the method would hide -------------
