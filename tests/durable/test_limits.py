@@ -104,13 +104,14 @@ def test_steps_wait_in_the_order_of_their_arrival(island, jobs, detached):
     until(lambda: use(jobs) == (0, 0))
 
 
-def test_waiting_steps_keep_their_places_through_a_kill(island, jobs):
+def test_steps_keep_their_places_through_a_kill(island, jobs):
     runs = start_gated(jobs, "abc")
     until(lambda: runs[-1].status().state == "waiting" and starts(island))
     island.kill_hosts()
+    until(lambda: len(starts(island)) == 2 and use(jobs) == (1, 2))
     island.map("gates").put("all", True)
     assert [run.result(10) for run in runs] == list("abc")
-    assert starts(island) == list("abca")
+    assert starts(island) in (list("aabc"), list("abac")), "the lost step waits behind nobody"
 
 
 def test_the_wait_counts_towards_no_time_limit(island, jobs):

@@ -129,8 +129,7 @@ class Step:
 
     def note_losses(self, lost: Unfinished, notes_start: bool) -> None:
         """It may be what kills its hosts. Each step gets another delay, which sets them apart."""
-        if self.target.is_repeatable:
-            self.resuming = self.begun + 1
+        self.resuming = self.begun + 1
         if self.target.is_remote:
             return
         self.notes_start = notes_start

@@ -27,7 +27,7 @@ class PermitRow(NamedTuple):
     and never uses it again; for an attempt that `is_detached`, it is the name of its process.
     Otherwise the step waits for the `limit`, or no longer waits if that is empty.
 
-    An attempt `is_resumed` if it waits for work that a lost attempt may have begun elsewhere."""
+    An attempt `is_resumed` if it replaces one that was lost with its host."""
 
     slot: int
     key: str

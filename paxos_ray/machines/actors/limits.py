@@ -94,7 +94,7 @@ class ActorLimits:
         name = row.key, row.id, row.step
         limit = row.limit
         self._drop_old_starts(limit, stamp)
-        goes_first = row.is_resumed and name not in self._requests  # its work is using room
+        goes_first = row.is_resumed and name not in self._requests  # it has waited before
         request = self._request(name, limit)
         if goes_first:
             request = request._replace(ticket=-request.ticket)
