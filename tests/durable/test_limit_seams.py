@@ -78,16 +78,18 @@ def test_children_that_outlast_their_parents_host_keep_their_room(island, is_kil
 
 def test_a_step_that_kills_its_hosts_is_given_up_although_it_waits_in_between(island, monkeypatch):
     monkeypatch.setattr(steps, "MAX_LOSSES", 2)
-    jobs = island.actors("jobs", Job, limits={"model": Limit(at_once=1)})
-    first, second = start_gated(jobs, "ab")
-    for count, waiting in enumerate((second, first, second), 1):
-        until(lambda: len(starts(island)) == count and waiting.status().state == "waiting")  # noqa: B023
-        assert use(jobs) == (1, 1)
-        island.kill_hosts()
+    jobs = island.actors("jobs", Job, limits={"model": Limit(per_minute=1)})
+    (run,) = start_gated(jobs, "a")
+    until(lambda: starts(island))
+    island.kill_hosts()
+    until(lambda: use(jobs) == (0, 1) and run.status().state == "waiting")
+    island.kill_hosts()  # so that the offer finds it in no host's memory
+    island.advance(61_000, hanging=gated)
+    until(lambda: len(starts(island)) == 2)
+    island.kill_hosts()
     island.map("gates").put("all", True)
     with pytest.raises(paxos_ray.HostCrashed):
-        first.result(10)
-    assert second.result(10) == "b"
+        run.result(10)
 
 
 @pytest.mark.parametrize("name", [name for name in ActorStore.changes if "commit" in name])
