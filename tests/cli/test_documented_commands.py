@@ -141,7 +141,8 @@ def prepare(name: str, words: list[str]) -> None:
     if name.startswith("runs"):
         paxos_ray.attach("shop").actors("refunds", Refund, hosts=1, progress=False)
     if name.startswith(("actors", "messages")):
-        paxos_ray.attach("shop").actors("carts", Cart, progress=False)
+        limits = {"payments": paxos_ray.Limit(at_once=5)}
+        paxos_ray.attach("shop").actors("carts", Cart, limits=limits, progress=False)
 
 
 def local(word: str) -> str:
