@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import gc
 import tracemalloc
 from collections.abc import Callable
 from pathlib import Path
@@ -141,10 +142,13 @@ def test_a_state_is_written_and_read_without_a_second_copy(
 
 
 def peak_of(work: Callable[[], object]) -> int:
-    """The most bytes that `work` has allocated at one time."""
+    """The most bytes that `work` has allocated at one time, with Python's default collector."""
+    of_the_tests = gc.get_threshold()
+    gc.set_threshold(700)
     tracemalloc.start()
     try:
         work()
         return tracemalloc.get_traced_memory()[1]
     finally:
         tracemalloc.stop()
+        gc.set_threshold(*of_the_tests)

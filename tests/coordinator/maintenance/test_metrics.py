@@ -16,7 +16,7 @@ from typing import Any, ClassVar
 import pytest
 import yaml
 
-from paxos_ray import Divergence, Position, SharedDisk, launch
+from paxos_ray import Divergence, Limit, Position, SharedDisk, launch
 from paxos_ray.coordinator.maintenance import metrics
 from paxos_ray.coordinator.maintenance.metrics import METRICS, PREFIX, Exporter, Totals, readings
 from paxos_ray.wire import messages
@@ -62,7 +62,8 @@ def test_the_metrics_follow_the_activity_of_an_island(
         exporter.export(readings(report, queue, meter, totals))
 
     island.counter("sold").increment(1)
-    island.actors("carts", Cart, hosts=1)["ann"].add("rope")
+    limits = {"bank": Limit(at_once=2, per_minute=9)}
+    island.actors("carts", Cart, hosts=1, limits=limits)["ann"].add("rope")
     await_status(island, lambda s: (seen := s.actors[0].hosts[0].activity) and seen.methods)
     island.counter("sold").value.options(consistency="eventual")()
     export()
@@ -74,6 +75,7 @@ def test_the_metrics_follow_the_activity_of_an_island(
     assert exported["writes_total"] == {(): 7} and exported["sessions"][()] >= 1
     assert exported["actors"] == exported["actor_hosts"] == {("carts",): 1}
     assert exported["actor_turns_total"] == {("carts", "add"): 1}
+    assert exported["limit_per_minute"] == {("carts", "bank"): 9}
     assert exported["messages_dead"] == {("carts",): 0, ("(objects)",): 0}
     assert (
         len(exported["storage_writes_total"]) == 3
