@@ -133,6 +133,7 @@ def _under_kills(report: Report, jobs: Any, trace: Path) -> None:
     per_minute = max(bisect_left(starts, at + 60) - index for index, at in enumerate(starts))
     report.figures["limits.at_once_over_limit"] = at_once / AT_ONCE
     report.figures["limits.per_minute_over_limit"] = per_minute / PER_MINUTE
+    report.details["limits.most_in_a_minute"] = per_minute  # the ratio is printed rounded
     report.details["limits.kills"] = len(killed)
 
 
