@@ -164,6 +164,8 @@ class Feature:
     """The store limits the runs of a group, and the attempts at their steps."""
     LATEST_OUTPUT: Final = 16
     """The store has queries for runs together with their latest output."""
+    ORDERED_RETRIES: Final = 16
+    """A retry sends all signals again at once, also those that were on their way."""
     CRON: Final = 16
     """The timers of durable actors can follow a cron expression."""
     FAMILIES: Final = 16

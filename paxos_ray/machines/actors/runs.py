@@ -178,9 +178,12 @@ class ActorRuns:
 
     def waiting_signals(self, key: str, id: str) -> Iterator[bytes]:
         """The payloads of the signals that are on their way to a run."""
-        for _, mail in self._mail.waiting(slot_of(key)):
+        return (payload for _, payload in self._numbered_signals(key, id))
+
+    def _numbered_signals(self, key: str, id: str) -> Iterator[tuple[int, bytes]]:
+        for number, mail in self._mail.waiting(slot_of(key)):
             if (mail.method, mail.key, mail.id) == (SIGNAL_RUN, key, id):
-                yield mail.payload
+                yield number, mail.payload
 
     def counts(self) -> dict[str, int]:
         """The number of runs in each state that has any."""
@@ -251,9 +254,21 @@ class ActorRuns:
         if context.level >= Feature.JOURNALS_2:  # see `_was_retried`
             queued = queued._replace(changed_ms=max(wall_ms(context), run.created_ms + 1))
         self._replace(context, run, queued)
+        signals = [*run.signals, *self._take_back_signals(context, run)]
         self.send(context, run.key, run.id, run.method, payload)
-        for signal in run.signals:
+        for signal in signals:
             self.send(context, run.key, run.id, SIGNAL_RUN, signal)
+
+    def _take_back_signals(self, context: Context, run: RunRecord) -> list[bytes]:
+        """Remove the signals that were on their way when a run failed. If they were sent again only
+        when their host has dropped them, later ones could overtake them."""
+        if context.level < Feature.ORDERED_RETRIES:
+            return []
+        slot = slot_of(run.key)
+        waiting = list(self._numbered_signals(run.key, run.id))
+        for number, _ in waiting:
+            self._mail.finish(context, AttemptRow(slot, number, HANDLED))
+        return [payload for _, payload in waiting]
 
     def send(self, context: Context, key: str, id: str, method: str, payload: bytes = b"") -> None:
         """Add a message for a run."""

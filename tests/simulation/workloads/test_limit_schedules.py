@@ -27,3 +27,7 @@ def test_many_schedules_hold_and_have_all_faults() -> None:
     wanted = "changed limit", "run waits for max_runs", "host departs with permits", "snapshot"
     wanted += "session ends", "process dies", "entry abandoned", "run paused", "run continued"
     assert [name for name in wanted if not deeds[name]] == []
+
+
+def test_no_signal_overtakes_one_that_was_on_its_way_when_its_run_failed() -> None:
+    assert tally_of(range(5_544, 5_545)).deeds["retry_run"] == 1
