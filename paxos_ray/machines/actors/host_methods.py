@@ -107,6 +107,8 @@ class HostMethods(LimitMethods):
         self._items.drop_drafts([each.slot for each in claimed])
         for each in claimed:
             self._runs.resume(context, each.slot)
+        self._runs.limits.renew_offers([each.slot for each in claimed])
+        self._runs.wake_waiting(context)
         # Resuming runs adds messages, so `last_message` may have grown since the claim.
         now = self._hosts.slots
         return plain(each._replace(last_message=now[each.slot].last_message) for each in claimed)

@@ -8,11 +8,12 @@ which reserves that room and wakes its run. The run then begins another attempt.
 from __future__ import annotations
 
 from collections import Counter
-from collections.abc import Iterator
+from collections.abc import Container, Iterator
 from sys import maxsize
 from typing import Any, Final, NamedTuple
 
 from paxos_ray.machines.actors.items import ITEM_BYTES
+from paxos_ray.machines.actors.keys import slot_of
 from paxos_ray.machines.actors.limit_rows import Bounds, LimitUse, PermitRow
 from paxos_ray.machines.paging.paged_map import Pages
 from paxos_ray.machines.standard.base import natural
@@ -49,7 +50,7 @@ class ActorLimits:
 
     __slots__ = (
         *("_last_ticket", "_offered", "_owners", "_permits", "_queues", "_requests", "_running"),
-        *("_starts", "_unbegun", "bounds"),
+        *("_starts", "_unbegun", "_with_offer", "bounds"),
     )
 
     def __init__(self) -> None:
@@ -61,6 +62,7 @@ class ActorLimits:
         self._last_ticket = 0
         # These follow from the rows.
         self._queues: Pages[tuple[str, int], StepName] = Pages()  # those without an offer
+        self._with_offer: Pages[StepName, str] = Pages()  # the others, and their limits
         self._offered: Counter[str] = Counter()
         self._running: Counter[str] = Counter()
         self._unbegun: Counter[str] = Counter()
@@ -115,6 +117,12 @@ class ActorLimits:
         request = self._request(name, limit)
         if request.is_offered or self._requests.get(name) != request:  # each replay repeats all
             self._put_request(name, request._replace(is_offered=False))
+
+    def renew_offers(self, slots: Container[int]) -> None:
+        """These slots have a new owner. The former may have taken an offer, and not answered it."""
+        for name, limit in list(self._with_offer.items()):
+            if slot_of(name[0]) in slots:
+                self.wait(name, limit)
 
     def withdraw(self, name: StepName) -> None:
         """A step does not wait any more."""
@@ -221,6 +229,7 @@ class ActorLimits:
             old = _Request._make(fields)
             if old.is_offered:
                 _add(self._offered, old.limit, -1)
+                del self._with_offer[name]
             else:
                 del self._queues[old.limit, old.ticket]
         if request is not None:
@@ -230,6 +239,7 @@ class ActorLimits:
     def _index_request(self, name: StepName, request: _Request) -> None:
         if request.is_offered:
             _add(self._offered, request.limit, 1)
+            self._with_offer[name] = request.limit
         else:
             self._queues[request.limit, request.ticket] = name
 
@@ -272,7 +282,7 @@ class ActorLimits:
 
     def let_go(self) -> bool:
         """See `Pages.let_go`."""
-        parts = self._requests, self._permits, self._starts, self._queues
+        parts = self._requests, self._permits, self._starts, self._queues, self._with_offer
         return any(part.let_go() for part in parts)
 
 

@@ -31,3 +31,7 @@ def test_many_schedules_hold_and_have_all_faults() -> None:
 
 def test_no_signal_overtakes_one_that_was_on_its_way_when_its_run_failed() -> None:
     assert tally_of(range(5_544, 5_545)).deeds["retry_run"] == 1
+
+
+def test_an_offer_that_is_lost_with_its_host_is_made_again() -> None:
+    tally_of(range(19_930, 19_931))
