@@ -164,10 +164,13 @@ class Session:
         if method == "actors.commit":
             self._check_commit(arguments, result, [])
         elif method == "actors.commit_with_items":
-            self._check_commit(arguments[0], result, run_rows(arguments[2]))
+            commit, _, runs = arguments
+            self._check_commit(commit, result, run_rows(runs))
         elif method == "actors.commit_with_permits":
-            self._island.refused = Refusals._make(result[1]).queued
-            self._check_commit(arguments[0], result[0], run_rows(arguments[2]))
+            commit, _, runs, *_ = arguments
+            outcome, refusals = result
+            self._island.refused = Refusals._make(refusals).queued
+            self._check_commit(commit, outcome, run_rows(runs))
         else:
             self._island.check_operation(method, arguments)
         return result
