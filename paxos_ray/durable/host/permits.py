@@ -21,7 +21,7 @@ START_S: Final = 1.0
 has been called, even in a busy host."""
 
 MAX_ASKED: Final = 1_000
-"""See `to_ask_for`."""
+"""The most permits that one activation asks for, apart from those of detached attempts."""
 
 
 class Permits:
@@ -53,11 +53,13 @@ class Permits:
         """A commit has asked for permits of these names. If its outcome is unknown, there are no
         `refusals`. The attempts then never begin, but may have permits."""
         queued, unknown, limits = refusals or Refusals([], [], [])
-        is_known = dict.fromkeys(queued, True) | dict.fromkeys(unknown, False)
+        must_wait = frozenset(queued)
+        lack_limit = frozenset(unknown)
         for name, attempt in asked:
-            if name in is_known:
-                put_back = Entry(PUT_BACK, attempt.step.key)
-                attempt.refusal = put_back if is_known[name] else _unknown(attempt, limits)
+            if name in must_wait:
+                attempt.refusal = Entry(PUT_BACK, attempt.step.key)
+            elif name in lack_limit:
+                attempt.refusal = _unknown(attempt, limits)
             elif not attempt.is_detached:  # the permit of a detached one goes with its record
                 attempt.permit = name
                 if attempt.is_over:
