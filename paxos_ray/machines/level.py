@@ -22,7 +22,7 @@ that needs the new level is refused at its caller, with `UpgradeNeeded`.
 | 13 | 0.9.0 | deleting a run returns the length of its journal; hosts can restart steps |
 | 14 | 0.10.0 | runs have journals of version 2; they keep late outcomes and unread signals, can continue as new, and can be retried from a step |
 | 15 | 0.11.0 | steps can be detached, and have checkpoints; runs have large values |
-| 16 | 0.12.0 | runs and steps can be limited; timers can follow a cron expression; runs know their parents |
+| 16 | 0.12.0 | runs and steps can be limited; timers can follow a cron expression; runs know their parents and their latest output; a retry keeps the order of signals |
 """  # noqa: E501 - a table
 
 from __future__ import annotations
