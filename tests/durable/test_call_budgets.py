@@ -1,0 +1,28 @@
+"""Calls, messages and steps make no more Python calls than their budgets allow."""
+
+from __future__ import annotations
+
+import pytest
+
+from tests.durable.call_budgets import ADVICE, Counts, measure, recorded, totals, violations
+
+
+@pytest.fixture(scope="module")
+def counts() -> Counts:
+    return measure()
+
+
+def test_the_counts_are_within_their_budgets(counts: Counts) -> None:
+    if found := violations(counts, recorded()):
+        pytest.fail("\n\n".join([*found.values(), ADVICE]), pytrace=False)
+
+
+def test_one_more_call_in_each_turn_is_noticed(counts: Counts) -> None:
+    found = violations(measure("--add-call"), totals(counts))
+    assert "wrapper" in found["pipelined_call host durable/runtime/activations.py"]
+    assert all(" host" in part for part in found)
+
+
+@pytest.mark.parametrize(("calls", "passes"), [(89, False), (91, True), (102, True), (104, False)])
+def test_a_count_may_rise_by_3_and_fall_by_10_percent(calls: int, passes: bool) -> None:
+    assert passes != bool(violations({"step host": {"function": calls}}, {"step host": 100}))
