@@ -187,14 +187,20 @@ def chart(
 
 
 @app.command()
-def releases(json: Json = None, versions: str = "0.7.0,0.8.0,0.9.0", rounds: int = 150) -> None:
+def releases(
+    json: Json = None,
+    versions: str = "0.7.0,0.8.0,0.9.0",
+    rounds: int = 150,
+    pipelined_rounds: int = 8,
+) -> None:
     """Calls and reads with earlier releases, from 0.6.0 on, and with this checkout, in turn.
 
-    Each is compared with the one before it."""
+    Each is compared with the one before it. The targets of pipelined calls of durable actors need
+    only `--versions 0.7.0`, which takes about two minutes."""
     from benchmarks.releases.compare import measure
 
     console = Console(file=sys.stdout)
-    _finish(measure(console, versions.split(","), rounds), console, json)
+    _finish(measure(console, versions.split(","), rounds, pipelined_rounds), console, json)
 
 
 @app.command()

@@ -23,8 +23,15 @@ from rich.console import Console
 import paxos_ray
 from benchmarks.actor_bytes import measure_bytes
 from benchmarks.bare_chain import Plain
-from benchmarks.calm import processor_s
-from benchmarks.counters import CITIZENS, coordinator_pid, leader_pid, local_ray, p50_ms, rate
+from benchmarks.counters import (
+    CITIZENS,
+    coordinator_pid,
+    leader_pid,
+    local_ray,
+    p50_ms,
+    processor_s,
+    rate,
+)
 from benchmarks.peers.system import each_ms
 from benchmarks.report import Report
 from paxos_ray.machines.actors.keys import SLOTS, encode_key, slot_of

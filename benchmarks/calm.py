@@ -10,7 +10,6 @@ import time
 import warnings
 from collections.abc import Iterable, Iterator
 from contextlib import contextmanager
-from pathlib import Path
 from typing import Any
 
 import ray
@@ -18,7 +17,7 @@ from rich.console import Console
 
 import paxos_ray
 from benchmarks.bare_chain import Plain
-from benchmarks.counters import CITIZENS, Till, local_ray
+from benchmarks.counters import CITIZENS, Till, local_ray, processor_s
 from benchmarks.report import Report
 from paxos_ray.transport.ray_calls import actors_of
 
@@ -85,12 +84,6 @@ def _idle(console: Console) -> Report:
 def pids_of(actors: Iterable[Any]) -> list[int]:
     """The process ids of these actors."""
     return list(ray.get([actor.__ray_call__.remote(lambda _: os.getpid()) for actor in actors]))
-
-
-def processor_s(pids: Iterable[int]) -> float:
-    """The processor time that these processes have used, in seconds."""
-    fields = [Path(f"/proc/{pid}/stat").read_text().rpartition(")")[2].split() for pid in pids]
-    return sum(int(each[11]) + int(each[12]) for each in fields) / os.sysconf("SC_CLK_TCK")
 
 
 @contextmanager

@@ -8,9 +8,10 @@ import logging
 import os
 import signal
 import sys
-from collections.abc import Callable, Iterator
+from collections.abc import Callable, Iterable, Iterator
 from contextlib import contextmanager, redirect_stderr, redirect_stdout
 from functools import partial
+from pathlib import Path
 from secrets import token_bytes
 from statistics import median
 from tempfile import TemporaryDirectory
@@ -250,6 +251,12 @@ def rate(pipeline: Callable[[int], None], calls: int) -> float:
     elapsed = perf_counter() - started
     sleep(0.2)
     return calls / elapsed
+
+
+def processor_s(pids: Iterable[int]) -> float:
+    """The processor time that these processes have used, in seconds."""
+    fields = [Path(f"/proc/{pid}/stat").read_text().rpartition(")")[2].split() for pid in pids]
+    return sum(int(each[11]) + int(each[12]) for each in fields) / os.sysconf("SC_CLK_TCK")
 
 
 def failover_ms(

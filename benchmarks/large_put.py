@@ -14,8 +14,7 @@ from rich.console import Console
 
 import paxos_ray
 from benchmarks.actors import compare
-from benchmarks.calm import processor_s
-from benchmarks.counters import CITIZENS, local_ray
+from benchmarks.counters import CITIZENS, local_ray, processor_s
 from benchmarks.report import Report
 from paxos_ray.system import sync_to_disk
 

@@ -1,4 +1,7 @@
-"""Workflows on a stored island, beside DBOS with its default: SQLite in this process."""
+"""Workflows on a stored island, beside DBOS with its default: SQLite in this process.
+
+DBOS starts its runs in a loop of `start_workflow`, which blocks until a run is stored. Ours are
+started in the same way, by `start`, and also by `remote`, which does not block."""
 
 from __future__ import annotations
 
@@ -136,8 +139,15 @@ def _seconds(work: Callable[[], object]) -> float:
 
 
 def _chains_s(jobs: Any, runs: int, steps: int) -> float:
+    """The seconds of this many runs, which are started by `remote`."""
     calls = (jobs[next(_keys)].chain.remote(steps) for _ in range(runs))
     return _seconds(lambda: [response.result() for response in list(calls)])
+
+
+def _started_chains_s(jobs: Any, runs: int, steps: int) -> float:
+    """The same for runs that are started in a blocking loop."""
+    starts = (jobs[next(_keys)].chain.start(steps) for _ in range(runs))
+    return _seconds(lambda: [run.result() for run in list(starts)])
 
 
 def _beside_dbos(
@@ -149,9 +159,10 @@ def _beside_dbos(
     )
     _chains_s(jobs, RUNS, STEPS_EACH)
     theirs_s = dbos_s(RUNS, STEPS_EACH)  # only once, since it takes long
-    ours_s = [_chains_s(jobs, RUNS, STEPS_EACH) for _ in range(trials)]
-    report.figures["workflows.rate_over_dbos"] = [theirs_s / each for each in ours_s]
-    report.details["workflows.rate"] = RUNS * STEPS_EACH / median(ours_s)
+    for name, chains_s in (("loop_rate", _started_chains_s), ("rate", _chains_s)):
+        ours_s = [chains_s(jobs, RUNS, STEPS_EACH) for _ in range(trials)]
+        report.figures[f"workflows.{name}_over_dbos"] = [theirs_s / each for each in ours_s]
+        report.details[f"workflows.{name}"] = RUNS * STEPS_EACH / median(ours_s)
     report.details["workflows.rate.baseline"] = RUNS * STEPS_EACH / theirs_s
 
 

@@ -1,11 +1,13 @@
 """A process with its own Ray and island, of the release in its working directory.
 
 Its first line of output lists the kinds of calls. It answers each kind on its input with the median
-time of such calls in ms, and ends with its input."""
+time of such calls in ms, and `PIPELINED` with the result of `_pipelined`. It ends with its input.
+"""
 
 from __future__ import annotations
 
 import sys
+from functools import cache
 from importlib import import_module
 from pathlib import Path
 from statistics import median
@@ -15,11 +17,14 @@ import ray
 
 import paxos_ray
 from benchmarks.bare_chain import Call, Plain
-from benchmarks.counters import CITIZENS, local_ray
+from benchmarks.counters import CITIZENS, local_ray, processor_s, rate
 from benchmarks.peers.system import each_ms
 
 CALLS = 9
 """The calls of one turn. They are few, because a shared machine changes its speed often."""
+
+PIPELINED = "pipelined"
+PIPELINED_CALLS, PIPELINED_ACTORS = 20_000, 1_000
 
 
 def tally_class() -> type[object]:
@@ -40,14 +45,13 @@ def tally_class() -> type[object]:
     return Tally
 
 
-def _calls() -> dict[str, Call]:
+def _calls(island: Any) -> dict[str, Call]:
     remote: Any = ray.remote(num_cpus=0)
     plain = remote(Plain).remote()
     in_worker = ray.get(plain.__ray_call__.remote(lambda _: import_module("paxos_ray").__file__))
     for file in (paxos_ray.__file__, in_worker):
         if not Path(file).parent.samefile("paxos_ray"):
             raise RuntimeError(f"another release was imported: {file}")
-    island: Any = paxos_ray.launch("releases", CITIZENS, progress=False)
     counter = island.counter("counter")
     tally = island.deploy("tally", paxos_ray.replicated(tally_class()))
     actor = island.actors("tallies", tally_class(), hosts=1)[0]
@@ -61,14 +65,37 @@ def _calls() -> dict[str, Call]:
     }
 
 
+@cache
+def _many_actors(island: Any) -> Any:
+    """Deployed when they are first needed, so that their hosts do not disturb single calls."""
+    return island.actors("many tallies", tally_class(), hosts=2)
+
+
+def _pipelined(actors: Any) -> tuple[float, float]:
+    """Pipelined calls a second, and the processor time of the hosts for each, in µs."""
+
+    def pipeline(calls: int) -> None:
+        for response in [actors[n % PIPELINED_ACTORS].add.remote(1) for n in range(calls)]:
+            response.result()
+
+    pids = [host.pid for host in actors.status().hosts]
+    before_s = processor_s(pids)
+    per_s = rate(pipeline, PIPELINED_CALLS)
+    return per_s, 1e6 * (processor_s(pids) - before_s) / PIPELINED_CALLS
+
+
 def main() -> None:
     """Answer the lines of the standard input until it ends."""
     output = sys.stdout  # which `local_ray` replaces
     with local_ray():
-        calls = _calls()
+        island = paxos_ray.launch("releases", CITIZENS, progress=False)
+        calls = _calls(island)
         print(*calls, file=output, flush=True)
-        for line in sys.stdin:
-            print(median(each_ms(calls[line.strip()], CALLS)), file=output, flush=True)
+        for kind in map(str.strip, sys.stdin):
+            if kind == PIPELINED:
+                print(*_pipelined(_many_actors(island)), file=output, flush=True)
+            else:
+                print(median(each_ms(calls[kind], CALLS)), file=output, flush=True)
 
 
 if __name__ == "__main__":

@@ -6,6 +6,7 @@ from __future__ import annotations
 import os
 import sys
 from collections import defaultdict
+from collections.abc import Iterator
 from contextlib import ExitStack
 from itertools import pairwise
 from pathlib import Path
@@ -15,40 +16,68 @@ from subprocess import PIPE, Popen
 
 from rich.console import Console
 
-from benchmarks.report import Report
+from benchmarks.releases.caller import PIPELINED
+from benchmarks.report import TARGETS, Report
 from tests.released.installed import unpacked
 
 ROOT = Path(__file__).parents[2]
 
+BASELINE = "0.7.0"
+"""The release with which the targets compare the checkout."""
 
-def measure(console: Console, versions: list[str], rounds: int) -> Report:
-    """Measure these releases and the checkout, in at least two rounds."""
+Samples = dict[str, list[float]]
+"""For each release, its result in each round. The first round is not counted."""
+
+
+def measure(console: Console, versions: list[str], rounds: int, pipelined_rounds: int) -> Report:
+    """Measure these releases and the checkout, in at least two rounds of each kind."""
     folders = {
         version: unpacked(ROOT / f"tests/released/{version}/paxos_ray-{version}-py3-none-any.whl")
         for version in versions
     } | {"checkout": ROOT}
-    times: dict[str, dict[str, list[float]]] = defaultdict(lambda: defaultdict(list))
+    times: dict[str, Samples] = defaultdict(lambda: defaultdict(list))
+    per_s: Samples = defaultdict(list)
+    hosts_us: Samples = defaultdict(list)
     with ExitStack() as stack:
         callers = {}
         for name, folder in folders.items():
             console.print(f"releases: starting {name}", highlight=False)
             callers[name] = stack.enter_context(_start(folder))
             kinds = _answer(callers[name]).split()
-        for round in range(max(rounds, 2) + 1):  # the first one is not counted
+        for round in range(max(rounds, 2) + 1):
             if round % 25 == 0:
                 console.print(f"releases: round {round}", highlight=False)
             for kind in kinds:
-                for name in sample(list(callers), len(callers)):
-                    print(kind, file=callers[name].stdin, flush=True)
-                    times[kind][name].append(float(_answer(callers[name])))
+                for name, (ms,) in _in_turn(callers, kind):
+                    times[kind][name].append(ms)
+        for round in range(max(pipelined_rounds, 2) + 1):
+            console.print(f"releases: pipelined round {round}", highlight=False)
+            for name, (rate, us) in _in_turn(callers, PIPELINED):
+                per_s[name].append(rate)
+                hosts_us[name].append(us)
     report = Report()
-    for kind, ms in times.items():
-        report.details[f"releases.{kind}_ms"] = {name: median(ms[name][1:]) for name in folders}
+    results = [(kind, "ms", ms) for kind, ms in times.items()]
+    for kind, unit, samples in [*results, (PIPELINED, "per_s", per_s), ("hosts", "us", hosts_us)]:
+        medians = {name: median(samples[name][1:]) for name in folders}
+        report.details[f"releases.{kind}_{unit}"] = medians
         for old, new in pairwise(folders):
-            ratios = [after / before for before, after in zip(ms[old], ms[new], strict=True)]
-            quartiles = zip(("p25", "p50", "p75"), quantiles(ratios[1:]), strict=True)
+            ratios = _ratios(samples, old, new)
+            quartiles = zip(("p25", "p50", "p75"), quantiles(ratios), strict=True)
             report.details[f"releases.{kind}.{new}_over_{old}"] = dict(quartiles)
+        if BASELINE in folders and (key := f"releases.{kind}_over_{BASELINE}") in TARGETS:
+            report.figures[key] = _ratios(samples, BASELINE, "checkout")
     return report
+
+
+def _in_turn(callers: dict[str, Popen[str]], kind: str) -> Iterator[tuple[str, list[float]]]:
+    """Have each release make calls of a kind, in a random order. Yields their answers."""
+    for name in sample(list(callers), len(callers)):
+        print(kind, file=callers[name].stdin, flush=True)
+        yield name, [float(number) for number in _answer(callers[name]).split()]
+
+
+def _ratios(samples: Samples, old: str, new: str) -> list[float]:
+    return [after / before for before, after in zip(samples[old], samples[new], strict=True)][1:]
 
 
 def _start(folder: Path) -> Popen[str]:
