@@ -234,7 +234,7 @@ class Client:
             self._queue_query(operation, response, "linearizable")
         else:
             self._calls.waiting.append((operation, response))
-            self._wake()
+            self._wake.from_loop()
         return True
 
     def _fail_closed(self, response: Response[Any]) -> None:

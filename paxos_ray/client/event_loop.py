@@ -108,6 +108,12 @@ class Waker:
                 self._scheduled = False
                 raise
 
+    def from_loop(self) -> None:
+        """The same for a callback of the loop itself, which saves two system calls."""
+        if not self._scheduled:
+            self._scheduled = True
+            self._loop.call_soon(self._run)
+
     def _run(self) -> None:
         self._scheduled = False  # before the work, so that nothing is missed that comes meanwhile
         self._work()

@@ -58,7 +58,7 @@ class ActorCaller:
         self._timer_due = 0.0
         self._session = client.session
         self._hosted_at = 0.0  # when no call lacked a host
-        port = ClientPort(client, self._wake)
+        port = ClientPort(client, self._wake.from_loop)
         new_id = partial(secrets.token_hex, 8)
         self._calls = PendingCalls(name, port, self._exchange, new_id, self._deliver, self._leave)
 
@@ -137,7 +137,7 @@ class ActorCaller:
             else:
                 done(None, error)
             if self._calls.has_work:
-                self._wake()
+                self._wake.from_loop()
 
         body = pickle.dumps(request.plain(), 5)
         self._client.link.hosts.ask(host, "exchange", (body,), answered)

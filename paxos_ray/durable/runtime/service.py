@@ -30,7 +30,7 @@ from paxos_ray.durable.runtime.hints import Hints
 from paxos_ray.durable.runtime.monitor import activity_of
 from paxos_ray.durable.runtime.runner import Runner
 from paxos_ray.durable.runtime.step_runner import StepRunner
-from paxos_ray.durable.runtime.workers import Workers
+from paxos_ray.durable.runtime.workers import Lane, Workers
 from paxos_ray.durable.step_processes import StepProcesses
 from paxos_ray.durable.workflows.journal import Entry
 from paxos_ray.durable.workflows.steps import Attempt
@@ -109,12 +109,12 @@ class HostService:
         )
         fields: Mapping[str, Any] = deployment
         settings = HostSettings(**{n: fields[n] for n in HostSettings._fields if n in fields})
-        port = ClientPort(client, self._wake, self._lock)
+        port = ClientPort(client, self._wake.from_loop, self._lock)
         self.host = Host(name, id, port, settings, self._hosted_code())
         self._activations = activations(self._runner, settings.cache_bytes)
         turns = self.host.turns
-        self._step_workers = Workers(turns.runs.steps, self._lock, self._run_step, self._wake)
-        self._workers = Workers(turns, self._lock, self._run_turn, self._wake)
+        lanes = Lane(turns, self._run_turn), Lane(turns.runs.steps, self._run_step)
+        self._workers = Workers(*lanes, self._lock, self._wake)
         self._admitting: asyncio.Task[None] | None = None
         self._has_joined = False
 
@@ -130,7 +130,7 @@ class HostService:
                 with self._lock:
                     self.host.turns.scheduler.note_blocked(self._is_blocked)
                     self.host.tick(time.monotonic())
-                    self._wake_workers()
+                    self._workers.wake()
                     self._look_for_circles()
                     turns = self.host.turns
                     if len(turns.abandoned) + len(turns.runs.steps.abandoned) > MAX_ABANDONED:
@@ -146,7 +146,6 @@ class HostService:
                 task.cancel()
             with self._lock:
                 self._workers.close()
-                self._step_workers.close()
                 for slot in self.host.slots.values():
                     self.host.turns.runs.forget(slot)
             self._steps.close()
@@ -265,16 +264,12 @@ class HostService:
             self.host.turns.runs.steps.report(attempt, entry)
         self._wake()
 
-    def _wake_workers(self) -> None:
-        self._workers.wake()
-        self._step_workers.wake()
-
     def _flush(self) -> None:
         if self._has_joined:
             with self._lock:
                 self.host.turns.runs.level = self._client.level
                 self.host.flush(time.monotonic())
-                self._wake_workers()
+                self._workers.wake()
 
     async def _follow_events(self) -> None:
         keys = frozenset((self.host.id, None))
