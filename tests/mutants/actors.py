@@ -60,8 +60,9 @@ def reply_before_its_commit(patch: pytest.MonkeyPatch) -> None:
 @mutant(MESSAGES, run=actors)
 def message_without_its_commit(patch: pytest.MonkeyPatch) -> None:
     """Output commit: the messages of a turn are sent even if its commit is refused."""
-    rule = "commit.only(accepted)"
-    plant(patch, ActorStore, "_commit", rule, f"{rule}._replace(messages=commit.messages)")
+    rule = "Commit.parse(fields, accepted)"
+    every = "Commit.parse(fields, range(128)).messages"
+    plant(patch, ActorStore, "_commit", rule, f"{rule}._replace(messages={every})")
 
 
 @mutant(ONCE, TIMERS, run=actors)

@@ -65,7 +65,7 @@ class ActorCallers:
         if row.mark > self.mark(caller, slot):
             # The mark takes the place of the confirmed replies: rule "low-water mark".
             self._marks[caller, slot] = (row.mark,)
-            self._replies.cut((caller, slot, 0), (caller, slot, row.mark + 1))
+            self._replies.discard((caller, slot, 0), (caller, slot, row.mark + 1))
         if row.numbers:
             self._replies[caller, slot, max(row.numbers)] = row.numbers, row.replies
 

@@ -28,7 +28,7 @@ _OFFSET: Final = 1 << 64  # added to integers, so that negative ones sort correc
 def encode_key(key: object, subject: str = "an actor's key") -> str:
     """A key as a text. These sort like the keys: integers first, then texts, then UUIDs. Raises
     `InvalidArgument`."""
-    if type(key) is not str:
+    if type(key) is not str and type(key) is not int:
         key = native(key)
     if type(key) is str and 0 < len(key) <= MAX_KEY_LENGTH:
         return "s" + key

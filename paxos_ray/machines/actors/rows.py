@@ -158,37 +158,23 @@ class Commit(NamedTuple):
 
     def plain(self) -> Fields:
         """The arguments as they are sent."""
-        return self.host, *map(plain, self._lists)
+        return self.host, *[rows and plain(rows) for rows in self[1:]]  # most lists are empty
 
     @classmethod
-    def parse(cls, arguments: Fields) -> Self:
-        """The inverse of `plain`."""
-        host, slots, states, replies, handled, timers, messages, starts, results = arguments
-        return cls(
-            host,
-            named(SlotCommit, slots),
-            named(StateRow, states),
-            named(RepliesRow, replies),
-            named(AttemptRow, handled),
-            named(TimerRow, timers),
-            named(SentRow, messages),
-            named(StartRow, starts),
-            named(ResultRow, results),
-        )
+    def parse(cls, arguments: Fields, accepted: Container[int]) -> Self:
+        """The inverse of `plain`, with only the rows of these slots."""
+        fields = list(arguments)
+        for index, shape in enumerate(_SHAPES, start=1):
+            if fields[index]:
+                fields[index] = named(shape, [row for row in fields[index] if row[0] in accepted])
+        return cls(*fields)
 
-    def only(self, slots: Container[int]) -> Commit:
-        """The part that concerns these slots."""
-        lists = []
-        for rows in self._lists:
-            if rows:  # this saves time, as most lists of a commit are empty
-                rows = [row for row in rows if row.slot in slots]
-            lists.append(rows)
-        return Commit(self.host, *lists)
 
-    @property
-    def _lists(self) -> tuple[list[Any], ...]:
-        """All fields but the host."""
-        return self[1:]
+_SHAPES: Final[tuple[type[Fields], ...]] = (
+    *(SlotCommit, StateRow, RepliesRow, AttemptRow),
+    *(TimerRow, SentRow, StartRow, ResultRow),
+)
+"""Those of the lists of a `Commit`. The first field of each is its slot."""
 
 
 def _are_replies(row: RepliesRow) -> bool:

@@ -147,10 +147,13 @@ def _is_valid(row: RunRow) -> bool:
         row.state in (*STATES, NOTE, CONTINUED)
         and {bytes}.issuperset(map(type, row.entries + row.output))
         and {str}.issuperset(map(type, row.children))
-        and are_pairs(row.spent)
-        and _ORDERS.fits(list(row.orders))
-        and all(action in ACTIONS for action, *_ in row.orders)
+        and (not row.spent or are_pairs(row.spent))
+        and (not row.orders or _are_orders(row.orders))
     )
+
+
+def _are_orders(rows: tuple[Fields, ...]) -> bool:
+    return _ORDERS.fits(list(rows)) and all(action in ACTIONS for action, *_ in rows)
 
 
 def run_rows(rows: list[Fields]) -> list[RunRow]:

@@ -312,11 +312,10 @@ class ActorRuns:
             payload=row.reply,
         )
         self._replace(context, old, new)
-        action = AT if row.wake_ms else CANCEL
-        due = b"%d" % row.wake_ms
-        timer = TimerRow(
-            row.slot, row.key, _TIMER_ID, action, row.wake_ms, method=RUN_TIMER, payload=due
-        )
+        timer = TimerRow(row.slot, row.key, _TIMER_ID, CANCEL)
+        if row.wake_ms:
+            due = b"%d" % row.wake_ms
+            timer = timer._replace(action=AT, time_ms=row.wake_ms, method=RUN_TIMER, payload=due)
         self._mail.order_timer(context, timer)
         if row.output and row.state not in ENDED:  # when the run ends, `_replace` publishes this
             context.publish(topic(row.key, row.id), topic(row.key, row.id))
@@ -421,7 +420,11 @@ class ActorRuns:
 
     def due(self) -> int | None:
         """The stamp at which there is work for `tick`."""
-        if self._held.is_releasing or self.families.is_sweeping or self._can_admit():
+        if self.families.is_sweeping:
+            return 0
+        if not self._last:
+            return None  # the group has never had a run
+        if self._held.is_releasing or self._can_admit():
             return 0
         due = [each for each in (self._expiry.next(), self.limits.due()) if each is not None]
         return min(due, default=None)

@@ -278,8 +278,7 @@ class ActorStore(HostMethods):
         results: list[Fields],
     ) -> Fields:
         """Apply the outcomes of turns: a plain `Commit`. Returns a `CommitResult`."""
-        arguments = host, slots, states, replies, handled, timers, messages, starts, results
-        commit = Commit.parse(arguments)
+        commit = host, slots, states, replies, handled, timers, messages, starts, results
         return self._commit(context, commit, self._accept(commit), items=[], runs=[])
 
     @since_level(Feature.ACTOR_ITEMS)
@@ -289,9 +288,8 @@ class ActorStore(HostMethods):
     ) -> Fields:
         """As `commit` with these arguments, and with the items of collections and of journals."""
         self.changes["commit"].check(commit)
-        parsed = Commit.parse(commit)
-        accepted = self._accept(parsed)
-        return self._commit(context, parsed, accepted, named(ItemsRow, items), run_rows(runs))
+        accepted = self._accept(commit)
+        return self._commit(context, commit, accepted, named(ItemsRow, items), run_rows(runs))
 
     @since_level(Feature.LIMITS)
     @change(
@@ -315,23 +313,25 @@ class ActorStore(HostMethods):
         """As `commit_with_items`, with the rows about `permits`, and with the names of those whose
         attempts have `begun` and `ended`. Returns a `CommitResult` and the `Refusals`."""
         self.changes["commit"].check(commit)
-        parsed = Commit.parse(commit)
-        self._report_permits(context, parsed.host, begun, ended)
-        accepted = self._accept(parsed)
+        host, *_ = commit
+        self._report_permits(context, host, begun, ended)
+        accepted = self._accept(commit)
         rows = [row for row in named(PermitRow, permits) if row.slot in accepted]
-        refusals = self._apply_permits(context, parsed.host, rows)
+        refusals = self._apply_permits(context, host, rows)
         allowed = without_refused(run_rows(runs), refusals)
-        result = self._commit(context, parsed, accepted, named(ItemsRow, items), allowed)
+        result = self._commit(context, commit, accepted, named(ItemsRow, items), allowed)
         return result, tuple(refusals)
 
-    def _accept(self, commit: Commit) -> dict[int, None]:
+    def _accept(self, commit: Fields) -> dict[int, None]:
         """Count the commits of the slots. Returns those slots whose commits are accepted."""
-        return {each.slot: None for each in commit.slots if self._hosts.accept(commit.host, each)}
+        host, slots, *_ = commit
+        accept = self._hosts.accept
+        return {each.slot: None for each in named(SlotCommit, slots) if accept(host, each)}
 
     def _commit(
         self,
         context: Context,
-        commit: Commit,
+        fields: Fields,
         accepted: dict[int, None],
         items: list[ItemsRow],
         runs: list[RunRow],
@@ -340,7 +340,7 @@ class ActorStore(HostMethods):
         for run in runs:  # before the messages that have started them are removed
             if run.slot in accepted:
                 self._apply_run(context, run)
-        commit = commit.only(accepted)
+        commit = Commit.parse(fields, accepted)
         ended = self._apply_outcomes(context, commit)
         if runs and self._runs.families:
             self._lift_orders([run for run in runs if run.slot in accepted])
@@ -381,15 +381,15 @@ class ActorStore(HostMethods):
         return list(ended)
 
     def _store_state(self, actor: StateRow) -> None:
-        if (old := self._states.get(actor.key)) is not None:
-            self._state_bytes -= _size_of_state(actor.key, old)
-        if actor.state:
-            new = actor.state, actor.version, actor.timers
-            self._states[actor.key] = new
-            self._state_bytes += _size_of_state(actor.key, new)
+        _, key, state, version, timers = actor
+        if (old := self._states.get(key)) is not None:
+            self._state_bytes -= _size_of_state(key, old)
+        if state:
+            self._states[key] = new = state, version, timers
+            self._state_bytes += _size_of_state(key, new)
         else:  # the actor is deleted
-            self._states.pop(actor.key, None)
-            self._items.delete_actor(actor.key)
+            self._states.pop(key, None)
+            self._items.delete_actor(key)
 
     def _count_start(self, start: StartRow) -> None:
         # Nothing would remove the count of a caller whose session has already ended.

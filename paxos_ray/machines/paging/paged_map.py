@@ -14,7 +14,7 @@ from array import array
 from bisect import bisect_left
 from collections.abc import Callable, Generator, Iterable, Iterator, Sequence
 from itertools import islice
-from operator import lt
+from operator import attrgetter, itemgetter, lt
 from typing import Any, Generic, Protocol, TypeVar
 
 from paxos_ray.machines.paging.weighing import Weighing, weighing
@@ -24,7 +24,10 @@ PAGE = 512
 
 _MERGE_BELOW = PAGE // 4
 _KEYS_PER_STEP = PAGE // 4
+_FEW_KEYS = 4
 _ABSENT: Any = object()
+_keys_of = attrgetter("keys")
+_last_of = itemgetter(-1)
 
 
 class Ordered(Protocol):
@@ -124,6 +127,8 @@ class Pages(Generic[K, V]):
     def pop(self, key: K, default: Any = _ABSENT) -> Any:
         """Remove the key, and return its value, or `default`. Raises `KeyError` if there is
         neither."""
+        if not self._size and default is not _ABSENT:  # as for the indexes of an unused feature
+            return default
         page_index, offset = self._last_hit
         if not self._is_at(page_index, offset, key):
             page_index, offset = self._locate(key)
@@ -240,6 +245,18 @@ class Pages(Generic[K, V]):
                     self._merge(index)
         return removed
 
+    def discard(self, start: K, end: K) -> None:
+        """As `cut`, and quicker if there are only a few such keys."""
+        for _ in range(_FEW_KEYS):
+            page_index, offset = self._last_hit = self._locate(start)
+            if page_index == len(self._pages):
+                return
+            key = self._pages[page_index].keys[offset]
+            if not key < end:
+                return
+            self.pop(key)
+        self.cut(start, end)
+
     def paste(self, other: Pages[K, V]) -> None:
         """Put back the keys that `cut` returned. No key here may lie between its keys. `other`
         cannot be used afterwards, and must not have been copied."""
@@ -308,9 +325,10 @@ class Pages(Generic[K, V]):
 
     def _replace_pages(self, low: int, high: int, pages: list[_Page[K, V]]) -> None:
         """Replace the pages from `low` on and below `high`."""
+        keys = list(map(_keys_of, pages))
         self._pages[low:high] = pages
-        self._last_keys[low:high] = [page.keys[-1] for page in pages]
-        self._sizes[low:high] = array("l", [len(page.keys) for page in pages])
+        self._last_keys[low:high] = map(_last_of, keys)
+        self._sizes[low:high] = array("l", map(len, keys))
 
     def _append(self, key: K, value: V) -> None:
         """Add a key above all others. Adding keys in order makes full pages."""

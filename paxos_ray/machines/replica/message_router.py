@@ -80,7 +80,7 @@ class MessageRouter:
     def full(self) -> dict[str, int]:
         """See `IslandServices.full`."""
         stores: dict[str, ObjectMessages | ActorStore] = {"": self.waiting, **self.stores}
-        full = {name: store.fullness for name, store in stores.items() if store.fullness}
+        full = {name: fullness for name, store in stores.items() if (fullness := store.fullness)}
         return {**full, OVER_QUOTA: 1} if self.quota.is_full else full
 
     def stored_result(self, name: str, key: str) -> tuple[bytes, Any] | bool:

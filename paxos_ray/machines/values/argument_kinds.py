@@ -47,9 +47,16 @@ def rows_of(shape: type[tuple[Any, ...]]) -> ArgumentKind:
     """A list of plain tuples whose fields have exactly the types of this named tuple's."""
     types = tuple(get_origin(hint) or hint for hint in get_type_hints(shape).values())
     names = ", ".join(kind.__name__ for kind in types)
-    return list_of(
-        ArgumentKind(f"({names})", lambda row: type(row) is tuple and (*map(type, row),) == types)
-    )
+
+    def fits(rows: Any) -> bool:
+        if type(rows) is not list:
+            return False
+        for row in rows:  # noqa: SIM110 - `all` would take a call for each row
+            if type(row) is not tuple or (*map(type, row),) != types:
+                return False
+        return True
+
+    return ArgumentKind(f"a list, each ({names})", fits)
 
 
 # The descriptions are part of replicated errors: they change only with a feature level.

@@ -22,6 +22,7 @@ from paxos_ray.machines import (
     value_of,
 )
 from paxos_ray.machines.actors.answers import CommitResult, LoadedActor
+from paxos_ray.machines.actors.keys import SLOTS
 from paxos_ray.machines.actors.limit_rows import Refusals
 from paxos_ray.machines.actors.rows import DEAD, Commit, DeadMail
 from paxos_ray.machines.actors.run_rows import RunRow, run_rows
@@ -176,7 +177,8 @@ class Session:
         return result
 
     def _check_commit(self, commit: Any, result: Any, runs: list[RunRow]) -> None:
-        self._island.check_commit(Commit.parse(commit), CommitResult._make(result).accepted, runs)
+        accepted = CommitResult._make(result).accepted
+        self._island.check_commit(Commit.parse(commit, range(SLOTS)), accepted, runs)
 
 
 class Process:

@@ -129,3 +129,14 @@ def test_released_pages_are_handed_over_if_that_is_requested() -> None:
     finally:
         set_release_handler(None)
     assert taken == [pages]
+
+
+@pytest.mark.parametrize("start", [0, 510, 1_999, 3_000])
+@pytest.mark.parametrize("count", [0, 1, 4, 5, 1_200])
+def test_discarding_removes_only_its_range(start: int, count: int) -> None:
+    pages = Pages((key, -key) for key in range(2_000))
+    copy = pages.copy()
+    pages.discard(start, start + count)
+    left = [(key, -key) for key in range(2_000) if not start <= key < start + count]
+    assert (list(pages.items()), len(pages)) == (left, len(left))
+    assert list(copy) == list(range(2_000))
