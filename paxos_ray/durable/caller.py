@@ -145,7 +145,7 @@ class ActorCaller:
     def _deliver(self, response: Response[Any], reply: bytes) -> None:
         if reply == NO_RESULT:
             response.set_result(None)
-        elif reply[:1] == pickle.PROTO and b"paxos_ray" not in reply:  # no handle, no user's class
+        elif reply[:1] == pickle.PROTO and reply.find(b"paxos_ray") < 0:  # no handle or class
             try:
                 result = pickle.loads(reply)
             except BaseException:  # noqa: BLE001 - `deliver` fails, too, and says why

@@ -6,7 +6,6 @@ import threading
 from collections.abc import Callable, Mapping
 from concurrent.futures import Future
 from datetime import UTC, datetime, timedelta
-from functools import lru_cache
 from hashlib import blake2b
 from math import ceil
 from types import MethodType
@@ -37,7 +36,7 @@ from paxos_ray.machines.errors import (
     UnknownMethod,
 )
 from paxos_ray.machines.level import Feature
-from paxos_ray.machines.pickling.annotations import signature_of
+from paxos_ray.machines.pickling.annotations import cached_signature
 from paxos_ray.machines.values.argument_kinds import PLAIN
 from paxos_ray.machines.values.checks import Duration, milliseconds, native, text
 from paxos_ray.wire.errors import InvalidArgument, UpgradeNeeded
@@ -441,7 +440,7 @@ class ActorContext(CallingContext):
         if is_generator(function):
             raise InvalidArgument(f"a timer cannot call {method}: it {GENERATOR_ADVICE}")
         try:
-            _signature(function).bind(None, *args)
+            cached_signature(function).bind(None, *args)
         except TypeError as error:
             raise InvalidArguments(f"a timer for {method}: {error}") from None
         payload = self._group.pack_arguments(method, args)
@@ -506,6 +505,3 @@ class ActorContext(CallingContext):
     def _check_open(self) -> None:
         if self.closed:
             raise NoContext(f"no message, timer or deletion is possible: {self.closed}")
-
-
-_signature = lru_cache(maxsize=1024)(signature_of)

@@ -300,7 +300,7 @@ class ActorMethod(ObjectMethod):
             if self._method not in (about(self._client, self._object).get("workflows") or ()):
                 raise too_large(f"the arguments of {self._method} have", len(payload))
         # In a long pickle, the longer texts that `warn_of_nested` looks for are found faster.
-        if not is_replicated and (len(payload) > _SHORT_PICKLE_BYTES or b"ray" in payload):
+        if not is_replicated and (len(payload) > _SHORT_PICKLE_BYTES or payload.find(b"ray") >= 0):
             self.references.warn_of_nested(self._method, payload, args, kwargs)
         return (self._object, self._method, (payload,)), FIRST
 
@@ -315,30 +315,31 @@ class ActorMethod(ObjectMethod):
         return super()._with_key(own, operation, args, kwargs)
 
     def _send(self, operation: Operation, patience_s: float | None) -> Response[Any]:
-        if len(_payload_of(operation)) <= MESSAGE_BYTES:
-            return self._add(operation, self._admit(operation, patience_s))
-        loan = lend_arguments(self._client, self._method, _payload_of(operation))
-        name, method, (*key, _) = operation
-        operation = name, method, (*key, placeholder(loan.content, is_call=True))
+        payload = _payload_of(operation)
+        if len(payload) <= MESSAGE_BYTES:
+            return self._add(operation, payload, self._admit(payload, patience_s))
+        loan = lend_arguments(self._client, self._method, payload)
+        payload = placeholder(loan.content, is_call=True)
         with ending_on_error(loan):
-            response = self._add(operation, self._admit(operation, patience_s))
+            response = self._add(operation, payload, self._admit(payload, patience_s))
         loan.end_with(response)
         return response
 
     async def _send_async(self, operation: Operation) -> Response[Any]:
         refuse_nested_call(self._client.island)
-        if len(_payload_of(operation)) > MESSAGE_BYTES:
+        payload = _payload_of(operation)
+        if len(payload) > MESSAGE_BYTES:
             return await asyncio.to_thread(self._send, operation, self.patience_s)
-        weight = CALL_BYTES + len(_payload_of(operation))
+        weight = CALL_BYTES + len(payload)
         flow_control = self._client.flow_control
         has_entered = flow_control.enter(weight)
         if not has_entered:
             await flow_control.wait_async(weight, self.patience_s)
-        return self._add(operation, Response(weight))
+        return self._add(operation, payload, Response(weight))
 
-    def _admit(self, operation: Operation, patience_s: float | None) -> Response[Any]:
+    def _admit(self, payload: bytes, patience_s: float | None) -> Response[Any]:
         refuse_nested_call(self._client.island)
-        weight = CALL_BYTES + len(_payload_of(operation))
+        weight = CALL_BYTES + len(payload)
         flow_control = self._client.flow_control
         if self._method in STOPPING:  # the calls that it is to stop may take all capacity
             flow_control.force(weight)
@@ -348,30 +349,34 @@ class ActorMethod(ObjectMethod):
                 flow_control.wait(weight, patience_s)
         return Response(weight)
 
-    def _add(self, operation: Operation, response: Response[Any]) -> Response[Any]:
-        client = self._client
-        name = self._object
-        call = Call(self._actor, self._method, _payload_of(operation), response, _key_of(operation))
+    def _add(self, operation: Operation, payload: bytes, response: Response[Any]) -> Response[Any]:
+        call = Call(self._actor, self._method, payload, response, _key_of(operation))
+        caller = ActorCaller.of(self._client, self._object)
         context = current_context.get()
-        caller = ActorCaller.of(client, name)
-        if caller.concurrent is None and isinstance(context, CallingContext):
-            with suppress(PaxosError):  # the call gets that error, too
-                _note_kinds(caller, _read_about(client, name))
-        call.is_concurrent = self._method in (caller.concurrent or ()) and not call.keyed
         if isinstance(context, CallingContext):
-            # The hosts must know for which actor a turn waits, to find circles of calls.
-            waits = not call.is_concurrent and self._method not in STOPPING
-            target = ActorName(name, self._actor) if waits else None
-            if current_step.get() and context.is_of(client.island, target) and self._is_query:
-                target = None  # a query does not wait for a run
-            if current_step.get() and caller.about and caller.about["methods"].get(self._method):
-                current_step.get()._note_query(response)  # noqa: SLF001 - not for users
-            call.origin = context.note_call(client.island, target, response)
+            self._note_nested(context, caller, call)
+        elif caller.concurrent:
+            call.is_concurrent = self._method in caller.concurrent and not call.keyed
         if (step := current_step.get()) is not None and (call.keyed or self._is_query):
             response.may_repeat = step.may_repeat
-        trace(client.island, operation, response)
+        trace(self._client.island, operation, response)
         caller.add(call)
         return response
+
+    def _note_nested(self, context: CallingContext, caller: ActorCaller, call: Call) -> None:
+        """The hosts must know for which actor a turn or a step waits, to find circles of calls."""
+        client = self._client
+        if caller.concurrent is None:
+            with suppress(PaxosError):  # the call gets that error, too
+                _note_kinds(caller, _read_about(client, self._object))
+        call.is_concurrent = self._method in (caller.concurrent or ()) and not call.keyed
+        waits = not call.is_concurrent and self._method not in STOPPING
+        target = ActorName(self._object, self._actor) if waits else None
+        if current_step.get() and context.is_of(client.island, target) and self._is_query:
+            target = None  # a query does not wait for a run
+        if current_step.get() and caller.about and caller.about["methods"].get(self._method):
+            current_step.get()._note_query(call.response)  # noqa: SLF001 - not for users
+        call.origin = context.note_call(client.island, target, call.response)
 
     @property
     def _recipient_key(self) -> str:
@@ -403,7 +408,7 @@ class ActorMethod(ObjectMethod):
 
     def _post(self, operation: Operation, size: int) -> Response[Any]:
         post = self._for_store("actors.post", operation, size)
-        response = self._admit(operation, self.patience_s)
+        response = self._admit(_payload_of(operation), self.patience_s)
         response.may_repeat = repeater_for(post)
         call = Call(self._actor, self._method, b"", response, operation=post)
         ActorCaller.of(self._client, self._object).add(call)

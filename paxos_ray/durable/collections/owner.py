@@ -50,8 +50,8 @@ class ActorCollections:
     `refer` within a `with` block of this object, and call `changes` and `settle` in it."""
 
     __slots__ = (
-        *("_codec", "_found", "_known", "_last_number", "_stored"),
-        *("cache_bytes", "migration", "reader", "size"),
+        *("_codec", "_found", "_last_number", "_stored"),
+        *("cache_bytes", "known", "migration", "reader", "size"),
     )
 
     def __init__(self, codec: ItemCodec, cache_bytes: int) -> None:
@@ -63,13 +63,11 @@ class ActorCollections:
         """The loader of the state, while migrations run."""
         self.size = 0
         """About their memory after the last turn."""
-        self._known: dict[int, DurableCollection] = {}  # all are by number
+        self.known: dict[int, DurableCollection] = {}
+        """By their numbers, as are the following ones."""
         self._stored: dict[int, int] = {}  # those of the last state, with a guess at their bytes
         self._found: dict[int, Reference] = {}  # those of the new state, which are locked
         self._last_number = 0
-
-    def __bool__(self) -> bool:
-        return bool(self._known)
 
     def __enter__(self) -> None:
         pass
@@ -77,7 +75,7 @@ class ActorCollections:
     def __exit__(self, *_: object) -> None:
         while self._found:
             number, _reference = self._found.popitem()
-            self._known[number]._lock.release()
+            self.known[number]._lock.release()
 
     # -- for their tables: see `ItemSource` -----------------------------------------------------
 
@@ -96,7 +94,7 @@ class ActorCollections:
         # A thread that a turn has started may have no context, and then counts as this actor's.
         if self.reader is None or current_collections.get(self) is not self:
             raise _outside_a_turn()
-        if table.number not in self._known:
+        if table.number not in self.known:
             raise NoContext("this collection was deleted, as its actor's state no longer had it")
 
     # -- loading and storing ------------------------------------------------------------------
@@ -104,14 +102,14 @@ class ActorCollections:
     def resolve(self, reference: Reference) -> DurableCollection:
         """The collection of a state. Copies of the state, which are made for checks, share it."""
         number = reference.number
-        if number not in self._known:
+        if number not in self.known:
             made: DurableCollection = DurableList() if reference.kind == "list" else DurableDict()
             made._table = ItemTable(self, number)
             made._first = reference.first
             made._length = reference.length
             self._note_stored(made)
             self._last_number = max(self._last_number, number)
-        return self._known[number]
+        return self.known[number]
 
     def refer(self, collection: DurableCollection) -> Reference:
         """The reference to a collection for the new state. No thread that the method has left
@@ -122,7 +120,7 @@ class ActorCollections:
                 self._last_number += 1
                 table.source = self
                 table.number = self._last_number
-                self._known[table.number] = collection
+                self.known[table.number] = collection
             table.source.check_open(table)
             if table.number not in self._found:
                 collection._lock.acquire()  # `__exit__` releases it
@@ -160,7 +158,7 @@ class ActorCollections:
 
     def close(self) -> None:
         """Their actor leaves the memory. This frees their items without the garbage collector."""
-        self._known = {}
+        self.known = {}
 
     def keeps(self, changes: ItemChanges) -> bool:
         """Whether both the last and the new state have the collection of these changes."""
@@ -168,7 +166,7 @@ class ActorCollections:
 
     def rewrite(self, number: int) -> None:
         """Have all items of a collection stored anew, under another number."""
-        collection = self._known[number]
+        collection = self.known[number]
         items = collection.copy()
         collection._table = ItemTable()
         collection._first = 0
@@ -180,7 +178,7 @@ class ActorCollections:
         self.reader = None  # a page from before this turn would be outdated
         by_number = {each.collection: each for each in changes}
         collections = list(self._collections())
-        self._known = {}
+        self.known = {}
         self._stored = {}
         for collection in collections:
             table = collection._table
@@ -195,12 +193,12 @@ class ActorCollections:
 
     def _collections(self) -> Iterator[DurableCollection]:
         """The collections of the new state."""
-        return map(self._known.__getitem__, self._found)
+        return map(self.known.__getitem__, self._found)
 
     def _note_stored(self, collection: DurableCollection) -> None:
         table = collection._table
         table.unused_from = collection._unused_from
-        self._known[table.number] = collection
+        self.known[table.number] = collection
         self._stored[table.number] = max(table.size, ITEM_BYTES * len(collection))
 
 

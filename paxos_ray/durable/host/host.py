@@ -123,7 +123,8 @@ class Host:
         """Whether it has nothing to do until the next call, message or timer."""
         scheduler = self.turns.scheduler
         is_running = any(slot.running for slot in self.slots.values())
-        return self._store.idle and not (scheduler.ready or scheduler.held or is_running)
+        is_due = scheduler.ready or scheduler.held or self.turns.runs.steps.collecting
+        return self._store.idle and not (is_due or is_running)
 
     @property
     def is_leaving(self) -> bool:
@@ -175,10 +176,12 @@ class Host:
         """Send what can be sent. `now` is the time in seconds."""
         self.turns.now = now
         self.turns.runs.steps.is_island_full = OVER_QUOTA in self.full
-        is_overdue = any(handover.is_overdue for handover in self._leaving.values())
-        for slot, handover in list(self._leaving.items()):
-            handover.serves_nested = is_overdue
-            self._drain(slot, now)
+        if self._leaving:
+            self.turns.runs.steps.pass_on_results()  # they must not be lost with their slot
+            is_overdue = any(handover.is_overdue for handover in self._leaving.values())
+            for slot, handover in list(self._leaving.items()):
+                handover.serves_nested = is_overdue
+                self._drain(slot, now)
         if not self._changing and (self._to_release or self._to_claim):
             self._change_slots()
         # A view that is read during a claim or a release would be outdated by it.
@@ -221,7 +224,7 @@ class Host:
     def _has_room(self, now: float) -> bool:
         """Whether to load more actors. Those in memory may stay busy, so others get a chance."""
         turns = self.turns
-        if turns.cache.is_full and turns.scheduler.ready:
+        if turns.scheduler.ready and turns.cache.is_full:
             if now - self._had_room_at < LOAD_INTERVAL_S or not turns.startable:
                 return False
         self._had_room_at = now
@@ -296,9 +299,7 @@ class Host:
                 self._answer(stream, number, stream.replies[number])
                 continue
             actor = turns.cache.get(slot, key, turns.now)
-            turn = Turn(
-                TurnKind.CALL, actor, number, method, payload, stream, keyed=keyed, origin=origin
-            )
+            turn = Turn(TurnKind.CALL, actor, number, method, payload, stream, keyed, origin)
             if lost_hosts >= SUSPICIOUS_AFTER or (caller.id, number) in slot.starts:
                 turn.suspicious = True
                 turn.suspected_losses = lost_hosts - SUSPICIOUS_AFTER

@@ -10,6 +10,7 @@ import pickle
 from bisect import bisect_left
 from collections.abc import Iterator
 from functools import partial
+from operator import attrgetter
 from typing import Final
 
 from paxos_ray.durable.collections.table import ItemChanges
@@ -203,28 +204,27 @@ def _add_items(batch: Batch, row: ItemsRow) -> int:
 
 def _add_run(batch: Batch, turn: Turn, update: RunUpdate) -> None:
     row = RunRow(
-        slot=turn.actor.slot.index,
-        key=turn.actor.key,
-        id=turn.run_id,
-        method=turn.method,
-        state=update.state,
-        note=update.note,
-        reply=update.reply,
-        wake_ms=update.wake_ms,
-        steps=update.steps,
-        entries=tuple(update.entries),
-        output=tuple(update.output),
-        spent=tuple(update.spent_keys),
-        unread=update.unread,
-        children=tuple(update.children),
-        orders=tuple(map(tuple, update.orders)),
+        turn.actor.slot.index,
+        turn.actor.key,
+        turn.run_id,
+        turn.method,
+        update.state,
+        update.note,
+        update.reply,
+        update.wake_ms,
+        update.steps,
+        tuple(update.entries),
+        tuple(update.output),
+        tuple(update.spent_keys),
+        update.unread,
+        tuple(update.children),
+        tuple(map(tuple, update.orders)),
     )
     batch.runs.append(row)
-    batch.size += len(row.note) + len(row.reply) + ITEM_BYTES * len(row.spent)
-    batch.size += sum(map(len, row.children))
-    batch.size += sum(ITEM_BYTES + len(order.payload) for order in update.orders)
-    batch.size += sum(ITEM_BYTES + len(each) for each in row.entries + row.output)
-    if turn.kind is TurnKind.ACTIVATION:
+    items = *row.entries, *row.output, *map(attrgetter("payload"), update.orders)
+    batch.size += ITEM_BYTES * (len(items) + len(row.spent))
+    batch.size += sum(map(len, (row.note, row.reply, *items, *row.children)))
+    if turn.kind is TurnKind.ACTIVATION and (turn.number or turn.signals):
         untaken = turn.untaken(update)  # they must survive the loss of this host
         # If the run is ended without its method, the store keeps the signals, as of any ended run.
         used_up = DEAD if update.state in ENDED and not update.entries else HANDLED

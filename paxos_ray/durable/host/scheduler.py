@@ -120,7 +120,7 @@ class Scheduler:
     def start(self) -> Turn | None:
         """The turn that is to run now, if any."""
         while self.ready and (queue := self._next_queue()):
-            is_full = self.is_full
+            is_full = len(self.running) >= MAX_RUNNING
             is_needed = queue is self._needed
             # The latest calls are the deepest, and finishing those frees threads.
             turn = queue.pop() if is_full and is_needed else queue.popleft()

@@ -5,7 +5,6 @@ from __future__ import annotations
 from collections import deque
 from collections.abc import Callable, Collection, Container, Mapping, Sequence
 from dataclasses import dataclass, field
-from enum import Enum, auto
 from math import inf
 from typing import Any, Final, NamedTuple, Self
 
@@ -95,9 +94,9 @@ class Outcome(NamedTuple):
     - `state`: the new state, of this `version`; None if it is unchanged, and empty if the actor is
       deleted.
     - `timers`, `messages`: those that the method has set or cancelled, and sent.
+    - `items`: the changes of its collections, of the same `version`.
     - `is_query`: whether it has changed nothing, and need not be committed.
     - `retry`: whether a message that has failed is tried again; None for up to its last attempt.
-    - `items`: the changes of its collections, of the same `version`.
     - `run`: what it does to a run, even if it has an error.
     """
 
@@ -107,9 +106,9 @@ class Outcome(NamedTuple):
     version: int = 0
     timers: Sequence[TimerOrder] = ()
     messages: Sequence[Outgoing] = ()
+    items: Sequence[ItemChanges] = ()
     is_query: bool = False
     retry: bool | None = None
-    items: Sequence[ItemChanges] = ()
     run: RunUpdate | None = None
 
 
@@ -281,28 +280,28 @@ class Actor:
             then()
 
 
-class TurnKind(Enum):
+class TurnKind:
     """What a turn is for. It arrives as one of the first three kinds, and may become one of the
-    others while it waits."""
+    others while it waits. It is no enum, whose members are slow to look up in Python 3.11."""
 
-    CALL = auto()
+    CALL: Final = "call"
     """Runs a method for a caller, which gets the reply through the turn's `stream`."""
 
-    MESSAGE = auto()
+    MESSAGE: Final = "message"
     """Runs a method for a message or a timer in the store. If it fails, it is tried again."""
 
-    RUN_MESSAGE = auto()
+    RUN_MESSAGE: Final = "run message"
     """A signal, a timer, a cancellation or a resumption for a run. It waits in `Actor.run_mail`
     and then in `ActiveRun.mail`, not in the actor's queue."""
 
-    START_BY_CALL = auto()
+    START_BY_CALL: Final = "start by call"
     """A `CALL` of a workflow, once its `journal` says what the store has of the run. It creates
     the actor and the run, but does not call the method."""
 
-    START_BY_MESSAGE = auto()
+    START_BY_MESSAGE: Final = "start by message"
     """The same for a `MESSAGE`."""
 
-    ACTIVATION = auto()
+    ACTIVATION: Final = "activation"
     """A `RUN_MESSAGE` that is being given to its `run`, together with the outcomes of the run's
     steps. If the run is not in memory, the turn replays its `journal` first."""
 
@@ -323,15 +322,15 @@ class Turn:
     While it runs, it has the actor's `instance`, so that a cancelled turn shares nothing with the
     next one."""
 
-    kind: TurnKind
+    kind: str
     actor: Actor
     number: int
     method: str
     payload: bytes = b""
     stream: Stream | None = None  # of a call
-    suspicious: bool = False
     keyed: Keyed | None = None
     origin: Origin | None = None
+    suspicious: bool = False
     message_id: str = ""
     timer: FiredTimer | None = None
     attempts: int = 0

@@ -31,6 +31,11 @@ OUTAGE_S = 3.0
 """If a host has had no answer about a detached attempt for this time, the attempt's process may not
 have reached the island either. So its silence begins anew."""
 
+MANY_STEPS: Final = 100
+STEPS_PER_RESULT: Final = 16
+"""A run with many steps under way collects their results until the next tick, or until it has one
+for every so many of these steps. Each would otherwise take an activation and a commit."""
+
 _RAY_TASK_ADVICE: Final = (
     ". That includes any time in which Ray has waited for resources, or for a busy actor. To limit "
     "only the running time, use step.options(detached=True, ray_options=...) with a plain function"
@@ -64,6 +69,8 @@ class StepQueue:
         """Those that may not begin now: their slot is leaving, or the island is full."""
         self.abandoned: set[Attempt] = set()
         """Those that were stopped, and still have a thread."""
+        self.collecting: dict[Actor, None] = {}
+        """The actors whose runs have results that they were not told of: see `MANY_STEPS`."""
         self.threads = StepThreads()
         self.times = StepTimes()
         # These need a thread only for a moment, or have their place already: see `_note_start`.
@@ -120,6 +127,7 @@ class StepQueue:
 
     def report(self, attempt: Attempt, entry: Entry) -> None:
         """Give a run the outcome of an attempt, or a part of its output."""
+        can_wait = entry.kind == RESULT and not attempt.permit
         if attempt.permit and entry.kind not in PROGRESS:
             self._permits.give_back(attempt)
         if attempt.is_over:  # it was stopped, or has timed out
@@ -136,7 +144,18 @@ class StepQueue:
             if attempt.refusal is None:  # else it has not run, so it has no late outcome
                 run.unrecorded[attempt] = entry
             self._remove(attempt)
-        self._advance(attempt.actor)
+        if can_wait and len(run.attempts) >= max(MANY_STEPS, STEPS_PER_RESULT * len(run.events)):
+            self.collecting[attempt.actor] = None
+        else:
+            self.collecting.pop(attempt.actor, None)
+            self._advance(attempt.actor)
+
+    def pass_on_results(self) -> None:
+        """Advance the actors that are `collecting`."""
+        while self.collecting:
+            actor, _ = self.collecting.popitem()
+            if not actor.slot.forgotten:
+                self._advance(actor)
 
     def note_saved(self, attempt: Attempt) -> None:
         """The checkpoint of an attempt is committed."""
@@ -200,6 +219,7 @@ class StepQueue:
                 why = f"the step {attempt.method} was cancelled after {limit}"
                 error = TimedOut(why + _RAY_TASK_ADVICE if attempt.is_ray_task else why)
                 self._fail(attempt, error_entry(attempt.step, error))
+        self.pass_on_results()
         self.stopped.tick(now)
         self._permits.tick(now)
         held = [each for each in self.held if not each.is_over]

@@ -31,7 +31,7 @@ from paxos_ray.machines.actors.rows import (
     named,
     plain,
 )
-from paxos_ray.machines.actors.run_rows import RunPage
+from paxos_ray.machines.actors.run_rows import RunPage, RunRow
 from paxos_ray.machines.values.paged_snapshot import Fields
 from paxos_ray.wire.errors import OutcomeUnknown
 
@@ -249,9 +249,15 @@ class StoreClient:
         if not (taken or begun or ended):
             return
         commit = self._commit_of(taken).plain()
-        items = plain(row for _, batch in taken for rows in batch.items.values() for row in rows)
-        runs = [row.plain() for _, batch in taken for row in batch.runs]
-        permits = [tuple(row) for _, batch in taken for row in batch.permits]
+        items: list[Fields] = []
+        runs: list[Fields] = []
+        permits: list[Fields] = []
+        for _, batch in taken:
+            for rows in batch.items.values():
+                items += plain(rows)
+            if batch.runs or batch.permits:
+                runs += map(RunRow.plain, batch.runs)
+                permits += map(tuple, batch.permits)
         arguments: Fields
         done = partial(self._on_committed, taken)
         if permits or begun or ended:
@@ -265,17 +271,7 @@ class StoreClient:
         self._island.write((self.name, f"actors.{method}", arguments), size, done)
 
     def _commit_of(self, taken: list[tuple[Slot, Batch]]) -> Commit:
-        commit = Commit(
-            self._host,
-            slots=[],
-            states=[],
-            replies=[],
-            handled=[],
-            timers=[],
-            messages=[],
-            starts=[],
-            results=[],
-        )
+        commit = Commit(self._host, [], [], [], [], [], [], [], [])
         for slot, batch in taken:
             commit.slots.append(SlotCommit(slot.index, slot.epoch, batch.number))
             commit.states.extend(batch.deleted.values())

@@ -112,7 +112,8 @@ class Turns:
     def enqueue(self, turn: Turn) -> None:
         """Let an actor take this turn after its earlier ones."""
         actor = turn.actor
-        if actor.turn is not None and self._is_concurrent(turn):
+        is_concurrent = turn.method in self._queries and self._is_concurrent(turn)
+        if is_concurrent and actor.turn is not None:
             self._begin_on_copy(turn)
             return
         if turn.kind is TurnKind.RUN_MESSAGE:
@@ -130,7 +131,7 @@ class Turns:
             actor.queue.append(turn)
             if turn.kind in CALLS:
                 actor.calls += 1
-            if actor.turn is None and self._is_concurrent(turn):
+            if is_concurrent:
                 actor.has_concurrent = True
         if turn.origin is not None:
             self._note_nested(turn)
@@ -372,7 +373,7 @@ class Turns:
         return turn
 
     def _begin(self, actor: Actor) -> Turn:
-        turn = self._take(actor)
+        turn = self._dequeued(actor.queue.popleft())
         turn.began = self.now
         actor.turn = turn
         return turn

@@ -158,9 +158,11 @@ class Activations:
 
     def run(self, turn: Turn) -> Outcome:
         """Run any turn."""
-        if turn.kind is not TurnKind.ACTIVATION:
-            outcome = self._start(turn) if turn.kind in STARTS else self._runner.run(turn)
+        if turn.kind in STARTS:
+            outcome = self._start(turn)  # a migration can turn it into a plain message
             return self._started(turn, outcome) if turn.kind in STARTS else outcome
+        if turn.kind is not TurnKind.ACTIVATION:
+            return self._runner.run(turn)
         turn.thread = threading.get_ident()
         try:
             if turn.instance is None and self._runner.needs_migration(turn.actor):
@@ -241,21 +243,20 @@ class Activations:
             loaded.execution.can_detach = self._runner.level() >= Feature.LONG_STEPS
             mail = [each.entry for each in (turn, *turn.signals) if each.entry is not None]
             effects = loaded.execution.activate(mail, turn.run.events, self._runner.now_ms())
-            message_bytes = sum(each.size for each in effects.messages)
-            loaded.size += effects.size - effects.order_bytes - message_bytes
+            loaded.size += effects.size - effects.passing_bytes
             turn.item_bytes = min(loaded.memory_bytes, self._most_bytes)
             try:
                 self._check(turn, loaded, effects)
                 outcome = self._outcome(turn, loaded)
             except BaseException as error:  # noqa: BLE001 - the run's callers get it
                 outcome = self._failed(turn, loaded, error)
-        return self._with_unread(turn, loaded.execution, _with_effects(outcome, effects))
+        outcome = _with_effects(outcome, effects)
+        has_signals = loaded.execution.inbox.total and self._runner.level() >= Feature.JOURNALS_2
+        return self._with_unread(turn, loaded.execution, outcome) if has_signals else outcome
 
     def _with_unread(self, turn: Turn, execution: Execution, outcome: Outcome) -> Outcome:
         """Tell the store how many signals are unread: rule "signals accounted for"."""
         assert outcome.run is not None
-        if not execution.inbox.total or self._runner.level() < Feature.JOURNALS_2:
-            return outcome
         unread = execution.inbox.count_unread()
         if unread and outcome.run.state in (COMPLETED, CANCELLED):
             names = [signal.name for signal in execution.inbox.unread()]
@@ -373,18 +374,25 @@ def _continuation(main: asyncio.Task[Any]) -> ContinueAsNew | None:
 
 
 def _with_effects(outcome: Outcome, effects: Effects) -> Outcome:
-    assert outcome.run is not None
-    update = outcome.run._replace(
-        steps=effects.steps,
-        entries=outcome.run.entries or effects.entries,  # a continuation has a new journal
-        output=effects.output,
-        spent_keys=effects.spent_keys,
-        orders=effects.orders,
-        saved=effects.saved,
-        waits=effects.waits,
-        recorded=effects.recorded,
-        begin=effects.begin,
-        stop=effects.stop,
+    run = outcome.run
+    assert run is not None
+    update = RunUpdate(
+        run.state,
+        run.note,
+        run.reply,
+        run.wake_ms,
+        effects.steps,
+        run.entries or effects.entries,  # a continuation has a new journal
+        effects.output,
+        effects.spent_keys,
+        run.unread,
+        run.children,
+        effects.orders,
+        effects.saved,
+        effects.waits,
+        effects.recorded,
+        effects.begin,
+        effects.stop,
     )
     return outcome._replace(messages=effects.messages, run=update)
 

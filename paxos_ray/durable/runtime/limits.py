@@ -31,14 +31,16 @@ class StateLimit:
 
     def check(self, actor: Any, size: int, size_before: int) -> None:
         """Raises `TooLarge`. A state above a limit that was lowered may stay as large as it is."""
-        name = self._class.name
         limit = self._state_bytes
-        if size > max(limit, size_before):
+        if 2 * size <= limit or size <= size_before:
+            return
+        name = self._class.name
+        if size > limit:
             raise TooLarge(
                 f"the call was undone: the state of this {name} would have {size:,} bytes, and the "
                 f"limit is {limit:,} (see state_bytes of island.actors). {self._advice(actor)}"
             )
-        if 2 * size > limit and size > size_before and not self._has_warned:
+        if not self._has_warned:
             self._has_warned = True
             self._warn(
                 f"the state of a {name} has grown to {size:,} bytes, and each change stores all of "

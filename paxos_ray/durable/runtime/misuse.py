@@ -14,7 +14,7 @@ from paxos_ray.durable.values import MESSAGE_BYTES
 from paxos_ray.handles.recipients import GENERATOR_ADVICE
 from paxos_ray.machines.classes.call_shapes import is_generator
 from paxos_ray.machines.errors import InvalidArguments, OperationFailed, format_error
-from paxos_ray.machines.pickling.annotations import signature_of
+from paxos_ray.machines.pickling.annotations import cached_signature
 from paxos_ray.machines.replies import Reply
 
 _EXIT_ADVICE: Final = (
@@ -94,6 +94,6 @@ def for_user(error: BaseException, actor: Any, exit_advice: str = _EXIT_ADVICE) 
 def check_arguments(method: Callable[..., Any], args: Any, kwargs: Any) -> None:
     """Raises `InvalidArguments` unless a method takes these."""
     try:
-        signature_of(method).bind(None, *args, **kwargs)
+        cached_signature(method).bind(None, *args, **kwargs)
     except TypeError as error:
         raise InvalidArguments(f"{method.__name__}: {error}") from None

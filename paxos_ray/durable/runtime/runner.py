@@ -340,7 +340,7 @@ class Runner:
             reply = plain_pickle(result)
             if reply is None:
                 # A collection is loaded while it is pickled, and can be of any size.
-                buffer = LimitedBuffer(limit) if current_collections.get() else None
+                buffer = LimitedBuffer(limit) if current_collections.get().known else None
                 with AtHome(self._client):
                     reply = pack(result, reduce=self._reduce_result, buffer=buffer)
         except BaseException as error:  # noqa: BLE001 - pickling can raise anything

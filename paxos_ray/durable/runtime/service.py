@@ -93,13 +93,11 @@ class HostService:
         self._wake = Waker(self._loop, self._flush)
         self._failed_migrations: dict[str, None] = {}
         self._circle_checks: dict[Turn | ActiveRun, _CircleCheck] = {}
-        self.full: Callable[[], dict[str, int]] = lambda: self.host.full
-        """Returns `Host.full` for turns. A local island replaces it, to take away its delay."""
         self._runner = Runner(
             client,
             name,
             deployment,
-            lambda: self.full(),
+            self.full,
             self._on_failed_migration,
             self._read_items,
         )
@@ -150,6 +148,10 @@ class HostService:
                     self.host.turns.runs.forget(slot)
             self._steps.close()
             self._runner.close()
+
+    def full(self) -> dict[str, int]:
+        """`Host.full`, for turns."""
+        return self.host.full
 
     def exchange(self, request: bytes, respond: Callable[[bytes, None], None]) -> None:
         """Take a caller's pickled request: see `protocol`."""
@@ -260,9 +262,12 @@ class HostService:
         raise TurnCancelled(f"{turn.method} has ended or was cancelled, and cannot read items")
 
     def _report(self, attempt: Attempt, entry: Entry) -> None:
+        steps = self.host.turns.runs.steps
         with self._lock:
-            self.host.turns.runs.steps.report(attempt, entry)
-        self._wake()
+            steps.report(attempt, entry)
+            can_wait = attempt.actor in steps.collecting  # until the next tick at the latest
+        if not can_wait:
+            self._wake()
 
     def _flush(self) -> None:
         if self._has_joined:

@@ -142,7 +142,7 @@ class StateWriter:
 
     def _pack(self, instance: Instance, is_query: bool) -> tuple[bytes, list[ItemChanges]]:
         state = self._class.pack(instance.object)
-        changes = instance.collections.changes(is_query) if instance.collections else []
+        changes = instance.collections.changes(is_query) if instance.collections.known else []
         return state, changes
 
     def _write(
@@ -154,21 +154,16 @@ class StateWriter:
         state: bytes,
         changes: list[ItemChanges],
     ) -> Outcome:
-        if instance.collections:
+        if instance.collections.known:
             feature_level.require(self._client, Feature.ACTOR_ITEMS)
         self._limit.check(instance.object, len(state), len(turn.actor.state or b""))
         is_changed = state != instance.state or not instance.is_stored
         new_state = state + instance.suffix if is_changed else None
         # From here on, no thread of the method can add an effect that the outcome would lack.
         context._close()  # noqa: SLF001 - not for users
-        outcome = Outcome(
-            reply,
-            state=new_state,
-            version=self._class.generation,
-            timers=tuple(context.timers.values()),
-            messages=context.messages,
-            items=changes,
-        )
+        timers = tuple(context.timers.values())
+        version = self._class.generation
+        outcome = Outcome(reply, None, new_state, version, timers, context.messages, changes)
         if OVER_QUOTA in self._full() and limits.grows(turn, outcome):
             raise island_full()
         self._settle(instance, state, changes)
@@ -178,7 +173,7 @@ class StateWriter:
         instance.state = state
         instance.version = self._class.generation
         instance.is_stored = True
-        if not (instance.collections or instance.collection_names):
+        if not (instance.collections.known or instance.collection_names):
             return
         if changes:
             self._warn_of_aliases(instance)

@@ -24,7 +24,7 @@ from paxos_ray.durable.code.task_errors import TASK_MARK, as_task_error
 from paxos_ray.durable.collections.base import DurableCollection, being_pickled
 from paxos_ray.durable.collections.owner import current_collections, touched_items
 from paxos_ray.durable.deployment_fields import Deployment, Migration, layouts_of
-from paxos_ray.durable.large_values import content_of, expand
+from paxos_ray.durable.large_values import expand
 from paxos_ray.durable.states.class_table import ClassTable
 from paxos_ray.durable.states.state_pickling import (
     StateLoader,
@@ -37,6 +37,7 @@ from paxos_ray.durable.states.state_pickling import (
 from paxos_ray.durable.states.state_reducer import StateReducer
 from paxos_ray.durable.transient import transient_names
 from paxos_ray.durable.values import plain_pickle
+from paxos_ray.machines.actors.run_values import PLACEHOLDER
 from paxos_ray.machines.classes.decorators import is_workflow
 from paxos_ray.machines.classes.deployed_class import PYTHON
 from paxos_ray.machines.errors import (
@@ -149,7 +150,8 @@ class ActorClass:
     def arguments(self, payload: bytes) -> tuple[tuple[Any, ...], dict[str, Any]]:
         """The arguments of a call. Raises `InvalidArguments`."""
         try:
-            payload = expand(self._client, payload)
+            if payload.startswith(PLACEHOLDER):
+                payload = expand(self._client, payload)
             if not needs_loader(payload):
                 return pickle.loads(payload)  # type: ignore[no-any-return]
             with AtHome(self._client):
@@ -237,7 +239,7 @@ class ActorClass:
 
     def load_value(self, packed: bytes, version: int) -> Any:
         """The inverse of `pack_value`. Raises whatever unpickling raises, and `ValueLost`."""
-        if content_of(packed) is not None:
+        if packed.startswith(PLACEHOLDER):
             fresh = self.fresh_values.get(packed)
             packed = (fresh and fresh.take()) or expand(self._client, packed)
         if not needs_loader(packed):
@@ -397,7 +399,8 @@ def _as_state(work: Callable[[Any], T], argument: Any) -> T:
 def needs_loader(packed: bytes) -> bool:
     """Whether a pickle may have a user's class or a handle. It spells out the module of each
     function that it calls, so this errs only towards the slower way, as for such a string."""
-    return b"paxos_ray" in packed or b"ray._private" in packed
+    # `in` takes several times as long for a short pickle.
+    return packed.find(b"paxos_ray") >= 0 or packed.find(b"ray._private") >= 0
 
 
 def _named(classes: list[type], names: list[Key]) -> dict[Key, type]:

@@ -97,13 +97,13 @@ class Effects:
     waits: dict[str, str] = field(default_factory=dict)
     steps: int = 0
     size: int = 0
-    order_bytes: int = 0  # the part of its size that does not stay in the journal
+    passing_bytes: int = 0  # the part of its size that does not stay in the journal
 
     def order(self, order: StepOrder) -> None:
         """Add an order."""
         self.orders.append(order)
         self.size += _size_of(order.payload)
-        self.order_bytes += _size_of(order.payload)
+        self.passing_bytes += _size_of(order.payload)
 
 
 class Execution:
@@ -453,6 +453,7 @@ class Execution:
             else:
                 effects.messages.append(content)
                 effects.size += _size_of(content)
+                effects.passing_bytes += content.size
         if entry.number:  # the journal has this result already
             entry = entry._replace(payload=b"")
         packed = entry._replace(

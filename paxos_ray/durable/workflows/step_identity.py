@@ -27,6 +27,8 @@ from paxos_ray.handles.methods import Method
 from paxos_ray.machines.pickling.structural_digest import cell_content
 from paxos_ray.machines.values.checks import native
 
+_UNORDERED: Final = (dict, set, frozenset)
+_COLLECTIONS: Final = (list, tuple, set, frozenset)
 _BY_TEXT: Final = (date, time, timedelta, Decimal, UUID, PurePath, range, complex)
 
 _Seen = dict[int, tuple[bytes, Any]]  # the encoding of each object, and the object, by its id
@@ -98,7 +100,7 @@ def _encode(value: Any, seen: _Seen, version: int) -> bytes:
         if parts is None:
             parts = [kind.__name__]
         encoded_parts = [_encode(part, seen, version) for part in parts]
-        if isinstance(value, dict | set | frozenset):
+        if isinstance(value, _UNORDERED):
             encoded_parts.sort()
         digest = blake2b(b"".join(encoded_parts), digest_size=16).digest()
         seen[id(value)] = b"#" + digest, value
@@ -112,14 +114,14 @@ def _parts(value: Any, seen: _Seen, version: int) -> Any:
     kind: Any = type(value)
     if kind is tuple or kind is list:
         return value
+    if kind is FunctionType:
+        return _held_by(value)
     if version >= 2 and isinstance(value, tuple) and (fields := fields_of(value)):
         return _parts_by_name(value, fields, seen)
-    if isinstance(value, list | tuple | set | frozenset):
+    if isinstance(value, _COLLECTIONS):
         return value
     if isinstance(value, dict):
         return value.items()
-    if kind is FunctionType:
-        return _held_by(value)
     if kind is MethodType:
         name = remote_name(value)
         return [name] if name else [value.__name__, value.__self__]

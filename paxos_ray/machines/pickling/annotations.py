@@ -5,7 +5,7 @@ from __future__ import annotations
 import inspect
 import sys
 from collections.abc import Callable
-from functools import partial
+from functools import lru_cache, partial
 from types import FunctionType
 from typing import Any, ForwardRef
 
@@ -25,6 +25,10 @@ def signature_of(function: Callable[..., Any]) -> inspect.Signature:
     if sys.version_info >= (3, 14):
         return inspect.signature(function, annotation_format=Format.FORWARDREF)
     return inspect.signature(function)
+
+
+cached_signature = lru_cache(maxsize=1024)(signature_of)
+"""The same for the methods of a deployed class, which do not change."""
 
 
 def holds_scope(value: Any) -> bool:

@@ -18,7 +18,6 @@ from paxos_ray.machines.actors.answers import HostView, Summary, hosts_in
 from paxos_ray.machines.classes.results import report_error
 from paxos_ray.machines.errors import InvalidClass
 from paxos_ray.machines.operations import REGISTRY
-from paxos_ray.machines.standard.backlog import OVER_QUOTA
 from paxos_ray.retry import Deadline, spawn
 from paxos_ray.testing.local.child_runs import wait_for_runs
 from paxos_ray.testing.local.plan import Plan
@@ -181,11 +180,6 @@ class LocalHosts:
                 attempts += steps
         return attempts
 
-    def _full(self, service: LocalService) -> dict[str, int]:
-        """`Host.full` with the present verdict on the quota, so that tests need not wait for it."""
-        full = {**service.host.full, OVER_QUOTA: int(self._server.is_full)}
-        return {name: fullness for name, fullness in full.items() if fullness}
-
     def _groups(self) -> dict[str, Summary]:
         groups: dict[str, Summary] = self._server.query(REGISTRY, "actors")
         return groups
@@ -228,8 +222,16 @@ class LocalHosts:
         with suppress(PaxosError):  # the actors were retired, or the island was shut down
             try:
                 deployment = self._server.query(name, "actors.deployment", [])
-                service = LocalService(own, name, id, deployment, self.processes, self.plan)
-                service.full, self._services[id] = partial(self._full, service), service
+                service = LocalService(
+                    own,
+                    name,
+                    id,
+                    deployment,
+                    self.processes,
+                    self.plan,
+                    lambda: self._server.is_full,
+                )
+                self._services[id] = service
                 await service.run(CITIZEN, os.getpid())
             except InvalidClass as refused:
                 error = str(refused)

@@ -4,7 +4,7 @@ from __future__ import annotations
 
 import asyncio
 import time
-from collections.abc import Mapping
+from collections.abc import Callable, Mapping
 from functools import partial
 from math import ceil, inf
 
@@ -41,7 +41,9 @@ class LocalService(HostService):
         deployment: Deployed,
         processes: StepProcesses,
         plan: Plan,
+        is_full: Callable[[], bool],
     ) -> None:
+        self._is_full = is_full
         activations = partial(LocalActivations, plan, deployment["version"])
         super().__init__(client, name, id, deployment, processes, activations)
         self._plan, self._task, self._is_killed = plan, asyncio.current_task(), False
@@ -58,6 +60,11 @@ class LocalService(HostService):
     def client(self) -> Client:
         """The client of the host and of its actors."""
         return self._client
+
+    def full(self) -> dict[str, int]:
+        """With the present verdict on the quota, so that tests need not wait for it."""
+        full = {**self.host.full, OVER_QUOTA: int(self._is_full())}
+        return {name: fullness for name, fullness in full.items() if fullness}
 
     def kill(self) -> None:
         """End the host as if its process had died. Call it in the event loop."""
