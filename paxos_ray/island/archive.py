@@ -31,6 +31,14 @@ def archived(url: PathName) -> tuple[ArchivedSpan, ...]:
     bring back every moment of each span. Between two spans is a gap, or another island has taken
     over.
 
+    A new span also begins after a launch without `archive`, and after a launch from an earlier copy
+    of the stored files. After the latter, a position can occur twice. As the `at` of `restore` it
+    then means its later occurrence, so pass a time to get the earlier one.
+
+    A running island looks for missing files of its archive every ten minutes and at its shutdown,
+    and archives its state again if any is gone. One loss goes unnoticed: that of the very last
+    objects at a URL, if the island ended without `shutdown`.
+
     Raises `StorageError` if it cannot be read, `InvalidArgument`."""
     return tuple(archive.spans(url_of(url, "an archive")))
 

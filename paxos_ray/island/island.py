@@ -123,9 +123,14 @@ class Island(IslandActors):
         """What has happened to the island, the oldest first: failures, elections, pauses,
         replacements, scaling, backups and alarms. This needs no majority.
 
-        At most 500 events are kept; those that repeat most are dropped first. Raises `TimedOut`,
-        `IslandShutDown`, `InvalidArgument`, and `UpgradeNeeded` while the coordinator runs release
-        0.6.0 or an earlier one."""
+        At most 500 events are kept; those that repeat most are dropped first. Each citizen gets a
+        copy of an event after 0.2 s, and keeps it on disk if the island is stored. So events
+        survive the coordinator and a recovery, but they are not in backups or archives. The
+        coordinator also writes those that it notices to the logger `paxos_ray`, each on one line,
+        with control characters escaped as in Python.
+
+        Raises `TimedOut`, `IslandShutDown`, `InvalidArgument`, and `UpgradeNeeded` while the
+        coordinator runs release 0.6.0 or an earlier one."""
         return read_events(self._control, Deadline(seconds_of(timeout_s)))
 
     def settled(self, timeout_s: Duration = 30.0) -> IslandStatus:
@@ -166,9 +171,9 @@ class Island(IslandActors):
         """Grow or shrink the island to `citizens`. Wait until it has that size, and return its
         government.
 
-        When the island shrinks, the citizens with the ids in `leaving` are removed first. This call
-        ends `autoscale`. `progress` says whether to show progress on stderr, by default if that is
-        a terminal.
+        When the island shrinks, the citizens with the ids in `leaving` are removed first, even the
+        leader. This call ends `autoscale`. `progress` says whether to show progress on stderr, by
+        default if that is a terminal.
 
         Raises `TimedOut` after `timeout_s` seconds: the island then continues to scale. Raises
         `Superseded` if another target size was set meanwhile; `InvalidArgument`,
@@ -287,10 +292,20 @@ class Island(IslandActors):
         is replaced once the new one is complete. If `target` is a folder (it exists or ends with
         `/`), the file is named after the island and the time.
 
+        A backup for a URL is first written to `TMPDIR`. `target` cannot be a pipe or a device. A
+        citizen other than the leader supplies the state, in pieces that pass through Ray's object
+        store, and needs extra memory for the values that change meanwhile.
+
+        The values of large maps go into a folder beside the file, or beside the target of a
+        symbolic link. Its name is that of the file with `.values` added. It has every value that
+        the backup refers to, even if its key was overwritten meanwhile. A later backup to the same
+        file writes only the values that are new or damaged. If a value exists but cannot be read,
+        the backup starts over until `timeout_s` has passed.
+
         `timeout_s` is how long to wait for a citizen that has the state, in seconds; writing the
         file has no time limit. `progress` is as for `scale`. Raises `StorageError` if the file
         cannot be written; `TimedOut`, `UpgradeNeeded`, `IslandShutDown`, `InvalidArgument`. Warns
-        with `ValuesMissing` if the island has lost values of large maps."""
+        with `ValuesMissing` if the island has lost values of large maps, and writes the rest."""
         from paxos_ray.island.backup import write_backup
 
         return write_backup(self._client, target, seconds_of(timeout_s), progress)
@@ -299,6 +314,15 @@ class Island(IslandActors):
         """Start the hosts, timers and messages of an island that was restored with `hold=True`.
         All that has become due meanwhile happens now; a periodic timer fires once for the times
         that it has missed. This cannot be undone.
+
+        Until then, not even the timers of replicated classes fire, and new messages wait behind the
+        old ones. Calling, deploying or scaling durable actors raises `IslandHeld`. Log time still
+        passes, so sessions, leases and keys with a time to live expire as usual. The hold is part
+        of the state, so it lasts through restarts.
+
+        You can start, signal and cancel runs on a held island, but that takes effect only at the
+        release. Until then, a cancelled run keeps its old state in all listings. Its unfinished
+        steps may begin again before the cancellation reaches it.
 
         Returns whether the island was held. Raises `TimedOut`, `OutcomeUnknown`, `UpgradeNeeded`,
         `IslandShutDown`, `InvalidArgument`."""
@@ -314,7 +338,9 @@ class Island(IslandActors):
         `launch` with the same name and `storage` starts it again, and `paxos_ray.erase` deletes it.
 
         The citizens of a stored island first write their final state, for as long as that takes:
-        `timeout_s` begins again whenever they have written more. `progress` is as for `scale`.
+        `timeout_s` begins again whenever they have written more. If they make no progress for that
+        long, they are ended with a warning. Nothing is lost then, but the next launch is like one
+        after a crash. `progress` is as for `scale`.
 
         If the island has an archive, the rest of the log is written there first. Entries that
         arrive meanwhile are archived at the end. Each of these steps has its own `timeout_s`. If

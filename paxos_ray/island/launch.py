@@ -93,10 +93,14 @@ def launch(
     - `storage`: a directory, on local disks of the nodes. The island is stored there, and survives
       the end of all its processes and of the cluster: an acknowledged write is on the disks of a
       majority. If an island of this name is stored there, it resumes from its files, with the size
-      and the options given now.
+      and the options given now. `citizens` must then be at least `parliament_floor`, or the number
+      of its voters if it had fewer.
     - `storage_sync`: with False, a write is acknowledged before it is on the disks. It then
-      survives the end of all processes, but perhaps not a loss of power.
-    - `storage_shared`: allows a filesystem on a server that all nodes share.
+      survives the end of all processes, but perhaps not a loss of power. Only then can `storage` be
+      in memory (tmpfs).
+    - `storage_shared`: allows a file server, such as by NFS or FUSE, that several nodes share. It
+      must support locks, and keep what was synced. Without this option, `SharedDisk` warns if two
+      nodes share one, and the directory is refused if more than half of the nodes do.
     - `archive`: the path or the URL of a folder, which needs `pip install 'paxos-ray[archive]'`.
       The island's log and state are written there continuously, so that `restore` can bring back
       any moment, also on another cluster.
@@ -123,8 +127,9 @@ def launch(
     if it has more voters than `citizens`. After an error, no processes of a new island are left.
 
     Warns with `FewCitizens` if the death of one citizen can lose data or stop writes; with
-    `SharedNodes` if the cluster has several nodes and the loss of one of them can stop writes; and
-    with `SharedDisk` if an island is stored on one node only.
+    `SharedNodes` if the cluster has several nodes and the loss of one of them can stop writes; with
+    `SharedDisk` if an island is stored on one node only; and with `NotStored` if `storage` or
+    `archive` is in a container's own filesystem.
     """
     name = checks.check_name(name)
     get_if_exists = flag("get_if_exists", get_if_exists)
@@ -198,13 +203,28 @@ def restore(
     that was held is held in any case.
 
     `options` are the other arguments of `launch`. With the same archive as `archive`, the new
-    island continues it. The secret must be that of the island that was backed up. Its objects, log
-    time and watched positions carry over; its locks are released when the sessions of their holders
-    expire. It is a new island: handles of the old one do not work, and an island of this name must
-    not run or be stored in the directory `storage`. If a restore is interrupted, run it again.
+    island continues it. The secret must be that of the island that was backed up. Its objects and
+    log time carry over; its locks are released when the sessions of their holders expire. New
+    positions of the log are higher than the old ones, so watches and streams can continue.
 
-    Raises `StorageError` if the backup cannot be read or does not have that moment, and the errors
-    of `launch`."""
+    It is a new island: handles of the old one do not work, and an island of this name must not run
+    or be stored in the directory `storage`. Handles in the states of durable actors refer to the
+    new island. If a restore is interrupted, run it again. Until it is complete, no client reaches
+    the island, and `launch` refuses its `storage`.
+
+    Every step of a workflow that has finished since the backup runs again. It keeps its `call_id`
+    only if its run had begun before the backup, and was not still queued.
+
+    Warns with `ValuesMissing` if the folder of a backup's large values, or a file in it, is
+    missing. The keys stay, but reading them raises `ValueLost`. To refuse such a restore, first
+    call `warnings.simplefilter("error", paxos_ray.ValuesMissing)`.
+
+    Raises `StorageError`, and launches nothing, if the backup cannot be read or does not have that
+    moment. It also raises this error if a large value is damaged, or if a replayed call fails
+    because a module has changed: see `accept_loss` of `launch`. A backup can hold such calls, too,
+    for a large object of a replicated class that has changed since its last checkpoint. With
+    another Python, the error then tells you to restore it once with the old one. Also raises the
+    errors of `launch`."""
     url_of(backup)  # with None, `launch` would create an empty island
     return launch(name, citizens, from_backup=backup, at=at, hold=hold, **options)
 

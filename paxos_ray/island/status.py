@@ -150,9 +150,10 @@ class ArchiveStatus:
 class IslandStatus:
     """The status of an island.
 
-    - `health`: `down` if writes wait: the leader or half of the voters do not answer, a method does
-      not return, or the disks are full. `degraded` if a citizen does not answer, citizens or hosts
-      are fewer than wanted, a large value is lost, or there is an alarm. Otherwise `healthy`.
+    - `health`: `down` if writes wait: the leader or half of the voters do not answer, a method of a
+      replicated class does not return, the disks are full, or no waiting write has been committed
+      for 8 s. `degraded` if a citizen does not answer, citizens or hosts are fewer than wanted, a
+      large value is lost, or there is an alarm. Otherwise `healthy`.
     - `health_reason`: the most important reason, in a sentence.
     - `events`: the last few of `Island.events`.
     - `republic`: the cluster id. A recovery gives the island a new one.
@@ -163,10 +164,7 @@ class IslandStatus:
     - `citizens`: by seat, the leader first.
     - `underway`: which citizens are being added or removed, and what each waits for.
     - `limits`: the memory limits.
-    - `alarms`: a line for each problem: a method that does not return, replicas that disagree, a
-      memory limit that is nearly reached, an archive that is behind, dead messages, durable actors
-      without a host, a failed migration, an island that is held, a state near its quota, a node
-      that is short of memory.
+    - `alarms`: a line for each of the problems that are listed below.
     - `divergences`: differences between the states of citizens that audits have found recently, the
       oldest first.
     - `autoscale`: the rules by which `population` follows the rate of reads; None if it does not.
@@ -175,11 +173,48 @@ class IslandStatus:
       is not stored.
     - `archive`: the state of the archive; None if there is none.
     - `actors`: each group of durable actors, by name, as the citizen with the latest state has it.
+      So this needs no majority, and neither do the numbers of messages.
     - `waiting_messages`, `dead_messages`: the numbers of messages to objects.
     - `held`: whether it was restored with `hold=True`, and is not released yet.
     - `state_bytes`: the estimated size of the state; None until the leader has measured it.
     - `object_bytes`: the sizes of the 100 largest objects and groups by name, the largest first.
     - `quota_bytes`, `full`: the quota, if there is one, and whether growth is refused now.
+
+    There is an alarm about runs if:
+
+    - A run has failed or is paused. The alarm lasts as long as any such run is left. A paused run
+      blocks its actor, and continues by itself when code that fits is deployed.
+    - A step has shown no progress for 30 s, and has run ten times as long as it has ever needed in
+      its host. Until it has succeeded there ten times, it must also have run for an hour. A step
+      with a time limit raises no such alarm, nor does one that waits for an actor or another run.
+    - A host that is being replaced has waited 30 s for a step. The other runs of that step's slot
+      wait, too, until the step ends or has run for `drain_s`.
+    - A detached step has waited 30 s, and no node has its resources. The alarm ends when such a
+      node joins. A step that only waits its turn raises no alarm.
+
+    There is an alarm about durable actors if:
+
+    - Messages are dead, or the waiting and dead ones take half of their limit (`Limits.alarm`).
+    - Work has waited 30 s: behind a long turn or a failing message, for a thread of its host, or
+      for an answer of the island to its host.
+    - A migration has failed.
+    - A call has changed a class attribute or a default argument, or a host has imported another
+      version of a module than was deployed. The alarm ends with the next deployment.
+    - A host cannot start, or its process lives but has not answered for 30 s. If you kill that
+      process, its unfinished work runs again in another host.
+    - Slots have no host, which is normal for a moment while hosts are replaced. After a first
+      deployment, a restart, a restore or a `release`, this alarm waits two minutes.
+    - The hosts have lost the environment of the job that deployed them.
+
+    There is an alarm about the island if:
+
+    - Its state has reached 80 % of the quota.
+    - A node or its container has less memory left than the citizens use there. After you delete
+      data, a citizen's process may keep the freed memory until `Island.renew` replaces it.
+    - A log, a queue or the calls of clients take half of their limit (`Limits.alarm`).
+    - The archive cannot be written, or lacks more than 10 s of writes.
+    - The island is held.
+    - A method of a replicated class has not returned for 5 s, or replicas have disagreed.
     """
 
     name: str

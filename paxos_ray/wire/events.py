@@ -40,7 +40,7 @@ class IslandEvent:
     """Something that has happened to an island.
 
     - `time`: when it was noticed, in seconds since the epoch, by the clock of the node that did.
-    - `kind`: such as `died`, `elected` or `alarm`. Later releases may add kinds.
+    - `kind`: one of those that are listed below. Later releases may add kinds.
     - `text`: the event in plain sentences. Their wording may change.
     - `citizen`, `node_id`: the citizen and the node concerned, if any.
     - `pause_s`: of a `pause`, the longest time that a write waited at the coordinator or its
@@ -56,8 +56,35 @@ class IslandEvent:
       `read replica`.
     - `address`: that of the node of the citizen or host concerned, if it is known.
     - `nothing_lost`: whether the protocol guarantees that this failover, restart or recovery has
-      lost no acknowledged write. False does not mean that one was lost.
+      lost no acknowledged write. That needs at least three voters, no `storage_sync=False`, no
+      replicas that have disagreed, and no lost large values. It says nothing about earlier events,
+      and False does not mean that a write was lost.
     - `lacks_past`: whether a new `coordinator` has found no record of the island's beginning.
+
+    The kinds are:
+
+    - `silent`, `died`, `removed`: a citizen has stopped answering, is known to be dead, or was
+      given up.
+    - `returned`, `restarted`: a citizen answers again, or has resumed from its file.
+    - `joined`, `join_failed`: a new citizen has copied the state, or cannot be started.
+    - `promoted`, `left`: a citizen has become a voter, or has left as planned.
+    - `elected`, `handover`: there is a new leader, after a failure or as planned.
+    - `pause`: writes have waited.
+    - `quorum_lost`, `quorum_regained`, `disk`: writes wait for a majority or for disk space, or
+      they continue.
+    - `coordinator`, `deputy`: the coordinator was restarted, or clients have turned to the deputy.
+    - `node_lost`: a citizen's node has left the cluster.
+    - `launched`, `scaling`, `renewal`, `upgraded`, `backup`, `shutdown`, `resumed`, `recovered`:
+      this operation was done on the island.
+    - `restored`, `data_loss`, `values_lost`, `divergence`: acknowledged data may be lost, by a
+      restore, a recovery, the loss of large values, or replicas that disagree.
+    - `host_died`, `host_started`: a host has died or started.
+    - `actors_deployed`, `actors_scaled`, `actors_settled`, `actors_removed`: a group of durable
+      actors has changed.
+    - `alarm`, `alarm_ended`: an alarm has lasted for 5 s, or has been over for 10 s. The
+      coordinator checks every 5 s.
+    - `degraded`, `down`: the island has had this health for 10 s, or for 60 s while it grows.
+    - `healthy`: the island is healthy again after a failure or a change.
     """
 
     time: float

@@ -234,8 +234,12 @@ class Autoscale:
 
     The island grows when its citizens answered more than `reads_per_citizen` reads per second each,
     on average over the last `window_s` seconds. It at most doubles in one step, and takes one step
-    per `window_s`. It shrinks after it has needed clearly fewer citizens for `calm_s` seconds, but
-    never below its parliament or `minimum`. Raises `InvalidArgument`.
+    per `window_s`. It shrinks when, for `calm_s` seconds, fewer citizens would each have answered
+    at most 70 % of that rate. It removes only citizens without a vote, and never goes below
+    `minimum`. The rate is checked every two seconds, or four times within a short window.
+
+    The rules survive a restart of the coordinator and a recovery. `Island.scale` ends them.
+    Raises `InvalidArgument`.
     """
 
     minimum: int

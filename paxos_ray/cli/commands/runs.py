@@ -328,7 +328,13 @@ def restart_step(
 ) -> None:
     """Give a step that hangs another attempt.
 
-    A step in a thread cannot be interrupted, so the old attempt may still finish its work.
+    A step in a thread cannot be interrupted, so the old attempt may still finish its work. The new
+    attempt begins at once, unless it is a Ray task or a detached step: that waits until the old one
+    has ended, or has been killed after the step's grace_s, by default 30 s. A deployment, a retry
+    of the run, and the steps that clean up after a cancellation also wait that long for the old
+    attempt.
+
+    If several running steps have the same name, pass the id that `runs show` prints.
     """
     with _found(name, group, actor, id, key_type, address, timeout) as run:
         if not run.restart_step(step, timeout_s=timeout):
