@@ -52,6 +52,10 @@ def explore(
     Messages can arrive in any order, and all events that the bounds allow can happen at any moment.
     The checks of the simulator run in each state. If one fails, the command prints a shortest
     sequence of events that leads there. After Ctrl-C, it prints the results so far.
+
+    With --json, `postures` counts the local states of citizens, `steps` their computed inputs,
+    `courts` the states of the checkers, `quiet` the states without a message in flight, and
+    `frontier` the states that are not visited yet.
     """
     try:
         bounds = Bounds(
