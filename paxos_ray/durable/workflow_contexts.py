@@ -179,7 +179,13 @@ class RunContext(_ContextOfRun):
 
         It raises an exception that `except Exception` does not catch, so `finally` blocks run. If
         more than 8 MiB of signals are unread then, the run fails with `TooLarge`. Raises
-        `InvalidArguments`, `TooLarge`, `NoContext` after `delete`."""
+        `InvalidArguments`, `TooLarge`, `NoContext` after `delete`.
+
+        A signal that the method has received is not passed on, even if the method ignores it. So
+        handle every task that `asyncio.wait` returns as done. If a background task moves signals
+        into a queue, pass the rest of that queue as an argument.
+
+        A method that continues without ever waiting can only be cancelled by force."""
         self._execution.check_loop()
         if self.deletes:
             raise NoContext("a run that deletes its actor cannot continue as new")
@@ -205,7 +211,12 @@ class RunContext(_ContextOfRun):
 
     def patched(self, name: str) -> bool:
         """False in a run that had passed this line before the line was added, and else True. The
-        answer for a name never changes within a run."""
+        answer for a name never changes within a run.
+
+        If you deploy this later than the change itself, it is also False in the runs that have
+        taken the new path in between. These runs then pause, and their error names the patch. They
+        lose nothing, and continue when you send them down the new path yourself, as in `if
+        context().patched("check first") or context().key in {"order 17", "order 18"}`."""
         return self._execution.patched(text("a patch's name", name))
 
     def send(self, message: Message) -> None:

@@ -88,6 +88,9 @@ def check_runs(
     false meanwhile. Failed runs are left out: they never pause, and a retry that does not fit the
     code fails at once, and can be repeated.
 
+    So check right before you deploy, and use `patched` even if no run has reached the changed part
+    yet. The methods of timers and schedules are not checked.
+
     If one replay takes more than `timeout_s` seconds, this raises `TimedOut` with the run and the
     line. That thread cannot be stopped, and runs on. The default is a minute, or the group's
     `turn_timeout_s` if that is less. `progress` is as for `Actors.scale`.

@@ -37,13 +37,31 @@ def workflow(method: F) -> F:
     The code between its steps runs again in each replay, so it must be deterministic. The actor's
     attributes change once, when the method returns. Raises `InvalidClass`.
 
+    In the method itself, calling a handle raises `NestedCall`, and so does awaiting a socket, a
+    thread or a Ray reference. Iterate over a set in `sorted` order, unless all its members are
+    tasks. The run fails if its tasks switch 5 million times without a step, a timer or a signal, as
+    in a loop around `asyncio.sleep(0)`.
+
+    Sleeps follow the wall clock, so they also count the time in which the island is down. New code
+    can lengthen a sleep that has already begun, but cannot shorten it.
+
+    A run that a plain call starts begins when the actor is free, and only from then on outlives its
+    caller. Until then, that call also blocks the program's later calls, messages and starts for the
+    actor, since these keep their order. So prefer `start` or `send` for an occupied actor. If you
+    `start` a workflow that only new code has, the run stays queued until a new host has its actor,
+    and calls of that actor pass it meanwhile.
+
     As in any `asyncio` program, nothing waits for a task that you do not await, and the end of the
     run cancels it. Use a task group instead of `gather` if each branch must clean up. Cancel a task
     that `asyncio.wait` has left in `receive`: if it takes a signal, that one stays unread. Close an
     async generator with `contextlib.aclosing`, or its `finally` block has no effect.
 
     `finally` blocks also run when a host drops a waiting run from its memory. Their steps and
-    messages then have no effect, and `context().is_replaying` is true."""
+    messages then have no effect, and `context().is_replaying` is true.
+
+    On a full island, no step begins, and queued runs wait for room, as do those that a timer or a
+    message starts. An open run wakes up once more, so that it can end, and then waits, too. You can
+    still cancel it, but its steps for cleaning up wait for room."""
     if not (isinstance(method, FunctionType) and inspect.iscoroutinefunction(method)):
         name = getattr(method, "__qualname__", repr(method))
         raise InvalidClass(f"{name} cannot be a workflow: write it with `async def`, without yield")
@@ -66,12 +84,25 @@ class StepCaller:
     can pause a run. A default factory must be the class of an empty container or of such a record.
     In runs that release 0.9.0 has begun, all fields count, and arrays count only by their type.
 
+    After a migration, an open run is replayed on the migrated state. So a migration must not change
+    the arguments of a recorded step, such as from euros to cents, unless that step has a key.
+
     The error of a Ray task is an instance of both `RayTaskError` and the task's own class. Unlike
     in Ray, it has the `args` and the text of the task's exception, and is pickled as that. An error
     that was recorded before feature level 15 is only of the task's class, also in a replay.
 
     If the host of a step dies again and again, the step waits before its fourth start, and longer
     each time. After ten hosts it raises `HostCrashed`.
+
+    If a host only seemed to be dead, it may run a step at the same time as the new host, or later.
+    If a step is restarted, or a deployment stops waiting for it, the old attempt is cancelled, so
+    its `except` and `finally` blocks may run. Its calls that would get an idempotency key then
+    raise `TurnCancelled`, but nothing stops it from undoing its work in another system.
+
+    A step's calls and messages to the island get idempotency keys. If it makes them again with the
+    same arguments, they are applied only once, even weeks later. Locks and taking from a queue get
+    no keys, and neither do the calls of a Ray task, or of a thread that lacks the step's
+    context.
 
     The calls of one step can get 10,000 idempotency keys, which count towards the island's room for
     keys. They stay while the step can run again: until its result is recorded, or its run
@@ -103,7 +134,22 @@ class StepCaller:
         It can be any function or coroutine function, the `remote` of a Ray task or actor method, or
         a method of a handle of an island. Raises `NoContext` outside a workflow's method,
         `InvalidArgument`, and `OperationFailed`, `TooLarge` or `StorageError` if the result cannot
-        be stored."""
+        be stored.
+
+        A step cannot use the actor's collections through `self`. A collection that is an argument
+        is passed as its `copy()`.
+
+        An outage of the island does not fail a step. Its calls keep waiting instead of raising
+        `NoQuorum`, and those with a key are repeated instead of raising `OutcomeUnknown`. Only a
+        `timeout_s` that you pass limits the wait, and a call may still be applied after that. A Ray
+        task waits in the same way if it has a handle among its arguments.
+
+        To wait for another run, prefer `step(child.method)`, which needs no thread. A step that
+        calls `child.start().result()` keeps one of its host's 1,000 threads. The child's steps then
+        begin beyond that limit, but unrelated steps wait. If a chain of such steps needs more than
+        2,000 threads, its last step fails with `TurnCancelled`. The coroutine steps of a host share
+        another 1,000 threads for `asyncio.to_thread`. That limit does not rise, so do not wait for
+        runs there."""
         execution = current_execution.get()
         if execution is None:
             raise NoContext(
@@ -171,10 +217,14 @@ class StepCaller:
           counts towards no time limit. If the group has no such limit, the step raises
           `InvalidArgument`.
         - `key`: a replay knows the step by this string, instead of by its name and its arguments.
+          That also saves the time of reading a large array.
         - `label`: a string that tells people which of many steps this is, such as the name of its
           file. A replay ignores it, so you can add or change it while runs are open. One of more
           than 100 characters loses its middle.
         - `idempotency_keys`: whether its calls of handles get keys by themselves, as by default.
+          With keys, a further attempt gets the same answers as the first, even if an answer was the
+          failure of another workflow. Queries are exempt. Turn the keys off if the step polls any
+          other method, or undoes its own calls before it raises.
         - `grace_s`: how long a cancelled attempt is waited for, by default 30 s. Then it is
           abandoned, and a Ray task or the process of a detached step is killed.
         - `by_reference`: the method gets a `Stored` in place of the result, to pass to other steps.

@@ -63,7 +63,16 @@ class Run(Identified, Generic[R]):
 
     It can be passed to any process, and be kept in a state. Its methods raise `UnknownRun` if there
     is no such run. In a method of a durable actor, `signal` and `cancel` are messages: they leave
-    with the commit, and have no effect where a program would get an error."""
+    with the commit, and have no effect where a program would get an error.
+
+    A completed or cancelled run is kept for the group's `keep_runs_s`, even if its actor is
+    deleted. A child stays beyond this time while its parent can ask for it: until the parent
+    completes, is cancelled or is deleted. If a step has called the child, it stays only until that
+    step's result is recorded.
+
+    A failed run is kept until it is retried or deleted, with its children and the idempotency keys
+    of its unfinished steps. But a periodic timer keeps only its latest 100 failed runs, or fewer
+    once the group's timers have 10,000 of them."""
 
     __slots__ = ("_actor", "_client", "group", "id", "key")
 
@@ -170,7 +179,11 @@ class Run(Identified, Generic[R]):
         A child is a run that a `start`, a call or a message of the method or of its steps has
         created. That excludes a run whose id existed already, and whatever a timer, a Ray task, a
         plain method of another actor, or a thread without the step's context starts. A call or a
-        message creates its run only when the actor is free."""
+        message creates its run only when the actor is free.
+
+        A run has only one parent, so cancelling a second run that has started the same id does not
+        reach it. A run keeps its children when it is retried or continues as new, and retrying it
+        does not affect them."""
         return list(map(self._handle_of, self._family().children))
 
     async def children_async(self) -> list[Run[Any]]:
@@ -186,7 +199,15 @@ class Run(Identified, Generic[R]):
     def signal(self, name: str, value: Any = None, *, idempotency_key: str | None = None) -> None:
         """Give the method a value, which it gets from `context().receive(name)`. Returns when that
         is in the log. Of several signals with one `idempotency_key`, only the first is sent. Raises
-        `WrongRunState` if the run has ended; `TooLarge`, `TooManyMessages`, `IslandFull`."""
+        `WrongRunState` if the run has ended; `TooLarge`, `TooManyMessages`, `IslandFull`.
+
+        Signals overtake all calls that wait for the actor. After `NoQuorum` or `TimedOut`, a signal
+        may still arrive, so give it a key if you would send it again.
+
+        A run can end while signals are waiting, or on their way. Its status then counts them as
+        `unread_signals`, its history has their values, and its host logs a warning. A signal that a
+        method sends after the end is only counted if the island is full, or if the run has 1,000
+        unread ones."""
         finish(self._blocking.signal(name, value, idempotency_key))
 
     async def signal_async(
@@ -201,6 +222,23 @@ class Run(Identified, Generic[R]):
         run ends without its method, which is the only way for a paused one. Returns False if it has
         ended already, and does not wait for its end. Raises `WrongRunState`, `UpgradeNeeded`.
 
+        Deleting the actor by force also ends the run without its method. However a run ends, its
+        unfinished steps are cancelled.
+
+        Neither a thread nor a call of another actor can be interrupted, so a cancelled step may
+        still do its work. Its attempt then `is_late`, and a retry uses its outcome. A coroutine
+        that gets `CancelledError` counts as cancelled, even if it finishes its work. After its
+        `grace_s`, nothing waits for a step any more, and neither does anything if the host dies
+        meanwhile. A method of a Ray actor may then finish after the cleanup. It can also count as
+        cancelled although it has finished, so make it safe to repeat.
+
+        Further steps also wait for those that another step's error has cancelled, as in a task
+        group. They do not wait after a timeout or a lost race, or for a child run. As in any
+        `asyncio` program, a cancellation does not reach the steps in `wait`, `as_completed` or
+        `shield`, and an error in `gather` does not cancel the others. Messages and starts of runs
+        never wait, so undo work in a step. A thread that waits in `child.result()` holds up the
+        cleanup, so wait with `step(child.result)`.
+
         With `children`, the island then cancels its children in the same way, and theirs, also
         below runs that have ended. A child whose start is still on its way is cancelled when it
         arrives, and may have begun its first steps by then. Without `force`, it spares the children
@@ -209,7 +247,10 @@ class Run(Identified, Generic[R]):
 
         A deleted or expired run, or a retired group, does not lead to its children any more, nor
         to those that arrive late. A run that is retried, or that catches its cancellation and
-        continues as new, can start children again."""
+        continues as new, can start children again.
+
+        A parent does not wait for its cancelled children. To clean up after them, wait for each
+        with `step(child.result)`, and catch `RunCancelled`."""
         return finish(self._blocking.cancel(force, children))
 
     async def cancel_async(self, *, force: bool = False, children: bool = False) -> bool:
@@ -220,6 +261,10 @@ class Run(Identified, Generic[R]):
         """Let a failed or paused run go on, with the present code. Steps whose errors were the last
         that happened run again, and no others that have an outcome. Raises `WrongRunState`.
 
+        If the method took other steps, sent messages or finished a wait after a step's error, as in
+        a `finally` block, that step raises its recorded error again. This keeps a run that has
+        refunded a payment from continuing as if it had not.
+
         An `asyncio.timeout` that has expired stays expired. The other timers of a failed run stand
         still until the retry, and its signals are kept. It first waits for the attempts that
         were cancelled, for up to their `grace_s`, and uses their late results.
@@ -228,7 +273,12 @@ class Run(Identified, Generic[R]):
         runs again, and so does all that the method did after its outcome. Steps that had completed
         get new `call_id`s, and messages are sent again. The method gets its signals again, and the
         runs that it has started stay as they are. Raises `InvalidArgument` unless exactly one step
-        fits; `UpgradeNeeded`."""
+        fits; `UpgradeNeeded`.
+
+        Two things are not repeated, even if the method has undone them. A step that had failed or
+        was cancelled keeps its `call_id` and its idempotency keys, because its calls must not be
+        applied twice. A child that the method starts again with the same arguments is the same run,
+        so if it has failed, retry the child first."""
         finish(self._blocking.retry(from_step))
 
     async def retry_async(self, *, from_step: str | None = None) -> None:

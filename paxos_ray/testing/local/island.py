@@ -210,7 +210,12 @@ def island(
     `InvalidArgument`.
 
     After a reload or a kill, a run is itself a replay, so the check can miss a difference in its
-    output or result. Test each workflow without these, too."""
+    output or result. Test each workflow without these, too.
+
+    Logging may read the clock, and so may code under `if not context().is_replaying`. If an
+    installed library makes its own timestamps or ids in the method, the check compares only the
+    steps, the recipients of messages, and how the run ends. The replay happens in the same process,
+    so it cannot notice that a method depends on files, the environment or the order of a set."""
     session_ms = milliseconds("session_ms", session_ms, least=1)
     quota_bytes = check_quota_bytes(quota_bytes)
     local = LocalIsland(
