@@ -67,7 +67,7 @@ log = logging.getLogger("paxos_ray")
 
 class Actors(Messages, Generic[T]):
     """A group of durable actors of the class `T`, made by `Island.actors`. `carts[key]` is the
-    handle of one, by a text, an integer or a UUID; its first call creates it. `key in carts`,
+    handle of one, by a string, an integer or a UUID; its first call creates it. `key in carts`,
     `len(carts)` and iterating concern the keys of those that exist.
 
     The handle can be passed to tasks and actors. `island.retire(name)` deletes all its actors.
@@ -81,7 +81,10 @@ class Actors(Messages, Generic[T]):
     So that a full group can drain, a method that handles a message may fill a group to twice its
     limits, or its own group with 20,000 small messages. It can always pass one message on to a
     group that is no fuller than its own. If another group has no room, the whole method is tried
-    again until there is room, even beyond `attempts`."""
+    again until there is room, even beyond `attempts`.
+
+    If the methods of a host take all its threads, and none ends for 10 s, their further calls to
+    that host raise `TurnCancelled`."""
 
     _kind = "actors"
 
@@ -113,7 +116,7 @@ class Actors(Messages, Generic[T]):
         return self.scan()
 
     def count(self, prefix: str | None = None) -> int:
-        """The number of actors, or of those whose key is a text that begins with `prefix`."""
+        """The number of actors, or of those whose key is a string that begins with `prefix`."""
         count: int = self._read("count", *bounds_of(prefix))
         return count
 
@@ -125,8 +128,8 @@ class Actors(Messages, Generic[T]):
         limit: int = PAGE_KEYS,
         timeout_s: Duration = TIMEOUT_S,
     ) -> list[ActorKey]:
-        """One page of keys, in order: integers, texts, UUIDs. It has the first `limit` that come
-        after the key `after`. With `prefix`, it only has texts that begin with it."""
+        """One page of keys, in order: integers, strings, UUIDs. It has the first `limit` that come
+        after the key `after`. With `prefix`, it only has strings that begin with it."""
         start, end = bounds_of(prefix)
         if after is not None:
             start = max(start, encode_key(after) + "\0")
@@ -158,6 +161,9 @@ class Actors(Messages, Generic[T]):
 
         A coroutine gets `CancelledError`. A thread cannot be stopped: it runs on, and its outcome
         is ignored. For a workflow, use `Run.cancel`. Raises `TimedOut`, `UpgradeNeeded`.
+
+        Calls that the method has already made are not cancelled. Its thread can still call other
+        actors or take an item from a queue, so give such waits a time limit.
 
         A host that has collected 5,000 threads of cancelled turns ends, and is replaced."""
         return self._ask_host(key, CANCEL_TURN, timeout_s)

@@ -91,7 +91,8 @@ class ActorContext(CallingContext):
 
     A thread gets the context from `asyncio.to_thread(work)`, or from
     `pool.submit(contextvars.copy_context().run, work)` with a new copy for each task. The method
-    must wait for the thread.
+    must wait for the thread. Any other thread is not part of the turn, so `send` raises `NoContext`
+    there. A Ray task is never part of the turn: its messages are sent even if the method fails.
 
     Each call, message and run begins with no other context variables set, and with the default
     precision of decimals. A step begins with those of its workflow's method."""
@@ -264,6 +265,10 @@ class ActorContext(CallingContext):
         Setting a schedule again with the same expression, zone, method, pickled arguments and
         `name` changes nothing, even without a name. With the same name and any difference, it
         replaces the earlier one, and a firing of that which still waits is dropped.
+
+        Deploying new code does not change a schedule, so keep its method under the old name until
+        you have set it again. A call that changes or cancels it comes after a firing that already
+        waits. A plain method that raises is tried again, like any message.
 
         Raises `InvalidArgument` for a wrong expression or zone, and for an expression that never
         matches; `UpgradeNeeded`; and the errors of `after`."""

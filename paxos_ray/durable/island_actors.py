@@ -112,7 +112,7 @@ class IslandActors(IslandObjects):
           workflow, this time begins anew after each large value that it reads or stores.
         - `keep_runs_s`: how long a run of a workflow is kept after it has completed or was
           cancelled; at first a day, and at least 10 s.
-        - `max_runs`: the most runs that have begun and not ended; at first `math.inf`.
+        - `max_runs`: the most runs that have begun and not ended; at first `math.inf`: no limit.
         - `limits`: a `Limit` for each name that steps use, at most 100. Those that are not named
           stay. None removes a limit, and the steps that wait for it then raise `InvalidArgument`.
         - `timeout_s`, `progress`: as for `Actors.scale`.
@@ -122,6 +122,22 @@ class IslandActors(IslandObjects):
 
         New values of `drain_s` and `turn_timeout_s` apply only to new hosts. `math.inf` removes
         either limit.
+
+        A change of only an annotation, a class's docstring or a field's `metadata` is no new code,
+        but another handle of a Ray actor in `args` or in a global variable is. If two programs
+        deploy the same class but differ in unrelated classes, each replaces the hosts only once. A
+        deployed class that a method imports in its body is the same class that states and arguments
+        use, but `importlib.import_module` gives a second copy.
+
+        After a change of Python's minor version, the states are kept, but no host starts until you
+        pass the class again, with the migrations that actors still need.
+
+        `max_runs` also counts runs that sleep, wait for a signal, or are paused. The actor of a
+        queued run is created at once, and its later calls wait behind the run, except for queries.
+        If a step waits for a run of its own group, that run begins beyond `max_runs`, or parents
+        would wait for ever. To limit such children exactly, put them into another group. A child
+        stays queued if its parent waits for it only by a signal, in a detached step, or through
+        another actor.
 
         If only the constants or functions that a known migration uses have changed, its stored
         version stays, with a warning. A migration that is added without new code also runs for the

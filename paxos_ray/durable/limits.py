@@ -34,7 +34,13 @@ class Limit:
 
     A rate allows bursts: `per_minute` attempts can begin at once, and the next ones a minute later.
     That minute begins when an attempt has ended, or has run for a second. A detached step counts as
-    running while it waits for resources, and a Ray task even counts as begun."""
+    running while it waits for resources, and a Ray task even counts as begun.
+
+    An attempt after an error joins the end of the queue. A step must not wait for a run that needs
+    the step's own limit.
+
+    A new `Limit` replaces both bounds of the old one, so `Limit()` lifts a limit. A lower limit
+    stops nothing that has begun."""
 
     at_once: int | None = None
     per_minute: int | None = None

@@ -332,6 +332,9 @@ class StepContext(_ContextOfRun):
         call it with `asyncio.to_thread`. A checkpoint stays until the step has completed, so a
         retry of a failed run goes on from it.
 
+        New code can add a field with a default to the class of a checkpoint, or of a step's result.
+        Keep the class itself for as long as an open run may use it.
+
         Raises `TurnCancelled` if the step `is_cancelled`; `InvalidArguments`, `TooLarge`,
         `UpgradeNeeded`."""
         packed = self._pack_checkpoint(value)

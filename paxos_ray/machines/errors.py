@@ -163,7 +163,10 @@ class DoNotRetry(MachineError):
 
 
 class HandleLost(MachineError):
-    """A durable actor has used a stored handle of a Ray actor that this cluster does not know."""
+    """A durable actor has used a stored handle of a Ray actor that this cluster does not know.
+
+    The actor's other methods and its migrations still run. Get the handle in a transient
+    attribute."""
 
 
 class CircularCall(MachineError):

@@ -32,8 +32,11 @@ class DurableDict(DurableCollection, MutableMapping[K, V]):
     uses, and stores only those that it has changed, also in place.
 
     Its keys are those that actors can have, and it is in their order: integers, strings, UUIDs.
-    Setting any other raises `InvalidArgument`. As a result or an argument it is a plain `dict`.
-    Outside an actor it is kept in memory."""
+    A member of an enum is stored as its value, and setting any other key raises `InvalidArgument`.
+    Adding a key can need a read from the island, because the key may already exist.
+
+    As a result or an argument it is a plain `dict`, and so it is after `copy` or `|`. Outside an
+    actor it is kept in memory. See `DurableList` for the rules and costs that both share."""
 
     __slots__ = ()
 

@@ -20,7 +20,35 @@ class DurableList(DurableCollection, MutableSequence[T]):
 
     Changes at the ends and assignments to an index are quick. Inserting or deleting elsewhere
     rewrites all items up to the nearer end. A slice is a plain `list`, and so is the whole as a
-    result or an argument. Outside an actor it is kept in memory."""
+    result or an argument, or after `copy` or `+`. Outside an actor it is kept in memory.
+
+    The following holds for a `DurableDict`, too. A collection can be inside a plain dict or a
+    dataclass, but inside an item of another collection it raises `CannotSnapshot`. In a pydantic
+    model, annotate the field with the collection's class. If a turn replaces a collection by a
+    plain value, the host warns, unless the collection was inside another value. An item that is
+    also an attribute, even a transient one, is a separate copy from the next turn on.
+
+    An actor's collection works only during that actor's turns, when the threads that the method
+    starts can use it, too. At other times, and in `__getstate__` or `__setstate__`, it raises
+    `NoContext`.
+
+    Reading an item from the island blocks the whole turn, including the other tasks of an `async`
+    method. `len`, `append`, `clear`, and deleting a slice at either end read nothing. Loaded items
+    stay in the host's cache (`cache_bytes`), of which one actor can keep at most a quarter. During
+    a turn, however, every mutable item that the method has used stays in memory, because the host
+    pickles it at the end to see whether it has changed. So spread a pass over millions of mutable
+    items across several turns.
+
+    A turn can append any amount to a list, and put any amount into a new or empty collection. While
+    a host commits more than 4 MiB, though, it begins no other turns. If the other changes of a turn
+    exceed 8 MiB, it raises `TooLarge`, and is undone. A workflow may exceed that limit. Its host
+    then loads each collection with such changes whole, and stores it anew.
+
+    After the class of the items has changed, an item stays stored in its old form until a turn
+    other than a query uses it, which may be many releases later. So loop over the items in a
+    migration if they must keep a new field's present default even when a later release changes it.
+    Do so, too, if you remove a field and will add another later, which would look like a rename.
+    Reading an item that does not fit its class raises `MigrationFailed`, and the item is kept."""
 
     __slots__ = ()
 

@@ -46,10 +46,14 @@ def workflow(method: F) -> F:
     can lengthen a sleep that has already begun, but cannot shorten it.
 
     A run that a plain call starts begins when the actor is free, and only from then on outlives its
-    caller. Until then, that call also blocks the program's later calls, messages and starts for the
-    actor, since these keep their order. So prefer `start` or `send` for an occupied actor. If you
-    `start` a workflow that only new code has, the run stays queued until a new host has its actor,
-    and calls of that actor pass it meanwhile.
+    caller.
+
+    A program's calls to one actor keep their order. So a call that waits for a run also blocks the
+    program's next `start` or `send` to that actor, and any queries behind them. Prefer `send` to a
+    call while an actor is occupied.
+
+    If you `start` a workflow that only new code has, the run stays queued until a new host has its
+    actor. Calls of that actor pass it meanwhile.
 
     As in any `asyncio` program, nothing waits for a task that you do not await, and the end of the
     run cancels it. Use a task group instead of `gather` if each branch must clean up. Cancel a task
@@ -208,7 +212,8 @@ class StepCaller:
           or a quick function that gets the exception and returns whether to try again. That
           includes the `TimedOut` of `timeout_s`. An exception group is tried again if its class is
           named, or if all its members are chosen. If the function raises, the step fails with its
-          own error. An attempt that was lost with its host is always made again.
+          own error. An attempt that was lost with its host is always made again. Without
+          `attempts`, this option has no effect.
         - `timeout_s`: an attempt that takes longer is cancelled, and fails with `TimedOut`. For a
           Ray task, the time in which it waits for resources counts.
         - `pause_s`: the time before the second attempt, by default 0.1 s. It doubles with each
@@ -234,11 +239,14 @@ class StepCaller:
           deployments. The function and its arguments are pickled, and it gets no context variables
           of the method. The wait for resources counts towards no time limit. If the process dies,
           the step runs again without using up an attempt. After five deaths in a row without a new
-          checkpoint, it raises `HostCrashed`. A circle of calls through such a step is not found,
-          and waits for ever.
+          checkpoint, it raises `HostCrashed`. A cycle of calls through such a step is not found,
+          and waits for ever. The function runs in the main thread, so it can install signal
+          handlers. Other threads have no `context()`, so hand it to them. A method of `self` works
+          on a copy of the actor. `sys.exit` fails the attempt, even with code 0.
         - `ray_options`: the options of that process, as for a Ray actor: `{"num_gpus": 1}`. By
           default it reserves as much as a host, which on one machine is nothing. If Ray rejects
-          them, or cannot build their `runtime_env`, the attempt fails with `InvalidArgument`.
+          them, or cannot build their `runtime_env`, the attempt fails with `InvalidArgument`. A
+          `runtime_env` cannot upload a local folder here: pass such a `working_dir` to `ray.init`.
         """
         times = {
             "timeout_s": timeout_s,

@@ -123,7 +123,7 @@ class StepAttempt:
 class RunStep:
     """A step, whose `id` is unique in its run. Its `result` is read as `Actors.inspect` reads, and
     its `label` is that of `step.options`. One that `is_waiting` has no attempt under way, but is
-    going to get one."""
+    going to get one. A result above 4 MiB appears only as its size."""
 
     id: str
     name: str

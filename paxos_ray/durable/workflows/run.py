@@ -240,10 +240,10 @@ class Run(Identified, Generic[R]):
         cleanup, so wait with `step(child.result)`.
 
         With `children`, the island then cancels its children in the same way, and theirs, also
-        below runs that have ended. A child whose start is still on its way is cancelled when it
-        arrives, and may have begun its first steps by then. Without `force`, it spares the children
-        that a method has started after its own cancellation, and a paused child gets its
-        cancellation when it continues.
+        if this run or one below it has ended. A child whose start is still on its way is cancelled
+        when it arrives, and may have begun its first steps by then. Without `force`, it spares the
+        children that a method has started after its own cancellation, and a paused child gets its
+        cancellation when it continues. With `force`, no run of the tree cleans up.
 
         A deleted or expired run, or a retired group, does not lead to its children any more, nor
         to those that arrive late. A run that is retried, or that catches its cancellation and

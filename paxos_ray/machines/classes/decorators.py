@@ -77,7 +77,22 @@ def replicated(
     it, which saves time if the state has many megabytes. Raises `InvalidClass`.
 
     A method must not catch `RecursionError`: if it runs out of stack, it is called again with a
-    larger stack. Methods named `call` or `watch` are reached through `Handle.call`."""
+    larger stack. Methods named `call` or `watch` are reached through `Handle.call`.
+
+    Up to 64 KiB of pickled state, a citizen copies the object after each call. Up to 1 MiB, it
+    makes copies less often: to undo a call, it restores the last copy, and repeats the calls since
+    then. For a larger object, it returns to a paused copy of the object's process, and repeats up
+    to 50 ms of calls. So above 64 KiB, two mistakes are found only later. A state that cannot be
+    pickled is reported in the citizen's log, and a query that writes is found when the replicas are
+    compared.
+
+    The output of an object process appears in the citizen's output, although `os.getpid()` differs.
+    The citizen stays responsive while a method runs there. A query that takes more than 20 ms, or
+    returns more than about 1 MiB, runs in a copy of the process while other calls continue. If the
+    process is killed, its citizen ends, too, and is replaced.
+
+    Reference cycles may never be freed, because searching a large state for them would block the
+    citizen. If your class drops many cycles, break them first, as in `node.parent = None`."""
     argument_bytes = native(argument_bytes)
     if type(argument_bytes) is not int or not 0 < argument_bytes <= MAX_ARGUMENT_BYTES:
         raise InvalidClass(
