@@ -64,6 +64,7 @@ nav:
       - index.md
       - getting-started.md
       - choosing.md
+      - coming-from.md
       - glossary.md
   - Guides:
       - actors.md
@@ -103,6 +104,7 @@ nav:
       - operations.md
       - page.md
       - recovery.md
+      - upgrading.md
       - storage.md
       - backups.md
       - metrics.md
