@@ -1,4 +1,4 @@
-"""Replicated state for Ray programs, by Multi-Paxos. It survives the death of actors and nodes.
+"""Durable actors, workflows and replicated state for Ray, which survive processes and nodes.
 
 import ray
 from paxos_ray import launch
