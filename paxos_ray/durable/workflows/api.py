@@ -215,7 +215,8 @@ class StepCaller:
           own error. An attempt that was lost with its host is always made again. Without
           `attempts`, this option has no effect.
         - `timeout_s`: an attempt that takes longer is cancelled, and fails with `TimedOut`. For a
-          Ray task, the time in which it waits for resources counts.
+          Ray task, the time in which it waits for resources counts. A thread cannot be interrupted,
+          so it may still finish its work beside the next attempt.
         - `pause_s`: the time before the second attempt, by default 0.1 s. It doubles with each
           further one, up to `max_pause_s`, by default a minute.
         - `limit`: the name of a `Limit` of the step's group, for which each attempt waits. That

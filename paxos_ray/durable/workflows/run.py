@@ -292,8 +292,8 @@ class Run(Identified, Generic[R]):
 
         A restart does not use up any of the step's `attempts`, and the method does not notice it. A
         thread cannot be interrupted, so it may still finish its work beside the new attempt. A
-        detached step begins again when its process has ended, at the latest after `grace_s`. This
-        call has no idempotency key, so repeating it restarts the step again.
+        Ray task or a detached step begins again when the old attempt has ended, at the latest after
+        `grace_s`. This call has no idempotency key, so repeating it restarts the step again.
 
         It first reads the run's status. Like any read, that waits while this process has too many
         unanswered calls; then use another process, or `paxos-ray runs restart-step`."""
