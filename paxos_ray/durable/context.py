@@ -94,7 +94,8 @@ class ActorContext(CallingContext):
     there. A Ray task is never part of the turn: its messages are sent even if the method fails.
 
     Each call, message and run begins with no other context variables set, and with the default
-    precision of decimals. A step begins with those of its workflow's method."""
+    precision of decimals. A step begins with those of its workflow's method. But all methods and
+    steps of a host share its threads, and so the values of a `threading.local`."""
 
     __slots__ = (
         *("_bytes", "_calls", "_full_store", "_group", "_ids", "_invocation", "_lock", "_now"),

@@ -18,6 +18,7 @@ class Gate:
 
 def count_start():
     context().island.counter("starts").increment()
+    until(lambda: context().island.map("flags").get("return"))
 
 
 def job_class(version):
@@ -27,7 +28,9 @@ def job_class(version):
             gates = context().island.actors("gates")
             waits = [asyncio.create_task(step(gates[n].wait)) for n in range(MANY_STEPS)]
             await context().receive("go")
-            await step.options(idempotency_keys=False)(count_start)
+            counted = asyncio.create_task(step.options(idempotency_keys=False)(count_start))
+            await context().receive("begin no step")
+            await counted
             context().emit(version)
             await asyncio.gather(*waits)
 
@@ -45,6 +48,10 @@ def start(local):
     run = local.actors("jobs", job_class(1), hosts=1)["a"].fan_out.start()
     until(lambda: len(gates) == MANY_STEPS)
     run.signal("go")
+    until(local.counter("starts").value)
+    run.signal("begin no step")
+    until(lambda: "signal" not in run.status().waits_for)
+    local.map("flags").put("return", True)
     return run
 
 

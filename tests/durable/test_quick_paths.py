@@ -64,6 +64,11 @@ def work(number):
     return number
 
 
+def work_when_told():
+    context().island.counter("begun").increment()
+    until(context().island.counter("go").value)
+
+
 class Parent:
     @workflow
     async def chain(self):
@@ -76,7 +81,8 @@ class Parent:
     @workflow
     async def race(self):
         waits = await self._begin_waits()
-        result = asyncio.create_task(step(work, 1))
+        result = asyncio.create_task(step(work_when_told))
+        await context().receive("begin no step")
         signal = asyncio.create_task(context().receive("stop"))
         await asyncio.wait([result, signal], return_when=asyncio.FIRST_COMPLETED)
         winner = "result" if result.done() else "signal"
@@ -113,11 +119,15 @@ def test_a_signal_does_not_overtake_a_result_that_came_while_the_run_was_idle(lo
 
     def report(steps, attempt, entry):
         real_report(steps, attempt, entry)
-        if attempt.method == "work":
+        if attempt.method == "work_when_told":
             has_result.set()
 
     monkeypatch.setattr(StepQueue, "report", report)
     run = start_without_ticks(local, monkeypatch, "race")
+    until(local.counter("begun").value)
+    run.signal("begin no step")
+    until(lambda: "'stop'" in run.status().waits_for)
+    local.counter("go").increment()
     until(has_result.is_set)
     run.signal("stop")
 

@@ -211,6 +211,7 @@ class Runs:
                 attempt.context = None  # this cycle would keep large values in memory
         for attempt in update.saved:
             actor.after_commits(partial(self.steps.note_saved, attempt))
+        run.has_begun_steps = bool(update.begin)
         for attempt in update.begin:
             attempt.actor = actor
             attempt.run_id = run.id

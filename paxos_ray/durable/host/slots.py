@@ -214,6 +214,7 @@ class ActiveRun:
     is_paused: bool = False
     is_held: bool = False  # by `max_runs`, as far as the host knows
     is_retried: bool = False  # and has not been replayed since
+    has_begun_steps: bool = False  # in its last activation
     noted_bytes: int = 0  # of the notes since its journal was read
     journal: RunPage | None = None
     mail: deque[Turn] = field(default_factory=deque)

@@ -32,9 +32,8 @@ OUTAGE_S = 3.0
 have reached the island either. So its silence begins anew."""
 
 MANY_STEPS: Final = 100
-STEPS_PER_RESULT: Final = 16
-"""A run with many steps under way collects their results until the next tick, or until it has one
-for every so many of these steps. Each would otherwise take an activation and a commit."""
+"""A run with this many steps under way collects their results until the next tick, unless it keeps
+beginning further steps. Each result would otherwise take an activation and a commit."""
 
 _RAY_TASK_ADVICE: Final = (
     ". That includes any time in which Ray has waited for resources, or for a busy actor. To limit "
@@ -144,7 +143,7 @@ class StepQueue:
             if attempt.refusal is None:  # else it has not run, so it has no late outcome
                 run.unrecorded[attempt] = entry
             self._remove(attempt)
-        if can_wait and len(run.attempts) >= max(MANY_STEPS, STEPS_PER_RESULT * len(run.events)):
+        if can_wait and len(run.attempts) >= MANY_STEPS and not run.has_begun_steps:
             self.collecting[attempt.actor] = None
         else:
             self.collecting.pop(attempt.actor, None)

@@ -117,6 +117,8 @@ class Turns:
             self._begin_on_copy(turn)
             return
         if turn.kind is TurnKind.RUN_MESSAGE:
+            if actor in self.runs.steps.collecting:  # a signal must not overtake these results
+                self.runs.steps.pass_on_results()
             actor.run_mail.append(turn)
             self.advance(actor)
             return

@@ -125,7 +125,9 @@ class Workers:
 
     def _start_lead(self, lane: Lane[Any, Any]) -> None:
         lane.lead_began = time.monotonic()
-        if self._idle:
+        # Steps leave turns a thread, since they may wait for turns while the system has no more.
+        reserved = 0 if lane is self._turns or self._turns.threads else 1
+        if len(self._idle) > reserved:
             lane.lead = self._idle.pop()
             lane.lead.lane = lane
             lane.lead.woken.release()

@@ -422,8 +422,8 @@ class ActorRuns:
         """The stamp at which there is work for `tick`."""
         if self.families.is_sweeping:
             return 0
-        if not self._last:
-            return None  # the group has never had a run
+        if not self._last:  # the group has never had a run
+            return self.limits.due()
         if self._held.is_releasing or self._can_admit():
             return 0
         due = [each for each in (self._expiry.next(), self.limits.due()) if each is not None]
