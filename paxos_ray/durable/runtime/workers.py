@@ -5,6 +5,10 @@ than most methods. If it is stuck in a turn while others are ready, another thre
 So a slow method delays only its own actor. Former leads go on while the process has time to spare:
 that is the case when methods wait, but not when they compute.
 
+While turns are quick and many wait, the lead begins several at once, runs them, and finishes them
+together. Repeating each phase is a quarter faster than alternating between them. Other threads take
+over the rest of such a batch if the lead gets stuck.
+
 Steps have a lead of their own. When it runs out of steps, it goes on with the turns that record
 their outcomes, unless turns have a lead already.
 """
@@ -14,9 +18,10 @@ from __future__ import annotations
 import asyncio
 import threading
 import time
+from collections import deque
 from collections.abc import Callable
 from contextlib import AbstractContextManager, suppress
-from dataclasses import dataclass
+from dataclasses import dataclass, field
 from typing import Any, Final, Generic, Protocol, TypeVar
 
 T = TypeVar("T")
@@ -26,6 +31,10 @@ R_contra = TypeVar("R_contra", contravariant=True)
 WAITING_S: Final = 0.001
 COMPUTING_S: Final = 0.02
 """How long a method may hold up others if it waits, and if it computes."""
+
+BATCH: Final = 16
+QUICK_S: Final = 0.000_5
+"""The most turns that a lead begins at once, if its last one took less than this time."""
 
 IDLE_S: Final = 30.0
 """An unused thread ends after this time."""
@@ -44,13 +53,25 @@ class _Work(Protocol[T, R_contra]):
 
 @dataclass(slots=True, eq=False)
 class Lane(Generic[T, R]):
-    """One kind of `work`, and the function to `run` it. This many `threads` run it now."""
+    """One kind of `work`, and the function to `run` it. This many `threads` run it now.
+
+    They take turns from `begun`, and add them to `ended` with their outcomes and times. For these
+    two things they need no lock."""
 
     work: _Work[T, R]
     run: Callable[[T], R]
     lead: _Worker | None = None
     lead_began: float = 0.0
     threads: int = 0
+    begun: deque[T] = field(default_factory=deque)
+    ended: deque[tuple[T, R, float]] = field(default_factory=deque)
+
+    def finish(self) -> bool:
+        """Finish the turns that have ended. Returns whether there were any."""
+        has_ended = bool(self.ended)
+        while self.ended:
+            self.work.finish(*self.ended.popleft())
+        return has_ended
 
 
 class _Worker:
@@ -88,11 +109,12 @@ class Workers:
     def wake(self) -> None:
         """Have the turns and steps that are ready run."""
         for lane in self._lanes:
-            waiting = lane.work.startable
+            waiting = lane.work.startable + len(lane.begun)
             if waiting and lane.lead is None:
                 self._start_lead(lane)
                 waiting -= 1
-            if waiting and not self._watching:
+            # A lead that is stuck at the end of its batch cannot finish the earlier turns.
+            if (waiting or lane.ended) and not self._watching:
                 self._watch()
 
     def close(self) -> None:
@@ -117,9 +139,10 @@ class Workers:
             self._is_computing = cpu_s > (now - since) / 2
             limit_s = COMPUTING_S if self._is_computing else WAITING_S
             for lane in self._lanes:
+                lane.finish()
                 if now - lane.lead_began >= limit_s:
                     more_threads = 1 if self._is_computing else 1 + lane.threads // 4
-                    for _ in range(min(more_threads, lane.work.startable)):
+                    for _ in range(min(more_threads, lane.work.startable + len(lane.begun))):
                         self._start_lead(lane)
         self._changed()
 
@@ -140,36 +163,31 @@ class Workers:
                 lane.lead = worker
 
     def _work(self, worker: _Worker) -> None:
-        """The body of a thread. It takes the lock once to finish a turn and to begin the next."""
-        turn = None
-        outcome = None
-        began = 0.0
+        """The body of a thread. It takes the lock once to finish turns and to begin the next."""
+        has_work = is_quick = False
         while True:
-            now = time.monotonic()
-            must_report = turn is not None
             with self._lock:
                 lane = worker.lane
-                if turn is not None:
-                    lane.threads -= 1
-                    lane.work.finish(turn, outcome, now - began)
+                lane.threads -= has_work
+                must_report = lane.finish()
                 if self._is_closed:
                     return
-                began = time.monotonic()
-                turn = self._next(worker, began)
-                if turn is not None:
+                has_work = self._begin(worker, is_quick)
+                if has_work:
                     must_report &= not self._watching  # else `_check` does, once for many turns
                 elif lane is not self._turns and self._turns.lead is None:
                     lane = worker.lane = self._turns
-                    turn = self._next(worker, began)
-                    must_report &= turn is None  # else the end of that turn does
-                if turn is None:
+                    has_work = self._begin(worker, is_quick=False)
+                    must_report &= not has_work  # else the end of that turn does
+                lane.threads += has_work
+                if not has_work:
                     self._idle.append(worker)
             if must_report:
                 self._changed()
-            if turn is not None:
-                outcome = lane.run(turn)
+            if has_work:
+                is_quick = _run_begun(worker) < QUICK_S
                 continue
-            outcome = None  # an idle thread must not keep it in memory
+            is_quick = False
             is_woken = worker.woken.acquire(timeout=IDLE_S)
             if not is_woken:
                 with self._lock:
@@ -178,16 +196,43 @@ class Workers:
                         return
                 worker.woken.acquire()  # it was woken between the timeout and the lock
 
-    def _next(self, worker: _Worker, now: float) -> Any:
-        """The next turn or step in the lane of this thread, or None."""
+    def _begin(self, worker: _Worker, is_quick: bool) -> bool:
+        """Begin the next turns or the next step for a thread. Returns whether it has any."""
         lane = worker.lane
-        lane.work.now = now  # a method may have held up the event loop
+        now = lane.work.now = time.monotonic()  # a method may have held up the event loop
         is_lead = lane.lead is None or lane.lead is worker
-        # A former lead goes on only while the process has time to spare.
-        turn = lane.work.next() if is_lead or not self._is_computing else None
+        if self._is_computing and not is_lead:
+            return False  # a former lead goes on only while the process has time to spare
+        # Only a `_check` that is to come would rescue the rest of a batch.
+        takes_batch = is_quick and is_lead and self._watching and lane is self._turns
+        has_work = bool(lane.begun)
+        for _ in range((BATCH if takes_batch else 1) - len(lane.begun)):
+            if (turn := lane.work.next()) is None:
+                break
+            lane.begun.append(turn)
+            has_work = True
         if is_lead:
-            lane.lead = None if turn is None else worker
+            lane.lead = worker if has_work else None
             lane.lead_began = now
-        if turn is not None:
-            lane.threads += 1
-        return turn
+        return has_work
+
+
+def _run_begun(worker: _Worker) -> float:
+    """Run the turns that have begun in a thread's lane, until one is slow. Returns the time of the
+    last one."""
+    lane = worker.lane
+    time_s = 0.0
+    began = time.monotonic()
+    while lane.begun and time_s < QUICK_S:
+        try:
+            turn = lane.begun.popleft()
+        except IndexError:  # another thread has just taken the last one
+            break
+        outcome = lane.run(turn)
+        now = time.monotonic()
+        time_s = now - began
+        lane.ended.append((turn, outcome, time_s))
+        began = now
+        if lane.lead is worker:
+            lane.lead_began = now
+    return time_s
