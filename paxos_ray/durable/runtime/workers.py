@@ -68,9 +68,10 @@ class Lane(Generic[T, R]):
 
     def finish(self) -> bool:
         """Finish the turns that have ended. Returns whether there were any."""
-        has_ended = bool(self.ended)
-        while self.ended:
+        has_ended = False
+        while self.ended:  # other threads may add to it meanwhile
             self.work.finish(*self.ended.popleft())
+            has_ended = True
         return has_ended
 
 
