@@ -196,7 +196,7 @@ def releases(
     """Calls and reads with earlier releases, from 0.6.0 on, and with this checkout, in turn.
 
     Each is compared with the one before it. The targets of pipelined calls of durable actors need
-    only `--versions 0.7.0`, which takes about two minutes."""
+    only `--versions 0.7.0`."""
     from benchmarks.releases.compare import measure
 
     console = Console(file=sys.stdout)

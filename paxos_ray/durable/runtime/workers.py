@@ -6,7 +6,7 @@ So a slow method delays only its own actor. Former leads go on while the process
 that is the case when methods wait, but not when they compute.
 
 While turns are quick and many wait, the lead begins several at once, runs them, and finishes them
-together. Repeating each phase is a quarter faster than alternating between them. Other threads take
+together. Repeating each phase takes a fifth less time than alternating them. Other threads take
 over the rest of such a batch if the lead gets stuck.
 
 Steps have a lead of their own. When it runs out of steps, it goes on with the turns that record
@@ -119,7 +119,7 @@ class Workers:
                 self._watch()
 
     def close(self) -> None:
-        """End all threads, each after its present turn."""
+        """End all threads, each after its present turn or batch."""
         self._is_closed = True
         while self._idle:
             self._idle.pop().woken.release()
