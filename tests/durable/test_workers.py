@@ -64,3 +64,47 @@ def test_a_stuck_turn_holds_up_no_other_turn_of_its_batch(monkeypatch, stuck):
 
     asyncio.run(main())
     assert sorted(turns.finished) == list(range(TURNS))
+
+
+def test_the_rest_of_a_batch_does_not_run_in_a_closed_host(monkeypatch):
+    monkeypatch.setattr(workers, "QUICK_S", float("inf"))
+    turns = Numbers(TURNS)
+    is_stuck, may_go_on = threading.Event(), threading.Event()
+
+    def run(number):
+        if number == 1:
+            is_stuck.set()
+            may_go_on.wait()
+
+    async def main():
+        lock = threading.Lock()
+        lanes = workers.Lane(turns, run), workers.Lane(Numbers(0), run)
+        pool = workers.Workers(*lanes, lock, lambda: None)
+        with lock:
+            pool.wake()
+        until(is_stuck.is_set)  # blocks the loop, so no other thread helps
+        assert not turns.ready
+        with lock:
+            pool.close()
+        may_go_on.set()
+        until(lambda: not lanes[0].threads)
+        with lock:
+            assert turns.finished == [0, 1]
+
+    asyncio.run(main())
+
+
+def test_a_turn_that_ends_just_after_a_look_at_the_queue_is_reported():
+    class Late(deque):
+        def __bool__(self):
+            has_any = len(self) > 0
+            if late:
+                self.append(late.pop())  # as another thread would
+            return has_any
+
+    late = [(0, None, 0.0)]
+    turns = Numbers(0)
+    lane = workers.Lane(turns, lambda _: None, ended=Late())
+    reports = [lane.finish(), lane.finish()]  # by this thread, and by the other one
+    assert turns.finished == [0]
+    assert any(reports)

@@ -119,8 +119,9 @@ class Workers:
                 self._watch()
 
     def close(self) -> None:
-        """End all threads, each after its present turn or batch."""
+        """End all threads, each after its present turn."""
         self._is_closed = True
+        self._turns.begun.clear()
         while self._idle:
             self._idle.pop().woken.release()
 
