@@ -14,6 +14,7 @@ import paxos_ray
 from paxos_ray import TurnCancelled, context, query
 from paxos_ray.durable import activity
 from paxos_ray.durable.host import handover
+from paxos_ray.durable.runtime import workers
 from paxos_ray.machines.actors.keys import encode_key, slot_of
 from paxos_ray.testing import UnheardError
 from tests.durable import outside
@@ -47,6 +48,10 @@ class Job:
         world().event("begun").set()
         world().event("go").wait(60)
         self.done.append("late")
+
+    def wait_for(self, event):
+        world().notes.append(event)
+        world().event(event).wait(60)
 
     async def sleep(self):
         self.done.append("sleep")
@@ -144,6 +149,45 @@ def test_a_turn_that_takes_too_long_is_cancelled(island):
     assert dead.attempts == 1
     assert "turn_timeout_s" in dead.error
     assert 1 not in jobs
+
+
+def test_the_time_limit_leaves_out_the_other_turns_of_a_batch(island, monkeypatch):
+    def tick(now):
+        with service._lock:
+            service.host.turns.now = now
+            service.host.turns.tick()
+
+    monkeypatch.setattr(workers, "QUICK_S", float("inf"))
+    # No other thread helps, as when a method holds the GIL or the system has no more threads.
+    monkeypatch.setattr(workers.Workers, "_check", lambda *_: None)
+    jobs = island.actors("jobs", Job, hosts=1, turn_timeout_s=60)
+    jobs["first"].wait_for.remote("batch")
+    until(lambda: "batch" in outside.notes)
+    (service,) = island._hosts._services.values()
+    calls = {}
+    for key, method in (
+        ("ended", "add"),
+        ("slow", "wait_for"),
+        ("next", "wait_for"),
+        ("last", "add"),
+    ):
+        calls[key] = getattr(jobs[key], method).remote(key)
+        until(lambda: host_of(jobs).ready == len(calls))
+    outside.event("batch").set()
+    until(lambda: "slow" in outside.notes)
+    assert host_of(jobs).running == len(calls)
+
+    late = time.monotonic() + 60
+    tick(late)
+    outside.event("slow").set()
+    with pytest.raises(TurnCancelled, match="turn_timeout_s"):
+        calls["slow"].result(60)
+    until(lambda: "next" in outside.notes or calls["next"].done())
+    tick(late)
+    outside.event("next").set()
+    assert calls["ended"].result(60) == ["ended"]
+    assert calls["next"].result(60) is None
+    assert calls["last"].result(60) == ["last"]
 
 
 @pytest.mark.parametrize("options", [{"turn_timeout_s": 0}, {"drain_s": -1}, {"drain_s": "1"}])

@@ -20,7 +20,7 @@ def age_turns(island):
             turns = service.host.turns
             for turn in turns.scheduler.running:
                 turn.began -= 2 * LIMIT_S
-                turn.moved_at -= 2 * LIMIT_S
+                turn.timed_from -= 2 * LIMIT_S
             turns.tick()
 
 

@@ -341,7 +341,7 @@ class Turn:
     is_outdated: bool = False  # newer code was deployed when its run was looked up
     counted: bool = False
     began: float = 0.0  # to be ready, and then to run
-    moved_at: float = -inf  # when it has last read or stored a large value; inf meanwhile
+    timed_from: float = inf  # the start of its time limit; inf while that does not run
     instance: Any = None
     item_bytes: int = 0  # see `Actor`
     is_awaited: bool = False  # it is in the scheduler's queue for such turns

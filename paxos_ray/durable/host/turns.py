@@ -11,6 +11,7 @@ from collections.abc import Callable
 from dataclasses import replace
 from functools import partial
 from itertools import filterfalse, takewhile
+from math import inf
 from sys import maxsize
 from typing import Final
 
@@ -141,7 +142,8 @@ class Turns:
             self.advance(actor)
 
     def next(self) -> Turn | None:
-        """A turn to run now, or None. Pass its outcome to `finish`."""
+        """A turn to run soon, or None. Set its `timed_from` while it runs, and pass its outcome to
+        `finish`."""
         while self._store.unsent_bytes < MAX_UNSENT_BYTES:
             turn = self.scheduler.start()
             if turn is None:
@@ -161,7 +163,7 @@ class Turns:
         self.isolation.tick(self.now)
         limit_s = self._settings.turn_timeout_s
         late = takewhile(lambda turn: self.now - turn.began > limit_s, self.scheduler.running)
-        for turn in [each for each in late if self.now - each.moved_at > limit_s]:
+        for turn in [each for each in late if self.now - each.timed_from > limit_s]:
             why = f"was cancelled after {limit_s:g} s (turn_timeout_s), and was undone"
             self.abort(turn, failure(TurnCancelled(f"{turn.method} {why}")))
         for handover in self.handovers.values():
@@ -497,7 +499,9 @@ class Turns:
     def _repeat(self, turn: Turn) -> None:
         """Give up a query that runs on a copy, and run it again."""
         actor = self.cache.get(turn.actor.slot, turn.actor.key, self.now)
-        self.enqueue(replace(turn, actor=actor, instance=None, task=None, was_overtaken=True))
+        self.enqueue(
+            replace(turn, actor=actor, instance=None, task=None, timed_from=inf, was_overtaken=True)
+        )
         turn.is_cancelled = True
         self.scheduler.remove(turn)
         del actor.slot.running[turn]

@@ -358,11 +358,11 @@ class Activations:
 def _moving_value(turn: Turn) -> Iterator[None]:
     """A large value takes as long as the network and the voters need, which is not the method's
     fault. A limit for that time could pause a run at each replay."""
-    turn.moved_at = inf
+    turn.timed_from = inf
     try:
         yield
     finally:
-        turn.moved_at = time.monotonic()
+        turn.timed_from = time.monotonic()
 
 
 def _continuation(main: asyncio.Task[Any]) -> ContinueAsNew | None:

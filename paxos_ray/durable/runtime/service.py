@@ -12,6 +12,7 @@ from concurrent.futures import Future
 from contextlib import suppress
 from contextvars import Context
 from functools import partial
+from math import inf
 from typing import Any, Final, NamedTuple
 
 from paxos_ray.client.client import Client
@@ -227,8 +228,11 @@ class HostService:
         )
 
     def _run_turn(self, turn: Turn) -> Outcome:
+        turn.timed_from = time.monotonic()  # the other turns of its batch do not count
         # The thread's own context would pass the variables of one actor on to the next.
-        return Context().run(self._activations.run, turn)
+        outcome = Context().run(self._activations.run, turn)
+        turn.timed_from = inf
+        return outcome
 
     def _run_step(self, attempt: Attempt) -> Entry | None:
         if attempt.is_detached:

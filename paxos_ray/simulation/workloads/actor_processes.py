@@ -76,6 +76,7 @@ class HostProcess(Process):
         host, turns = self.host, self.host.turns
         while True:
             while self.alive and (turn := turns.next()) is not None:
+                turn.timed_from = turn.began
                 self._run(turn)
             if not self.alive:
                 return
