@@ -102,7 +102,7 @@ def measure(console: Console, trials: int, kills: int, many: int) -> Report:
     """Measure on a new local Ray."""
     report = Report()
     part = partial(report.part, console)
-    with local_ray(), TemporaryDirectory(dir=".") as directory:
+    with TemporaryDirectory(dir=".", ignore_cleanup_errors=True) as directory, local_ray():
         remote: Any = ray.remote(num_cpus=0)
         plain = remote(Plain).remote()
         storage = Path(directory).resolve()

@@ -43,7 +43,7 @@ def measure(console: Console, gigabytes: float) -> Report:
     """Measure on a new local Ray, with files in the working directory."""
     count = round(gigabytes * 1e9 / STATE_BYTES)
     steps = _Steps(console, count * STATE_BYTES / 2**20)
-    with local_ray(), TemporaryDirectory(dir=".") as directory:
+    with TemporaryDirectory(dir=".", ignore_cleanup_errors=True) as directory, local_ray():
         storage = Path(directory).resolve()
         launch = partial(paxos_ray.launch, "large", CITIZENS, storage=storage, progress=False)
         island = launch()
