@@ -10,10 +10,11 @@ import inspect
 import logging
 import os
 import tempfile
+import threading
 import time
 from collections.abc import Callable, Collection, Mapping
 from functools import update_wrapper
-from typing import Any, NamedTuple, TypeVar
+from typing import Any, NamedTuple, TypeVar, cast
 
 import ray
 from ray._private.state import actors, state
@@ -43,6 +44,21 @@ def wrap_shutdown(wrap: Callable[[Callable[..., None]], Callable[..., None]]) ->
     # At the end of `with ray.init("ray://…")`, Ray calls only this.
     client_connect.disconnect = wrap(client_connect.disconnect)
 
+
+def lock_first_query() -> None:
+    """Ray 2.49 opens its connection for `ray.nodes` and the like at their first call, without a
+    lock. If a second thread uses that connection before it is open, Ray aborts the process."""
+    lock, shared = threading.Lock(), cast("Any", state)
+    if connect := getattr(shared, "_check_connected", None):  # later releases have a lock
+
+        def locked() -> None:
+            with lock:
+                connect()
+
+        shared._check_connected = locked  # noqa: SLF001
+
+
+lock_first_query()
 
 RAY_CLIENT = client.ray
 """The state of Ray Client. No public function says whether a process is connected by it."""
