@@ -98,7 +98,7 @@ def test_a_step_begins_once_although_its_host_dies_and_is_replaced(island, tmp_p
     (tmp_path / "go").touch()
     assert run.result(SOON_S) == ("first", None, True)
     (pid,) = starts(tmp_path)
-    assert has_ended(pid)
+    until(lambda: has_ended(pid))  # it gives up its name in Ray a moment before it exits
     assert [attempt.state for attempt in run.steps()[0].attempts] == ["completed"]
 
 
