@@ -41,6 +41,8 @@ def nested_code(code: CodeType) -> Iterator[CodeType]:
 def imported_by(code: CodeType, package: str | None) -> Iterator[str]:
     """The names that code in this package imports from the user's modules, and these modules."""
     for inner in nested_code(code):
+        if dis.opmap["IMPORT_NAME"] not in inner.co_code[::2]:  # far quicker than disassembling
+            continue
         instructions = [e for e in dis.get_instructions(inner) if e.opname != "EXTENDED_ARG"]
         for index, instruction in enumerate(instructions):
             if instruction.opname == "IMPORT_NAME":
