@@ -142,8 +142,8 @@ class Turns:
             self.advance(actor)
 
     def next(self) -> Turn | None:
-        """A turn to run soon, or None. Set its `timed_from` while it runs, and pass its outcome to
-        `finish`."""
+        """A turn to run soon, or None. Set its `timed_from` when it starts to run, or it has no
+        time limit. Pass its outcome to `finish`."""
         while self._store.unsent_bytes < MAX_UNSENT_BYTES:
             turn = self.scheduler.start()
             if turn is None:

@@ -57,8 +57,8 @@ class RunStatus:
     - `"completed"`, `"failed"`, `"cancelled"`: it has ended.
 
     `error` says why it has failed or is paused, and `waits_for` what it waits for. A queued run
-    whose `waits_for` is None waits for its actor. It has this many completed `steps`, and
-    `outputs`. The `number`s give the order in which runs were `created`.
+    whose `waits_for` is None waits for its actor. `steps` counts the completed steps, and `outputs`
+    the outputs. The `number`s give the order in which runs were `created`.
 
     `unread_signals` counts the signals that have reached it, and that its method has not taken.
     Signals that are on their way when it ends are added shortly afterwards.
