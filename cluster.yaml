@@ -20,10 +20,10 @@
 
 cluster_name: paxos-ray
 
-# Not counting the head: five machines for five citizens, and more while an island grows to seven.
+# Not counting the head: five machines for five citizens, and more for other work.
 max_workers: 9
 upscaling_speed: 1.0
-# Each citizen reserves a small share of a CPU, so that its node never counts as idle.
+# A node on which a process of an island runs never counts as idle.
 idle_timeout_minutes: 15
 
 provider:
@@ -57,12 +57,13 @@ available_node_types:
 
   # On-demand nodes in three zones: two, two and one. Citizens are spread over zones and nodes, so
   # if a zone fails, only a minority is lost. There are two families of machines, so that a shortage
-  # or a fault of one of them does not affect all nodes.
+  # or a fault of one of them does not affect all nodes. `--label-selector pool=island` keeps an
+  # island on these nodes.
   citizen.a:
     min_workers: 2
     max_workers: 3
     resources: { "CPU": 2, "on_demand": 1 }
-    labels: { "ray.io/market-type": "on-demand" }
+    labels: { "ray.io/market-type": "on-demand", "pool": "island" }
     node_config:
       InstanceType: m7i.large
       ImageId: *image
@@ -73,7 +74,7 @@ available_node_types:
     min_workers: 2
     max_workers: 3
     resources: { "CPU": 2, "on_demand": 1 }
-    labels: { "ray.io/market-type": "on-demand" }
+    labels: { "ray.io/market-type": "on-demand", "pool": "island" }
     node_config:
       InstanceType: m6a.large
       ImageId: *image
@@ -84,16 +85,15 @@ available_node_types:
     min_workers: 1
     max_workers: 3
     resources: { "CPU": 2, "on_demand": 1 }
-    labels: { "ray.io/market-type": "on-demand" }
+    labels: { "ray.io/market-type": "on-demand", "pool": "island" }
     node_config:
       InstanceType: m7i.large
       ImageId: *image
       BlockDeviceMappings: *disk
       SubnetIds: [subnet-0000000000000000c]
 
-  # Spot machines, which can be lost at any time. They are for tasks, and for the additional
-  # citizens of an island that is larger than its parliament. If a voting citizen is lost with such
-  # a machine, a constituent takes its seat.
+  # Spot machines, which can be lost at any time. They are for tasks and detached steps. Islands
+  # avoid them by their label.
   worker.spot:
     min_workers: 0
     max_workers: 4
@@ -104,6 +104,19 @@ available_node_types:
       ImageId: *image
       BlockDeviceMappings: *disk
       InstanceMarketOptions: { MarketType: spot }
+
+  # GPU machines, which start when a step or a host asks for a GPU. Islands avoid them, so they are
+  # released when that work is done.
+  worker.gpu:
+    min_workers: 0
+    max_workers: 2
+    resources: { "CPU": 4, "GPU": 1 }
+    labels: { "ray.io/market-type": "on-demand" }
+    node_config:
+      InstanceType: g6.xlarge
+      # Replace it by an image with NVIDIA's driver.
+      ImageId: *image
+      BlockDeviceMappings: *disk
 
 file_mounts:
   # The token for authentication. All nodes need the same one.

@@ -28,11 +28,11 @@ spec:
   enableInTreeAutoscaling: true
   autoscalerOptions:
     version: v2
-    # Citizens ask for a small share of a CPU, so that a node with one never counts as idle.
+    # A node on which a process of an island runs never counts as idle.
     idleTimeoutSeconds: 900
     upscalingMode: Conservative
 
-  # Ray's control plane, and no citizens: without CPUs to give, Ray places none here.
+  # Ray's control plane, and no citizens: islands avoid a node without CPUs.
   headGroupSpec:
     rayStartParams:
       num-cpus: "0"
@@ -61,11 +61,12 @@ spec:
 
   workerGroupSpecs:
     # Five citizens on five machines over the zones, and two more while an island grows to seven.
+    # `--label-selector pool=island` keeps an island in this group.
     - groupName: citizens
       replicas: 5
       minReplicas: 5
       maxReplicas: 7
-      labels: { ray.io/market-type: on-demand }
+      labels: { ray.io/market-type: on-demand, pool: island }
       rayStartParams: {}
       template:
         spec:
@@ -86,8 +87,8 @@ spec:
           terminationGracePeriodSeconds: 60
           # For islands that are stored (docs/storage.md) with storage="/islands", remove the `#` at
           # the beginning of lines. The directory is on the disk of the machine, and stays when the
-          # pod ends. Some clusters forbid such volumes. Every group with CPUs needs it, since it can
-          # hold citizens; the head does not.
+          # pod ends. Some clusters forbid such volumes. Every group that the island may use needs it;
+          # the head does not.
 #          volumes: &volumes
 #            - name: islands
 #              hostPath: { path: /var/lib/paxos-ray, type: DirectoryOrCreate }
@@ -106,7 +107,7 @@ spec:
                 limits: { cpu: "2", memory: 8Gi }
                 requests: { cpu: "2", memory: 8Gi }
 
-    # Work that may be lost at any time, on spot machines.
+    # Work that may be lost at any time, on spot machines. Islands avoid them by their label.
     - groupName: spot
       replicas: 0
       minReplicas: 0
@@ -127,6 +128,27 @@ spec:
                 requests: { cpu: "4", memory: 8Gi }
           # What marks the machines of your provider that may be taken away.
           nodeSelector: { karpenter.sh/capacity-type: spot }
+
+    # Pods that start when a step or a host asks for a GPU. Islands avoid them, so they are released
+    # when that work is done.
+    - groupName: gpu
+      replicas: 0
+      minReplicas: 0
+      maxReplicas: 2
+      labels: { ray.io/market-type: on-demand }
+      rayStartParams: {}
+      template:
+        spec:
+#          volumes: *volumes
+#          initContainers: *owner
+          containers:
+            - name: ray-worker
+#              volumeMounts: [{ name: islands, mountPath: /islands }]
+              image: *image
+              env: *env
+              resources:
+                limits: { cpu: "4", memory: 16Gi, nvidia.com/gpu: "1" }
+                requests: { cpu: "4", memory: 16Gi, nvidia.com/gpu: "1" }
 ---
 # Evictions, as by `kubectl drain` or an upgrade of the machines, take one pod of the group at a time.
 # This is a number of pods, and not `maxUnavailable`, which needs an owner that Kubernetes can scale.

@@ -18,7 +18,7 @@ from packaging.specifiers import SpecifierSet
 from ray._private.resource_and_label_spec import ResourceAndLabelSpec
 from ray.autoscaler._private.util import prepare_config, validate_config
 
-from paxos_ray.coordinator.membership.placement import ZONE
+from paxos_ray.wire.labels import ZONE
 
 FILE = Path(__file__).resolve().parent.parent / "cluster.yaml"
 Config = dict[str, Any]

@@ -25,7 +25,7 @@ from pydantic.alias_generators import to_camel
 from ray._private.resource_and_label_spec import ResourceAndLabelSpec
 from ray.autoscaler._private.kuberay import autoscaling_config
 
-from paxos_ray.coordinator.membership.placement import ZONE
+from paxos_ray.wire.labels import ZONE
 
 FILE = Path(__file__).resolve().parent.parent / "docs" / "kuberay.yaml"
 Config = dict[str, Any]
@@ -239,7 +239,8 @@ def test_ray_s_autoscaler_can_read_it(config: Config) -> None:
     assert types["citizens"]["resources"]["CPU"] >= 1
     assert types["citizens"]["min_workers"] >= 5
     if Version(ray.__version__) >= Version(config["spec"]["rayVersion"]):  # 2.49 ignores labels
-        assert types["citizens"]["labels"] == {"ray.io/market-type": "on-demand"}
+        assert types["citizens"]["labels"] == {"ray.io/market-type": "on-demand", "pool": "island"}
+        assert types["gpu"]["resources"]["GPU"] == 1
         assert types["spot"]["labels"] == {"ray.io/market-type": "spot"}
 
 

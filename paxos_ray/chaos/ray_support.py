@@ -15,7 +15,7 @@ import ray
 from ray.exceptions import RayError, RayTaskError
 from ray.util.scheduling_strategies import NodeAffinitySchedulingStrategy
 
-from paxos_ray.coordinator.membership.placement import living_nodes
+from paxos_ray.coordinator.membership.nodes import living_nodes
 from paxos_ray.retry import Deadline
 from paxos_ray.system import boot_id
 from paxos_ray.transport.ray_calls import call_ray, named

@@ -18,7 +18,7 @@ from dataclasses import replace
 from functools import partial
 from typing import TYPE_CHECKING, Any
 
-from ray.exceptions import RayError
+from ray.exceptions import ActorUnavailableError, RayError
 
 from paxos_ray.coordinator import deputy
 from paxos_ray.core.position import Position
@@ -79,6 +79,7 @@ class Coordinator:
         from paxos_ray.coordinator.maintenance.state_audit import StateAudit
         from paxos_ray.coordinator.maintenance.survey_events import SurveyEvents
         from paxos_ray.coordinator.membership.autoscaler import Autoscaler
+        from paxos_ray.coordinator.membership.relay_placement import RelayPlacement
         from paxos_ray.coordinator.relay import Relay
         from paxos_ray.coordinator.relaying.router import Router
 
@@ -91,7 +92,10 @@ class Coordinator:
         self._values = LargeValueRepair(self._router)
         self._membership.can_spare = self._values.can_spare
         self._autoscaler = Autoscaler(self._router, self._membership)
-        self._hosts = HostSupervisor(self._router, self._membership.nodes)
+        self._relays = RelayPlacement(self._router, self._membership)
+        # Citizens move after the coordinator, because one of them should be beside it.
+        self._membership.may_move = lambda: self._relays.pending_move() is None
+        self._hosts = HostSupervisor(self._router, self._membership)
         self._poller = Poller(self._router, partial(Coordinator.survey, self, False))
         self._poller.listeners.append(metrics_listener(self._router, self._poller.meter))
         self._survey_events = SurveyEvents(island, self._router.events, self._poller.hurry)
@@ -114,12 +118,19 @@ class Coordinator:
         return await self._relay.read(queries)
 
     async def alive(self) -> int:
-        """The process id, once this process relays calls."""
-        return await self._relay.alive()
+        """The process id, once this process relays calls.
+
+        If Ray has given up this node, this process may go on, but cannot find new citizens. Once
+        one of them leads, this call fails, so that clients turn to the deputy."""
+        pid, router = await self._relay.alive(), self._router
+        has_leader = router.leader is not None and router.leader.able
+        if router.government and not has_leader and not self._membership.nodes.confirmed:
+            raise ActorUnavailableError("the coordinator reaches neither Ray nor the leader", None)
+        return pid
 
     async def leave(self) -> None:
         """Send clients to the deputy, because this process is about to be restarted."""
-        await self._survey_events.announce_restart()
+        await self._survey_events.announce_restart("on request")
         self._relay.leave()
 
     async def greet(self) -> str:
@@ -260,7 +271,7 @@ class Coordinator:
             weight=router.queue.weight,
             refused=router.queue.refused,
             citizen_reports=tuple(report for report in reports if report is not None),
-            nodes=tuple(self._membership.nodes.all),
+            nodes=tuple(node.brief() for node in self._membership.nodes.all),
             divergences=tuple(self._audit.divergences),
             reads_per_s=self._autoscaler.reads_per_s,
             events=to_rows(router.events.known.events[-EVENTS_IN_STATUS:]),
@@ -271,6 +282,7 @@ class Coordinator:
             host_activity=self._hosts.activity.copy(),
             silent_hosts=self._hosts.silent_hosts(),
             starting_groups=self._hosts.starting_groups(),
+            blocked_steps=self._hosts.shortages.blocked.copy(),
         )
         if any(report.stores):  # those of durable actors have names
             self._hosts.wake()
@@ -292,7 +304,12 @@ class Coordinator:
 
         await self._relay.begin()
         router = self._router
-        spawn(self._membership.nodes.run())
+
+        async def announce_move(id: str) -> None:
+            await self._survey_events.announce_restart("to move to a better node", id=id)
+            self._relay.leave()
+
+        spawn(self._membership.nodes.run(router.changed.notify))
         spawn(self._membership.run())
         spawn(self._appoint())
         spawn(raise_feature_level(router))
@@ -304,6 +321,7 @@ class Coordinator:
         spawn(self._hosts.run())
         spawn(self._poller.run())
         spawn(self._survey_events.run())
+        spawn(self._relays.run(self._survey_events.ready, announce_move))
         while True:
             await asyncio.sleep(SWEEP_INTERVAL_S)
             self._relay.sweep()
@@ -315,18 +333,20 @@ class Coordinator:
             seen = await self._router.changed.wait(seen, SWEEP_INTERVAL_S)
         if self._is_new:  # first the program that has launched it needs the processor
             await asyncio.sleep(DEPUTY_DELAY_S)
-        router, nodes, ended = self._router, self._membership.nodes, True
+        router, ended = self._router, True
         while ended:
             peer = Peer(await self._appointed(), self._credentials)
-            ended = await deputy.inform(router, peer, nodes)
+            ended = await deputy.inform(router, peer, self._relays.on_deputy)
             # After a shutdown, this process is about to end, too.
             await asyncio.sleep(SWEEP_INTERVAL_S)
 
     async def _appointed(self) -> object:
         """The deputy. Tries again while Ray cannot be reached, or still lists a dying deputy."""
-        router, membership = self._router, self._membership
+        router = self._router
         while True:
-            node = membership.nodes.relay_node(membership.homes())
+            if not self._membership.nodes.all:  # this process has just started
+                await self._membership.nodes.refresh()
+            node = self._relays.deputy_node()
             arguments = (router.island, router.republic, router.settings, node, router.credentials)
             try:
                 return await asyncio.to_thread(deputy.appoint, *arguments)

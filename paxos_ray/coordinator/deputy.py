@@ -37,7 +37,6 @@ from paxos_ray.wire.settings import (
 from paxos_ray.wire.signing import NO_SECRET, Credentials
 
 if TYPE_CHECKING:
-    from paxos_ray.coordinator.membership.placement import Nodes
     from paxos_ray.coordinator.relay import Relay
     from paxos_ray.coordinator.relaying.leader_queue import ResultSink
     from paxos_ray.coordinator.relaying.router import Router
@@ -168,24 +167,26 @@ class DeputyActor(Deputy):
         self._line = await accept_lines(self._submit, self._settings, self._credentials)
 
 
-async def inform(router: Router, deputy: Peer, nodes: Nodes) -> bool:
+async def inform(
+    router: Router, deputy: Peer, on_answer: Callable[[Peer, str | None], bool]
+) -> bool:
     """Tell the deputy which citizens there are, after each change and regularly.
 
-    A deputy on the node of this process would be lost together with it. So if there is another
-    node, it is ended. Returns True when it has ended, and another is to be appointed."""
+    `on_answer` is `RelayPlacement.on_deputy`: if it returns True, the deputy is ended. Returns True
+    when it has ended, and another is to be appointed."""
     seen = -1
     while True:
         alive = [m for m in router.members.values() if not (m.dead or m.stopped)]
         try:
             async with asyncio.timeout(INFORM_INTERVAL_S):
                 node = await deputy.know.remote(tuple((m.id, m.handle) for m in alive))
-                # Deputies of earlier releases do not say where they are.
-                if node == nodes.here and nodes.relay_node([]) not in (None, node):
+                if on_answer(deputy, node):
                     await asyncio.to_thread(ray.kill, deputy.actor)
-        except ActorDiedError:
-            return True
-        except (RayError, NotAdmitted, TimeoutError):
-            pass  # it is told again
+                    return True
+        except (RayError, NotAdmitted, TimeoutError) as error:  # if it lives, it is told again
+            on_answer(deputy, None)
+            if isinstance(error, ActorDiedError):
+                return True
         seen = await router.changed.wait(seen, INFORM_INTERVAL_S)
 
 

@@ -18,6 +18,7 @@ from paxos_ray.durable.status import (
 )
 from paxos_ray.machines.values.reprs import byte_size
 from paxos_ray.wire.events import counted, sentence
+from paxos_ray.wire.labels import MARKET, selects
 from paxos_ray.wire.reports import CitizenReport, Divergence, IslandReport
 
 Health = Literal["healthy", "degraded", "down"]
@@ -109,7 +110,9 @@ def alarms_in(island: str, report: IslandReport) -> dict[str, str]:
         *_memory_alarms(citizens, report),
         *_archive_alarms(citizens),
         *_hold_alarms(island, report),
+        *_spot_alarms(report),
         *_group_stall_alarms(report),
+        *_blocked_step_alarms(report),
         *(
             each
             for name, store in report.stores.items()
@@ -168,6 +171,34 @@ def _group_stall_alarms(report: IslandReport) -> Iterator[Alarm]:
     """The alarms about durable actors whose waiting work does not move."""
     for name, summary in report.groups.items():
         yield from stalls_of(status_of(name, summary, report.host_activity), report.silent_hosts)
+
+
+def _blocked_step_alarms(report: IslandReport) -> Iterator[Alarm]:
+    """An alarm for each group with a detached step that waits only because of this island."""
+    for name in sorted(report.blocked_steps.keys() & report.groups.keys()):
+        line = (
+            f"a detached step of the actors {name!r} waits for {report.blocked_steps[name]}, and "
+            "the island's own citizens or hosts reserve a part of that on each node that has it. "
+            "Ask for less, add a node, or lower their num_cpus or ray_options"
+        )
+        yield f"a step of the actors {name!r} that the island blocks", line
+
+
+def _spot_alarms(report: IslandReport) -> Iterator[Alarm]:
+    """An alarm if a majority of the voters is on spot nodes, unless the user has asked for that."""
+    government, settings = report.progress.government, report.progress.settings
+    market = tuple(each for each in settings.label_selector if each[0] == MARKET)
+    if government is None or not selects(market, {MARKET: "on-demand"}):
+        return
+    spot = {node.id for node in report.nodes if node.is_spot}
+    homes = [each.node for each in report.citizen_reports if each.id in government.parliament]
+    on_spot, voters = sum(home in spot for home in homes), len(government.parliament)
+    if 2 * on_spot > voters:
+        line = (
+            f"{on_spot} of the {voters} voters are on spot nodes, which can all end at once. "
+            "Writes would then stop, and data can be lost. Add on-demand nodes: voters move there"
+        )
+        yield "the majority on spot nodes", line
 
 
 def _hold_alarms(island: str, report: IslandReport) -> Iterator[Alarm]:

@@ -9,8 +9,8 @@ from typing import Any
 
 from ray.exceptions import RayError
 
-from paxos_ray.coordinator.membership import placement
 from paxos_ray.coordinator.membership.membership import Membership
+from paxos_ray.coordinator.membership.nodes import relay_options
 from paxos_ray.coordinator.relaying.failure_detector import error_of
 from paxos_ray.coordinator.relaying.members import Member, find
 from paxos_ray.coordinator.relaying.router import Router
@@ -156,11 +156,10 @@ def start(
         name=name,
         namespace=namespace(island),
         lifetime="detached",
-        num_cpus=settings.relay_cpus,
         max_restarts=-1,
         max_concurrency=10_000,
         enable_task_events=False,
         runtime_env=normal_priority(),
-        scheduling_strategy=placement.strategy(node),
+        **relay_options(settings, node),
     )
     return create_named(configured, *arguments)

@@ -111,7 +111,7 @@ def check_archive(settings: Settings, republic: str = "", source: PathName | Non
     test_file = f"{url}/.test-{uuid.uuid4().hex}"
     write_bytes(test_file, b"test")
     try:
-        for address, reason in failing_nodes(_try_on_node, test_file, settings.num_cpus):
+        for address, reason in failing_nodes(_try_on_node, test_file, settings):
             raise StorageError(url, f"the node at {address} cannot use it: {reason}")
     finally:
         delete([test_file])

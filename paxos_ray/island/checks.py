@@ -12,6 +12,8 @@ from pathlib import Path
 import ray
 
 from paxos_ray.coordinator.membership import placement
+from paxos_ray.coordinator.membership.nodes import check_size, fitting_nodes
+from paxos_ray.coordinator.membership.placement import Needs
 from paxos_ray.coordinator.membership.stored_files import run_on_nodes
 from paxos_ray.core.government import Government
 from paxos_ray.island.ray_cluster import TaskFailed, start
@@ -32,6 +34,7 @@ from paxos_ray.wire.errors import (
     StorageError,
     TimedOut,
 )
+from paxos_ray.wire.events import counted
 from paxos_ray.wire.reports import Node
 from paxos_ray.wire.settings import Autoscale, Settings, TargetSize
 
@@ -43,27 +46,33 @@ _IN_CONTAINER = "the files will be deleted with their container"
 def check_cluster(settings: Settings, target: TargetSize) -> None:
     """Raise an error if the cluster cannot hold such an island. Warn the caller of `launch` if the
     loss of one citizen or node can stop writes."""
-    placement.check_size(target.citizens, settings.num_cpus)
+    check_size(target.citizens, settings)
     if target.autoscale is not None:
         check_autoscale(target.autoscale, settings, target.citizens)
     if settings.record is not None:
-        _check_directory(settings.record, settings.num_cpus)
-    nodes, seats = (
-        len(placement.nodes_with_cpus(settings.num_cpus)),
-        settings.seats(target.citizens),
-    )
+        _check_directory(settings.record, settings)
+    nodes = fitting_nodes(Needs.of_citizen(settings))
+    voters = placement.at_launch(nodes, settings.seats(target.citizens))
     if target.citizens < 3:
         count = "one citizen" if target.citizens == 1 else "two citizens"
         text = (
             f"an island of {count}: one death can lose data or stop writes; launch at least three"
         )
         warnings.warn(text, FewCitizens, stacklevel=3)
-    elif nodes > 1 and not placement.survives_node_loss(seats, nodes):
-        text = (
-            f"only {nodes} nodes can hold the {seats} citizens that vote, so the loss of one node "
-            "can stop writes; use at least three nodes"
-        )
-        warnings.warn(text, SharedNodes, stacklevel=3)
+    elif (len(nodes) > 1 or settings.label_selector) and not placement.survives_node_loss(voters):
+        warnings.warn(_describe_sharing(voters, nodes), SharedNodes, stacklevel=3)
+
+
+def _describe_sharing(voters: Sequence[str], nodes: Sequence[Node]) -> str:
+    """The warning that voters share the fitting `nodes`. `voters` has the node of each."""
+    used = len(set(voters))
+    text = (
+        f"only {counted(used, 'node')} can hold the {len(voters)} citizens that vote, so the loss "
+        "of one node can stop writes; use at least three nodes"
+    )
+    if used < len(nodes):
+        text += ". Spot nodes get no majority, unless label_selector chooses only them"
+    return text
 
 
 def check_name(name: object) -> str:
@@ -116,7 +125,7 @@ def check_autoscale(autoscale: object, settings: Settings, citizens: int | None 
         raise InvalidArgument(
             f"citizens={citizens} is outside the bounds of autoscale ({autoscale})"
         )
-    placement.check_size(autoscale.maximum, settings.num_cpus)
+    check_size(autoscale.maximum, settings)
 
 
 def directory_of(directory: PathName | None, island: str, option: str = "record") -> str | None:
@@ -174,9 +183,8 @@ def check_storage_directories(
     if most nodes depend on one file server and `shared` does not allow that. Warn if the files are
     deleted with a container, or if losing one disk may lose the island."""
     storage = str(settings.storage)
-    usable = {
-        node: directory for node, directory in directories.items() if node.holds(settings.num_cpus)
-    }
+    needs = Needs.of_citizen(settings)
+    usable = {node: directory for node, directory in directories.items() if needs.fits(node)}
     for node, directory in usable.items():
         if settings.storage_sync and directory.kind in MEMORY:
             raise StorageError(
@@ -225,18 +233,18 @@ def archive_of(archive: PathName | None) -> str | None:
     return url
 
 
-def _check_directory(directory: str, num_cpus: float) -> None:
+def _check_directory(directory: str, settings: Settings) -> None:
     """Raise `CannotRecord` if a node that can hold a citizen cannot write in `directory`."""
-    for address, reason in failing_nodes(_try, directory, num_cpus):
+    for address, reason in failing_nodes(_try, directory, settings):
         raise CannotRecord(f"{directory} cannot be written on the node at {address}: {reason}")
 
 
 def failing_nodes(
-    test: Callable[[str], str | None], place: str, num_cpus: float
+    test: Callable[[str], str | None], place: str, settings: Settings
 ) -> Iterator[tuple[str, str]]:
-    """Run `test(place)` on all nodes that can hold a citizen with `num_cpus`. The test returns the
-    reason for its failure, or None. Yields the address and the reason for each node that fails."""
-    nodes = placement.nodes_with_cpus(num_cpus)
+    """Run `test(place)` on all nodes that can hold a citizen with these settings. The test returns
+    the reason for its failure, or None. Yields the address and the reason for each failure."""
+    nodes = fitting_nodes(Needs.of_citizen(settings))
     tasks = {node.address: start(test, place, node_id=node.id, num_cpus=0) for node in nodes}
     for address, task in tasks.items():
         try:

@@ -179,7 +179,7 @@ class Island(IslandActors):
         `Superseded` if another target size was set meanwhile; `InvalidArgument`,
         `NotEnoughCitizens`, `ClusterTooSmall`, `IslandShutDown`.
         """
-        from paxos_ray.coordinator.membership import placement
+        from paxos_ray.coordinator.membership.nodes import check_size
         from paxos_ray.island import checks
 
         citizens = integer("citizens", citizens, least=1)
@@ -190,7 +190,7 @@ class Island(IslandActors):
         seats = 1 if government is None else len(government.parliament)
         checks.check_shrinking(self.name, citizens, seats, settings)
         if citizens > current.target.citizens:
-            placement.check_size(citizens, settings.num_cpus)
+            check_size(citizens, settings)
         if leaving:
             leaving = checks.check_leaving(leaving, government, current.target.citizens - citizens)
         target = self._control.set_target(
@@ -231,7 +231,7 @@ class Island(IslandActors):
         Raises `NotEnoughCitizens` if the island has only one voter, as with one or two citizens;
         `Superseded`, `IslandShutDown`, `ClusterTooSmall`, `InvalidArgument`.
         """
-        from paxos_ray.coordinator.membership import placement
+        from paxos_ray.coordinator.membership.nodes import check_size
         from paxos_ray.island.host_renewal import renew_hosts, restart_starters
 
         timeout_s = seconds_of(timeout_s)
@@ -244,7 +244,7 @@ class Island(IslandActors):
                 f"island {self.name!r} has only one voter, which cannot be replaced: scale the "
                 "island to three citizens first"
             )
-        placement.check_size(len(old_ids) + 1, current.settings.num_cpus)
+        check_size(len(old_ids) + 1, current.settings)
 
         def poll(news: int) -> Progress:
             # Repeated each time, because a restarted coordinator has forgotten the request.
@@ -265,6 +265,7 @@ class Island(IslandActors):
         *,
         accept_loss: bool = False,
         abandon_silent: bool = False,
+        label_selector: Mapping[str, str] | None = None,
         timeout_s: Duration = 120.0,
         progress: bool | None = None,
     ) -> Prospect:
@@ -273,7 +274,13 @@ class Island(IslandActors):
 
         self._client.link.check()
         return recover_with_credentials(
-            self.name, self.credentials, accept_loss, abandon_silent, timeout_s, progress
+            self.name,
+            self.credentials,
+            accept_loss,
+            abandon_silent,
+            timeout_s,
+            progress,
+            label_selector,
         )
 
     def backup(

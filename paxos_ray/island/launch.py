@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+from collections.abc import Mapping
 from datetime import datetime, timedelta
 from typing import Any
 
@@ -23,6 +24,7 @@ from paxos_ray.storage.paths import PathName
 from paxos_ray.wire.errors import (
     InvalidArgument,
 )
+from paxos_ray.wire.labels import checked_selector
 from paxos_ray.wire.settings import (
     AUDIT_S,
     KEEP_S,
@@ -64,14 +66,19 @@ def launch(
     accept_loss: bool = False,
     hold: bool | None = None,
     quota_bytes: int | None = None,
+    label_selector: Mapping[str, str] | None = None,
 ) -> Island:
     """Create the island `name` with `citizens` replicas. Return it when all of them have caught up
     and the parliament (the citizens that vote) has reached its size.
 
     - `parliament_size`: how many citizens vote, at most. An odd number.
     - `parliament_floor`: the parliament never shrinks below this. An odd number.
-    - `num_cpus`: the CPUs that each citizen reserves in Ray. By default 0 on a cluster of one node,
-      and a small share on a larger one.
+    - `num_cpus`: the CPUs that each citizen reserves in Ray. By default it reserves none, so that
+      it can be replaced on a full cluster, and only avoids nodes that have no CPUs.
+    - `label_selector`: the nodes on which the island may run, in Ray's syntax, such as
+      `{"pool": "island"}` or `{"ray.io/market-type": "!spot"}`. It applies to the citizens, the
+      coordinator and its deputy, and to hosts whose `ray_options` name no resources, but never to
+      steps. By default all nodes, of which those without accelerators that are not spot come first.
     - `record`: a directory. Each citizen records all its input and output in a file below it, on
       its own node, for `paxos_ray.simulation.replay`.
     - `limits`: the memory limits of each process.
@@ -152,6 +159,8 @@ def launch(
         archive=checks.archive_of(archive),
         keep_s=parse_retention(keep, has_archive=archive is not None),
         island=name,
+        is_num_cpus_given=num_cpus is not None,
+        label_selector=checked_selector(label_selector),
     )
     moment = parse_moment(at)
     if moment is not None and from_backup is None:
@@ -177,7 +186,7 @@ def launch(
         hold=hold,
         quota_bytes=check_quota_bytes(quota_bytes),
     )
-    return launcher.run(default_cpus=num_cpus is None, get_if_exists=get_if_exists)
+    return launcher.run(get_if_exists=get_if_exists)
 
 
 def restore(

@@ -15,7 +15,7 @@ from typing import Any
 
 from paxos_ray.client.client import Client
 from paxos_ray.coordinator.coordinator import create
-from paxos_ray.coordinator.membership import placement
+from paxos_ray.coordinator.membership import nodes
 from paxos_ray.coordinator.membership.joining import FOUNDER
 from paxos_ray.core.position import Position
 from paxos_ray.island import checks, restoring
@@ -90,9 +90,9 @@ class Launcher:
     """The backup to restore, or the archive and the moment in it; None if nothing is restored."""
     quota_bytes: int | None = None
 
-    def run(self, *, default_cpus: bool, get_if_exists: bool) -> Island:
+    def run(self, *, get_if_exists: bool) -> Island:
         """Start the island, and return it when it has its target size. With `get_if_exists`, return
-        a running one instead. With `default_cpus`, each citizen reserves the cluster's default."""
+        a running one instead."""
         name = self.name
         with contextlib.suppress(RecoveryRefused):
             restoring.kill_interrupted(name, credentials_of(name, self.secret))
@@ -111,8 +111,8 @@ class Launcher:
                 if COORDINATOR in actors:
                     raise _name_taken(name, "runs on this cluster already")
                 launcher = self
-                if default_cpus:
-                    settings = replace(self.settings, num_cpus=placement.default_share())
+                if not self.settings.is_num_cpus_given:
+                    settings = replace(self.settings, num_cpus=nodes.default_cpus())
                     launcher = replace(self, settings=settings)
                 checks.check_cluster(launcher.settings, self.target)
                 island = (
@@ -186,7 +186,7 @@ class Launcher:
         """Start the processes of a stored island."""
         settings, target = for_next_launch(self.settings, stored), self.target
         with started(self.name, stored, settings, target, credentials, self.deadline):
-            place = placement.for_coordinator(self.name, settings.num_cpus)
+            place = nodes.first_node(self.name, settings)
             create(self.name, stored.republic, settings, target, place, credentials)
             return connect(self.name, credentials)
 
@@ -207,8 +207,9 @@ class Launcher:
                 copies = 1 + self.target.citizens
                 self.deadline.postpone(copies * len(state.snapshot) * _PIECE_S)
                 state = state._replace(hold=bool(self.hold))
+                node = nodes.first_node(name, settings)
                 first = launch_first(
-                    name, credentials, identity, settings, self.target, None, state, self.deadline
+                    name, credentials, identity, settings, self.target, node, state, self.deadline
                 )
                 del state  # frees its copy in Ray's store
                 with killed_on_error(name, [first]):
@@ -222,7 +223,7 @@ class Launcher:
     def _create_coordinator(self, republic: str, credentials: Credentials) -> Any:
         """Create the coordinator. Raises `NameTaken`."""
         name, settings = self.name, self.settings
-        place = placement.for_coordinator(name, settings.num_cpus)
+        place = nodes.first_node(name, settings)
         try:
             return create(name, republic, settings, self.target, place, credentials)
         except ValueError:

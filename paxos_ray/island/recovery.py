@@ -17,7 +17,7 @@ from __future__ import annotations
 import contextlib
 import time
 import uuid
-from collections.abc import Iterator
+from collections.abc import Iterator, Mapping
 from dataclasses import replace
 
 import ray
@@ -27,7 +27,8 @@ from paxos_ray.citizen.recovery import successor_id
 from paxos_ray.client.interfaces import CallFailed, ProcessEnded
 from paxos_ray.client.live_iterator import seconds_of
 from paxos_ray.coordinator.coordinator import create
-from paxos_ray.coordinator.membership import placement
+from paxos_ray.coordinator.membership import nodes
+from paxos_ray.coordinator.membership.placement import Needs
 from paxos_ray.coordinator.membership.stored_files import list_files
 from paxos_ray.coordinator.relaying.members import Member, find, launch
 from paxos_ray.core import Entry
@@ -63,6 +64,7 @@ from paxos_ray.wire.errors import (
     error_line,
 )
 from paxos_ray.wire.events import DAMAGE, IslandEvent, counted, event_now
+from paxos_ray.wire.labels import Selector, checked_selector
 from paxos_ray.wire.reports import Holdings, Identity, InitialState
 from paxos_ray.wire.settings import COORDINATOR, DEPUTY, RECOVERY, Settings, TargetSize, namespace
 from paxos_ray.wire.signing import Credentials, credentials_of, root_of
@@ -108,6 +110,7 @@ def recover(
     abandon_silent: bool = False,
     secret: str | bytes | None = None,
     storage: PathName | None = None,
+    label_selector: Mapping[str, str] | None = None,
     timeout_s: Duration = 120.0,
     progress: bool | None = None,
 ) -> Prospect:
@@ -127,6 +130,8 @@ def recover(
       `PAXOS_RAY_SECRET`, if it is set.
     - `storage`: the directory in which the island is stored. Needed if its processes have ended,
       and too few of its files are left for `launch`. Citizens with a file count as survivors.
+    - `label_selector`: the nodes on which the island may run from now on, as for `launch`; `{}` for
+      all. By default it keeps its own.
     - `timeout_s`: how long to wait, in seconds. Installing a large state may take longer, and is
       not interrupted.
     - `progress`: whether to show progress on stderr, by default if that is a terminal.
@@ -134,14 +139,16 @@ def recover(
     Raises `RecoveryRefused` if data may be lost or citizens are silent, and that was not
     accepted, and always while a majority is alive and answers. Raises `TimedOut`: then call it
     again; if the island is running by then, it continues to grow. Also raises `UnknownIsland`,
-    `RayNotInitialised`, `NotAdmitted`, `InvalidArgument`.
+    `RayNotInitialised`, `NotAdmitted`, `InvalidArgument`, and `ClusterTooSmall` if no node fits the
+    selector: nothing is changed then.
     """
     name = native(name)
+    checked_selector(label_selector)
     credentials = credentials_of(name, secret)
     deadline = Deadline(seconds_of(timeout_s))
     with _started_from_files(name, _directory(name, storage), credentials, deadline):
         return recover_with_credentials(
-            name, credentials, accept_loss, abandon_silent, timeout_s, progress
+            name, credentials, accept_loss, abandon_silent, timeout_s, progress, label_selector
         )
 
 
@@ -170,7 +177,7 @@ def _started_from_files(
         raise StorageError(directory, "the island's settings are damaged in all its files")
     settings, target = replace(options[0], storage=directory), options[1]
     # Only the settings say which of the nodes that share a file can hold its citizen.
-    plan = plan_restart(name, list_files(directory, settings.num_cpus)[1]) or plan
+    plan = plan_restart(name, list_files(directory, Needs.of_citizen(settings))[1]) or plan
     if keep_running:
         settings = for_next_launch(settings, plan)
     with started(
@@ -186,16 +193,18 @@ def recover_with_credentials(
     abandon_silent: bool,
     timeout_s: Duration,
     progress: bool | None,
+    label_selector: Mapping[str, str] | None = None,
 ) -> Prospect:
     """`recover`, with `credentials` instead of a secret."""
     timeout_s = seconds_of(timeout_s)
     deadline, survey_s = Deadline(timeout_s), min(ANSWER_TIMEOUT_S, timeout_s)
     plan, survivors, silent = _survey(name, credentials, abandon_silent, survey_s)
     credentials = credentials.under(plan.republic)
+    selector = _selector_after(survivors, label_selector)
     if plan.lives and COORDINATOR not in names(name):
         # An earlier recovery was interrupted just before it launched the coordinator.
         with marker(name):
-            start_coordinator(name, credentials, plan.republic, survivors)
+            start_coordinator(name, credentials, plan.republic, survivors, selector)
     else:
         _check_allowed(plan, accept_loss)
         with marker(name):
@@ -206,12 +215,26 @@ def recover_with_credentials(
             except RecoveryRefused:  # a citizen has come back
                 start_coordinator(name, credentials, plan.republic, survivors)
                 raise
-            plan = _relaunch(name, credentials, survivors, silent, accept_loss, deadline)
+            plan = _relaunch(name, credentials, survivors, silent, accept_loss, selector, deadline)
     control = Control(connect(name, credentials))
     left_s = deadline.left_s(at_least=0.1)
     target = control.progress(deadline).target
     control.await_target(f"recovery of island {name!r}", target, left_s, progress)
     return plan
+
+
+def _selector_after(survivors: dict[str, Holdings], given: Mapping[str, str] | None) -> Selector:
+    """The label selector of the recovered island. Raises `ClusterTooSmall` if no node fits it."""
+    settings = _settings_of(survivors, None if given is None else checked_selector(given))
+    if settings.label_selector:
+        nodes.check_size(1, settings)
+    return settings.label_selector
+
+
+def _settings_of(survivors: dict[str, Holdings], selector: Selector | None) -> Settings:
+    """The settings of these citizens, with this label selector unless it is None."""
+    settings = survivors[most_advanced(survivors) or next(iter(survivors))].settings
+    return settings if selector is None else replace(settings, label_selector=selector)
 
 
 def _relaunch(
@@ -220,6 +243,7 @@ def _relaunch(
     survivors: dict[str, Holdings],
     silent: list[str],
     accept_loss: bool,
+    selector: Selector,
     deadline: Deadline,
 ) -> Prospect:
     """Retire the survivors, and launch the new island from their state: steps 3 and 4. Returns the
@@ -233,14 +257,15 @@ def _relaunch(
     installed_by = Deadline(deadline.left_s(at_least=ANSWER_TIMEOUT_S + install_s))
     donor, target = retired[str(most_advanced(retired))], _next_target(retired)
     identity = first_identity(republic, accept_loss)
+    settings = _settings_of(retired, selector)
     first = launch_first(
-        name, credentials, identity, donor.settings, target, donor.node, state, installed_by
+        name, credentials, identity, settings, target, donor.node, state, installed_by
     )
     with killed_on_error(name, [first]):
         pass_values(name, first, [members[id] for id in retired])
         events = tell_citizens([members[id] for id in retired], ())
         tell_citizens([first], [*events, _recovered(plan, events)])
-    start_coordinator(name, credentials, republic, retired)
+    start_coordinator(name, credentials, republic, retired, selector)
     for id in silent:
         with contextlib.suppress(Exception):
             ray.kill(members[id].handle)
@@ -410,7 +435,8 @@ def launch_first(
     """Launch the first citizen of a recovered or restored island, if possible on this
     node. Wait until it has installed the state. Raises `TimedOut` if it fails, and `StorageError`
     if it cannot load the state, or apply the log as before."""
-    first = launch(name, identity, settings, target, placement.strategy(node), state, credentials)
+    scheduling = nodes.options_for(Needs.of_citizen(settings), node)
+    first = launch(name, identity, settings, target, scheduling, state, credentials)
     try:
         left_s = deadline.left_s(at_least=0.1)
         first.citizen.introduce.remote(None).get(left_s)
@@ -426,11 +452,16 @@ def _next_target(survivors: dict[str, Holdings]) -> TargetSize:
 
 
 def start_coordinator(
-    name: str, credentials: Credentials, republic: str, survivors: dict[str, Holdings]
+    name: str,
+    credentials: Credentials,
+    republic: str,
+    survivors: dict[str, Holdings],
+    selector: Selector | None = None,
 ) -> None:
-    """Launch a coordinator for the island with the cluster id `republic`."""
-    settings: Settings = next(iter(survivors.values())).settings
-    place = placement.for_coordinator(name, settings.num_cpus)
+    """Launch a coordinator for the island with the cluster id `republic`. It has the settings of
+    the survivors, with this label selector unless it is None."""
+    settings = _settings_of(survivors, selector)
+    place = nodes.first_node(name, settings)
     create(name, republic, settings, _next_target(survivors), place, credentials)
 
 

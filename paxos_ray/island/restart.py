@@ -16,6 +16,7 @@ from ray.exceptions import RayError
 
 from paxos_ray.citizen.persistence import PROOF
 from paxos_ray.client.interfaces import CallFailed
+from paxos_ray.coordinator.membership.placement import Needs
 from paxos_ray.coordinator.membership.stored_files import (
     ENDING_S,
     FILES_POLL_INTERVAL_S,
@@ -58,7 +59,7 @@ def list_unused_files(name: str, settings: Settings, shared: bool) -> list[Store
     """The files in the directory of an island that is about to start. Raises `StorageError` if the
     directory is unsuitable, and `NameTaken` if citizens on this cluster still use their files."""
     assert settings.storage is not None
-    directories, files = list_files(settings.storage, settings.num_cpus, create=True)
+    directories, files = list_files(settings.storage, Needs.of_citizen(settings), create=True)
     check_storage_directories(directories, settings, shared)
     if any(file.used for file in files) and actors_of(name, CITIZEN):
         raise without_coordinator(name)

@@ -19,6 +19,7 @@ import ray
 
 from paxos_ray.citizen.snapshots.chunks import SnapshotWriter, in_store
 from paxos_ray.client.interfaces import CallFailed
+from paxos_ray.coordinator.membership.placement import Needs
 from paxos_ray.coordinator.membership.stored_files import (
     list_files,
     run_on_nodes,
@@ -130,7 +131,7 @@ def marked_unfinished(name: str, settings: Settings, shared: bool) -> Iterator[N
             f"an island named {name!r} is stored there already: launch it without a backup, or "
             "delete it first with `paxos-ray storage erase`",
         )
-    run_on_nodes(mark_restore, directory, True, num_cpus=settings.num_cpus)
+    run_on_nodes(mark_restore, directory, True, needs=Needs.of_citizen(settings))
     run_on_nodes(delete_unfinished, [file.path for file in files])
     try:
         yield

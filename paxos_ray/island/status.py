@@ -116,7 +116,8 @@ class NodeStatus:
     `zone` is from Ray's label for the availability zone. `citizens` are the ids of its citizens.
     `coordinator` says whether the coordinator runs there. A node is `vital` if its loss would stop
     writes, because the voters on the other nodes are no majority. If it is `draining`, Ray has
-    announced its end, and its citizens are being moved."""
+    announced its end, and the island's processes are leaving it. They avoid a node that `is_spot`
+    or `has_accelerators`."""
 
     id: str
     address: str
@@ -126,6 +127,8 @@ class NodeStatus:
     coordinator: bool
     vital: bool
     draining: bool = False
+    is_spot: bool = False
+    has_accelerators: bool = False
 
 
 @dataclass(frozen=True, slots=True)
@@ -191,6 +194,8 @@ class IslandStatus:
       wait, too, until the step ends or has run for `drain_s`.
     - A detached step has waited 30 s, and no node has its resources. The alarm ends when such a
       node joins. A step that only waits its turn raises no alarm.
+    - A detached step has waited 30 s for resources of which the island's own processes reserve a
+      part, on each node that has them.
 
     There is an alarm about durable actors if:
 
@@ -213,6 +218,7 @@ class IslandStatus:
       data, a citizen's process may keep the freed memory until `Island.renew` replaces it.
     - A log, a queue or the calls of clients take half of their limit (`Limits.alarm`).
     - The archive cannot be written, or lacks more than 10 s of writes.
+    - A majority of its voters is on spot nodes, and its `label_selector` does not ask for those.
     - The island is held.
     - A method of a replicated class has not returned for 5 s, or replicas have disagreed.
     """
@@ -353,6 +359,8 @@ def _nodes(report: IslandReport, citizens: tuple[CitizenStatus, ...]) -> tuple[N
                 coordinator=id == report.node,
                 vital=len(other_voters) <= len(voters) // 2,
                 draining=node is not None and node.draining,
+                is_spot=node is not None and node.is_spot,
+                has_accelerators=node is not None and node.has_accelerators,
             )
         )
     return tuple(statuses)

@@ -12,7 +12,7 @@ from pathlib import Path
 from urllib.parse import unquote
 
 from paxos_ray.client.progress import display
-from paxos_ray.coordinator.membership import placement
+from paxos_ray.coordinator.membership.nodes import living_nodes
 from paxos_ray.coordinator.membership.stored_files import (
     ENDING_S,
     FILES_POLL_INTERVAL_S,
@@ -222,7 +222,7 @@ def _describe(name: str, files: Sequence[StoredCitizen], running: bool) -> Store
             problem = error.why
         else:
             problem = _restart_problem(plan)
-    addresses = {node.id: node.address for node in placement.living_nodes()}
+    addresses = {node.id: node.address for node in living_nodes()}
     described = tuple(
         StoredFile(
             file.path,

@@ -10,13 +10,13 @@ from typing import Any
 import ray
 from ray.exceptions import RayError, RuntimeEnvSetupError
 from ray.runtime_env import RuntimeEnv as RayRuntimeEnv
-from ray.util.scheduling_strategies import NodeAffinitySchedulingStrategy
 
 from paxos_ray.client.interfaces import CallFailed, NoAnswer, ProcessLost
 from paxos_ray.machines.errors import InvalidClass
 from paxos_ray.transport.peer import Peer
 from paxos_ray.transport.ray_calls import as_remote, call_ray, create_named, find_named
 from paxos_ray.transport.ray_internals import HEAD_RESOURCE, ray_client_id, upload_files
+from paxos_ray.transport.scheduling import preferring, reserving
 from paxos_ray.transport.starter import Connect, StarterActor
 from paxos_ray.wire import legacy_texts
 from paxos_ray.wire.environments import FILES, PACKAGES, Environment, Origin, RuntimeEnv, layered
@@ -105,11 +105,11 @@ class RayEnvironments:
             name=STARTER + id,
             namespace=namespace(self._island),
             lifetime="detached",
-            num_cpus=0,
             max_restarts=-1,
             enable_task_events=False,
             runtime_env=layered(origin.environment.runtime_env, files),
-            scheduling_strategy=_on_head(),
+            **reserving(0),
+            **preferring(_head()),
         )
         arguments = self._island, self._coordinator().credentials, self._connect, name, id, origin
         actor = call_ray(create_named, configured, *arguments)
@@ -129,9 +129,9 @@ class RayEnvironments:
         return origin
 
 
-def _on_head() -> Any:
-    """The scheduling strategy of a starter. While the head is away, Ray creates no actors anyway.
-    On another node that hangs, a starter would hold up the replacement of hosts."""
+def _head() -> str | None:
+    """The node for starters. While the head is away, Ray creates no actors anyway. On another node,
+    a starter would keep the autoscaler from releasing it, and hold up new hosts if it hangs."""
     nodes: list[Mapping[str, Any]] = call_ray(ray.nodes)
     heads = [node for node in nodes if node["Alive"] and HEAD_RESOURCE in node["Resources"]]
-    return NodeAffinitySchedulingStrategy(heads[0]["NodeID"], soft=True) if heads else "DEFAULT"
+    return str(heads[0]["NodeID"]) if heads else None

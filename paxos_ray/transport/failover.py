@@ -69,6 +69,12 @@ class Failover:
         except RayNotInitialised:
             return False  # no relay can be called any more
 
+    def on_deputy_ended(self, deputy: Any) -> None:
+        """Look for the successor of this deputy, which has ended for good, before it is needed."""
+        if deputy is self.deputy:
+            self._deputy_suspected = True
+            self._start_lookup(time.monotonic())
+
     def _choose_relay(self, silent_s: float, lost: bool) -> bool:
         now = time.monotonic()
         needs_deputy = self.deputy is None or self._deputy_suspected

@@ -13,12 +13,15 @@ import tempfile
 import threading
 import time
 from collections.abc import Callable, Collection, Mapping
-from functools import update_wrapper
+from functools import cache, update_wrapper
 from typing import Any, NamedTuple, TypeVar, cast
 
 import ray
+from ray._common.ray_option_utils import actor_options
+from ray._private.accelerators import get_all_accelerator_resource_names
 from ray._private.state import actors, state
 from ray.util import client, client_connect
+from ray.util.scheduling_strategies import NodeAffinitySchedulingStrategy
 
 from paxos_ray.retry import Deadline
 from paxos_ray.wire.reports import RayAddress
@@ -162,6 +165,30 @@ Resources = dict[str, float]
 
 _GCS_TIMEOUT_S = 30
 
+NOMINAL_RESOURCE = "node:__internal_implicit_resource_paxos_ray"
+"""Every node has one unit of each resource with this prefix, without declaring it."""
+
+HAS_FALLBACKS = "fallback_strategy" in actor_options
+"""Whether an actor can have several label selectors, which Ray tries in order. 2.49 lacks that."""
+
+
+def spilling_affinity(node: str) -> Any:
+    """The scheduling strategy for this node, or another one if it is gone or has no room. With the
+    public arguments, an actor waits for a busy node however many others are free."""
+    return NodeAffinitySchedulingStrategy(node, soft=True, _spill_on_unavailable=True)
+
+
+@cache
+def accelerator_names() -> frozenset[str]:
+    """The names of the resources that are accelerators, such as `GPU` and `TPU`."""
+    return frozenset(get_all_accelerator_resource_names())
+
+
+def free_resources() -> dict[str, Resources]:
+    """The resources of each node that are not reserved. The public function has only their sum.
+    Empty under Ray Client, which cannot ask."""
+    return {} if RAY_CLIENT.is_connected() else state.available_resources_per_node()
+
 
 class ActorRecord(NamedTuple):
     """The `resources` that an actor asks for, its `node`, and the `address` of its process's gRPC
@@ -213,7 +240,7 @@ def resource_usage() -> ResourceUsage:
     """The figures of Ray's autoscaler. Nothing public tells an actor that waits for resources from
     one that has them, and waits for its `runtime_env`."""
     usage = _gcs_client().get_all_resource_usage(timeout=_GCS_TIMEOUT_S).resource_usage_data
-    free, leaving = state.available_resources_per_node(), draining_nodes()
+    free, leaving = free_resources(), draining_nodes()
     demands = usage.resource_load_by_shape.resource_demands
     return ResourceUsage(
         {node: resources for node, resources in free.items() if node not in leaving},

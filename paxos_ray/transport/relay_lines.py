@@ -106,6 +106,7 @@ class RelayLines:
             try:
                 await deputy.keep_line(_ToRelay(self, deputy, _DEPUTY_REPORT, backoff, on_closed))
             except ProcessEnded:
+                self._failover().on_deputy_ended(deputy)
                 await asyncio.sleep(backoff.next_s())
 
     def in_use(self, relay: Peer) -> bool:

@@ -119,7 +119,8 @@ class MissingFiles(IslandError, RuntimeError):
 
 
 class ClusterTooSmall(IslandError, RuntimeError):
-    """The cluster does not have enough CPUs for the requested citizens."""
+    """The cluster does not have enough CPUs for the requested citizens, or no node that
+    `label_selector` accepts."""
 
 
 class NotEnoughCitizens(IslandError, ValueError):

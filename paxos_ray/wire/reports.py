@@ -2,7 +2,9 @@
 
 from __future__ import annotations
 
+from collections.abc import Mapping
 from dataclasses import dataclass, field, replace
+from enum import IntEnum
 from typing import Any, NamedTuple
 
 from paxos_ray.core import Entry
@@ -266,6 +268,7 @@ class IslandReport:
     host_activity: dict[str, tuple[Any, ...]] = field(default_factory=dict)  # plain, by the host
     silent_hosts: dict[str, float] = field(default_factory=dict)  # for how many seconds
     starting_groups: tuple[str, ...] = ()  # those whose first hosts are starting
+    blocked_steps: dict[str, str] = field(default_factory=dict)  # what one needs, by the group
 
     @property
     def stores(self) -> dict[str, BacklogCounts]:
@@ -333,15 +336,46 @@ class Divergence(NamedTuple):
         return f"{problem}, and no majority of {citizens} agrees"
 
 
+class NodeClass(IntEnum):
+    """How well a node suits a process that runs for good, the best first."""
+
+    PLAIN = 0
+    ACCELERATOR = 1
+    """It is expensive, so the autoscaler should release it when its own work is done."""
+    SPOT = 2
+    """It can be taken away at any time, together with all others of its kind."""
+
+
 class Node(NamedTuple):
     """A node of the cluster as Ray reports it: its id in hex, address, zone, total number of CPUs,
-    and whether Ray is draining it, because it will be gone soon."""
+    and whether Ray is draining it, because it will be gone soon. Of its `resources`, those in
+    `free` are not reserved. An `IslandReport` leaves out the last three fields."""
 
     id: str
     address: str
     zone: str
     cpus: float
     draining: bool = False
+    is_spot: bool = False
+    has_accelerators: bool = False
+    is_head: bool = False
+    labels: Mapping[str, str] = {}
+    resources: Mapping[str, float] = {}
+    free: Mapping[str, float] = {}
+
+    def __hash__(self) -> int:
+        return hash(self.id)
+
+    @property
+    def node_class(self) -> NodeClass:
+        """Its class. This is no field, because earlier releases could not load one."""
+        if self.is_spot:
+            return NodeClass.SPOT
+        return NodeClass.ACCELERATOR if self.has_accelerators else NodeClass.PLAIN
+
+    def brief(self) -> Node:
+        """A copy for an `IslandReport`."""
+        return self._replace(labels={}, resources={}, free={})
 
     def holds(self, num_cpus: float) -> bool:
         """Whether an actor that requests `num_cpus` CPUs can run on this node when it is empty."""

@@ -11,6 +11,7 @@ from paxos_ray.core.errors import InvalidArgument
 from paxos_ray.machines.values.checks import Duration, flag, integer, native, number, seconds
 from paxos_ray.released_names import keep_names
 from paxos_ray.wire.fields import pickle_by_fields
+from paxos_ray.wire.labels import Selector
 from paxos_ray.wire.urls import redacted_repr
 
 COORDINATOR = "coordinator"
@@ -21,9 +22,9 @@ STARTER = "starter/"
 STEP = "step/"
 RECOVERY = "recovery"
 DEFAULT_CPUS = 0.1
-"""CPUs that a citizen requests by default on a cluster of several nodes, and that a coordinator or
-deputy requests at most. Ray's autoscaler considers a node idle, and removes it, if no actor on it
-requests any CPU."""
+"""The `num_cpus` of an island on a cluster of several nodes, if its launch names none. A node must
+have as many, which keeps the island off a head without CPUs. But they are not reserved: on a full
+cluster, a queued task would take those of a dead process, and its successor would wait."""
 
 SWEEP_INTERVAL_S = 1.0
 """How often the coordinator and its deputy do their periodic work."""
@@ -134,7 +135,7 @@ class Settings:
       The default is longer than Ray takes to restart a coordinator, so that a
       restart causes no election. Citizens that Ray reports dead, or that are silent while others
       answer, are suspected sooner.
-    - `num_cpus`: the CPUs that each citizen requests from Ray.
+    - `num_cpus`: the CPUs that the node of a citizen must have. See `reserved_cpus`.
     - `record`: an absolute path. Each citizen records its inputs in this directory of its node.
       None: no recording.
     - `limits`: the memory limits of all processes.
@@ -156,6 +157,8 @@ class Settings:
     - `python`: the version of Python, such as `3.12`, with which a stored island was launched.
     - `archive_folder`: the number of the archive's folder that a stored island continues, and its
       cluster id. None: an island with a new cluster id has a new folder.
+    - `is_num_cpus_given`: whether the user has chosen `num_cpus`.
+    - `label_selector`: the labels of the nodes on which the island's processes may run.
     """
 
     parliament_size: int = 5
@@ -177,6 +180,8 @@ class Settings:
     launch: str = ""
     python: str = ""
     archive_folder: tuple[int, str] | None = None
+    is_num_cpus_given: bool = False
+    label_selector: Selector = ()
 
     __repr__ = redacted_repr
 
@@ -208,8 +213,16 @@ class Settings:
         object.__setattr__(self, "storage_sync", flag("storage_sync", self.storage_sync))
 
     @property
+    def reserved_cpus(self) -> float:
+        """The CPUs that each citizen reserves: none by default, see `DEFAULT_CPUS`. Earlier
+        releases have not recorded whether a value was given, so any other than that counts."""
+        is_default = self.num_cpus == DEFAULT_CPUS and not self.is_num_cpus_given
+        return 0.0 if is_default else self.num_cpus
+
+    @property
     def relay_cpus(self) -> float:
-        """The CPUs that the coordinator and its deputy each request from Ray."""
+        """The CPUs that the node of a relay or a host must have, and that a detached step reserves,
+        unless their options say otherwise."""
         return min(self.num_cpus, DEFAULT_CPUS)
 
     def seats(self, citizens: int) -> int:

@@ -17,6 +17,7 @@ import sys
 import time
 from collections.abc import Mapping, Sequence
 from pathlib import Path
+from typing import NamedTuple
 
 from tests.cluster import network as networks
 from tests.cluster import storage
@@ -50,6 +51,14 @@ ON_DISK = {"RAY_gcs_storage": "rocksdb", "RAY_gcs_storage_path": f"{DISK}/head"}
 """Has the head keep its state on its own disk, and not in Redis: for `more` of `Cluster.up`."""
 
 
+class NodeKind(NamedTuple):
+    """The resources of a node, and its labels. By default it also has one for its zone."""
+
+    cpus: int = 1
+    gpus: int = 0
+    labels: Mapping[str, str] = {}
+
+
 class Cluster:
     """Ray on `machines`: the head and the nodes 1, 2, … Use it in a `with`, or end it with `down`.
 
@@ -62,6 +71,7 @@ class Cluster:
         self.clients: list[Client] = []
         self._started: dict[int, subprocess.Popen[bytes]] = {}
         self._storage: subprocess.Popen[bytes] | None = None
+        self._kinds: dict[int, NodeKind] = {}  # of the machines that a test has changed
 
     @classmethod
     def up(cls, nodes: int, more: Mapping[str, str] | None = None) -> Cluster:
@@ -126,13 +136,16 @@ class Cluster:
     def start(self, machine: int) -> None:
         """Start the node of a machine that has none. Returns at once."""
         command = [*self._ray(), "start", f"--node-ip-address={address(machine)}", "--block"]
-        command += [f"--labels=ray.io/availability-zone={'ba'[machine % 2]}"]
+        kind = self._kinds.get(machine, NodeKind())
+        labels = {"ray.io/availability-zone": "ba"[machine % 2], **kind.labels}
+        command += ["--labels=" + ",".join(f"{name}={value}" for name, value in labels.items())]
         command += ["--object-store-memory=100000000", "--disable-usage-stats"]
         command += ["--include-log-monitor=false", "--no-monitor"]  # they keep a core busy at times
         if machine == HEAD:
             command += ["--head", f"--port={PORT}", "--num-cpus=0", "--include-dashboard=false"]
         else:
-            command += [f"--address={self.address}", "--num-cpus=1"]
+            command += [f"--address={self.address}", f"--num-cpus={kind.cpus}"]
+            command += [f"--num-gpus={kind.gpus}"]
         place = self.directory / f"node{machine}"
         shutil.rmtree(place, ignore_errors=True)
         (place / "ray").mkdir(parents=True)
@@ -165,6 +178,18 @@ class Cluster:
         if machine in self._started:
             self._started.pop(machine).wait()
 
+    def change(self, kinds: Mapping[int, NodeKind | None]) -> None:
+        """Replace the nodes of these machines by nodes of these kinds, or by none, until `restore`.
+        Returns when Ray knows that."""
+        for machine in kinds:
+            self.kill(machine)
+        self.await_nodes([machine for machine in self.machines if self._runs(machine)])
+        for machine, kind in kinds.items():
+            if kind is not None:
+                self._kinds[machine] = kind
+                self.start(machine)
+        self.await_nodes([machine for machine in self.machines if self._runs(machine)])
+
     def freeze(self, machine: int) -> None:
         """Suspend all processes of that machine until `thaw`."""
         self.network.signal(machine, signal.SIGSTOP)
@@ -191,6 +216,8 @@ class Cluster:
         self.network.heal()
         for machine in self.machines:
             self.thaw(machine)
+        while self._kinds:
+            self.kill(self._kinds.popitem()[0])
         lost = [machine for machine in self.machines if not self._runs(machine)]
         for machine in lost:
             self.kill(machine)  # what is left of it

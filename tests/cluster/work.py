@@ -4,15 +4,19 @@ from __future__ import annotations
 
 import os
 import socket
+import time
 import uuid
 from collections.abc import Callable
 from contextlib import ExitStack
 from typing import Any
 
 import ray
+from ray.core.generated.autoscaler_pb2 import DRAIN_NODE_REASON_PREEMPTION
 
 import paxos_ray
 from paxos_ray import IslandStatus, StoredIsland
+from paxos_ray.transport.ray_calls import actors_of
+from paxos_ray.transport.ray_internals import actor_id
 from tests.island.test_survival import Load
 from tests.support import soon
 from tests.support.soon import SOON_S, is_whole, until
@@ -136,6 +140,26 @@ def await_deputy(name: str) -> None:
         return deputy is not None and ids <= set(deputy.known.remote().get(SOON_S).citizens)
 
     until(knows_all)
+
+
+def homes(name: str) -> dict[str, str]:
+    """The node of each running actor of the island, by its name, without those of steps."""
+    records = {
+        key: ray._private.state.actors(actor_id(each)) for key, each in actors_of(name).items()
+    }
+    return {
+        key: record["Address"]["NodeID"]
+        for key, record in records.items()
+        if record["State"] == "ALIVE" and not key.startswith("step/")
+    }
+
+
+def drain(node: str, notice_s: float) -> None:
+    """Have Ray drain a node, as before the end of a spot instance."""
+    deadline_ms = int(1000 * (time.time() + notice_s))
+    gcs = ray._private.worker.global_worker.gcs_client
+    is_accepted, why = gcs.drain_node(node, DRAIN_NODE_REASON_PREEMPTION, "test", deadline_ms)
+    assert is_accepted, why
 
 
 # -- load in the background -----------------------------------------------------------------------

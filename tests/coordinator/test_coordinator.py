@@ -5,6 +5,7 @@ from __future__ import annotations
 import asyncio
 from types import SimpleNamespace
 from typing import Any
+from unittest.mock import AsyncMock
 
 import pytest
 
@@ -24,15 +25,17 @@ LIMIT_S = 60.0
 @pytest.fixture(autouse=True)
 def nodes(monkeypatch: pytest.MonkeyPatch) -> None:
     """There are no nodes, no restarts, and no pauses between sweeps."""
-    context = SimpleNamespace(was_current_actor_reconstructed=False)
+    context = SimpleNamespace(was_current_actor_reconstructed=False, current_actor=None)
     monkeypatch.setattr("ray.get_runtime_context", lambda: context)
-    nowhere = SimpleNamespace(run=forever, here="", all=[], relay_node=lambda homes: None)
+    nowhere = SimpleNamespace(
+        run=forever, here="", all=[], refresh=AsyncMock(), choose=lambda *_: None
+    )
     monkeypatch.setattr(membership_module, "Nodes", lambda *_: nowhere)
     for module in (coordinator_module, deputy_module):
         monkeypatch.setattr(module, "SWEEP_INTERVAL_S", 0.0)
 
 
-async def forever() -> None:
+async def forever(*_: object) -> None:
     await asyncio.Event().wait()
 
 

@@ -10,10 +10,13 @@ import pytest
 from ray.exceptions import ActorDiedError, RayError
 
 from paxos_ray.coordinator.deputy import Deputy, inform
+from paxos_ray.coordinator.membership.membership import Membership
+from paxos_ray.coordinator.membership.relay_placement import RelayPlacement
 from paxos_ray.coordinator.relaying.members import Member
 from paxos_ray.coordinator.relaying.router import Router
 from paxos_ray.wire.codec import seal
-from paxos_ray.wire.settings import Settings
+from paxos_ray.wire.reports import Node
+from paxos_ray.wire.settings import Settings, TargetSize
 from tests.coordinator.relaying.test_router import Silent
 from tests.support.soon import until_async
 from tests.transport.test_probes import port
@@ -105,13 +108,14 @@ def test_a_deputy_on_the_coordinators_node_is_replaced_if_there_is_another_node(
             return "here"
 
         deputy: Any = SimpleNamespace(know=SimpleNamespace(remote=know), actor="the deputy")
-        nodes: Any = SimpleNamespace(here="here", relay_node=lambda _: next(iter(others), None))
-        informing = asyncio.ensure_future(inform(router, deputy, nodes))
+        membership = Membership(router, TargetSize(1, 3))
+        membership.nodes.update([Node(id, "", "", 1.0) for id in ("here", *others)])
+        on_deputy = RelayPlacement(router, membership).on_deputy
+        informing = asyncio.ensure_future(inform(router, deputy, on_deputy))
         await informed.wait()
         await until_async(lambda: killed or not ended)
         router.changed.notify()
-        await all_that_is_ready()
-        assert informing.done() is ended
+        await until_async(lambda: informing.done() is ended)
         assert killed == ["the deputy"] * ended
         informing.cancel()
         router.close()

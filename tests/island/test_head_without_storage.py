@@ -8,7 +8,7 @@ from typing import Any
 import pytest
 
 from paxos_ray import StorageError, erase, launch, restore, stored_islands
-from paxos_ray.coordinator.membership import placement, stored_files
+from paxos_ray.coordinator.membership import nodes, stored_files
 from paxos_ray.wire.reports import Node
 
 pytestmark = [
@@ -23,7 +23,7 @@ HEAD = Node("0" * 56, "head", "", cpus=0.0)
 def storage(cluster: str, tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> Path:
     """A directory that `HEAD` lacks and cannot create. The tasks of that node run on the real one,
     with a path below /proc in its place."""
-    (real,) = placement.living_nodes()
+    (real,) = nodes.living_nodes()
     on_node, root = stored_files.run_on_node, str(tmp_path / "islands")
 
     def on_head(argument: Any) -> Any:
@@ -35,7 +35,8 @@ def storage(cluster: str, tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> Pa
         given = map(on_head, arguments) if node == HEAD.id else arguments
         return on_node(real.id, function, *given)
 
-    monkeypatch.setattr(placement, "living_nodes", lambda: [HEAD, real])
+    for module in (nodes, stored_files):
+        monkeypatch.setattr(module, "living_nodes", lambda: [HEAD, real])
     monkeypatch.setattr(stored_files, "run_on_node", on_either)
     return Path(root)
 

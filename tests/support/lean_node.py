@@ -60,7 +60,7 @@ def make_lean(parameters: Any, head: bool = True) -> None:
 
 
 @contextlib.contextmanager
-def lean_init() -> Iterator[None]:
+def lean_init(head: bool = True) -> Iterator[None]:
     """A context in which `ray.init` starts a lean node. Ray has no public options for this."""
     parameter: Any = import_module("ray._private.parameter")
     services: Any = import_module("ray._private.services")
@@ -68,7 +68,7 @@ def lean_init() -> Iterator[None]:
 
     def lean(**given: Any) -> Any:
         parameters = made(**given, include_log_monitor=False, no_monitor=True)
-        make_lean(parameters)
+        make_lean(parameters, head)
         return parameters
 
     parameter.RayParams = lean

@@ -21,17 +21,36 @@ from typing import Any
 
 import pytest
 import ray
-from ray.exceptions import ActorDiedError
+from ray.exceptions import ActorDiedError, TaskUnschedulableError
 
 import paxos_ray
 from paxos_ray import Counter
-from paxos_ray.coordinator.membership.placement import living_nodes
+from paxos_ray.coordinator.membership.nodes import living_nodes
 from paxos_ray.transport.peer import Peer
 from paxos_ray.transport.ray_internals import actor_id
 from paxos_ray.transport.rpc import signed_methods
+from paxos_ray.transport.scheduling import pinned_to
+from paxos_ray.wire.labels import selects
 from paxos_ray.wire.signing import NO_SECRET
 
 LIMIT_S = 60.0
+
+
+@pytest.mark.parametrize(
+    "condition",
+    ["{id}", "!{id}", "in({id},{id})", "!in({other},{id})", "!in({other}, {id})", "!in({other})"],
+)
+@pytest.mark.parametrize("label", ["ray.io/node-id", "absent"])
+def test_ray_reads_a_label_selector_as_the_package_does(cluster, label, condition) -> None:
+    (node,) = living_nodes()
+    selector = {label: condition.format(id=node.id, other="1" * 56)}
+    # With a hard affinity, a task that does not fit fails instead of waiting.
+    task = ray.remote(lambda: True).options(label_selector=selector, **pinned_to(node.id)).remote()
+    if selects(tuple(selector.items()), node.labels):
+        assert ray.get(task, timeout=LIMIT_S)
+    else:
+        with pytest.raises(TaskUnschedulableError):
+            ray.get(task, timeout=LIMIT_S)
 
 
 class Work:

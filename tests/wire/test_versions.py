@@ -336,7 +336,7 @@ def launched(name: str, version: int) -> tuple[Any, str]:
     leaving = island.government(SOON_S).parliament[-1:]
     target = island.ask("want", time.monotonic() + SOON_S, 3, leaving, 1)
     assert target.leaving == leaving
-    launch_citizen(name, identity, settings, target, None, None, NO_SECRET, version)
+    launch_citizen(name, identity, settings, target, {"num_cpus": 0}, None, NO_SECRET, version)
     os.kill(status.coordinator_pid, signal.SIGKILL)
     return island, id
 

@@ -120,6 +120,7 @@ def restore(
             "Without either option they start, with a warning if any are pending.",
         ),
     ] = None,
+    label_selector: islands.LabelSelector = None,
 ) -> None:
     """Launch an island from a backup or an archive.
 
@@ -133,6 +134,7 @@ def restore(
         "hold": hold,
         "record": record,
         "quota_bytes": parse_size(quota),
+        "label_selector": islands.parse_selector(label_selector),
         "storage": storage,
         "storage_sync": storage_sync,
         "storage_shared": storage_shared,

@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import json
 import re
 import signal
 import warnings
@@ -75,6 +76,35 @@ Ports = Annotated[
     str | None,
     typer.Option(metavar="FIRST-LAST", help="The range of ports for these connections."),
 ]
+LabelSelector = Annotated[
+    list[str] | None,
+    typer.Option(
+        metavar="LABEL=VALUE",
+        help="Run the island only on nodes with this label. As in Ray, VALUE can also be '!a', "
+        "'in(a,b)' or '!in(a,b)'. Repeat the option for several labels, or pass a JSON object.",
+    ),
+]
+
+
+def parse_selector(texts: list[str] | None) -> dict[str, str] | None:
+    """The argument `label_selector` for these options. Raises `typer.BadParameter`."""
+    if not texts:
+        return None
+    selector: dict[str, str] = {}
+    for text in map(str.strip, texts):
+        name, has_value, value = map(str.strip, text.partition("="))
+        try:
+            given = {name: value} if has_value else json.loads(text)
+        except ValueError:
+            given = None
+        if not isinstance(given, dict):
+            message = f"{text!r} is neither LABEL=VALUE, such as pool=island, nor a JSON object"
+            raise typer.BadParameter(message, param_hint="--label-selector")
+        for repeated in sorted(selector.keys() & given.keys()):
+            message = f"{repeated} is given twice: for several values, write '{repeated}=in(a,b)'"
+            raise typer.BadParameter(message, param_hint="--label-selector")
+        selector |= given
+    return selector
 
 
 def line_options(lines: bool, ports: str | None) -> dict[str, Any]:
@@ -121,6 +151,7 @@ def launch(
     lines: Lines = True,
     ports: Ports = None,
     quota: QuotaOption = None,
+    label_selector: LabelSelector = None,
 ) -> None:
     """Launch an island.
 
@@ -131,6 +162,7 @@ def launch(
     options = {
         "record": record,
         "quota_bytes": parse_size(quota),
+        "label_selector": parse_selector(label_selector),
         "storage": storage,
         "storage_sync": storage_sync,
         "storage_shared": storage_shared,

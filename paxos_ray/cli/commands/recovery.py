@@ -8,6 +8,7 @@ import typer
 
 import paxos_ray
 from paxos_ray.cli import cluster, secret
+from paxos_ray.cli.commands.islands import LabelSelector, parse_selector
 from paxos_ray.cli.exit_codes import CommandError, Exit
 from paxos_ray.cli.options import Address, IslandName, Json, Timeout
 from paxos_ray.cli.output import advice
@@ -54,14 +55,17 @@ def recover(
     address: Address = None,
     timeout: Timeout = 120.0,
     as_json: Json = False,
+    label_selector: LabelSelector = None,
 ) -> None:
     """Recover an island that has permanently lost its majority.
 
     The command launches the island again, under the same name, with the state of the most advanced
     survivor. Data that no survivor has is lost. A file of a stored island counts as a survivor. The
     command first shows the possible loss, and asks you to accept it. It refuses to run while a
-    majority is alive and answers, because then nothing is lost.
+    majority is alive and answers, because then nothing is lost. The island keeps its label
+    selector, unless you pass another; '{}' allows all nodes.
     """
+    selector = parse_selector(label_selector)
     with cluster.running(address):
         prospect = secret.try_candidates(
             lambda key: paxos_ray.prospect(
@@ -78,6 +82,7 @@ def recover(
                     abandon_silent=abandon_silent,
                     secret=secret.current(),
                     storage=storage,
+                    label_selector=selector,
                     timeout_s=timeout,
                 )
             say(f"The island {name} has been recovered.")

@@ -222,4 +222,12 @@ def _placement(status: IslandStatus) -> str:
     if not vital and any(not each.alive and each.seat != "constituent" for each in status.citizens):
         return place  # `vital` counts on all voters
     loss = f"of {' or '.join(vital)} would stop" if vital else "of any one node would not stop"
-    return f"{place}; the loss {loss} writes"
+    text = f"{place}; the loss {loss} writes"
+    is_shared = any(node.vital and len(node.citizens) > 1 for node in status.nodes)
+    unused = [node for node in status.nodes if not node.citizens and not node.draining]
+    if is_shared and any(node.is_spot or node.has_accelerators for node in unused):
+        text += (
+            ". Citizens do not move to nodes that are spot or have accelerators: add plain nodes, "
+            "or launch the island with a label_selector for those"
+        )
+    return text

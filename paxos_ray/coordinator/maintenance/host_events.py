@@ -4,7 +4,7 @@ from __future__ import annotations
 
 from collections import defaultdict
 
-from paxos_ray.coordinator.membership.placement import Nodes
+from paxos_ray.coordinator.membership.nodes import Nodes
 from paxos_ray.coordinator.relaying.router import Router
 from paxos_ray.durable.status import ActorsStatus, status_of
 from paxos_ray.machines.actors.answers import Summary

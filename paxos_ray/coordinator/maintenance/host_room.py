@@ -6,9 +6,8 @@ import asyncio
 from collections.abc import Mapping
 from typing import Any
 
-from paxos_ray.transport.ray_internals import Resources, actor_record, resource_usage
-
-_PRECISION = 1e-4  # of Ray's amounts
+from paxos_ray.coordinator.membership.placement import covers
+from paxos_ray.transport.ray_internals import actor_record, resource_usage
 
 
 async def host_in_the_way(new: Any, old: Mapping[str, Any]) -> str | None:
@@ -21,13 +20,9 @@ async def host_in_the_way(new: Any, old: Mapping[str, Any]) -> str | None:
     for id, actor in old.items():
         holder = await actor_record(actor)
         free = usage.free.get(holder.node)
-        if free is not None and not _fits(needed, free) and _fits(needed, free, holder.resources):
+        if free is None or covers(free, needed):
+            continue
+        freed = {name: free.get(name, 0.0) + holder.resources.get(name, 0.0) for name in needed}
+        if covers(freed, needed):
             return id
     return None
-
-
-def _fits(needed: Resources, *offers: Resources) -> bool:
-    return all(
-        sum(offer.get(name, 0.0) for offer in offers) > amount - _PRECISION / 2
-        for name, amount in needed.items()
-    )

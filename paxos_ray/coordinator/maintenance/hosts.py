@@ -27,9 +27,11 @@ from paxos_ray.coordinator.maintenance.host_environments import (
     HostEnvironments,
 )
 from paxos_ray.coordinator.maintenance.host_events import HostEvents
+from paxos_ray.coordinator.maintenance.host_placement import has_own_strategy, host_needs, scheduled
 from paxos_ray.coordinator.maintenance.host_room import host_in_the_way
 from paxos_ray.coordinator.maintenance.step_shortages import ShortageWatch
 from paxos_ray.coordinator.membership import placement
+from paxos_ray.coordinator.membership.membership import Membership
 from paxos_ray.coordinator.relaying.router import Router
 from paxos_ray.durable.activity import STALL_S
 from paxos_ray.durable.status import ActorsStatus, status_of
@@ -83,17 +85,18 @@ _SILENT = "its process does not answer"
 _UNKNOWN_TO_RAY = "Ray no longer has its process"
 _BEFORE_RECOVERY = "it ran before the recovery"
 
-_RESOURCES = {"num_cpus", "num_gpus", "memory", "resources", "accelerator_type", "label_selector"}
-
 
 class HostSupervisor:
     """Keeps the hosts of all groups of durable actors running."""
 
-    def __init__(self, router: Router, nodes: placement.Nodes) -> None:
-        self._router, self._nodes = router, nodes
-        self._events = HostEvents(router, nodes)
+    def __init__(self, router: Router, membership: Membership) -> None:
+        self._router = router
+        self._membership = membership
+        self._nodes = membership.nodes
+        self._events = HostEvents(router, self._nodes)
         self.environments = HostEnvironments(router)
-        self._versions: dict[str, int] = {}  # of each group, when its starter was looked for
+        self._versions: dict[str, int] = {}  # of each group, when its deployment was read
+        self._needs: dict[str, placement.Needs] = {}  # of the groups whose nodes are chosen here
         self._changed = asyncio.Event()
         self._tasks: dict[str, asyncio.Task[None]] = {}  # by the id of their host
         self._killing: dict[str, asyncio.Task[None]] = {}  # likewise
@@ -107,7 +110,7 @@ class HostSupervisor:
         self._dismissing: asyncio.Task[None] | None = None
         processes = RayStepProcesses(router.island, router.credentials)
         self._sweeper = ProcessSweeper(processes, self._ask)
-        self._shortages = ShortageWatch(processes, self._ask)
+        self.shortages = ShortageWatch(processes, self._ask, self._nodes)
         self._sweeping: asyncio.Task[None] | None = None
         self.activity: dict[str, Fields] = {}
         """The plain `HostActivity` with which each host has last answered."""
@@ -154,7 +157,7 @@ class HostSupervisor:
             if is_new_launch:
                 self._inherited, is_new_launch = set(self._joined), False
             if self._dismissing is None or self._dismissing.done():
-                self._dismissing = spawn(self._leave_draining_nodes(groups))
+                self._dismissing = spawn(self._dismiss_misplaced(groups))
             is_due = self._sweeper.is_due(groups, time.time_ns() // 1_000_000)
             if is_due and (self._sweeping is None or self._sweeping.done()):
                 self._sweeping = spawn(self._sweep(groups))
@@ -187,17 +190,32 @@ class HostSupervisor:
     async def _sweep(self, groups: dict[str, Summary]) -> None:
         with contextlib.suppress(Exception):  # the next poll tries again
             now_ms = time.time_ns() // 1_000_000
-            await self._shortages.check(await self._sweeper.sweep(groups, now_ms), now_ms)
+            await self.shortages.check(await self._sweeper.sweep(groups, now_ms), now_ms)
         await asyncio.sleep(SWEEP_INTERVAL_S)
         self.wake()  # nothing polls after the last group was retired
 
-    async def _leave_draining_nodes(self, groups: dict[str, Summary]) -> None:
-        draining = {node.id for node in self._nodes.all if node.draining}
+    async def _dismiss_misplaced(self, groups: dict[str, Summary]) -> None:
         for name, group in groups.items():
-            ids = [host.id for host in hosts_in(group) if host.node in draining]
+            ids = self._misplaced(name, group)
             if not set(ids) <= set(group.get("dismissed", ())):
                 with contextlib.suppress(Exception):  # the next poll tries again
                     await self._ask((name, "actors.dismiss", (ids,)), level=Feature.DISMISSED_HOSTS)
+
+    def _misplaced(self, name: str, group: Summary) -> list[str]:
+        """All hosts on nodes that are being drained, or else one for which there is a better node.
+        That may have room for only one."""
+        nodes, needs, hosts = self._nodes, self._needs.get(name), hosts_in(group)
+        draining = {node.id for node in nodes.all if node.draining}
+        if evicted := [host.id for host in hosts if host.node in draining]:
+            return evicted
+        if needs is None or not group["settled"]:
+            return []
+        homes = {host.node: host.id for host in hosts}
+        suitable = self._suitable_nodes()
+        return [id for home, id in homes.items() if nodes.should_leave(home, needs, suitable)][:1]
+
+    def _suitable_nodes(self) -> placement.Suitable:
+        return partial(placement.for_host, citizens=self._membership.homes())
 
     def _follow(self, groups: dict[str, Summary]) -> None:
         """Have one task for each host of these groups, and end the other hosts."""
@@ -234,18 +252,24 @@ class HostSupervisor:
             await self._ask((name, "actors.free_permits", (id,)))
 
     def _follow_versions(self, groups: dict[str, Summary]) -> None:
-        """Look for the starter of each new deployment, so that the alarms say which are lost."""
+        """Read each new deployment: the needs of its hosts, and whether its starter is lost."""
         for name in [name for name in self._versions if name not in groups]:
             del self._versions[name]
+            self._needs.pop(name, None)
             self.environments.forget(name)
         for name, group in groups.items():
             if self._versions.get(name) != group["version"]:
                 self._versions[name] = group["version"]
-                spawn(self._look_for_starter(name))
+                self._needs.pop(name, None)
+                spawn(self._study_deployment(name))
 
-    async def _look_for_starter(self, name: str) -> None:
+    async def _study_deployment(self, name: str) -> None:
         try:
-            await self.environments.find_starter(name, await self._read_deployment(name))
+            deployment = await self._read_deployment(name)
+            options = unpack(deployment["ray_options"])
+            if not has_own_strategy(options):
+                self._needs[name] = host_needs(options, self._router.settings)
+            await self.environments.find_starter(name, deployment)
         except Exception:  # noqa: BLE001 - the next poll tries again
             self._versions[name] = 0
 
@@ -335,17 +359,17 @@ class HostSupervisor:
         router, settings = self._router, self._router.settings
         deployment = await self._read_deployment(name)
         options = unpack(deployment["ray_options"])
-        if _RESOURCES.isdisjoint(options):
+        needs, node = host_needs(options, settings), None
+        if needs.reserved or not self._nodes.all:  # it needs the room that a dead host has left
+            await self._nodes.refresh()
+        if not has_own_strategy(options):
             leaving = {host.id for host in self._groups[name].hosts if host.outdated}
             homes = (home for host, home in self._homes.items() if host not in leaving)
             occupied = [node for group, node in homes if group == name]
-            node = placement.choose(self._nodes.eligible, occupied, None, self._nodes.shunned())
+            node = self._nodes.choose(needs, self._suitable_nodes(), occupied)
             self._homes[id] = name, node or ""
-            options.setdefault("scheduling_strategy", placement.strategy(node))
         options = {
-            "num_cpus": settings.relay_cpus,
-            "scheduling_strategy": "SPREAD",
-            **options,
+            **scheduled(options, needs, node, self._nodes),
             "name": HOST + id,
             "namespace": namespace(router.island),
             "lifetime": "detached",

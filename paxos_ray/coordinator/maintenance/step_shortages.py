@@ -3,17 +3,26 @@
 from __future__ import annotations
 
 import asyncio
-from collections.abc import Sequence
+from collections import Counter
+from collections.abc import Mapping, Sequence
 from typing import Final
 
+from paxos_ray.coordinator.membership.nodes import Nodes
+from paxos_ray.coordinator.membership.placement import Needs, covers
 from paxos_ray.durable.step_processes import Ask, Unclaimed
 from paxos_ray.durable.workflows.step_orders import describe_needs
 from paxos_ray.hosting.step_actor import RayStepProcesses
 from paxos_ray.machines.actors.step_rows import IN_USE, MISSING
-from paxos_ray.transport.ray_internals import ActorRecord, Demand, waiting_demands
+from paxos_ray.transport.ray_calls import actors_of
+from paxos_ray.transport.ray_internals import ActorRecord, Demand, actor_record, waiting_demands
+from paxos_ray.wire.reports import Node
+from paxos_ray.wire.settings import CITIZEN, COORDINATOR, DEPUTY, HOST
 
 MISSING_AFTER_MS = 30_000
 """An attempt is this old before the lack of a node is an alarm. A node may be about to join."""
+
+RESERVATIONS_MS = 10_000
+"""While attempts wait, Ray is asked at this interval what the island's own processes reserve."""
 
 _PRECISION: Final = 1e-4  # of Ray's amounts
 
@@ -22,7 +31,12 @@ class ShortageWatch:
     """Ray reports what is waited for, but not by whom. So a process also counts as waiting while it
     starts, if others wait for the same resources."""
 
-    def __init__(self, processes: RayStepProcesses, ask: Ask) -> None:
+    def __init__(self, processes: RayStepProcesses, ask: Ask, nodes: Nodes) -> None:
+        self.blocked: dict[str, str] = {}
+        """For each group with a step that only the island's own processes block: what it needs."""
+        self._nodes = nodes
+        self._reserved: dict[str, Counter[str]] = {}  # by those processes, on each node
+        self._reserved_ms = 0  # when that was read
         self._processes = processes
         self._ask = ask
         self._requests: dict[str, ActorRecord] = {}  # by the names of their processes
@@ -32,6 +46,7 @@ class ShortageWatch:
         known = self._requests
         self._requests = {}
         demands = await asyncio.to_thread(waiting_demands) if attempts else []
+        blocked = {}
         for group, name, record in attempts:
             request = known.get(name.process)
             if request is None and demands:
@@ -42,9 +57,44 @@ class ShortageWatch:
                 self._requests[name.process] = request
                 shortage = shortage_of(request, demands, now_ms - record.since_ms)
                 resources = describe_needs(request.resources, request.labels)
-            if shortage != record.shortage:
+                is_old = now_ms - record.since_ms >= MISSING_AFTER_MS
+                if shortage == IN_USE and is_old and await self._is_blocked(request, now_ms):
+                    blocked[group] = resources
+                    resources += ", for which the island's own processes leave no room"
+            if shortage != record.shortage or (shortage and resources != record.resources):
                 arguments = tuple(name), shortage, resources
                 await self._ask((group, "actors.note_shortage", arguments), False)
+        self.blocked = blocked
+
+    async def _is_blocked(self, request: ActorRecord, now_ms: int) -> bool:
+        if now_ms - self._reserved_ms >= RESERVATIONS_MS:
+            self._reserved = await _reservations(self._processes.island)
+            self._reserved_ms = now_ms
+        return is_blocked(request, self._nodes.all, self._reserved)
+
+
+async def _reservations(island: str) -> dict[str, Counter[str]]:
+    """The resources that the lasting processes of the island reserve, by their node."""
+    reserved: dict[str, Counter[str]] = {}
+    for prefix in (CITIZEN, HOST, COORDINATOR, DEPUTY):
+        for actor in (await asyncio.to_thread(actors_of, island, prefix)).values():
+            record = await actor_record(actor)
+            reserved.setdefault(record.node, Counter()).update(record.resources)
+    return reserved
+
+
+def is_blocked(
+    request: ActorRecord, nodes: Sequence[Node], reserved: Mapping[str, Mapping[str, float]]
+) -> bool:
+    """Whether a process fits on some of these nodes, but on none beside what is `reserved`."""
+
+    def has_room(node: Node) -> bool:
+        taken = reserved.get(node.id, {})
+        left = {name: amount - taken.get(name, 0.0) for name, amount in node.resources.items()}
+        return covers(left, request.resources)
+
+    fitting = Needs(0.0, tuple(request.labels.items()), request.resources).eligible(nodes)
+    return bool(fitting) and not any(map(has_room, fitting))
 
 
 def shortage_of(request: ActorRecord, demands: Sequence[Demand], age_ms: int) -> str:

@@ -81,10 +81,10 @@ class SurveyEvents:
             if seen != before:
                 self._hurry()
 
-    async def announce_restart(self) -> None:
-        """Record that this process is restarted on request, so that its successor knows."""
-        text = "The coordinator is being restarted on request. Its deputy serves the clients."
-        self._events.record("coordinator", "info", text, subject=_LEAVING)
+    async def announce_restart(self, why: str, **fields: str) -> None:
+        """Record that this process is restarted as planned, so that its successor knows."""
+        text = f"The coordinator is being restarted {why}. Its deputy serves the clients."
+        self._events.record("coordinator", "info", text, subject=_LEAVING, **fields)
         await self._events.share()
 
     def resume(self) -> None:

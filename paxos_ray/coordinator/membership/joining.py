@@ -11,8 +11,8 @@ from typing import Any
 
 from ray.exceptions import RayError
 
-from paxos_ray.coordinator.membership import placement
-from paxos_ray.coordinator.membership.placement import Nodes
+from paxos_ray.coordinator.membership.nodes import Nodes, options_for
+from paxos_ray.coordinator.membership.placement import Needs
 from paxos_ray.coordinator.relaying.members import Member, launch
 from paxos_ray.coordinator.relaying.router import Router
 from paxos_ray.core.government import Citizen
@@ -119,7 +119,7 @@ class Joining:
         identity = Identity(FOUNDER, republic, republic, founder=True)
         if not self._nodes.eligible:
             await self._nodes.refresh()
-        member = await self._start(identity, self._nodes.choose([]))
+        member = await self._start(identity, self._nodes.for_citizen([], 1, None))
         self._router.changed.notify()  # the processes of the others can start, too
         if member is not None and await self._await_launch(member) is not None:
             self._router.schedule(member, 0.0)
@@ -128,8 +128,8 @@ class Joining:
         """Launch the actor of a citizen, in a thread, since Ray may take long to accept it. Returns
         None if Ray does not; `errors` then has the reason."""
         router, id = self._router, identity.id
-        strategy = placement.strategy(node)
-        arguments = (router.island, identity, router.settings, self._target(), strategy, None)
+        scheduling = options_for(Needs.of_citizen(router.settings), node)
+        arguments = (router.island, identity, router.settings, self._target(), scheduling, None)
         try:
             member = await asyncio.to_thread(launch, *arguments, router.credentials)
         except (RayError, ValueError, OSError, RuntimeError) as error:
@@ -231,8 +231,11 @@ class Joining:
         return None
 
     def _advice(self) -> str:
-        cpus = self._router.settings.num_cpus
+        settings = self._router.settings
+        cpus = settings.reserved_cpus
         needs = f"{cpus:g} free CPUs and memory" if cpus else "free memory"
+        if settings.label_selector:
+            needs += f" on a node that fits label_selector={dict(settings.label_selector)}"
         return (
             f"; each citizen needs {needs}, and `ray status` shows what is free: add nodes, end "
             "other work, or scale to fewer citizens"

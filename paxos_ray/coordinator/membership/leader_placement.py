@@ -11,7 +11,7 @@ from __future__ import annotations
 import asyncio
 
 from paxos_ray.coordinator.membership.membership import Membership
-from paxos_ray.coordinator.membership.placement import RateLimit
+from paxos_ray.coordinator.membership.rate_limit import RateLimit
 from paxos_ray.coordinator.relaying.members import Member
 from paxos_ray.coordinator.relaying.router import Router
 

@@ -10,13 +10,15 @@ from __future__ import annotations
 import asyncio
 import logging
 import math
-from collections.abc import Callable, Iterable
+from collections import Counter
+from collections.abc import Callable, Iterable, Mapping
 
 from paxos_ray.citizen.recovery import precedes
 from paxos_ray.citizen.snapshots.sender import MAX_REQUESTS
 from paxos_ray.coordinator.membership import placement
 from paxos_ray.coordinator.membership.joining import Joining
-from paxos_ray.coordinator.membership.placement import Nodes, RateLimit
+from paxos_ray.coordinator.membership.nodes import Nodes
+from paxos_ray.coordinator.membership.rate_limit import RateLimit
 from paxos_ray.coordinator.membership.stored_files import READ_BYTES_PER_S, list_files, start_again
 from paxos_ray.coordinator.relaying.members import Member
 from paxos_ray.coordinator.relaying.quorum import missing_voters
@@ -51,9 +53,13 @@ class Membership:
         self._leaving: dict[str, str] = {}  # id -> why it leaves
         self._to_renew: dict[str, None] = {}  # the citizens to replace, one after the other
         self._moving: str | None = None  # it leaves when another citizen has joined in its place
-        self._alive: list[str] = []
+        self._alive: dict[str, str] = {}  # the node of each living citizen
+        # For each citizen to be replaced, the latest first: with how many others it shared a node.
+        self._vacancies: list[int] = []
+        self.may_move: Callable[[], bool] = lambda: True
+        """Whether a citizen may begin to move to a better node now."""
         clock = asyncio.get_running_loop().time
-        self.nodes = Nodes(router.island, router.settings.num_cpus, clock)
+        self.nodes = Nodes(router.island, placement.Needs.of_citizen(router.settings), clock)
         self.joining = Joining(router, lambda: self.target, self.nodes)
         self._granted_for = TargetSize(-1, 0)  # `_launch_limit` was last refilled for it
         self._launch_limit = RateLimit(_LAUNCH_INTERVAL_S, clock)
@@ -121,6 +127,11 @@ class Membership:
         """Whether the island has its target size, no voter is known to be silent, and no citizen is
         joining, leaving or to be replaced. Users are told `confirmed_progress` instead."""
         return self._is_complete() and not self._left_to_renew()
+
+    @property
+    def is_calm(self) -> bool:
+        """Whether the island is `shaped`, and no citizen is about to move."""
+        return self.shaped and self._moving is None
 
     def _left_to_renew(self) -> list[str]:
         """The citizens that are still to be replaced, in the order in which they leave."""
@@ -191,6 +202,8 @@ class Membership:
             await self._restart_voters(government)
         alive = [id for id in _seniority(government) if id in router.members]
         alive = [id for id in alive if id not in self._leaving and self._is_alive(id)]
+        if not self._alive:
+            self._inherit_vacancies(government, alive)
         self._note_losses(alive, now)
         arriving = [id for id in joining.pending if id not in government.citizens]
         self._move(alive)
@@ -201,7 +214,7 @@ class Membership:
         while surplus > 0 and alive and self.can_spare(bool(self._leaving)):
             surplus -= 1
             leaving = next((id for id in self.target.leaving if id in alive), None)
-            leaving = leaving or placement.surplus(self._homes(alive))
+            leaving = leaving or placement.surplus(self.nodes.eligible, self._homes(alive))
             alive.remove(leaving)
             router.narrator.leaving[leaving] = "which has more than it needs"
             self._leave(leaving, "is being removed")
@@ -223,9 +236,7 @@ class Membership:
         elif {*government.parliament} <= {*living}:
             return
         self._search_at = now + self._search_backoff.next_s()
-        _, files = await asyncio.to_thread(
-            list_files, storage, router.settings.num_cpus, living=living
-        )
+        _, files = await asyncio.to_thread(list_files, storage, self.nodes.needs, living=living)
         if government is None:
             restart = plan_restart(router.island, files)
             files = list(restart.returning) if restart is not None and restart.enough else []
@@ -249,15 +260,31 @@ class Membership:
 
     def _note_losses(self, alive: list[str], now: float) -> None:
         """Note the nodes of citizens that were lost since the last call, to avoid them for a
-        while."""
-        lost = [id for id in self._alive if id not in alive and id not in self._leaving]
+        while, and to place their successors."""
+        lost = [id for id in self._alive if id not in alive]
         if lost:  # an election comes first, before a new process takes the CPUs
             joining = self.joining
             joining.paused_until = max(joining.paused_until, now + _REPLACE_DELAY_S)
         for id in lost:
-            if id in self._router.members:
-                self.nodes.note_death(self._router.members[id].node)
-        self._alive = list(alive)
+            self.nodes.note_death(self._alive[id])
+        self._note_vacancies(self._alive, lost)
+        self._alive = self._homes(alive)
+
+    def _note_vacancies(self, homes: Mapping[str, str], ids: Iterable[str]) -> None:
+        """Note that these citizens get successors. `homes` has the nodes of all citizens."""
+        load = Counter(homes.values())
+        for id in ids:
+            load[homes[id]] -= 1
+            self._vacancies.insert(0, load[homes[id]])
+
+    def _inherit_vacancies(self, government: Government, alive: list[str]) -> None:
+        """Note the citizens that were lost before this process started, perhaps with its
+        predecessor. Of those that the government has dropped already, no node is known."""
+        citizens = government.citizens
+        is_founded = len(government.parliament) > 1
+        self._vacancies = [0] * (self.target.citizens - len(citizens) if is_founded else 0)
+        homes = {id: str(citizen.properties.get("node")) for id, citizen in citizens.items()}
+        self._note_vacancies(homes, [id for id in citizens if id not in alive])
 
     def _granted(self, missing: int) -> int:
         """How many of the `missing` citizens to launch now. All of them after a new target; fewer
@@ -275,15 +302,19 @@ class Membership:
             return
         if not self.nodes.eligible:  # this process has just started
             await self.nodes.refresh()
-        for _ in range(self._granted(min(missing, _MAX_STARTING - joining.starting))):
+        seats = self._router.settings.seats(self.target.citizens)
+        for launched in range(self._granted(min(missing, _MAX_STARTING - joining.starting))):
             leaving = {*self._leaving, self._moving}
             staying = [m for m in self._router.members.values() if m.able and m.id not in leaving]
-            node = self.nodes.choose([member.node for member in staying])
+            place = missing - launched - 1
+            may_share = self._vacancies[place] if place < len(self._vacancies) else None
+            node = self.nodes.for_citizen([member.node for member in staying], seats, may_share)
             if not await joining.launch(node):
                 return
 
     def _leave(self, id: str, why: str) -> None:
         self._leaving[id] = why
+        self._alive.pop(id, None)  # it is no loss
         spawn(self._remove(self._router.members[id]))
 
     def homes(self) -> list[str]:
@@ -310,13 +341,17 @@ class Membership:
                 why = "for the renewal" if moving in self._to_renew else "for one on a better node"
                 self._router.narrator.leaving[moving] = why
                 self._leave(moving, "is being removed, since another has joined in its place")
-        elif not self._is_complete():
-            return
-        elif to_renew := self._left_to_renew():
-            self._moving = to_renew[0]
-        else:
-            better = self.nodes.move(self._homes(alive))
-            self._moving = better if self._can_leave(better) else None
+        elif self._is_complete():
+            self._moving = self._next_to_move(alive)
+            self._vacancies.clear()
+            if self._moving in self._alive:
+                self._note_vacancies(self._alive, [self._moving])
+
+    def _next_to_move(self, alive: list[str]) -> str | None:
+        if to_renew := self._left_to_renew():
+            return to_renew[0]
+        misplaced = self.nodes.move(self._homes(alive)) if self.may_move() else None
+        return misplaced if self._can_leave(misplaced) else None
 
     def _can_leave(self, id: str | None) -> bool:
         """Whether another citizen can take its seat. An only voter has no successor."""

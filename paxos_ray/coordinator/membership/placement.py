@@ -1,99 +1,66 @@
-"""Keeps track of the cluster's nodes, chooses the node for each citizen, and limits how fast lost
-citizens are replaced.
+"""Chooses the nodes for an island's processes. These functions are pure: `nodes` asks Ray.
 
-Citizens are spread evenly: a node gets a second one only when each node has one. Among nodes with
-equally many citizens, these rules decide, in this order: avoid nodes where citizens have died
-recently; prefer the node of the coordinator, so that a citizen there can lead (see
-`leader_placement`); prefer the zone with the fewest citizens.
+Nodes have classes, see `NodeClass`. A lasting process keeps the autoscaler from releasing its node,
+and ends with a spot node. So these rules hold:
+
+1. New voters are spread over the nodes, of whatever class. Only a majority on spot is avoided.
+2. A successor takes the best class that keeps the citizens as far apart as they were.
+3. Any other process takes the best class that it fits.
+4. No process moves to a worse class by choice. It leaves for a better one that has room.
 """
 
 from __future__ import annotations
 
-import asyncio
-import logging
-from collections import Counter, deque
+import math
+from collections import Counter
 from collections.abc import Callable, Collection, Iterable, Mapping, Sequence
-from typing import Any
+from typing import NamedTuple
 from zlib import crc32
 
-import ray
-from ray.exceptions import RayError
-from ray.util.scheduling_strategies import NodeAffinitySchedulingStrategy
+from paxos_ray.wire.labels import Selector, selects
+from paxos_ray.wire.reports import Node, NodeClass
+from paxos_ray.wire.settings import Settings
 
-from paxos_ray.retry import Backoff
-from paxos_ray.transport.ray_internals import draining_nodes
-from paxos_ray.wire.errors import ClusterTooSmall
-from paxos_ray.wire.reports import Node
-from paxos_ray.wire.settings import DEFAULT_CPUS
+FAILING_DEATHS = 3
+"""A node on which so many citizens have died recently is worse than a node of any class."""
 
-log = logging.getLogger("paxos_ray")
-
-REFRESH_INTERVAL_S = 1.0
-MIN_NODE_AGE_S = 10.0
-"""How long a node must have been alive before citizens move to it. So they do not move to unstable
-nodes."""
-
-SHUN_S = 5.0
-"""How long a node is avoided after a citizen has died there. Each further death doubles the
-time."""
-
-MAX_SHUN_S = 300.0
-_SHUN = Backoff(SHUN_S, MAX_SHUN_S)
-
-CONFIRMED_S = 3.0
-"""For how long Ray's last list of nodes counts as recent."""
-
-ZONE = "ray.io/availability-zone"
-"""Ray's label for the zone of a node. Ray sets it from the environment variable `RAY_NODE_ZONE`."""
+_PRECISION = 1e-4  # of Ray's amounts
 
 
-def living_nodes() -> list[Node]:
-    """All nodes that are alive according to Ray. Ray Client cannot tell which are `draining`; only
-    the coordinator needs that."""
-    listed: list[dict[str, Any]] = ray.nodes()
-    leaving = draining_nodes()
-    nodes = [
-        Node(
-            id=str(node["NodeID"]),
-            address=str(node["NodeManagerAddress"]),
-            zone=str(node.get("Labels", {}).get(ZONE, "")),
-            cpus=float(node["Resources"].get("CPU", 0.0)),
-            draining=node["NodeID"] in leaving,
-        )
-        for node in listed
-        if node["Alive"]
-    ]
-    return sorted(nodes)
+class Needs(NamedTuple):
+    """A process needs a node that has `node_cpus`, used or free, and labels that `selector`
+    accepts. It takes the `reserved` resources there."""
 
+    node_cpus: float = 0.0
+    selector: Selector = ()
+    reserved: Mapping[str, float] = {}
 
-def nodes_with_cpus(num_cpus: float) -> list[Node]:
-    """The living nodes that have at least `num_cpus` CPUs, used or free."""
-    return [node for node in living_nodes() if node.holds(num_cpus)]
+    @classmethod
+    def of_citizen(cls, settings: Settings) -> Needs:
+        """Those of a citizen of an island with these settings."""
+        reserved = {"CPU": settings.reserved_cpus} if settings.reserved_cpus else {}
+        return cls(settings.num_cpus, settings.label_selector, reserved)
 
-
-def default_share() -> float:
-    """The CPUs that a citizen reserves by default: 0 on a cluster of one node, else
-    `DEFAULT_CPUS`."""
-    return DEFAULT_CPUS if len(living_nodes()) > 1 else 0.0
-
-
-def check_size(citizens: int, num_cpus: float) -> None:
-    """Raise `ClusterTooSmall` if the cluster could not hold this many citizens even when empty."""
-    nodes = living_nodes()
-    places = sum(int(n.cpus / num_cpus + 1e-9) if num_cpus else citizens for n in nodes)
-    if places < citizens:
-        total = sum(node.cpus for node in nodes)
-        raise ClusterTooSmall(
-            f"{citizens} citizens with {num_cpus:g} CPUs each do not fit on this cluster: it has "
-            f"{len(nodes)} nodes with {total:g} CPUs, room for {places}. Use fewer citizens or a "
-            "smaller num_cpus"
+    def fits(self, node: Node) -> bool:
+        """Whether the process could run on this node when it is empty."""
+        return (
+            node.holds(self.node_cpus)
+            and selects(self.selector, node.labels)
+            and covers({**node.resources, "CPU": node.cpus}, self.reserved)
         )
 
+    def eligible(self, nodes: Iterable[Node]) -> list[Node]:
+        """The nodes that it fits, and that are not being drained."""
+        return [node for node in nodes if self.fits(node) and not node.draining]
 
-def strategy(node: str | None) -> Any:
-    """Ray's scheduling strategy for `node`. If it has no room or is gone, Ray chooses another
-    node. Never None, see `as_remote`."""
-    return "DEFAULT" if node is None else NodeAffinitySchedulingStrategy(node, soft=True)
+    def with_room(self, nodes: Iterable[Node]) -> list[Node]:
+        """The eligible nodes on which it could start at once."""
+        return [node for node in self.eligible(nodes) if covers(node.free, self.reserved)]
+
+
+def covers(offered: Mapping[str, float], needed: Mapping[str, float]) -> bool:
+    """Whether at least the `needed` amount of each resource is `offered`."""
+    return all(offered.get(name, 0.0) > amount - _PRECISION / 2 for name, amount in needed.items())
 
 
 def order(nodes: Iterable[Node], island: str) -> list[Node]:
@@ -102,56 +69,92 @@ def order(nodes: Iterable[Node], island: str) -> list[Node]:
     return sorted(nodes, key=lambda node: (crc32(f"{island}/{node.id}".encode()), node.id))
 
 
+# -- the choice -------------------------------------------------------------------------------
+
+
+class _Rank(NamedTuple):
+    """The reasons against a node, the most important first."""
+
+    crowding: float  # by how many its processes exceed those that the new one may share it with
+    is_failing: bool
+    node_class: NodeClass
+    load: int
+    is_shunned: bool
+    lacks_coordinator: bool  # a citizen beside the coordinator can lead, see `leader_placement`
+    zone_load: int
+
+
+def _ranking(
+    nodes: Iterable[Node],
+    occupied: Iterable[str],
+    coordinator: str | None,
+    shunned: Mapping[str, int],
+    may_share: float,
+) -> Callable[[Node], _Rank]:
+    load = Counter(occupied)
+    zones: Counter[str] = Counter()
+    for node in nodes:
+        zones[node.zone] += load[node.id]
+    return lambda node: _Rank(
+        crowding=max(0, load[node.id] - may_share),
+        is_failing=shunned.get(node.id, 0) >= FAILING_DEATHS,
+        node_class=node.node_class,
+        load=load[node.id],
+        is_shunned=node.id in shunned,
+        lacks_coordinator=node.id != coordinator,
+        zone_load=zones[node.zone],
+    )
+
+
 def choose(
     nodes: Sequence[Node],
     occupied: Iterable[str],
     coordinator: str | None = None,
-    shunned: Collection[str] = (),
+    shunned: Mapping[str, int] = {},
+    may_share: float = 0,
+    among: Sequence[Node] | None = None,
 ) -> str | None:
-    """The id of the node for the next citizen; None if there are fewer than two nodes.
+    """The id of the node for a process; None if there is none.
 
-    `occupied` has the node of each present citizen, `coordinator` is the node of the coordinator,
-    and `shunned` are nodes to avoid.
+    - `occupied` has the node of each other process of its kind.
+    - `coordinator` is the node of the coordinator, if the process should be beside it.
+    - `shunned` has the nodes to avoid, with the number of citizens that have died on each.
+    - `may_share` is the number of those others with which it may share a node of a better class.
+    - `among` are the nodes that it can take, by default all `nodes`.
     """
-    if len(nodes) < 2:
-        return None
-    load = Counter(occupied)
-    zones = _zones(nodes, load)
-
-    def rank(node: Node) -> tuple[int, bool, bool, int]:
-        return load[node.id], node.id in shunned, node.id != coordinator, zones[node.zone]
-
-    return min(nodes, key=rank).id
+    rank = _ranking(nodes, occupied, coordinator, shunned, may_share)
+    candidates = nodes if among is None else among
+    best = min(candidates, key=lambda node: (rank(node), _is_busy(node)), default=None)
+    return None if best is None else best.id
 
 
-def relay_node(nodes: Sequence[Node], occupied: Iterable[str], other: str | None) -> str | None:
-    """The node for a coordinator or its deputy; None if there are fewer than two nodes. `other` is
-    the node of the other one of them."""
-    load = Counter(occupied)
-    if len(nodes) < 2:
-        return None
-    # Of equally good nodes the last, since citizens take the first.
-    return min(reversed(nodes), key=lambda node: (node.id == other, load[node.id])).id
+def _is_busy(node: Node) -> bool:
+    """Whether other work has all its CPUs. A process that reserves none can still start there."""
+    return node.free.get("CPU", 0.0) < _PRECISION
 
 
-def survives_node_loss(citizens: int, nodes: int) -> bool:
-    """Whether the voters on the other nodes are still a majority after the loss of any one node.
-    `citizens` is the number of voters, spread evenly over `nodes` nodes."""
-    return citizens + -citizens // nodes > citizens // 2
+# -- citizens ---------------------------------------------------------------------------------
 
 
-def for_coordinator(island: str, num_cpus: float) -> str | None:
-    """The node for the coordinator of a new island: with room for a citizen beside it, if there is
-    such a node."""
-    nodes = nodes_with_cpus(num_cpus + min(num_cpus, DEFAULT_CPUS)) or nodes_with_cpus(num_cpus)
-    return relay_node(order(nodes, island), (), None)
+def sharing_of_new_citizen(occupied: Collection[str], seats: int) -> float:
+    """The `may_share` of a citizen that replaces none. Only voters must be apart."""
+    return 0 if len(occupied) < seats else math.inf
+
+
+def for_new_citizen(nodes: Sequence[Node], occupied: Iterable[str], seats: int) -> Sequence[Node]:
+    """The nodes that a citizen may take that replaces none: no spot nodes, if these would then have
+    a majority of the `seats`, and the cluster has other workers."""
+    spot = {node.id for node in nodes if node.is_spot}
+    lasting = [node for node in nodes if not node.is_spot]
+    is_minority = sum(home in spot for home in occupied) < seats // 2
+    return nodes if is_minority or all(node.is_head for node in lasting) else lasting
 
 
 def move(
     nodes: Sequence[Node],
     homes: Mapping[str, str],
     coordinator: str | None = None,
-    shunned: Collection[str] = (),
+    targets: Sequence[Node] | None = None,
     leaving: Collection[str] = (),
 ) -> str | None:
     """The id of a citizen that should move to another node; None if all are well placed.
@@ -159,149 +162,87 @@ def move(
     `homes` has the node of each citizen, beginning with the citizens that should rather stay. Those
     on nodes that are `leaving` move first, if there is any other node.
 
-    Any other citizen stays if its node is not in `nodes`. It moves only to the node that `choose`
-    would give it, and only if that is better by the same rules. So it does not move back later.
-    Nodes in `shunned` are avoided.
+    Any other citizen moves only if one of the `targets`, by default all `nodes`, is better than its
+    own node by the ranking of `choose`. So it does not move back later.
     """
     evicted = [id for id in reversed(list(homes)) if homes[id] in leaving]
     if evicted and nodes:
         return evicted[0]
-    load = Counter(homes.values())
     known = {node.id: node for node in nodes}
-    targets = [node for node in nodes if node.id not in shunned]
-    if not targets:
-        return None
+    load = Counter(homes.values())
     movable = [id for id in reversed(list(homes)) if homes[id] in known]
-    for id in sorted(movable, key=lambda id: -load[homes[id]]):
-        others = Counter(home for other, home in homes.items() if other != id)
-        zones = _zones(nodes, others)
-
-        def rank(
-            node: Node, others: Counter[str] = others, zones: Counter[str] = zones
-        ) -> tuple[int, bool, int]:
-            return others[node.id], node.id != coordinator, zones[node.zone]
-
-        if min(map(rank, targets)) < rank(known[homes[id]]):
+    movable.sort(key=lambda id: (-known[homes[id]].node_class, -load[homes[id]]))
+    for id in movable:
+        others = [home for other, home in homes.items() if other != id]
+        rank = _ranking(nodes, others, coordinator, {}, others.count(homes[id]))
+        present = rank(known[homes[id]])
+        if any(rank(node) < present for node in (nodes if targets is None else targets)):
             return id
     return None
 
 
-def surplus(homes: Mapping[str, str]) -> str:
-    """The citizen to remove from an island that shrinks: the last one on the fullest node."""
+def surplus(nodes: Sequence[Node], homes: Mapping[str, str]) -> str:
+    """The citizen to remove from an island that has too many: the last one on a node that is not
+    among the eligible `nodes`, else on the fullest node, of the worst class."""
     load = Counter(homes.values())
-    return max(reversed(list(homes)), key=lambda id: load[homes[id]])
+    classes = {node.id: node.node_class for node in nodes}
+
+    def badness(id: str) -> tuple[bool, int, NodeClass]:
+        home = homes[id]
+        return home not in classes, load[home], classes.get(home, NodeClass.PLAIN)
+
+    return max(reversed(list(homes)), key=badness)
 
 
-def _zones(nodes: Iterable[Node], load: Mapping[str, int]) -> Counter[str]:
-    zones: Counter[str] = Counter()
-    for node in nodes:
-        zones[node.zone] += load.get(node.id, 0)
-    return zones
+def survives_node_loss(voters: Collection[str]) -> bool:
+    """Whether a majority is left after the loss of any one node. `voters` has the node of each."""
+    return 2 * max(Counter(voters).values()) < len(voters)
 
 
-class RateLimit:
-    """A token bucket that limits the number of launches: first as many as `refill` allows, then one
-    per `interval_s`."""
-
-    def __init__(self, interval_s: float, clock: Callable[[], float]) -> None:
-        self._interval_s = interval_s
-        self._clock = clock
-        self._capacity = self._tokens = 0.0
-        self._updated_at = clock()
-
-    def refill(self, capacity: int) -> None:
-        """Allow up to `capacity` launches at once from now on."""
-        self._capacity = self._tokens = float(capacity)
-
-    def take(self, wanted: int) -> int:
-        """How many of the `wanted` launches are allowed now. They count as made."""
-        now = self._clock()
-        self._tokens = min(
-            self._capacity, self._tokens + (now - self._updated_at) / self._interval_s
-        )
-        self._updated_at = now
-        granted = min(wanted, int(self._tokens))
-        self._tokens -= granted
-        return granted
+def at_launch(nodes: Sequence[Node], seats: int) -> list[str]:
+    """The nodes of the voters of a new island."""
+    occupied: list[str] = []
+    for _ in range(seats):
+        node = choose(nodes, occupied, among=for_new_citizen(nodes, occupied, seats))
+        occupied.append(node or "")
+    return occupied
 
 
-class Nodes:
-    """The nodes of the cluster, as of the last `refresh`. `all` are those alive, `eligible` those
-    that can hold a citizen and are not being drained, and `here` is the node of this process."""
+# -- other processes --------------------------------------------------------------------------
 
-    def __init__(self, island: str, num_cpus: float, clock: Callable[[], float]) -> None:
-        self.here = str(ray.get_runtime_context().get_node_id())
-        self.eligible: list[Node] = []
-        self.all: list[Node] = []
-        self._island = island
-        self._num_cpus = num_cpus
-        self._clock = clock
-        self._seen_at = float("-inf")  # when Ray last listed the nodes
-        self._since: dict[str, float] = {}  # node -> when it appeared; -inf for those at the start
-        self._deaths: dict[str, deque[float]] = {}
+Suitable = Callable[[Sequence[Node]], list[Node]]
+"""Returns those of the eligible nodes on which a process should run."""
 
-    async def run(self) -> None:
-        """Run for ever: call `refresh` regularly."""
-        while True:
-            await self.refresh()
-            await asyncio.sleep(REFRESH_INTERVAL_S)
 
-    async def refresh(self) -> None:
-        """Ask Ray which nodes are alive. If Ray does not answer, the old list stays."""
-        try:
-            self.update(await asyncio.to_thread(living_nodes))
-        except (RayError, OSError, RuntimeError) as error:
-            log.warning("island %s: Ray does not list its nodes: %s", self._island, error)
+def best_class(nodes: Sequence[Node]) -> list[Node]:
+    """The nodes of the best class among these. They are the suitable ones for a coordinator."""
+    best = min((node.node_class for node in nodes), default=None)
+    return [node for node in nodes if node.node_class == best]
 
-    def update(self, nodes: list[Node]) -> None:
-        """Note that these nodes are alive now, and no others."""
-        now = float("-inf") if not self.all else self._clock()
-        self._seen_at = self._clock()
-        self._since = {node.id: self._since.get(node.id, now) for node in nodes}
-        self.all = nodes
-        beside = min(self._num_cpus, DEFAULT_CPUS)  # for the coordinator
-        staying = [node for node in nodes if not node.draining]
-        eligible = [n for n in staying if n.holds(self._num_cpus + beside * (n.id == self.here))]
-        self.eligible = order(eligible, self._island)
 
-    @property
-    def confirmed(self) -> bool:
-        """Whether Ray has just listed the node of this process. Otherwise Ray may have given it up,
-        and have started another coordinator elsewhere."""
-        recent = self._clock() - self._seen_at < CONFIRMED_S
-        return recent and any(node.id == self.here for node in self.all)
+def for_deputy(nodes: Sequence[Node], citizens: Collection[str], coordinator: str) -> list[Node]:
+    """The suitable nodes for a deputy. It must not be lost together with the `coordinator`. To be
+    apart, it also takes a worse node, if one of the `citizens` keeps that running anyway."""
+    best = best_class(nodes)
+    with_citizens = [node for node in nodes if node.id in citizens]
+    return best_class([n for n in (*best, *with_citizens) if n.id != coordinator]) or best
 
-    def note_death(self, node: str) -> None:
-        """Note that a citizen was lost on this node."""
-        self._deaths.setdefault(node, deque(maxlen=8)).append(self._clock())
 
-    def shunned(self) -> list[str]:
-        """The nodes to avoid, because citizens have died there recently. On the node of this
-        process, which is alive, one death does not count."""
-        now = self._clock()
-        shunned = []
-        for node, deaths in list(self._deaths.items()):
-            while deaths and now - deaths[0] > MAX_SHUN_S:
-                deaths.popleft()
-            counted = len(deaths) - (node == self.here)
-            if not deaths:
-                del self._deaths[node]
-            elif counted and now - deaths[-1] < _SHUN.delay_s(counted - 1):
-                shunned.append(node)
-        return shunned
+def for_host(nodes: Sequence[Node], citizens: Collection[str]) -> list[Node]:
+    """The suitable nodes for a host. If no worker is as good as the head, they include the nodes of
+    the `citizens`, so that not all hosts run on the head."""
+    best = best_class(nodes)
+    if not all(node.is_head for node in best):
+        return best
+    return [node for node in nodes if node in best or node.id in citizens]
 
-    def choose(self, occupied: list[str]) -> str | None:
-        """The node for the next citizen, given the nodes that the present ones have `occupied`."""
-        return choose(self.eligible, occupied, self.here, self.shunned())
 
-    def relay_node(self, occupied: list[str]) -> str | None:
-        """The node for the deputy of this process, given the nodes of the citizens."""
-        return relay_node(self.eligible, occupied, self.here)
-
-    def move(self, homes: Mapping[str, str]) -> str | None:
-        """The id of a citizen that should move, if any. Nodes that are younger than
-        `MIN_NODE_AGE_S` are avoided."""
-        now = self._clock()
-        new = [node for node, since in self._since.items() if now - since < MIN_NODE_AGE_S]
-        leaving = [node.id for node in self.all if node.draining]
-        return move(self.eligible, homes, self.here, [*new, *self.shunned()], leaving)
+def should_leave(
+    home: str, nodes: Sequence[Node], targets: Sequence[Node], suitable: Suitable
+) -> bool:
+    """Whether a process on the node `home` should move. `nodes` are all its eligible nodes, and
+    `targets` are those to which it may move by choice."""
+    present = [node for node in nodes if node.id == home]
+    if not present:
+        return bool(nodes)
+    return all(node.id != home for node in suitable([*present, *targets]))

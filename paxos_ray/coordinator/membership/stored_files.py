@@ -8,9 +8,9 @@ from typing import Any
 
 import ray
 from ray.exceptions import GetTimeoutError, RayError, RayTaskError
-from ray.util.scheduling_strategies import NodeAffinitySchedulingStrategy
 
-from paxos_ray.coordinator.membership import placement
+from paxos_ray.coordinator.membership.nodes import living_nodes
+from paxos_ray.coordinator.membership.placement import Needs
 from paxos_ray.coordinator.relaying.members import Member, launch
 from paxos_ray.retry import Deadline
 from paxos_ray.storage.file import citizen_id_of
@@ -21,6 +21,7 @@ from paxos_ray.storage.inventory import (
     inspect_directory,
 )
 from paxos_ray.transport.ray_calls import as_remote
+from paxos_ray.transport.scheduling import pinned_to, reserving
 from paxos_ray.wire.errors import StorageError
 from paxos_ray.wire.reports import Identity, Node
 from paxos_ray.wire.settings import Settings, TargetSize
@@ -38,19 +39,21 @@ FILES_POLL_INTERVAL_S = 0.2
 READ_BYTES_PER_S = 30e6
 """The rate at which a starting citizen is expected to read its file, on a slow machine."""
 
+ANY_NODE = Needs()
+
 
 def list_files(
-    directory: str, num_cpus: float = 0.0, create: bool = False, living: Sequence[str] = ()
+    directory: str, needs: Needs = ANY_NODE, create: bool = False, living: Sequence[str] = ()
 ) -> tuple[dict[Node, NodeDirectory], list[StoredCitizen]]:
     """The contents of this directory on each node, see `inspect_directory`; and all files, each
     once. If processes that are ending still use some of them, waits for that, but not for the files
-    of citizens that are `living`. A shared file is listed for a node that has a citizen's
-    `num_cpus`, if there is one. With `create`, the directory is made on such nodes. Other nodes
+    of citizens that are `living`. A shared file is listed for a node that fits a citizen's
+    `needs`, if there is one. With `create`, the directory is made on such nodes. Other nodes
     need not have it, but may have files of an earlier launch. Raises `StorageError`."""
     deadline = Deadline(ENDING_S)
     while True:
-        nodes = placement.living_nodes()
-        eligible = [node for node in nodes if create and node.holds(num_cpus)]
+        nodes = living_nodes()
+        eligible = [node for node in nodes if create and needs.fits(node)]
         tasks = {n: run_on_node(n.id, inspect_directory, directory, n in eligible) for n in nodes}
         directories = _gather(tasks)
         copies = (
@@ -58,7 +61,7 @@ def list_files(
             for node, listing in directories.items()
             for file in listing.citizens
         )
-        unfit = {node.id for node in nodes if node.draining or not node.holds(num_cpus)}
+        unfit = {node.id for node in nodes if node.draining or not needs.fits(node)}
         files = distinct_files(copies, unfit)
         ending = [file for file in files if file.used and citizen_id_of(file.path) not in living]
         if not ending or deadline.expired:
@@ -66,10 +69,9 @@ def list_files(
         time.sleep(FILES_POLL_INTERVAL_S)
 
 
-def run_on_nodes(function: Any, *arguments: Any, num_cpus: float = 0.0) -> dict[Node, Any]:
-    """The result of the function on each node that has at least `num_cpus`. Raises
-    `StorageError`."""
-    nodes = placement.nodes_with_cpus(num_cpus)
+def run_on_nodes(function: Any, *arguments: Any, needs: Needs = ANY_NODE) -> dict[Node, Any]:
+    """The result of the function on each node that fits these `needs`. Raises `StorageError`."""
+    nodes = filter(needs.fits, living_nodes())
     return _gather({node: run_on_node(node.id, function, *arguments) for node in nodes})
 
 
@@ -90,8 +92,7 @@ def _gather(tasks: Mapping[Node, Any]) -> dict[Node, Any]:
 
 def run_on_node(node: str, function: Any, *arguments: Any) -> Any:
     """Run a function on this node. Returns the reference to its result."""
-    strategy = NodeAffinitySchedulingStrategy(node, soft=False)
-    options = {"num_cpus": 0, "max_retries": 0, "scheduling_strategy": strategy}
+    options = {"num_cpus": 0, "max_retries": 0, **pinned_to(node)}
     return as_remote(function).options(**options).remote(*arguments)
 
 
@@ -107,8 +108,8 @@ def start_again(
     identity = Identity(
         file.id, file.republic, file.cookie, founder=False, returns=True, accepts_loss=accepts_loss
     )
-    strategy = NodeAffinitySchedulingStrategy(file.node, soft=False)
+    scheduling = {**reserving(settings.reserved_cpus), **pinned_to(file.node)}
     credentials = credentials.under(file.republic)
-    member = launch(island, identity, settings, target, strategy, credentials=credentials)
+    member = launch(island, identity, settings, target, scheduling, credentials=credentials)
     member.node = file.node
     return member

@@ -6,7 +6,7 @@ from __future__ import annotations
 import asyncio
 import contextlib
 import logging
-from collections.abc import Awaitable, Callable
+from collections.abc import Awaitable, Callable, Mapping
 from dataclasses import dataclass, field
 from typing import Any, Final, Protocol
 
@@ -235,18 +235,18 @@ def launch(
     identity: Identity,
     settings: Settings,
     target: TargetSize,
-    strategy: Any,
+    scheduling: Mapping[str, Any],
     initial: InitialState | None = None,
     credentials: Credentials = NO_SECRET,
     version: int = VERSION,
 ) -> Member:
     """Launch the actor of a citizen. Does not wait until it runs: for that, call `introduce`. For
-    the first citizen of a recovered island, `initial` is the state that it starts with."""
+    the first citizen of a recovered island, `initial` is the state that it starts with.
+    `scheduling` has Ray's options for its node and its resources."""
     configured = as_remote(CitizenActor, CONCURRENCY_GROUPS).options(
         name=CITIZEN + identity.id,
         namespace=namespace(island),
         lifetime="detached",
-        num_cpus=settings.num_cpus,
         # Only a citizen that has its state on a disk can restart, and only if Ray still has the
         # arguments.
         max_restarts=0 if settings.storage is None or initial is not None else -1,
@@ -255,7 +255,7 @@ def launch(
         allow_out_of_order_execution=True,
         enable_task_events=False,
         runtime_env=normal_priority(),
-        scheduling_strategy=strategy,
+        **scheduling,
     )
     handle = create_named(configured, identity, settings, target, initial, credentials, version)
     return Member(identity.id, handle, credentials)

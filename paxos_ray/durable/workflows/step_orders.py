@@ -32,7 +32,7 @@ def check_ray_options(options: object) -> dict[str, Any]:
             )
     if not isinstance(options.get("resources") or {}, Mapping):
         raise InvalidArgument('ray_options: resources must be a dict like {"TPU": 4}')
-    for name, amount in _amounts(options).items():
+    for name, amount in resources_in(options).items():
         text("ray_options: the name of a resource", name)
         if not number(f"ray_options: the amount of {name}", amount) >= 0:
             raise InvalidArgument(f"ray_options: the amount of {name} must not be below 0")
@@ -50,7 +50,7 @@ def order_to_begin(attempt: Attempt) -> StepOrder:
     """For the commit that begins an attempt."""
     step = attempt.step
     options = step.options.ray_options or {}
-    needs = describe_needs(_amounts(options), {})
+    needs = describe_needs(resources_in(options), {})
     reset = OutputRow(step.key).pack()
     grace_ms = int(1000 * min(step.options.grace_s, _MAX_GRACE_S))
     return StepOrder(ASK, step.tag, attempt.number, reset, step.key, needs, grace_ms)
@@ -68,6 +68,7 @@ def _describe_amount(name: str, amount: float) -> str:
     return name if name.startswith("accelerator_type:") else f"{amount:g} {name}"
 
 
-def _amounts(options: Mapping[str, Any]) -> dict[str, Any]:
+def resources_in(options: Mapping[str, Any]) -> dict[str, Any]:
+    """The amount of each resource that these `ray_options` name."""
     usual = {name: options.get(option) or 0 for option, name in _RESOURCES.items()}
     return usual | dict(options.get("resources") or {})

@@ -57,11 +57,11 @@ def test_a_silent_starter_is_restarted_and_a_slow_one_gets_more_time(
 
 def test_hosts_on_a_draining_node_are_dismissed_once() -> None:
     nodes = Mock(all=[Node("a", "", "", 1.0), Node("b", "", "", 1.0, draining=True)])
-    supervisor = hosts.HostSupervisor(Mock(), nodes)
+    supervisor = hosts.HostSupervisor(Mock(), Mock(nodes=nodes))
     supervisor._ask = ask = AsyncMock()
     group = {"hosts": [("h-1", 1, "a", 1, 64), ("h-2", 1, "b", 2, 64)]}
     for summary in (group, {**group, "dismissed": ["h-2"]}):
-        asyncio.run(supervisor._leave_draining_nodes({"carts": summary}))
+        asyncio.run(supervisor._dismiss_misplaced({"carts": summary}))
     ask.assert_called_once_with(("carts", "actors.dismiss", (["h-2"],)), level=11)
 
 

@@ -15,6 +15,7 @@ from paxos_ray.coordinator.membership.membership import Membership
 from paxos_ray.coordinator.relaying import members
 from paxos_ray.coordinator.relaying.members import Member
 from paxos_ray.coordinator.relaying.router import Router
+from paxos_ray.wire.reports import Node
 from paxos_ray.wire.settings import Settings, TargetSize
 from tests.coordinator.relaying.test_router import Silent
 from tests.core.harness import government
@@ -24,7 +25,10 @@ from tests.core.harness import government
 def nodes(monkeypatch: pytest.MonkeyPatch) -> None:
     """An island on one node."""
     here = SimpleNamespace(
-        eligible=["here"], choose=lambda occupied: None, move=lambda homes: None, note_death=print
+        eligible=[Node("here", "", "", 1.0)],
+        for_citizen=lambda *_: None,
+        move=lambda homes: None,
+        note_death=print,
     )
     monkeypatch.setattr(membership_module, "Nodes", lambda *_: here)
     monkeypatch.setattr("ray.is_initialized", lambda: True)  # the actors are fakes
@@ -234,7 +238,7 @@ def test_a_new_coordinator_knows_the_nodes_before_it_launches_a_citizen() -> Non
             return True
 
         launched: list[str | None] = []
-        nodes.refresh, nodes.choose = refresh, lambda occupied: nodes.eligible[0]
+        nodes.refresh, nodes.for_citizen = refresh, lambda *_: nodes.eligible[0]
         membership.joining.launch = launch  # type: ignore[method-assign]
         await membership._launch(1)
         assert launched == ["there"]

@@ -7,14 +7,23 @@ from collections import Counter
 import pytest
 
 from paxos_ray.coordinator.membership import placement
-from paxos_ray.coordinator.membership.placement import (
-    CONFIRMED_S,
-    MIN_NODE_AGE_S,
-    SHUN_S,
-    Nodes,
-    RateLimit,
-)
+from paxos_ray.coordinator.membership.nodes import CONFIRMED_S, MIN_NODE_AGE_S, SHUN_S, Nodes
+from paxos_ray.coordinator.membership.placement import FAILING_DEATHS, Needs
+from paxos_ray.coordinator.membership.rate_limit import RateLimit
 from paxos_ray.wire.reports import Node
+from paxos_ray.wire.settings import Settings
+
+
+def mixed(classes: str) -> list[Node]:
+    """One node for each letter: the head, a plain one, one with a GPU, or a spot node."""
+    return [
+        node._replace(is_head=letter == "h", has_accelerators=letter == "g", is_spot=letter == "s")
+        for node, letter in zip(nodes("a" * len(classes)), classes, strict=True)
+    ]
+
+
+def ids(chosen: list[Node]) -> list[str]:
+    return [node.id for node in chosen]
 
 
 def nodes(zones: str) -> list[Node]:
@@ -62,20 +71,77 @@ def test_citizens_leave_a_node_that_is_drained(tracker: Nodes) -> None:
     assert tracker.move({"leader": one.id, "majority": other.id}) is None
     tracker.update([one._replace(draining=True), other, last])
     assert tracker.move(homes) == "minority", "the leader last"
-    assert tracker.choose([one.id, other.id]) == last.id
+    assert tracker.for_citizen([one.id, other.id], 3, 0) == last.id
     tracker.update([one._replace(draining=True)])
     assert tracker.move(homes) is None, "there is no other node"
 
 
-def test_relays_are_apart_from_each_other_and_from_citizens() -> None:
-    assert placement.relay_node(nodes("aaaa"), ["n0", "n1"], None) == "n3"
-    assert placement.relay_node(nodes("aaaa"), ["n0", "n1"], "n3") == "n2"
-    assert placement.relay_node(nodes("aa"), ["n0"], "n1") == "n0"
+@pytest.mark.parametrize(
+    ("classes", "voters"),
+    [
+        ("sgppp", "ppp"),
+        ("sgpp", "gpp"),
+        ("hggg", "ggh"),
+        ("ppsss", "pps"),
+        ("pss", "pps"),
+        ("hsss", "hss"),
+        ("sss", "sss"),
+    ],
+)
+def test_new_voters_are_spread_but_avoid_a_majority_on_spot(classes: str, voters: str) -> None:
+    homes = placement.at_launch(mixed(classes), 3)
+    assert "".join(sorted(classes[int(home[1:])] for home in homes)) == voters
 
 
-def test_ray_is_left_to_choose_where_there_is_no_choice() -> None:
-    assert placement.choose(nodes("a"), []) is None
-    assert placement.relay_node(nodes("a"), [], None) is None
+def test_a_new_citizen_without_a_vote_takes_no_worse_node(tracker: Nodes) -> None:
+    tracker.update(mixed("pppg"))
+    assert tracker.for_citizen(["n0", "n1", "n2"], 3, None) != "n3"
+    assert tracker.for_citizen(["n0", "n1", "n2"], 5, None) == "n3"
+
+
+def test_no_citizen_moves_to_a_worse_node_in_another_zone() -> None:
+    cluster = [*mixed("ppp"), Node("spot", "", "b", 1.0, is_spot=True)]
+    assert placement.move(cluster, {"a": "n0", "b": "n1", "c": "n2"}) is None
+
+
+def test_a_better_node_is_given_up_only_if_citizens_keep_dying_there(tracker: Nodes) -> None:
+    tracker.update(mixed("pppg"))
+    for _ in range(FAILING_DEATHS):
+        assert tracker.for_citizen(["n0", "n1"], 3, 0) == "n2"
+        tracker.note_death("n2")
+    assert tracker.for_citizen(["n0", "n1"], 3, 0) == "n3"
+
+
+def test_of_equal_nodes_one_with_free_cpus_is_chosen() -> None:
+    busy, free = nodes("aa")
+    assert placement.choose([busy, free._replace(free={"CPU": 1.0})], ()) == free.id
+
+
+def test_a_process_moves_only_to_room_that_has_lasted(tracker: Nodes) -> None:
+    needs, (plain, gpu) = Needs(reserved={"CPU": 1.0}), mixed("pg")
+    tracker.update([plain, gpu])
+    for should_leave in (False, True):
+        pass_time(tracker, MIN_NODE_AGE_S)
+        tracker.update([plain._replace(free={"CPU": 1.0}), gpu])
+        assert tracker.should_leave(gpu.id, needs, placement.best_class) is should_leave
+
+
+def test_a_deputy_takes_a_worse_node_only_if_a_citizen_keeps_that_anyway() -> None:
+    assert ids(placement.for_deputy(mixed("ppg"), ["n0", "n2"], "n0")) == ["n1"]
+    assert ids(placement.for_deputy(mixed("pgg"), ["n0", "n2"], "n0")) == ["n2"]
+    assert ids(placement.for_deputy(mixed("pgg"), ["n0"], "n0")) == ["n0"]
+
+
+def test_hosts_use_the_nodes_of_citizens_if_all_workers_are_worse_than_the_head() -> None:
+    assert ids(placement.for_host(mixed("hggg"), ["n0", "n1", "n2"])) == ["n0", "n1", "n2"]
+    assert ids(placement.for_host(mixed("pggg"), ["n0", "n1", "n2"])) == ["n0"]
+
+
+@pytest.mark.parametrize(
+    ("num_cpus", "is_given", "reserved"), [(0.1, False, 0), (0.1, True, 0.1), (2, False, 2)]
+)
+def test_only_the_default_reserves_nothing(num_cpus, is_given, reserved) -> None:
+    assert Settings(num_cpus=num_cpus, is_num_cpus_given=is_given).reserved_cpus == reserved
 
 
 def test_islands_do_not_all_begin_on_the_same_node() -> None:
@@ -87,7 +153,7 @@ def test_the_last_citizen_in_rank_moves_from_a_shared_node_to_a_new_one() -> Non
     homes = {"leader": "n0", "majority": "n1", "minority": "n0"}
     assert placement.move(nodes("aaa"), homes) == "minority"
     assert placement.move(nodes("aa"), homes) is None
-    assert placement.move(nodes("aaa"), homes, shunned=["n2"]) is None
+    assert placement.move(nodes("aaa"), homes, targets=nodes("aa")) is None
 
 
 def test_a_new_zone_gets_its_share_of_citizens() -> None:
@@ -116,8 +182,10 @@ def test_moving_comes_to_an_end() -> None:
 
 def test_the_surplus_citizen_is_the_last_one_of_the_fullest_node() -> None:
     homes = {"leader": "n0", "majority": "n1", "minority": "n0", "constituent": "n2"}
-    assert placement.surplus(homes) == "minority"
-    assert placement.surplus({"leader": "n0", "other": "n1"}) == "other"
+    assert placement.surplus(nodes("aaa"), homes) == "minority"
+    assert placement.surplus(nodes("aaa"), {"leader": "n0", "other": "n1"}) == "other"
+    assert placement.surplus(nodes("aa"), {"leader": "draining", "other": "n1"}) == "leader"
+    assert placement.surplus(mixed("sp"), {"leader": "n0", "other": "n1"}) == "leader"
 
 
 @pytest.mark.parametrize(
@@ -127,7 +195,7 @@ def test_the_surplus_citizen_is_the_last_one_of_the_fullest_node() -> None:
 def test_whether_an_island_survives_the_loss_of_a_node(
     citizens: int, nodes: int, survives: bool
 ) -> None:
-    assert placement.survives_node_loss(citizens, nodes) is survives
+    assert placement.survives_node_loss([str(i % nodes) for i in range(citizens)]) is survives
 
 
 class FakeClock:
@@ -159,7 +227,7 @@ def tracker(monkeypatch: pytest.MonkeyPatch) -> Nodes:
             return "elsewhere"
 
     monkeypatch.setattr("ray.get_runtime_context", Context)
-    return Nodes("island", 0.1, FakeClock())
+    return Nodes("island", Needs(0.1), FakeClock())
 
 
 def pass_time(tracker: Nodes, time_s: float) -> None:
@@ -170,20 +238,20 @@ def pass_time(tracker: Nodes, time_s: float) -> None:
 
 def test_a_node_where_citizens_die_is_avoided_longer_each_time(tracker: Nodes) -> None:
     tracker.update(nodes("aaa"))
-    first = tracker.choose([])
+    first = tracker.for_citizen([], 3, 0)
     assert first is not None
     tracker.note_death(first)
-    assert tracker.shunned() == [first]
-    assert tracker.choose([]) != first
+    assert first in tracker.shunned()
+    assert tracker.for_citizen([], 3, 0) != first
     others = [node.id for node in nodes("aaa") if node.id != first]
-    assert tracker.choose(others) == first, "rather than to share a node"
+    assert tracker.for_citizen(others, 3, 0) == first, "rather than to share a node"
     pass_time(tracker, SHUN_S)
-    assert tracker.shunned() == []
+    assert not tracker.shunned()
     tracker.note_death(first)
     pass_time(tracker, SHUN_S)
-    assert tracker.shunned() == [first]
+    assert first in tracker.shunned()
     pass_time(tracker, SHUN_S)
-    assert tracker.shunned() == []
+    assert not tracker.shunned()
 
 
 def test_no_citizen_moves_to_a_node_that_has_just_joined(tracker: Nodes) -> None:
@@ -204,17 +272,9 @@ def test_one_death_on_the_coordinators_node_does_not_make_citizens_avoid_it(trac
     tracker.here = "n1"
     tracker.update(nodes("aaa"))
     tracker.note_death("n1")
-    assert tracker.choose(["n0"]) == "n1"
+    assert tracker.for_citizen(["n0"], 3, 0) == "n1"
     tracker.note_death("n1")
-    assert tracker.choose(["n0"]) == "n2"
-
-
-def test_the_coordinators_node_gets_no_citizen_if_there_is_no_room_beside_it(
-    tracker: Nodes,
-) -> None:
-    tracker.here, tracker._num_cpus = "n1", 1.0
-    tracker.update(nodes("aaa"))
-    assert {node.id for node in tracker.eligible} == {"n0", "n2"}
+    assert tracker.for_citizen(["n0"], 3, 0) == "n2"
 
 
 def test_a_coordinator_that_ray_may_have_given_up_knows_it(tracker: Nodes) -> None:

@@ -6,7 +6,8 @@ from unittest.mock import Mock
 
 import pytest
 
-from paxos_ray.coordinator.membership import placement, stored_files
+from paxos_ray.coordinator.membership import stored_files
+from paxos_ray.coordinator.membership.placement import Needs
 from paxos_ray.storage.inventory import NodeDirectory, StoredCitizen
 from paxos_ray.wire.reports import Node
 
@@ -19,8 +20,8 @@ def test_a_shared_file_goes_to_a_node_that_can_hold_its_citizen(monkeypatch, cpu
         unfit: NodeDirectory("", "", (*shared, local)),
         worker: NodeDirectory("", "", tuple(shared)),
     }
-    monkeypatch.setattr(placement, "living_nodes", lambda: [unfit, worker])
+    monkeypatch.setattr(stored_files, "living_nodes", lambda: [unfit, worker])
     monkeypatch.setattr(stored_files, "run_on_node", Mock())
     monkeypatch.setattr(stored_files, "_gather", lambda _: directories)
-    _, files = stored_files.list_files("islands", 2)
+    _, files = stored_files.list_files("islands", Needs(2))
     assert [file.node for file in files] == ["worker", "worker", "unfit"]

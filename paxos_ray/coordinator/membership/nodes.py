@@ -1,0 +1,270 @@
+"""Keeps track of the cluster's nodes, and gives Ray the choices of `placement`."""
+
+from __future__ import annotations
+
+import asyncio
+import logging
+from collections import deque
+from collections.abc import Callable, Iterable, Mapping, Sequence
+from typing import Any
+
+import ray
+from ray.exceptions import RayError
+
+from paxos_ray.coordinator.membership import placement
+from paxos_ray.coordinator.membership.placement import Needs, Suitable
+from paxos_ray.retry import Backoff
+from paxos_ray.transport.ray_internals import (
+    HAS_FALLBACKS,
+    HEAD_RESOURCE,
+    accelerator_names,
+    draining_nodes,
+    free_resources,
+)
+from paxos_ray.transport.scheduling import preferring, reserving
+from paxos_ray.wire import labels
+from paxos_ray.wire.errors import ClusterTooSmall
+from paxos_ray.wire.labels import MARKET, NODE_GROUP, NODE_ID, SPOT, ZONE
+from paxos_ray.wire.reports import Node
+from paxos_ray.wire.settings import DEFAULT_CPUS, Settings
+
+log = logging.getLogger("paxos_ray")
+
+REFRESH_INTERVAL_S = 1.0
+MIN_NODE_AGE_S = 10.0
+"""How long a node must have been alive, and have had room, before a process moves to it by choice.
+So none moves to an unstable node, or into the gap between two tasks."""
+
+SHUN_S = 5.0
+"""How long a node is avoided after a citizen has died there. Each further death doubles the
+time."""
+
+MAX_SHUN_S = 300.0
+_SHUN = Backoff(SHUN_S, MAX_SHUN_S)
+
+CONFIRMED_S = 3.0
+"""For how long Ray's last list of nodes counts as recent."""
+
+_MAX_LISTED = 10  # values of a label in an error
+
+
+def living_nodes() -> list[Node]:
+    """All nodes that are alive according to Ray. Ray Client cannot tell which are `draining`, or
+    what is `free`; only the coordinator needs that."""
+    listed: list[dict[str, Any]] = ray.nodes()
+    leaving = draining_nodes()
+    free = free_resources()
+    return sorted(_node(record, leaving, free) for record in listed if record["Alive"])
+
+
+def _node(
+    record: Mapping[str, Any], leaving: Iterable[str], free: Mapping[str, Mapping[str, float]]
+) -> Node:
+    id, resources, node_labels = record["NodeID"], record["Resources"], record.get("Labels", {})
+    return Node(
+        id=str(id),
+        address=str(record["NodeManagerAddress"]),
+        zone=str(node_labels.get(ZONE, "")),
+        cpus=float(resources.get("CPU", 0.0)),
+        draining=id in leaving,
+        is_spot=node_labels.get(MARKET, "").lower() == SPOT,
+        has_accelerators=any(resources.get(name) for name in accelerator_names()),
+        is_head=HEAD_RESOURCE in resources,
+        labels=node_labels,
+        resources=resources,
+        free=free.get(id, resources),
+    )
+
+
+def fitting_nodes(needs: Needs) -> list[Node]:
+    """The living nodes on which a process with these needs could run when they are empty."""
+    return [node for node in living_nodes() if needs.fits(node)]
+
+
+def default_cpus() -> float:
+    """The `num_cpus` of an island whose launch names none: 0 on a cluster of one node."""
+    return DEFAULT_CPUS if len(living_nodes()) > 1 else 0.0
+
+
+def check_size(citizens: int, settings: Settings) -> None:
+    """Raise `ClusterTooSmall` if the cluster could not hold this many citizens even when empty."""
+    living = living_nodes()
+    nodes = [node for node in living if labels.selects(settings.label_selector, node.labels)]
+    if not nodes:
+        raise ClusterTooSmall(_describe_mismatch(settings.label_selector, living))
+    cpus = settings.reserved_cpus
+    fitting = filter(Needs.of_citizen(settings).fits, nodes)
+    places = sum(int(node.cpus / cpus + 1e-9) if cpus else citizens for node in fitting)
+    if places < citizens:
+        total = sum(node.cpus for node in nodes)
+        subject = "label_selector chooses" if settings.label_selector else "it has"
+        raise ClusterTooSmall(
+            f"{citizens} citizens with {settings.num_cpus:g} CPUs each do not fit on this cluster: "
+            f"{subject} {len(nodes)} nodes with {total:g} CPUs, room for {places}. Use fewer "
+            "citizens or a smaller num_cpus"
+        )
+
+
+def _describe_mismatch(selector: labels.Selector, nodes: Sequence[Node]) -> str:
+    found = []
+    for name, _ in selector:
+        values = sorted({node.labels[name] for node in nodes if name in node.labels})
+        listed = ", ".join(values[:_MAX_LISTED])
+        found.append(f"the nodes have {name}={listed}" if values else f"no node has {name}")
+    return (
+        f"no node of this cluster fits label_selector={dict(selector)}: {'; '.join(found)}. "
+        "Correct the selector, or add nodes with `ray start --labels`"
+    )
+
+
+# -- Ray's options ----------------------------------------------------------------------------
+
+
+def options_for(needs: Needs, node: str | None) -> dict[str, Any]:
+    """Ray's options for a process that reserves at most CPUs, on the chosen `node`. Without a node,
+    it asks for the CPUs that one must have, so that the autoscaler adds one."""
+    cpus = needs.node_cpus if node is None else needs.reserved.get("CPU", 0.0)
+    return {**reserving(cpus), **preferring(node), "label_selector": dict(needs.selector)}
+
+
+def first_node(island: str, settings: Settings) -> str | None:
+    """The node for the coordinator of an island that has no processes, and so for its leader."""
+    needs, nodes = Needs.of_citizen(settings), placement.order(living_nodes(), island)
+    return placement.choose(needs.with_room(nodes) or needs.eligible(nodes), ())
+
+
+def relay_options(settings: Settings, node: str | None) -> dict[str, Any]:
+    """Ray's options for a coordinator or a deputy on the chosen `node`.
+
+    Ray keeps them for all restarts, when that node may be gone. So they also list the classes of
+    nodes in their order, where Ray can follow such a list."""
+    options = options_for(Needs(settings.relay_cpus, settings.label_selector), node)
+    nodes = living_nodes()
+    unfit = [each for each in nodes if not each.holds(settings.num_cpus)]
+    with_accelerators = [each for each in nodes if each.has_accelerators]
+    not_spot = {MARKET: f"!{SPOT}"}
+    preferences = [
+        {**avoiding([*unfit, *with_accelerators], nodes), **not_spot},
+        {**avoiding(unfit, nodes), **not_spot},
+        avoiding(unfit, nodes),
+    ]
+    *better, last = ({**each, **options["label_selector"]} for each in preferences)
+    if not HAS_FALLBACKS:
+        return {**options, "label_selector": last}
+    fallbacks = [{"label_selector": selector} for selector in (*better[1:], last)]
+    return {**options, "label_selector": better[0], "fallback_strategy": fallbacks}
+
+
+def avoiding(avoided: Sequence[Node], nodes: Sequence[Node]) -> dict[str, str]:
+    """A label selector against these of the `nodes`, and against later nodes of their groups."""
+    selector = {}
+    for name in (NODE_ID, NODE_GROUP):
+        values = {node.labels.get(name, "") for node in avoided}
+        values -= {node.labels.get(name, "") for node in nodes if node not in avoided}
+        if valid := [value for value in values if labels.VALUE.fullmatch(value)]:
+            selector[name] = labels.none_of(valid)
+    return selector
+
+
+# -- the nodes over time ----------------------------------------------------------------------
+
+
+class Nodes:
+    """The nodes of the cluster, as of the last `refresh`. `all` are those alive, `eligible` those
+    that can hold a citizen and are not being drained, and `here` is the node of this process."""
+
+    def __init__(self, island: str, needs: Needs, clock: Callable[[], float]) -> None:
+        self.here = str(ray.get_runtime_context().get_node_id())
+        self.needs = needs
+        """Those of a citizen."""
+        self.eligible: list[Node] = []
+        self.all: list[Node] = []
+        self._island = island
+        self._clock = clock
+        self._seen_at = float("-inf")  # when Ray last listed the nodes
+        self._lists: deque[tuple[float, dict[str, Node]]] = deque()  # recent ones, and their times
+        self._deaths: dict[str, deque[float]] = {}
+
+    async def run(self, on_change: Callable[[], None]) -> None:
+        """Run for ever: call `refresh` regularly, and `on_change` if other nodes are eligible."""
+        while True:
+            before = [node.id for node in self.eligible]
+            await self.refresh()
+            if before != [node.id for node in self.eligible]:
+                on_change()
+            await asyncio.sleep(REFRESH_INTERVAL_S)
+
+    async def refresh(self) -> None:
+        """Ask Ray which nodes are alive. If Ray does not answer, the old list stays."""
+        try:
+            self.update(await asyncio.to_thread(living_nodes))
+        except (RayError, OSError, RuntimeError) as error:
+            log.warning("island %s: Ray does not list its nodes: %s", self._island, error)
+
+    def update(self, nodes: list[Node]) -> None:
+        """Note that these nodes are alive now, and no others."""
+        now = self._seen_at = self._clock()
+        self.all = placement.order(nodes, self._island)
+        self.eligible = self.needs.eligible(self.all)
+        self._lists.append((now, {node.id: node for node in nodes}))
+        while len(self._lists) > 1 and now - self._lists[1][0] >= MIN_NODE_AGE_S:
+            self._lists.popleft()
+
+    @property
+    def confirmed(self) -> bool:
+        """Whether Ray has just listed the node of this process. Otherwise Ray may have given it up,
+        and have started another coordinator elsewhere."""
+        recent = self._clock() - self._seen_at < CONFIRMED_S
+        return recent and any(node.id == self.here for node in self.all)
+
+    def note_death(self, node: str) -> None:
+        """Note that a citizen was lost on this node."""
+        self._deaths.setdefault(node, deque(maxlen=8)).append(self._clock())
+
+    def shunned(self) -> dict[str, int]:
+        """The nodes to avoid, with the number of citizens that have died on each recently. On the
+        node of this process, which is alive, one death does not count."""
+        now = self._clock()
+        shunned = {}
+        for node, deaths in list(self._deaths.items()):
+            while deaths and now - deaths[0] > MAX_SHUN_S:
+                deaths.popleft()
+            counted = len(deaths) - (node == self.here)
+            if not deaths:
+                del self._deaths[node]
+            elif counted and now - deaths[-1] < _SHUN.delay_s(counted - 1):
+                shunned[node] = counted
+        return shunned
+
+    def targets(self, needs: Needs) -> list[Node]:
+        """The nodes to which a process may move by choice: see `MIN_NODE_AGE_S`."""
+        avoided = self.shunned()
+        steady = {node.id for node in self.all if node.id not in avoided}
+        for _, nodes in self._lists:
+            steady &= {node.id for node in needs.with_room(nodes.values())}
+        return [node for node in self.all if node.id in steady]
+
+    def for_citizen(self, occupied: list[str], seats: int, may_share: float | None) -> str | None:
+        """The node for the next citizen of an island with these `seats`, given the nodes that the
+        present ones have `occupied`. `may_share` is None unless it replaces one: see `choose`."""
+        among: Sequence[Node] = self.needs.with_room(self.all) or self.eligible
+        if may_share is None:
+            among = placement.for_new_citizen(among, occupied, seats)
+            may_share = placement.sharing_of_new_citizen(occupied, seats)
+        return placement.choose(self.all, occupied, self.here, self.shunned(), may_share, among)
+
+    def move(self, homes: Mapping[str, str]) -> str | None:
+        """The id of a citizen that should move, if any."""
+        leaving = {node.id for node in self.all} - {node.id for node in self.eligible}
+        return placement.move(self.eligible, homes, self.here, self.targets(self.needs), leaving)
+
+    def choose(self, needs: Needs, suitable: Suitable, occupied: Iterable[str]) -> str | None:
+        """The node for a host or a relay; None if no node has room for it."""
+        among = suitable(needs.with_room(self.all))
+        return placement.choose(self.all, occupied, None, self.shunned(), among=among)
+
+    def should_leave(self, home: str, needs: Needs, suitable: Suitable) -> bool:
+        """Whether a host or a relay on the node `home` should move."""
+        is_known = any(node.id == home for node in self.all)
+        eligible = needs.eligible(self.all)
+        return is_known and placement.should_leave(home, eligible, self.targets(needs), suitable)

@@ -1,0 +1,31 @@
+"""Limits how fast lost citizens are replaced, and how often the leader hands over."""
+
+from __future__ import annotations
+
+from collections.abc import Callable
+
+
+class RateLimit:
+    """A token bucket that limits how often something is done: first as many as `refill` allows,
+    then one per `interval_s`."""
+
+    def __init__(self, interval_s: float, clock: Callable[[], float]) -> None:
+        self._interval_s = interval_s
+        self._clock = clock
+        self._capacity = self._tokens = 0.0
+        self._updated_at = clock()
+
+    def refill(self, capacity: int) -> None:
+        """Allow up to `capacity` actions at once from now on."""
+        self._capacity = self._tokens = float(capacity)
+
+    def take(self, wanted: int) -> int:
+        """How many of the `wanted` actions are allowed now. They count as done."""
+        now = self._clock()
+        self._tokens = min(
+            self._capacity, self._tokens + (now - self._updated_at) / self._interval_s
+        )
+        self._updated_at = now
+        granted = min(wanted, int(self._tokens))
+        self._tokens -= granted
+        return granted

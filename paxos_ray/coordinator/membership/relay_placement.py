@@ -1,0 +1,100 @@
+"""Moves the deputy and the coordinator off nodes that are being drained, or are worse than others.
+
+The deputy is idle, so it is ended, and another is appointed on a better node. The coordinator must
+stay the same actor, since its end for good tells clients that the island is shut down. So it has
+Ray restart it, on the best node by its options: see `nodes.relay_options`.
+"""
+
+from __future__ import annotations
+
+import asyncio
+import contextlib
+from collections.abc import Awaitable, Callable
+from functools import partial
+
+import ray
+from ray.exceptions import RayError
+
+from paxos_ray.coordinator.membership import placement
+from paxos_ray.coordinator.membership.membership import Membership
+from paxos_ray.coordinator.membership.placement import Needs, Suitable
+from paxos_ray.coordinator.relaying.router import Router
+from paxos_ray.transport.peer import Peer
+from paxos_ray.transport.ray_internals import actor_record
+from paxos_ray.wire.errors import NotAdmitted
+
+CHECK_INTERVAL_S = 0.25
+DEPUTY_TIMEOUT_S = 2.0
+"""The coordinator waits this long for its deputy to begin relaying, before it leaves."""
+
+_FAREWELL_S = 0.2  # until the last messages of a coordinator have reached its clients
+
+Announce = Callable[[str], Awaitable[None]]
+"""Records the move in an event with this id, and sends the clients to the deputy."""
+
+
+class RelayPlacement:
+    """Decides where the relays of an island run. It lives in the coordinator."""
+
+    def __init__(self, router: Router, membership: Membership) -> None:
+        self._router = router
+        self._membership = membership
+        self._nodes = membership.nodes
+        self._needs = Needs(router.settings.num_cpus, router.settings.label_selector)
+        self._deputy: Peer | None = None  # if it is well placed, and has answered last time
+        self._holds_cpus = True
+
+    # -- the deputy ---------------------------------------------------------------------------
+
+    def _for_deputy(self) -> Suitable:
+        citizens = self._membership.homes()
+        return partial(placement.for_deputy, citizens=citizens, coordinator=self._nodes.here)
+
+    def deputy_node(self) -> str | None:
+        """The node for a new deputy."""
+        return self._nodes.choose(self._needs, self._for_deputy(), self._membership.homes())
+
+    def on_deputy(self, deputy: Peer, node: str | None) -> bool:
+        """Note the node that the deputy has named; None if it has not answered, or is of a release
+        that does not say. Returns whether it should be replaced."""
+        nodes = self._nodes
+        should_leave = node is not None and nodes.should_leave(
+            node, self._needs, self._for_deputy()
+        )
+        self._deputy = None if node is None or should_leave else deputy
+        return should_leave
+
+    # -- the coordinator ----------------------------------------------------------------------
+
+    def pending_move(self) -> str | None:
+        """The id of the event for the move that the coordinator should make now, if any.
+
+        Ray may restart it where it was. So it tries only once to get from one node to another."""
+        nodes, needs = self._nodes, self._needs
+        if self._deputy is None or not nodes.confirmed:
+            return None
+        if self._holds_cpus and not any(n.id == nodes.here and n.draining for n in nodes.all):
+            return None  # an earlier release has created it: on a full cluster it would not return
+        if not nodes.should_leave(nodes.here, needs, placement.best_class):
+            return None
+        move = f"move {nodes.here} {placement.best_class(nodes.eligible or nodes.all)[0].id}"
+        return None if any(event.id == move for event in self._router.events.known.events) else move
+
+    async def run(self, has_events: asyncio.Event, announce: Announce) -> None:
+        """Run until this process should leave its node, and then have Ray restart it. `has_events`
+        is set when the moves of earlier coordinators are known."""
+        await has_events.wait()
+        actor = ray.get_runtime_context().current_actor
+        with contextlib.suppress(Exception):  # Ray's control service is away
+            self._holds_cpus = bool((await actor_record(actor)).resources.get("CPU"))
+        move = None
+        while move is None:
+            await asyncio.sleep(CHECK_INTERVAL_S)
+            move = self.pending_move() if self._membership.is_calm else None
+        self._membership.may_move = lambda: False
+        assert self._deputy is not None
+        with contextlib.suppress(RayError, NotAdmitted, TimeoutError):  # clients wake it, too
+            await asyncio.wait_for(self._deputy.alive.remote(), DEPUTY_TIMEOUT_S)
+        await announce(move)
+        await asyncio.sleep(_FAREWELL_S)
+        await asyncio.to_thread(ray.kill, actor, no_restart=False)

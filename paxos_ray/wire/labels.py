@@ -1,0 +1,76 @@
+"""Ray's labels of nodes, and the selectors that choose nodes by them, in Ray's syntax."""
+
+from __future__ import annotations
+
+import re
+from collections.abc import Iterable, Mapping
+
+from paxos_ray.core.errors import InvalidArgument
+from paxos_ray.machines.values.checks import native
+
+ZONE = "ray.io/availability-zone"
+"""The label for the zone of a node. Ray sets it from the environment variable `RAY_NODE_ZONE`."""
+
+MARKET = "ray.io/market-type"
+"""The label that is `SPOT` for spot nodes. Ray sets it from `RAY_NODE_MARKET_TYPE`."""
+
+SPOT = "spot"
+NODE_ID = "ray.io/node-id"
+NODE_GROUP = "ray.io/node-group"
+
+Selector = tuple[tuple[str, str], ...]
+"""The name and the condition of each label, sorted. Unlike a dict, it can be hashed."""
+
+VALUE = re.compile(r"[a-zA-Z0-9]([a-zA-Z0-9_.-]{0,61}[a-zA-Z0-9])?")
+"""The values that a condition can name."""
+
+_ID = re.compile("[0-9a-f]{56}")
+_NAME = re.compile(rf"([a-zA-Z0-9][a-zA-Z0-9_.-]*/)?{VALUE.pattern}")
+_CONDITION = re.compile(rf"!?({VALUE.pattern}|in\({VALUE.pattern}(, ?{VALUE.pattern})*\))|")
+
+
+def checked_selector(selector: object) -> Selector:
+    """The `label_selector` that a user has passed, or none for None. Raises `InvalidArgument`."""
+    if selector is None:
+        return ()
+    if not isinstance(selector, Mapping):
+        raise InvalidArgument(
+            f'label_selector must be a dict like {{"pool": "island"}}, not {selector!r}'
+        )
+    pairs = []
+    for name, condition in ((native(key), native(value)) for key, value in selector.items()):
+        if type(name) is not str or not _NAME.fullmatch(name):
+            raise InvalidArgument(f"label_selector: {name!r} is not the name of a label")
+        if type(condition) is not str or not _CONDITION.fullmatch(condition):
+            raise InvalidArgument(
+                f"label_selector: the condition for {name} must be a string like 'a', '!a', "
+                f"'in(a,b)' or '!in(a,b)', not {condition!r}"
+            )
+        condition = condition.replace(" ", "")  # Ray would take a space for part of a value
+        # Ray aborts the process that asks for a malformed id.
+        if name == NODE_ID and not all(map(_ID.fullmatch, _values(condition.removeprefix("!")))):
+            raise InvalidArgument(f"label_selector: {condition!r} does not name ids of nodes")
+        pairs.append((name, condition))
+    return tuple(sorted(pairs))
+
+
+def selects(selector: Selector, labels: Mapping[str, str]) -> bool:
+    """Whether a node with these labels meets all conditions. As in Ray, a node that lacks a label
+    meets only a negated condition for it."""
+    return all(_meets(labels.get(name), condition) for name, condition in selector)
+
+
+def _meets(value: str | None, condition: str) -> bool:
+    if condition.startswith("!"):
+        return not _meets(value, condition[1:])
+    return value in _values(condition)
+
+
+def _values(condition: str) -> list[str]:
+    listed = re.fullmatch(r"in\((.*)\)", condition)
+    return listed[1].split(",") if listed else [condition]
+
+
+def none_of(values: Iterable[str]) -> str:
+    """The condition that a label has none of these values."""
+    return f"!in({','.join(sorted(values))})"
