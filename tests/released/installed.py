@@ -26,6 +26,8 @@ CLIENT = Path(__file__).with_name("client.py")
 UNPACKED = Path(__file__).parents[2] / ".pytest_cache" / "releases"
 LIMIT_S = 150
 ENDS_S = 20
+FIRST = "-first"
+"""With this suffix, a directory comes before the one that a program imports the package from."""
 
 
 def version_of(release: Path) -> tuple[int, ...]:
@@ -63,6 +65,10 @@ class Packages:
         """Let `site` have the new release."""
         self._install(self.new)
 
+    def install_beside(self) -> None:
+        """Let new processes find the new release before `site`, whose files stay as they are."""
+        self.site.with_name(self.site.name + FIRST).symlink_to(self.new)
+
     def downgrade(self) -> None:
         """Let `site` have the old release again."""
         self._install(self.old)
@@ -88,7 +94,7 @@ class Program:
     def __init__(self, packages: Path, address: str, **environment: str) -> None:
         # The actors of releases up to 0.4.0 ask for no priority, and other tests would starve them.
         environment = {**os.environ, **environment, "RAY_worker_niceness": "0"}
-        environment["PYTHONPATH"] = str(packages)
+        environment["PYTHONPATH"] = f"{packages}{FIRST}{os.pathsep}{packages}"
         reads, writes = os.pipe()
         self._process = subprocess.Popen(
             [sys.executable, str(CLIENT), address, str(writes)],

@@ -1,0 +1,87 @@
+"""Open runs of an earlier release go on with their limits, schedules and checkpoints: from the
+files that `pipelines.py` wrote, and through a live upgrade."""
+
+from __future__ import annotations
+
+import shutil
+import time
+from pathlib import Path
+
+import pytest
+
+import paxos_ray
+from paxos_ray.machines.classes.deployed_class import PYTHON
+from tests.released.installed import NEWEST_WHEEL, Packages, old_and_new
+from tests.released.shop import HERE, shop_module
+from tests.support.soon import until
+
+pytestmark = [pytest.mark.slow, pytest.mark.ray]
+
+SAVED = {"epoch": 7}
+RESULTS = {
+    "detached": SAVED,
+    "next": None,
+    "in_host": SAVED,
+    "rated": [1, 2],
+    "parent": "signal",
+    "child": "signal",
+    "queued": None,
+}
+ONCE = ["completed"]
+TWICE = ["lost", "completed"]
+PAYMENTS = 5  # one for each run of `train`, and one for the child
+
+
+@pytest.mark.skipif(PYTHON != "3.11", reason="the stored code is for Python 3.11")
+@pytest.mark.filterwarnings("ignore::paxos_ray.SharedDisk", "ignore::paxos_ray.FewCitizens")
+@pytest.mark.parametrize("stored", sorted(HERE.glob("*/pipelines")), ids=lambda p: p.parent.name)
+def test_stored_runs_go_on(stored: Path, name: str, tmp_path: Path) -> None:
+    shutil.copytree(stored, tmp_path / name)
+    island = paxos_ray.launch(name, 1, storage=tmp_path)
+    group = island.actors("pipelines")
+    gpu = group.status().limits["gpu"]
+    assert (gpu.at_once, gpu.running + gpu.waiting) == (1, 2)
+    assert group.run("queued", "open").status().state == "queued"
+
+    with shop_module(stored.parent, "pipelines") as shop:
+        results, attempts = shop.finish(island)
+    assert results == RESULTS
+    assert attempts["detached"] == attempts["in_host"] == [ONCE, TWICE]
+    assert island.counter("payments").value() == PAYMENTS
+    training = group.run("detached", "open")
+    assert [item.value for item in training.follow()] == ["begun"]
+    assert training.steps()[-1].label == "training"
+    assert group.run("child", "open").parent() == group.run("parent", "open")
+
+    (timer,) = group.inspect("clock").timers
+    assert (timer.cron, timer.zone) == ("* * * * *", "Europe/Berlin")
+    until(lambda: group.inspect("clock").timers[0].due.timestamp() > time.time())
+
+
+def test_runs_go_on_through_a_live_upgrade(tmp_path: Path) -> None:
+    packages = Packages(tmp_path, NEWEST_WHEEL)
+    program = NEWEST_WHEEL.parent / "classes" / "pipelines.py"
+    with old_and_new(packages) as (old, new):
+        for client in (old, new):
+            client.ask(f"globals().update(runpy.run_path({str(program)!r}))")
+        old.ask("begin(paxos_ray.launch('shop', 3, progress=False))")
+        new.ask("str(group := (island := paxos_ray.attach('shop')).actors('pipelines'))")
+        hosts = "[host.pid for host in group.status().hosts]"
+        process = "group.run('detached', RUN_ID).steps()[-1].attempts[-1].pid"
+        old_hosts = new.ask(hosts)
+        old_process = new.ask(process)
+
+        packages.install_beside()
+        new.ask("str(island.renew(timeout_s=LIMIT_S, progress=False))")
+        assert not set(new.ask(hosts)) & set(old_hosts)
+        assert new.ask(process) == old_process is not None
+        assert new.ask("[(gpu := group.status().limits['gpu']).running, gpu.waiting]") == [1, 1]
+        assert new.ask("group.run('queued', RUN_ID).status().state") == "queued"
+        assert new.ask("[timer.cron for timer in group.inspect('clock').timers]") == ["* * * * *"]
+
+        results, attempts = new.ask("finish(island)")
+        assert results == {**RESULTS, "detached": None}, "its first attempt has gone on"
+        assert attempts["detached"] == [ONCE, ONCE]
+        assert attempts["in_host"] == [ONCE, TWICE]
+        assert new.ask("island.counter('payments').value()") == PAYMENTS
+        assert old.ask("paxos_ray.attach('shop').counter('checkpoints').value()") == 4
