@@ -328,6 +328,7 @@ class Archiver:
         self._state_write = None
         if state_write.error is not None:
             self._note_problem("state", state_write.error)
+            state_write.error = None  # its traceback leads back to `state_write`, and its snapshot
             self._write_state_after = time.monotonic() + _MAX_RETRY_DELAY_S
             if state_write.begins_span:
                 self._top = None  # the log after it is useless without it

@@ -186,6 +186,7 @@ class Maintenance:
                 result = error
             with self._lock:
                 done(result)
+            del result  # the traceback of an error leads to this frame, which has a snapshot
 
         try:
             work = start()

@@ -294,7 +294,7 @@ class Client:
         if not self.link.known.wait(IDENTIFY_TIMEOUT_S):
             raise TimedOut(f"island {self.island!r}: none of its actors answers")
         if isinstance(self._closed, IslandShutDown):
-            raise self._closed
+            raise self._closed.with_traceback(None)
 
     def reference_for_task(self) -> Client:
         """Another reference to this client, for the handles in a task. The session ends when the

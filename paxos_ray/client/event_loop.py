@@ -77,16 +77,20 @@ async def in_thread(work: Callable[..., T], *arguments: Any) -> T:
     loop = asyncio.get_running_loop()
     future: asyncio.Future[T] = loop.create_future()
 
-    def run() -> None:
+    def run(future: asyncio.Future[T]) -> None:
         try:
             outcome = work(*arguments), None
         except BaseException as error:  # noqa: BLE001 - it is raised where the result is awaited
             outcome = None, error  # type: ignore[assignment]
         with contextlib.suppress(RuntimeError):  # the loop may be closed by now
             loop.call_soon_threadsafe(set_outcome, future, *outcome)
+        del outcome, future  # the traceback of an error leads to this frame, which would be a cycle
 
-    threading.Thread(target=run, name="paxos_ray request", daemon=True).start()
-    return await future
+    threading.Thread(target=run, args=[future], name="paxos_ray request", daemon=True).start()
+    try:
+        return await future
+    finally:
+        del future  # likewise
 
 
 class Waker:

@@ -106,11 +106,12 @@ class Response(Generic[T], metaclass=_WithAdvice):
         end_daemon_thread()
         if not self._done:
             assert self._interruption is not None
-            raise self._interruption
+            raise self._interruption.with_traceback(None)
         value: T = self._value
         if self._error is not None:
             if self.error is not None:
-                raise self.error
+                # Each `raise` adds to the traceback, and one error may end any number of calls.
+                raise self.error.with_traceback(None)
             value = self._if_unknown
         return value
 

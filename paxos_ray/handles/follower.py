@@ -89,7 +89,7 @@ class LocalView:
             cause = "" if follower.last_error is None else f" ({follower.last_error})"
             raise TimedOut(f"{timeout_message}{cause}")
         if follower.ended is not None:
-            raise follower.ended
+            raise follower.ended.with_traceback(None)
 
     def __reduce__(self) -> Any:
         raise TypeError("a local copy cannot be pickled: pass the object instead")

@@ -95,7 +95,7 @@ class _AnswerFollower(CopyFollower):
     def value(self) -> Any:
         """The latest answer. Raises the error of the query, or the one that has ended the copy."""
         if self.ended is not None:
-            raise self.ended
+            raise self.ended.with_traceback(None)
         return self._answer.result()
 
     # -- in the thread -----------------------------------------------------------------------

@@ -124,7 +124,7 @@ class _MapFollower(CopyFollower):
     def rows(self) -> Any:
         """The rows. Raises the error that has ended the copy."""
         if self.ended is not None:
-            raise self.ended
+            raise self.ended.with_traceback(None)
         return self._rows
 
     # -- in the thread -----------------------------------------------------------------------

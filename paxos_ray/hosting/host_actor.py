@@ -10,6 +10,7 @@ import asyncio
 import gc
 import os
 import sys
+import time
 from collections.abc import Callable
 from typing import TYPE_CHECKING, Any, NamedTuple
 
@@ -17,6 +18,7 @@ import ray
 
 from paxos_ray.client.event_loop import in_thread, shared_loop
 from paxos_ray.machines.errors import InvalidClass
+from paxos_ray.system import raise_file_limit, resident_bytes
 from paxos_ray.transport.rpc import signed_methods
 from paxos_ray.wire.reports import LineAddress, RayAddress
 from paxos_ray.wire.settings import Settings
@@ -32,6 +34,10 @@ _SWITCH_INTERVAL_S = 0.001  # so that a method that computes delays the host's c
 _SWITCH_INTERVAL_PER_TURN_S = 0.000_1
 _SWITCH_CHECK_S = 0.05
 _GC_THRESHOLD = 5_000  # with the default, one batch of calls causes several collections
+_GC_GROWTH_BYTES = 64 << 20
+_GC_GROWTH_SHARE = 0.25
+_GC_TIME_SHARE = 0.05
+_GROWTH_POLL_INTERVAL_S = 0.5
 
 
 class HostIntroduction(NamedTuple):
@@ -107,7 +113,6 @@ class Host:
         from paxos_ray.durable.runtime.turn_loop import use_asyncios_loops
         from paxos_ray.hosting.step_actor import RayStepProcesses
         from paxos_ray.retry import spawn
-        from paxos_ray.system import raise_file_limit
         from paxos_ray.transport.ray_internals import replace_exit_actor
         from paxos_ray.transport.registry import connect
 
@@ -128,6 +133,7 @@ class Host:
         line = await self._accept_lines(settings) if settings.lines else None
         spawn(self._serve(str(ray.get_runtime_context().get_node_id())))
         spawn(_adapt_switch_interval(self._service))
+        spawn(_collect_after_growth())
         return line, None
 
     async def _accept_lines(self, settings: Settings) -> LineAddress | None:
@@ -159,6 +165,21 @@ async def _adapt_switch_interval(service: HostService) -> None:
         turns = len(service.host.turns.scheduler.running)
         sys.setswitchinterval(max(_SWITCH_INTERVAL_S, turns * _SWITCH_INTERVAL_PER_TURN_S))
         await asyncio.sleep(_SWITCH_CHECK_S)
+
+
+async def _collect_after_growth() -> None:
+    """Collect garbage whenever the process has grown. Python counts objects instead of bytes, so
+    the large variables of ended runs, or of methods that have caught an error, would pile up."""
+    lowest = resident_bytes()
+    while lowest is not None:
+        await asyncio.sleep(_GROWTH_POLL_INTERVAL_S)
+        size = resident_bytes() or lowest
+        lowest = min(lowest, size)
+        if size - lowest > max(_GC_GROWTH_BYTES, _GC_GROWTH_SHARE * lowest):
+            began = time.monotonic()
+            await in_thread(gc.collect)  # users' finalizers must not block the event loop
+            lowest = resident_bytes() or size
+            await asyncio.sleep((time.monotonic() - began) / _GC_TIME_SHARE)
 
 
 @signed_methods

@@ -4,6 +4,7 @@ from __future__ import annotations
 
 import threading
 import time
+import weakref
 from collections.abc import Callable, Iterator
 from datetime import timedelta
 from pathlib import Path
@@ -24,6 +25,7 @@ from paxos_ray.storage.archive import spans
 from paxos_ray.storage.archive_search import find_restore_point, read_log_after
 from tests.storage.test_archive import check, writer
 from tests.support.clocks import time_with
+from tests.support.garbage import without_gc
 from tests.support.soon import SOON_S, attempts, until
 
 SHORT = 20_000
@@ -120,6 +122,21 @@ def test_after_a_gap_the_state_is_written_until_that_succeeds(
     assert restored(str(tmp_path)) == running.state.applied
     assert running.report()["archive_problem"] is None
     assert (len(spans(str(tmp_path))), len(tried)) == (2, 4)
+
+
+def test_the_snapshot_of_a_failed_state_is_freed_without_the_garbage_collector(
+    running: Citizen, tmp_path: Path
+) -> None:
+    fills: list[weakref.ref[Any]] = []
+
+    def fails(*arguments: Any) -> None:
+        fills.append(weakref.ref(arguments[-1]))
+        raise StorageError(tmp_path, "no room")
+
+    running.writer.write_state = fails  # type: ignore[method-assign]
+    with without_gc():
+        running.write(1000)
+        until(lambda: fills and fills[0]() is None)
 
 
 def test_the_leader_finishes_beside_a_state_that_is_under_way(

@@ -6,8 +6,10 @@ import gc
 import os
 import resource
 import threading
+import weakref
 from collections.abc import Iterator
 from contextlib import contextmanager, suppress
+from functools import partial
 from typing import Any
 
 import pytest
@@ -23,6 +25,7 @@ from tests.citizen.object_process.test_behavior import Pair
 from tests.machines.classes.test_deployed_object import Shop
 from tests.machines.conftest import ScriptedLog
 from tests.machines.users import Inventory
+from tests.support.garbage import without_gc
 from tests.support.soon import until
 
 SELECT_LIMIT = 1_024
@@ -157,3 +160,12 @@ def test_an_unexpected_error_in_maintenance_changes_no_reply(
     until(has_a_new_checkpoint)
     with lock:
         assert shop.replica.digests() == shop.log.replay(Replica()).digests()
+
+
+def test_failed_work_is_freed_without_the_garbage_collector() -> None:
+    work = partial(unexpected, "a snapshot")
+    freed = weakref.ref(work)
+    with without_gc():
+        Maintenance(threading.Lock())._in_background([work].pop, repr, "work")
+        del work
+        until(lambda: freed() is None)

@@ -16,6 +16,7 @@ import ray
 
 import paxos_ray
 from paxos_ray import HostCrashed, InvalidArgument, InvalidClass, Island, UnknownObject
+from paxos_ray.system import resident_bytes
 from paxos_ray.transport.ray_calls import named, names
 from paxos_ray.wire.settings import HOST
 from tests.support.soon import PAUSE_S, SOON_S, await_status, is_whole, until
@@ -161,6 +162,29 @@ def test_no_client_in_a_host_sends_outside_of_a_turn(tallies: paxos_ray.Actors) 
 
 def test_a_host_has_the_real_time(tallies: paxos_ray.Actors) -> None:
     assert time.time() - 0.001 <= tallies["ann"].clock() <= time.time()
+
+
+@pytest.mark.slow
+def test_a_host_frees_large_values_in_cycles(island: Island) -> None:
+    class Wasteful:
+        @paxos_ray.workflow
+        async def waste(self):
+            cycle = [b"x" * (100 << 20)]
+            cycle.append(cycle)
+
+        @paxos_ray.query
+        def megabytes(self):
+            return resident_bytes() >> 20
+
+    actor = island.actors("wasteful", Wasteful, hosts=1)["a"]
+    before = actor.megabytes()
+    for _ in range(5):
+        actor.waste()
+    for _ in range(40):  # few calls, since their objects would start a collection in the end
+        if (growth := actor.megabytes() - before) < 250:
+            break
+        time.sleep(1)
+    assert growth < 250
 
 
 def test_bad_options_change_nothing(island: Island) -> None:

@@ -130,7 +130,7 @@ class Cursor(Generic[T]):
                 return END
             if not items:
                 if self._error is not None:
-                    raise self._error
+                    raise self._error.with_traceback(None)
                 return END if self._ended else EMPTY
             item, size = items.popleft()
             self.size -= size
@@ -147,7 +147,7 @@ class Cursor(Generic[T]):
         """`EMPTY` until the starting position is known. Raises the error that prevents it."""
         with self._lock:
             if self._error is not None and not self._items:
-                raise self._error
+                raise self._error.with_traceback(None)
             return EMPTY if self.reached is None and not self.over else None
 
     @property

@@ -28,7 +28,7 @@ def activity_of(host: Host, package: str, key: str | None) -> HostActivity:
     # First the turns that others wait for, and among these the oldest.
     listed = heapq.nsmallest(LISTED_TURNS, chosen, key=lambda t: (not t.actor.queue, t.began))
     frames = sys._current_frames() if listed else {}  # noqa: SLF001 - it is documented
-    described = (
+    described = tuple(
         RunningTurn(
             decode_key(turn.actor.key),
             turn.method,
@@ -38,11 +38,12 @@ def activity_of(host: Host, package: str, key: str | None) -> HostActivity:
         )
         for turn in listed
     )
+    frames.clear()  # they include this frame, and the cycle would keep the variables of all threads
     not_begun = scheduler.ready, scheduler.held, turns.isolation.waiting, _left_waiting(host)
     steps = turns.runs.steps.running
     return HostActivity(
         running=len(scheduler.running),
-        turns=tuple(described),
+        turns=described,
         ready=sum(map(len, not_begun)),
         abandoned=len(turns.abandoned),
         failing=len(turns.failing),

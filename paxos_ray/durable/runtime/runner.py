@@ -151,6 +151,7 @@ class Runner:
         collections.reader = partial(self.read_items, turn)
         context_token = current_context.set(context)
         collections_token = current_collections.set(collections)
+        cause: BaseException | None
         try:
             return self._run(turn, instance, context)
         except _UserError as wrapper:
@@ -160,13 +161,14 @@ class Runner:
             return self._failed(turn, cause, encode_raised(reply), failure_of(reply))
         except BaseException as error:  # noqa: BLE001 - the turn must end in any case
             self._drop(instance)
-            known = error
-            if not isinstance(known, MachineError):
-                known = OperationFailed(format_error(error))
-            if len(str(known)) > _MAX_ERROR_LENGTH:
-                known.args = (f"{str(known)[:_MAX_ERROR_LENGTH]}…",)
-            return self._failed(turn, known, encode_error(known), format_error(known))
+            cause = error
+            if not isinstance(cause, MachineError):
+                cause = OperationFailed(format_error(error))
+            if len(str(cause)) > _MAX_ERROR_LENGTH:
+                cause.args = (f"{str(cause)[:_MAX_ERROR_LENGTH]}…",)
+            return self._failed(turn, cause, encode_error(cause), format_error(cause))
         finally:
+            cause = None  # its traceback leads to this frame, and has the method's variables
             context._close()  # noqa: SLF001 - not for users
             current_context.reset(context_token)
             current_collections.reset(collections_token)
