@@ -31,6 +31,10 @@ def _stop_assertion_rewriting() -> None:
 
 _stop_assertion_rewriting()
 
+from paxos_ray import own_release  # noqa: E402
+
+own_release.keep()
+
 from paxos_ray import released_names  # noqa: E402, F401 - lets pickles of earlier releases load
 
 if TYPE_CHECKING:  # the names that `_WHERE` lists, for type checkers

@@ -18,14 +18,16 @@ SOURCES = sorted((ROOT / PACKAGE).rglob("*.py"))
 # sessions, real and simulated citizens write the same records, and chaos uses the simulator's
 # checkers. "" is `paxos_ray/__init__.py`: it collects the public names, which the commands use.
 LAYERS = (
-    *("released_names", "procession", "core", "machines", "system", "retry", "wire", "storage"),
-    *("client", "handles", "durable", "recording", "simulation", "serving", "testing"),
+    *("released_names", "procession", "core", "machines", "system", "own_release", "retry", "wire"),
+    *("storage", "client", "handles", "durable", "recording", "simulation", "serving", "testing"),
     *("lines", "transport", "citizen", "hosting", "coordinator", "island", "chaos", "", "cli"),
 )
 RANKS = {layer: rank for rank, layer in enumerate(LAYERS)}
 # The commands may import only the public API: the names in these packages, but none of their
 # modules. They may also ask `system` about the machine.
 PUBLIC = {"paxos_ray", "paxos_ray.chaos", "paxos_ray.simulation", "paxos_ray.system"}
+# A command's child process runs the same release.
+PUBLIC |= {"paxos_ray.own_release"}
 # The live page also shows what programs have no use for.
 PUBLIC |= {"paxos_ray.durable.viewer", "paxos_ray.island.samples"}
 # Sizes are written as in alarms, and control characters as in logs.

@@ -29,6 +29,7 @@ from paxos_ray.machines.errors import CannotSnapshot, OperationFailed, describe
 from paxos_ray.machines.replica.long_answers import LongAnswer, too_large
 from paxos_ray.machines.replies import ERROR, Reply, Status
 from paxos_ray.machines.values.reprs import escaped_lines
+from paxos_ray.own_release import python_command
 from paxos_ray.system import anonymous_file
 
 log = logging.getLogger("paxos_ray")
@@ -193,13 +194,14 @@ def _start(name: str, on_exit: _ExitHandler, owner: ProcessProxy) -> Channel:
     limit = str(sys.getrecursionlimit())
     files = theirs.fileno(), alive
     try:
-        process = subprocess.Popen(
-            [sys.executable, "-u", "-c", _PROGRAM, *map(str, files), limit, f"object {name}"],
-            stdin=subprocess.DEVNULL,
-            pass_fds=files,
-            start_new_session=True,
-            env={**os.environ, "PYTHONPATH": os.pathsep.join(filter(None, sys.path))},
-        )
+        with python_command(_PROGRAM, "-u") as (python, release_files):
+            process = subprocess.Popen(
+                [*python, *map(str, files), limit, f"object {name}"],
+                stdin=subprocess.DEVNULL,
+                pass_fds=[*files, *release_files],
+                start_new_session=True,
+                env={**os.environ, "PYTHONPATH": os.pathsep.join(filter(None, sys.path))},
+            )
     except BaseException:
         ours.close()
         os.close(keep_alive)

@@ -5,7 +5,6 @@ from __future__ import annotations
 import os
 import signal
 import subprocess
-import sys
 import threading
 import time
 from collections.abc import Iterator
@@ -30,6 +29,7 @@ from paxos_ray.cli.exit_codes import CommandError, Exit
 from paxos_ray.cli.options import Address, IslandName
 from paxos_ray.cli.output.render import say
 from paxos_ray.cli.signals import wait_interruptibly
+from paxos_ray.own_release import python_command
 
 if TYPE_CHECKING:
     from paxos_ray import Island, Lock
@@ -137,12 +137,14 @@ class LockedRun:
         """Start the supervisor, and wait until the command and its children have ended."""
         descriptor, root = self._far_end.fileno(), Path(paxos_ray.__file__).parents[1]
         arguments = map(str, (root, descriptor, self._grace_s, self._shared_group))
-        with subprocess.Popen(
-            [sys.executable, "-P", "-c", _SUPERVISOR, *arguments, *command],
-            env={**os.environ, "PAXOS_RAY_TOKEN": str(token)},
-            pass_fds=[descriptor],
-            process_group=0,
-        ):
+        with python_command(_SUPERVISOR, "-P") as (python, release_files):
+            supervisor = subprocess.Popen(
+                [*python, *arguments, *command],
+                env={**os.environ, "PAXOS_RAY_TOKEN": str(token)},
+                pass_fds=[descriptor, *release_files],
+                process_group=0,
+            )
+        with supervisor:
             self._far_end.close()
             descendants: Descendants | None = None
             try:

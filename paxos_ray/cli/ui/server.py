@@ -76,13 +76,14 @@ class PageServer(ThreadingHTTPServer):
                 self.shutdown()
 
 
-def _files_below(folder: Traversable, path: str) -> Iterator[tuple[str, Traversable]]:
-    """The files that may be served, each with the path of its URL."""
+def _files_below(folder: Traversable, path: str) -> Iterator[tuple[str, bytes]]:
+    """The content of the files that may be served, each with the path of its URL. They are read at
+    once, since another release may be installed later."""
     for item in folder.iterdir():
         if item.is_dir():
             yield from _files_below(item, f"{path}/{item.name}")
         elif item.name.rpartition(".")[2] in _CONTENT_TYPES:
-            yield f"{path}/{item.name}", item
+            yield f"{path}/{item.name}", item.read_bytes()
 
 
 class _Handler(BaseHTTPRequestHandler):
@@ -123,7 +124,7 @@ class _Handler(BaseHTTPRequestHandler):
 
     def _send_file(self, path: str) -> None:
         kind = _CONTENT_TYPES[path.rpartition(".")[2]]
-        self._send(HTTPStatus.OK, kind, self.server.files[path].read_bytes())
+        self._send(HTTPStatus.OK, kind, self.server.files[path])
 
     def _send_json(self, status: HTTPStatus, body: Any) -> None:
         self._send(status, "application/json", json.dumps(body).encode())

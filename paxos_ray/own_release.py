@@ -1,0 +1,121 @@
+"""Keeps a process on the release that it has imported, when another is installed in its place.
+
+Most modules are imported at their first use, which may be months after the start of a process.
+Importing all of them at once would take seconds. Reading their sources takes milliseconds, so the
+package does that when it is imported, and later imports use these sources.
+
+This module imports nothing of the package at first, since a child process runs it before that.
+"""
+
+from __future__ import annotations
+
+import marshal
+import os
+import sys
+from collections.abc import Iterator, Sequence
+from contextlib import contextmanager, suppress
+from importlib.machinery import ModuleSpec, PathFinder, SourceFileLoader
+from importlib.util import spec_from_file_location
+from types import CodeType, ModuleType
+from typing import Any
+
+_PACKAGE = "paxos_ray"
+
+_CHILD_PREFIX = (
+    "import marshal; file = open({descriptor}, 'rb'); "
+    "source, root, sources = marshal.loads(file.read()); file.close(); "
+    "module = {{'__name__': {name!r}}}; exec(source, module); module['_install'](root, sources); "
+)
+
+
+class _Loader(SourceFileLoader):
+    """Loads a module from the `source` that its file once had."""
+
+    def __init__(self, name: str, path: str, source: bytes) -> None:
+        super().__init__(name, path)
+        self._source = source
+
+    def get_code(self, fullname: str) -> CodeType | None:
+        """Uses Python's cached bytecode, unless the file has changed by the time that is read."""
+        with suppress(Exception):  # the file may be gone, or half written
+            code = super().get_code(fullname)
+            if _read(self.path) == self._source:
+                return code
+        return self.source_to_code(self._source, self.path)
+
+
+class _Finder:
+    """Finds the modules of the package in the directory `root` among these `sources`, by path."""
+
+    def __init__(self, root: str, sources: dict[str, bytes]) -> None:
+        self.root = root
+        self.sources = sources
+
+    def find_spec(
+        self, name: str, path: Sequence[str] | None = None, target: ModuleType | None = None
+    ) -> ModuleSpec | None:
+        """For `sys.meta_path`."""
+        package, *parts = name.split(".")
+        if package != _PACKAGE:
+            return None
+        stem = os.sep.join([self.root, *parts])
+        for file in (f"{stem}{os.sep}__init__.py", f"{stem}.py"):
+            if file in self.sources:
+                loader = _Loader(name, file, self.sources[file])
+                return spec_from_file_location(name, file, loader=loader)
+        if PathFinder.find_spec(name, path) is not None:
+            why = f"{name} was installed after this process started: restart the process to use it"
+            raise ModuleNotFoundError(why, name=name)
+        return None
+
+
+def keep() -> None:
+    """Read the sources of the package, and import only these from now on. Does nothing if the
+    package is not a directory of sources, as in a zip file."""
+    if _finder() is None and __file__.endswith(".py") and os.path.isfile(__file__):
+        root = os.path.dirname(__file__)
+        _install(root, dict(_read_sources(root)))
+
+
+@contextmanager
+def python_command(code: str, *options: str) -> Iterator[tuple[list[str], list[int]]]:
+    """The command that runs `code` in a new Python with these `options` and this process's release,
+    and the file descriptors to pass to it. Raises `OSError`."""
+    from paxos_ray.system import anonymous_file
+
+    python = [sys.executable, *options, "-c"]
+    finder = _finder()
+    if finder is None:
+        yield [*python, code], []
+        return
+    with open(anonymous_file(), "wb") as file:
+        marshal.dump((finder.sources[__file__], finder.root, finder.sources), file)
+        file.seek(0)
+        prefix = _CHILD_PREFIX.format(descriptor=file.fileno(), name=__name__)
+        yield [*python, prefix + code], [file.fileno()]
+
+
+def _install(root: str, sources: dict[str, bytes]) -> None:
+    """The finder comes after the hooks of tools, which expect to see every import."""
+    index = sys.meta_path.index(PathFinder) if PathFinder in sys.meta_path else 0
+    sys.meta_path.insert(index, _Finder(root, sources))
+
+
+def _finder() -> _Finder | None:
+    """It is known by name, since that of a child process is of an earlier run of this module."""
+    finders: list[Any] = sys.meta_path
+    return next((each for each in finders if type(each).__module__ == __name__), None)
+
+
+def _read_sources(directory: str) -> Iterator[tuple[str, bytes]]:
+    with os.scandir(directory) as entries:
+        for entry in entries:
+            if entry.name.endswith(".py") and entry.is_file():
+                yield entry.path, _read(entry.path)
+            elif entry.name != "__pycache__" and entry.is_dir():
+                yield from _read_sources(entry.path)
+
+
+def _read(path: str) -> bytes:
+    with open(path, "rb", buffering=0) as file:
+        return file.readall()
