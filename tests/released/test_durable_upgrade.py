@@ -7,7 +7,7 @@ from pathlib import Path
 
 import pytest
 
-from tests.released.installed import NEWEST_WHEEL, Packages, Program, has_deputy, old_and_new
+from tests.released.installed import NEWEST_WHEEL, Packages, Program, old_and_new
 from tests.released.payments import ACCOUNTS
 from tests.support.soon import until
 
@@ -40,9 +40,8 @@ def test_each_call_message_and_timer_counts_once(tmp_path: Path) -> None:
 
         first_host, second_host = run_stage()
         citizens = new.ask("list(island.government().citizens)")
-        until(lambda: has_deputy(old))  # else it could load modules of both releases
 
-        packages.upgrade()
+        packages.install_beside()
         new.ask(f"os.kill({first_host}, 9)")
         assert second_host in run_stage(), "an old and a new host beside old citizens"
 
