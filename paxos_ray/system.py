@@ -4,6 +4,7 @@ No other module uses a feature that only Linux has. Each function here also work
 features, as on macOS. Importing this module on Windows raises `ImportError`.
 
 Every client imports this module, so functions import large modules only when they need them.
+It imports nothing of the package, since it is also the program of `start_watcher`.
 """
 
 from __future__ import annotations
@@ -11,8 +12,10 @@ from __future__ import annotations
 import os
 import re
 import select
+import signal
 import socket
 import sys
+import time
 from collections.abc import Callable, Iterator
 from contextlib import suppress
 from functools import cache
@@ -41,6 +44,10 @@ _MADV_HUGEPAGE, _MADV_COLLAPSE = 14, 25
 _MFD_CLOEXEC = 1
 _PR_SET_CHILD_SUBREAPER = 36
 _REUSED_BUFFER_BYTES = 16 << 20
+_RLIMIT_LOCKS = 10
+_MARK_VARIABLE = "PAXOS_RAY_PROCESS_MARK"
+_KILL_TIMEOUT_S = 30.0  # a killed process can be stuck in a driver, but runs no code of its own
+_KILL_INTERVAL_S = 0.01
 
 _KEEPALIVE = (
     (socket.SOL_SOCKET, "SO_KEEPALIVE", 1),
@@ -83,12 +90,7 @@ def wait_readable(*files: int, timeout_s: float | None = None) -> bool:
 def keep_sockets_from_forks() -> None:
     """Forked children will not share the sockets that are open now. Otherwise the peers would not
     notice the death of this process while such a child lives."""
-    sockets: dict[int, os.stat_result] = {}
-    with suppress(OSError):
-        for file in map(int, os.listdir(PROC / "self/fd" if LINUX else "/dev/fd")):
-            with suppress(OSError):  # it has been closed since
-                if file > 2 and S_ISSOCK((status := os.fstat(file)).st_mode):
-                    sockets[file] = status
+    sockets = _open_sockets()
 
     def replace_sockets() -> None:
         """Their numbers stay in use, since their owners may still close them."""
@@ -99,6 +101,16 @@ def keep_sockets_from_forks() -> None:
                         os.dup2(null.fileno(), file, inheritable=False)
 
     os.register_at_fork(after_in_child=replace_sockets)
+
+
+def _open_sockets() -> dict[int, os.stat_result]:
+    sockets = {}
+    with suppress(OSError):
+        for file in map(int, os.listdir(PROC / "self/fd" if LINUX else "/dev/fd")):
+            with suppress(OSError):  # it has been closed since
+                if file > 2 and S_ISSOCK((status := os.fstat(file)).st_mode):
+                    sockets[file] = status
+    return sockets
 
 
 def close_other_files(*keep: int) -> None:
@@ -367,6 +379,13 @@ def processes() -> dict[int, Process]:
     return result
 
 
+def with_descendants(pids: set[int], table: dict[int, Process]) -> set[int]:
+    """These processes, and their descendants in a `table` of all `processes`."""
+    while children := {pid for pid in table.keys() - pids if table[pid].parent in pids}:
+        pids = pids | children
+    return pids
+
+
 def variable_of(pid: int, name: str) -> str:
     """An environment variable of a process, if its value is one word. Empty if it is not set, or
     this user may not read it."""
@@ -415,3 +434,98 @@ def _output(*command: str) -> str:
             f"{command[0]} failed: {os.fsdecode(process.stderr).strip() or process.returncode}"
         )
     return os.fsdecode(process.stdout)
+
+
+# -- marked processes -------------------------------------------------------------------------
+# A descendant can leave its parent, its process group and its session, and drop its environment.
+# But it keeps its resource limits. Linux ignores the limit of file locks, so that can be a mark.
+# Elsewhere the mark is an environment variable.
+
+
+def mark_descendants(mark: int) -> None:
+    """Give this process and all its future descendants a `mark`, which is below 2**63."""
+    if _marks_by_limit():
+        resource.setrlimit(_RLIMIT_LOCKS, (mark, resource.RLIM_INFINITY))
+    else:
+        os.environ[_MARK_VARIABLE] = str(mark)
+
+
+def kill_marked(marks: range) -> None:
+    """Kill the processes with these marks and their descendants, and wait until they have ended."""
+    give_up_at = time.monotonic() + _KILL_TIMEOUT_S
+    empty_scans = 0
+    # One scan can miss a process whose parent is just ending.
+    while empty_scans < 2 and time.monotonic() < give_up_at:
+        empty_scans += 1
+        for pid in _marked_processes(marks):
+            with suppress(ProcessLookupError, PermissionError):
+                os.kill(pid, signal.SIGKILL)
+                empty_scans = 0
+        if not empty_scans:
+            time.sleep(_KILL_INTERVAL_S)
+
+
+def start_watcher(marks: range) -> None:
+    """Start a process that calls `kill_marked` when this one has ended, in whatever way. Call this
+    before `mark_descendants`. Raises `OSError`, `CalledProcessError`.
+
+    The watcher keeps the sockets open that this process has now. So their peers notice the end of
+    this process only when the marked processes are gone, too."""
+    import subprocess
+
+    # Unlike the end of a pipe, this lock is not inherited by forked children.
+    lock = anonymous_file()
+    fcntl.lockf(lock, fcntl.LOCK_EX)
+    arguments = os.getpid(), lock, marks.start, marks.stop  # the first is for readers of `ps`
+    subprocess.run(
+        [sys.executable, "-P", "-S", __file__, *map(str, arguments)],
+        stdin=subprocess.DEVNULL,
+        stdout=subprocess.DEVNULL,
+        stderr=subprocess.DEVNULL,
+        pass_fds=[lock, *_open_sockets()],
+        start_new_session=True,
+        check=True,
+    )
+
+
+def _watch(lock: int, marks: range) -> None:
+    for number in (signal.SIGTERM, signal.SIGINT, signal.SIGHUP):
+        signal.signal(number, signal.SIG_IGN)
+    if os.fork() == 0:  # Ray kills the children of a worker that ends
+        fcntl.lockf(lock, fcntl.LOCK_EX)
+        kill_marked(marks)
+
+
+def _marks_by_limit() -> bool:
+    return LINUX and resource.getrlimit(_RLIMIT_LOCKS)[1] == resource.RLIM_INFINITY
+
+
+def _marked_processes(marks: range) -> list[int]:
+    """Older ones come first, so that a script does not go on after its command was killed."""
+    try:
+        table = processes()
+        if _marks_by_limit():
+            pattern = r"^Max file locks +(\d+)"
+            texts = {pid: _limits_of(pid) for pid in table}
+        else:
+            pattern = rf" {_MARK_VARIABLE}=(\d+)"
+            lines = _output("ps", "axeww", "-o", "pid=", "-o", "command=").split("\n")
+            rows = (line.strip().partition(" ") for line in lines)
+            texts = {int(pid): command for pid, _, command in rows if pid.isdecimal()}
+    except OSError:  # the system has no `ps`
+        return []
+    matches = {pid: re.search(pattern, text, re.MULTILINE) for pid, text in texts.items()}
+    marked = {pid for pid, match in matches.items() if match and int(match[1]) in marks}
+    return sorted(with_descendants(marked, table))
+
+
+def _limits_of(pid: int) -> str:
+    try:
+        return _read_proc(pid, "limits")
+    except PermissionError:
+        return ""
+
+
+if __name__ == "__main__":
+    _, _lock, *_marks = map(int, sys.argv[1:])
+    _watch(_lock, range(*_marks))

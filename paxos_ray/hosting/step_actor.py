@@ -4,10 +4,12 @@ from __future__ import annotations
 
 import asyncio
 import os
+import signal
 import sys
 import time
 from collections.abc import Mapping
 from contextlib import suppress
+from hashlib import blake2b
 from typing import TYPE_CHECKING, Any, Final
 
 import ray
@@ -18,9 +20,9 @@ from ray.exceptions import (
     RuntimeEnvSetupError,
 )
 
+from paxos_ray import system
 from paxos_ray.client.event_loop import in_thread
 from paxos_ray.retry import Deadline
-from paxos_ray.system import keep_sockets_from_forks
 from paxos_ray.transport import ray_shutdown
 from paxos_ray.transport.killed_actors import await_exit
 from paxos_ray.transport.ray_calls import call_ray, find_named, names
@@ -32,6 +34,7 @@ from paxos_ray.wire.signing import Credentials
 
 if TYPE_CHECKING:
     from paxos_ray.durable.step_processes import StepJob
+    from paxos_ray.machines.actors.step_rows import AttemptName
 
 POLL_S: Final = 0.5
 """How often a process and its host read the record of their attempt."""
@@ -39,6 +42,7 @@ POLL_S: Final = 0.5
 _KILL_S: Final = 5.0  # a process ends by itself if Ray has not killed it within this time
 _SUBMISSION_S: Final = 30.0  # see `_RayProcess._is_stillborn`
 _MAX_REASON_LENGTH: Final = 2_000
+_MARKS_PER_STEP: Final = 1 << 20
 
 
 class DetachedStep:
@@ -63,8 +67,10 @@ class DetachedStep:
         from paxos_ray.durable.runtime.detached import AttemptProcess
         from paxos_ray.transport.registry import connect
 
-        keep_sockets_from_forks()  # such as the workers of a data loader
         island, credentials, job = self._arguments
+        signal.signal(signal.SIGTERM, signal.SIG_DFL)  # Ray's handler would raise in the step
+        _watch_descendants(credentials, job.name)
+        system.keep_sockets_from_forks()  # such as the workers of a data loader
         process = AttemptProcess(connect(island, credentials), job, self._end, POLL_S)
         process.run(str(ray.util.get_node_ip_address()), os.getpid())
 
@@ -76,6 +82,17 @@ class DetachedStep:
             ray.kill(self._actor)  # Ray would report any other end as a failure
             time.sleep(_KILL_S)
         os._exit(0)
+
+
+def _watch_descendants(credentials: Credentials, name: AttemptName) -> None:
+    """Let all that this process starts end with it: rule "no descendant left behind"."""
+    step = blake2b(f"{credentials.root}/{name.tag}".encode(), digest_size=5).digest()
+    first_mark = int.from_bytes(step) * _MARKS_PER_STEP
+    mark = first_mark + name.number % _MARKS_PER_STEP
+    if name.number > 1:  # the watcher of an earlier attempt may have been killed, too
+        system.kill_marked(range(first_mark, mark))
+    system.start_watcher(range(mark, mark + 1))
+    system.mark_descendants(mark)
 
 
 class RayStepProcesses:

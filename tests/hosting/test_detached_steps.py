@@ -2,8 +2,10 @@
 
 from __future__ import annotations
 
+import asyncio
 import os
 import signal
+import subprocess
 import threading
 import time
 from pathlib import Path
@@ -12,13 +14,20 @@ import pytest
 import ray
 
 import paxos_ray
-from paxos_ray import context, step, workflow
+from paxos_ray import context, step, system, workflow
 from paxos_ray.transport.ray_calls import names
 from tests.support.soon import SOON_S, until
 
 pytestmark = [pytest.mark.slow, pytest.mark.filterwarnings("ignore::paxos_ray.FewCitizens")]
 
 ISLAND = "detached-steps"
+
+COMMANDS = (
+    "sh -c '{sleep}'",
+    "timeout 1h sh -c '{sleep}'",  # in a process group of its own
+    "setsid sh -c '{sleep}'",  # as the workers of torchrun
+    "(setsid env -i sh -c '{sleep}' &)",  # without a parent, and without variables
+)
 
 
 def job_class(label="first") -> type:
@@ -46,7 +55,41 @@ def job_class(label="first") -> type:
             os._exit(0)
         return train(folder)
 
+    def run_commands(folder):
+        """A later attempt returns the processes of the first that it finds alive."""
+        if context().last_checkpoint:
+            return [pid for pid in descendants(folder) if not has_ended(pid)]
+        sleep = f"echo $$ >> {folder}/descendants; exec sleep 600"
+        shells = [subprocess.Popen(each.format(sleep=sleep), shell=True) for each in COMMANDS]
+        if os.fork() == 0:
+            os.setsid()
+            with (folder / "descendants").open("a") as file:
+                print(os.getpid(), file=file)
+            time.sleep(600)
+            os._exit(0)
+        until(lambda: len(descendants(folder)) > len(COMMANDS))
+        context().checkpoint("saved")
+        (folder / "starts").write_text(str(os.getpid()))
+        return shells[0].wait()
+
+    async def await_signals(folder):
+        first, second = asyncio.Event(), threading.Event()
+        asyncio.get_running_loop().add_signal_handler(signal.SIGTERM, first.set)
+        signal.signal(signal.SIGUSR1, lambda *_: second.set())
+        signal.raise_signal(signal.SIGUSR1)
+        (folder / "starts").write_text(str(os.getpid()))
+        await first.wait()
+        return second.is_set()
+
     class Job:
+        @workflow
+        async def shell(self, folder, **options):
+            return await step.options(detached=True, grace_s=0.1, **options)(run_commands, folder)
+
+        @workflow
+        async def listen(self, folder):
+            return await step.options(detached=True)(await_signals, folder)
+
         @workflow
         async def fit_with_loader(self, folder):
             return await step.options(detached=True)(train_with_loader, folder)
@@ -77,6 +120,17 @@ def jobs(island):
 def starts(folder: Path) -> list[int]:
     file = folder / "starts"
     return list(map(int, file.read_text().split())) if file.exists() else []
+
+
+def descendants(folder: Path) -> list[int]:
+    file = folder / "descendants"
+    return list(map(int, file.read_text().split())) if file.exists() else []
+
+
+def watcher_of(pid: int) -> int:
+    lines = system.command_lines().items()
+    (watcher,) = [each for each, line in lines if f"{system.__file__} {pid} " in line]
+    return watcher
 
 
 def processes(island: str = ISLAND) -> list[str]:
@@ -112,6 +166,54 @@ def test_a_killed_process_is_replaced_even_if_it_has_forked(jobs, tmp_path: Path
     finally:
         (tmp_path / "end").touch()
     assert [attempt.state for attempt in run.steps()[0].attempts] == ["lost", "completed"]
+
+
+@pytest.mark.parametrize("how", ["SIGKILL", "SIGTERM", "with its watcher"])
+def test_a_kill_loses_the_attempt_and_ends_all_descendants(jobs, tmp_path: Path, how: str) -> None:
+    run = jobs[how].shell.start(tmp_path)
+    (pid,) = until(lambda: starts(tmp_path))
+    if how == "with its watcher":
+        os.kill(watcher_of(pid), signal.SIGKILL)
+    os.kill(pid, getattr(signal, how, signal.SIGKILL))
+    assert run.result(SOON_S) == []
+    assert [attempt.state for attempt in run.steps()[0].attempts] == ["lost", "completed"]
+
+
+def test_an_attempt_is_not_lost_before_its_descendants_have_ended(jobs, tmp_path: Path) -> None:
+    """The next one may run on another node, where it could not end them."""
+    run = jobs["slow watcher"].shell.start(tmp_path)
+    (pid,) = until(lambda: starts(tmp_path))
+    watcher = watcher_of(pid)
+    os.kill(watcher, signal.SIGSTOP)
+    try:
+        os.kill(pid, signal.SIGKILL)
+        time.sleep(3)
+        assert [attempt.state for attempt in run.steps()[0].attempts] == ["running"]
+    finally:
+        os.kill(watcher, signal.SIGCONT)
+    assert run.result(SOON_S) == []
+
+
+def test_cancelling_ends_all_descendants(jobs, tmp_path: Path) -> None:
+    run = jobs["cancelled"].shell.start(tmp_path)
+    (pid,) = until(lambda: starts(tmp_path))
+    watcher = watcher_of(pid)
+    run.cancel()
+    until(lambda: all(map(has_ended, [*descendants(tmp_path), watcher])))
+
+
+def test_a_timeout_ends_all_descendants_before_the_next_attempt(jobs, tmp_path: Path) -> None:
+    run = jobs["timed out"].shell.start(tmp_path, timeout_s=2, attempts=10)
+    assert run.result(SOON_S) == []
+    assert len(descendants(tmp_path)) > len(COMMANDS)
+
+
+def test_a_coroutine_can_handle_signals(jobs, tmp_path: Path) -> None:
+    run = jobs["signals"].listen.start(tmp_path)
+    until(lambda: starts(tmp_path) or run.status().has_ended)
+    for pid in starts(tmp_path):
+        os.kill(pid, signal.SIGTERM)
+    assert run.result(SOON_S) is True
 
 
 def test_the_wait_for_resources_counts_towards_no_time_limit(jobs, tmp_path: Path) -> None:

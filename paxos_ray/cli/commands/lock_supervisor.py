@@ -89,8 +89,7 @@ class Descendants:
             or group == self._own_group
             or (parent == 1 and pid != group == self._orphans_group)
         }
-        while children := {pid for pid in table.keys() - found if table[pid].parent in found}:
-            found |= children
+        found = system.with_descendants(found, table)
         self._known = found
         ordered: dict[int, system.Process] = {}
         while left := found - ordered.keys():

@@ -150,9 +150,9 @@ class AttemptProcess:
         asyncio.run_coroutine_threadsafe(self._send_reports(), self._loop)
         if (entry := self._call()) is not None:
             self._report(self._attempt, entry)
+        elif self._steps is not None:
+            self._steps.serve()  # only the main thread can install signal handlers
         self._has_ended.wait()
-        if self._steps is not None:
-            self._steps.close()
 
     def _call(self) -> Entry | None:
         job = self._job
@@ -167,7 +167,7 @@ class AttemptProcess:
                 f"the process of the step {step.target.name} cannot load it: {format_error(error)}"
             )
             return error_entry(step, InvalidArguments(why), is_final=True)
-        self._steps = StepRunner(self._client, runner, self._report)
+        self._steps = StepRunner(self._client, runner, self._report, has_own_thread=False)
         if step.options.limit:
             report = partial(self._report, self._attempt, Entry(STARTED))
             self._loop.call_soon_threadsafe(self._loop.call_later, START_S, report)
@@ -199,6 +199,8 @@ class AttemptProcess:
             attempt.is_over = attempt.is_abandoned = True
             self._interrupt(attempt)
             await in_thread(self._end)
+            if self._steps is not None:
+                self._steps.close()
             self._has_ended.set()
 
 

@@ -71,11 +71,17 @@ class _Threads(ThreadPoolExecutor):
 
 
 class StepRunner:
-    """For the actors of `runner`. `report` is as `StepQueue.report`, for any thread."""
+    """For the actors of `runner`. `report` is as `StepQueue.report`, for any thread. Unless its
+    event loop `has_own_thread`, call `serve`."""
 
     def __init__(
-        self, client: Client, runner: Runner, report: Callable[[Attempt, Entry], None]
+        self,
+        client: Client,
+        runner: Runner,
+        report: Callable[[Attempt, Entry], None],
+        has_own_thread: bool = True,
     ) -> None:
+        self._has_own_thread = has_own_thread
         self._client = client
         self._runner = runner
         self._report = report
@@ -89,6 +95,11 @@ class StepRunner:
         """Begin an attempt. Returns its outcome, or None if that will be reported."""
         entry = attempt.step.variables.copy().run(self._run, attempt)
         return entry and self._timed(attempt, entry)
+
+    def serve(self) -> None:
+        """Run the event loop in this thread until `close`, if an attempt has needed one."""
+        if self._loop is not None:
+            _serve(self._loop)
 
     def interrupt(self, attempt: Attempt) -> None:
         """An attempt is stopped, or abandoned. For any thread."""
@@ -254,11 +265,12 @@ class StepRunner:
     def _shared_loop(self) -> asyncio.AbstractEventLoop:
         """Call it with the lock."""
         if self._loop is None:
-            self._loop = new_loop()
+            # A loop for turns lacks the socket that signal handlers need.
+            self._loop = new_loop() if self._has_own_thread else asyncio.new_event_loop()
             self._loop.set_default_executor(_Threads(MAX_STEP_THREADS, "asyncio"))
             report_cancelled_waits(self._loop, self._cancel_ray_task)
-            name = "paxos_ray steps"
-            threading.Thread(target=_serve, args=[self._loop], name=name, daemon=True).start()
+            if self._has_own_thread:
+                threading.Thread(target=self.serve, name="paxos_ray steps", daemon=True).start()
         return self._loop
 
 
