@@ -234,3 +234,27 @@ def test_free_memory_is_the_least_of_machine_and_container(
     for limit, free in (("max", 10_240), ("1000", 350), ("100000", 10_240)):
         (tmp_path / "memory.max").write_text(f"{limit}\n")
         assert system.free_memory_bytes() == free
+
+
+MARKED = """
+import subprocess, sys
+from paxos_ray import system
+from tests.support.without_linux import hide_linux
+if sys.argv[2] == "False":
+    hide_linux(system)
+system.mark_descendants(int(sys.argv[1]))
+print(subprocess.Popen(["sleep", "60"], start_new_session=True, stdout=subprocess.DEVNULL).pid)
+"""
+
+
+@pytest.mark.usefixtures("either")
+def test_only_the_orphans_with_a_mark_are_killed() -> None:
+    mark = (1 << 50) + 2 * os.getpid()
+    first, second = (
+        int(subprocess.check_output([sys.executable, "-c", MARKED, str(each), str(system.LINUX)]))
+        for each in (mark, mark + 1)
+    )
+    system.kill_marked(range(mark, mark + 1))
+    assert {first, second} & system.processes().keys() == {second}
+    system.kill_marked(range(mark, mark + 2))
+    assert second not in system.processes()

@@ -19,7 +19,7 @@ from paxos_ray.machines.actors.answers import (
 from paxos_ray.machines.actors.keys import SLOTS, ActorKey, decode_key
 from paxos_ray.machines.actors.limit_rows import LimitUse
 from paxos_ray.machines.actors.run_rows import PAUSED, RunRecord
-from paxos_ray.machines.actors.step_rows import AttemptName, AttemptRecord, name_in
+from paxos_ray.machines.actors.step_rows import AttemptName, AttemptRecord, StepDeaths, name_in
 from paxos_ray.machines.standard.backlog import MAX_WAITING_BYTES, BacklogCounts
 from paxos_ray.machines.values.paged_snapshot import Fields
 from paxos_ray.machines.values.reprs import last_exception
@@ -199,6 +199,7 @@ def alarms_of(
         yield from _host_alarms(whose, name, group, is_starting)
         yield from _run_alarms(island, whose, name, group)
         yield from _step_alarms(whose, name, group)
+        yield from _death_alarms(island, whose, name, group)
     if dead := summary["dead"]:
         words = ["messages", "dead", island]
         if name:
@@ -264,6 +265,22 @@ def _step_alarms(whose: str, name: str, summary: Summary) -> Iterator[Alarm]:
         "node, add one, or cancel the run and correct the step's ray_options"
     )
     yield f"steps of {whose} without a node", line
+
+
+def _death_alarms(island: str, whose: str, name: str, summary: Summary) -> Iterator[Alarm]:
+    dying = summary.get("dying")
+    if dying is None:
+        return
+    count, encoded_key, id, fields = dying
+    key = decode_key(encoded_key)
+    deaths = StepDeaths._make(fields)
+    others = f"It is one of {count:,} steps that keep dying. " if count > 1 else ""
+    line = (
+        f"the step {name_in(deaths.step)} of the run {id!r} of {name}[{key!r}] has lost "
+        f"{deaths.losses} processes in a row without a changed checkpoint. {others}See why with "
+        f"`{_show_command(island, name, key, id)}`: a common cause is a lack of memory"
+    )
+    yield f"steps of {whose} that keep dying", line
 
 
 def _show_command(island: str, name: str, key: ActorKey, id: str) -> str:

@@ -6,9 +6,10 @@ import asyncio
 import pickle
 import threading
 from collections.abc import Callable
-from datetime import datetime
+from datetime import UTC, datetime
 from functools import partial
 from hashlib import blake2b
+from math import inf
 from random import Random
 from typing import TYPE_CHECKING, Any, Final, NoReturn, Protocol
 from uuid import UUID
@@ -39,7 +40,7 @@ from paxos_ray.handles.sending import Call, Message
 from paxos_ray.machines.actors.family_rows import Parent, without_parent
 from paxos_ray.machines.actors.holders import holder_of_run, with_holder
 from paxos_ray.machines.actors.items import ITEM_BYTES
-from paxos_ray.machines.actors.step_rows import AttemptView
+from paxos_ray.machines.actors.step_rows import AttemptView, with_digest
 from paxos_ray.machines.classes.call_digest import call_digest
 from paxos_ray.machines.errors import (
     CircularCall,
@@ -285,6 +286,20 @@ class StepContext(_ContextOfRun):
             self._attempt.has_noticed = True
         return self._attempt.has_noticed
 
+    @property
+    def drain_deadline(self) -> datetime | None:
+        """The time in UTC at which the node of a detached step is removed, if Ray drains that node.
+        It is `datetime.max` for a drain without a deadline, and None if there is no drain or the
+        step is not detached. The process learns of a drain within about a second.
+
+        Save a checkpoint when you see this. If that has changed and another node has room, the
+        process ends in the call of `checkpoint`. Otherwise it ends at the deadline. Either way no
+        `finally` block runs, and the step continues elsewhere without using up an attempt."""
+        drain_ms = self._attempt.drain_ms
+        if drain_ms is None:
+            return None
+        return datetime.max.replace(tzinfo=UTC) if drain_ms == inf else time_of(int(drain_ms))
+
     def emit(self, value: Any) -> None:
         """Add a copy of a value to the run's output. If the step runs again, followers are told
         that this is void, unless the step has a checkpoint. Raises `TurnCancelled` if the step
@@ -369,7 +384,15 @@ class StepContext(_ContextOfRun):
                 f"a checkpoint can follow {MAX_CHECKPOINT_CALLS:,} different calls that get "
                 "idempotency keys or start runs: use several steps"
             )
-        return pickle.dumps((payload, code.generation, calls), 5)
+        packed = pickle.dumps((payload, code.generation, calls), 5)
+        if not self._attempt.is_detached:
+            return packed
+        try:
+            with AtHome(self._group.island._client):  # noqa: SLF001 - of this package
+                digest = call_digest("", ([], {}), (value,), {})
+        except Exception:  # noqa: BLE001 - it can be pickled, but not be compared
+            digest = blake2b(payload).digest()
+        return with_digest(packed, digest)
 
     def _count_calls(self, calls: dict[str, int]) -> None:
         """Equal calls are told apart by their number, so those before a checkpoint must count."""

@@ -7,9 +7,10 @@ import os
 import signal
 import sys
 import time
-from collections.abc import Mapping
+from collections.abc import Callable, Mapping
 from contextlib import suppress
 from hashlib import blake2b
+from math import inf
 from typing import TYPE_CHECKING, Any, Final
 
 import ray
@@ -19,16 +20,23 @@ from ray.exceptions import (
     RayError,
     RuntimeEnvSetupError,
 )
+from ray.util.scheduling_strategies import NodeAffinitySchedulingStrategy
 
 from paxos_ray import system
-from paxos_ray.client.event_loop import in_thread
+from paxos_ray.client.event_loop import in_thread, shared_loop
 from paxos_ray.retry import Deadline
 from paxos_ray.transport import ray_shutdown
 from paxos_ray.transport.killed_actors import await_exit
 from paxos_ray.transport.ray_calls import call_ray, find_named, names
-from paxos_ray.transport.ray_internals import ActorRecord, actor_record
+from paxos_ray.transport.ray_internals import (
+    ActorRecord,
+    actor_record,
+    draining_nodes,
+    resource_usage,
+)
 from paxos_ray.transport.starter import create_actor
 from paxos_ray.wire.errors import InvalidArgument
+from paxos_ray.wire.labels import selects
 from paxos_ray.wire.settings import STEP, namespace
 from paxos_ray.wire.signing import Credentials
 
@@ -39,6 +47,7 @@ if TYPE_CHECKING:
 POLL_S: Final = 0.5
 """How often a process and its host read the record of their attempt."""
 
+_DRAIN_POLL_S: Final = 1.0
 _KILL_S: Final = 5.0  # a process ends by itself if Ray has not killed it within this time
 _SUBMISSION_S: Final = 30.0  # see `_RayProcess._is_stillborn`
 _MAX_REASON_LENGTH: Final = 2_000
@@ -72,6 +81,10 @@ class DetachedStep:
         _watch_descendants(credentials, job.name)
         system.keep_sockets_from_forks()  # such as the workers of a data loader
         process = AttemptProcess(connect(island, credentials), job, self._end, POLL_S)
+        node = ray.get_runtime_context().get_node_id()
+        asyncio.run_coroutine_threadsafe(
+            _watch_node(node, self._actor, process.drain), shared_loop()
+        )
         process.run(str(ray.util.get_node_ip_address()), os.getpid())
 
     def _end(self) -> None:
@@ -93,6 +106,27 @@ def _watch_descendants(credentials: Credentials, name: AttemptName) -> None:
         system.kill_marked(range(first_mark, mark))
     system.start_watcher(range(mark, mark + 1))
     system.mark_descendants(mark)
+
+
+async def _watch_node(node: str, actor: Any, drain: Callable[[float, bool], None]) -> None:
+    """Call `AttemptProcess.drain` regularly while Ray drains the `node` of this `actor`."""
+    while True:
+        with suppress(Exception):  # Ray's control service is away
+            deadline_ms = (await in_thread(call_ray, draining_nodes)).get(node)
+            if deadline_ms is not None:
+                has_room = await in_thread(call_ray, _has_room_for, await actor_record(actor))
+                drain(deadline_ms or inf, has_room)
+        await asyncio.sleep(_DRAIN_POLL_S)
+
+
+def _has_room_for(request: ActorRecord) -> bool:
+    """Whether a node that is not drained could start such an actor now."""
+    labels = {node["NodeID"]: node["Labels"] for node in ray.nodes()}
+    return any(
+        selects(tuple(request.labels.items()), labels.get(node, {}))
+        and all(free.get(name, 0) >= amount for name, amount in request.resources.items())
+        for node, free in resource_usage().free.items()
+    )
 
 
 class RayStepProcesses:
@@ -138,6 +172,12 @@ class _RayProcess:
             "lifetime": "detached",
             "get_if_exists": True,
         }
+        strategy = options.get("scheduling_strategy")
+        if isinstance(strategy, NodeAffinitySchedulingStrategy) and not strategy.soft:
+            # Ray's record of the actor lacks the strategy, but `_has_room_for` must know of it.
+            options["label_selector"] = options.get("label_selector") or {
+                "ray.io/node-id": strategy.node_id
+            }
         arguments = processes.island, processes.credentials, job
         try:
             self._actor = await in_thread(call_ray, create_actor, DetachedStep, options, arguments)

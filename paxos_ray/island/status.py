@@ -196,6 +196,8 @@ class IslandStatus:
       node joins. A step that only waits its turn raises no alarm.
     - A detached step has waited 30 s for resources of which the island's own processes reserve a
       part, on each node that has them.
+    - Three processes of a detached step have died in a row without a changed checkpoint. The alarm
+      ends with such a checkpoint, or with the step.
 
     There is an alarm about durable actors if:
 

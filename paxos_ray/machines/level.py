@@ -23,6 +23,7 @@ that needs the new level is refused at its caller, with `UpgradeNeeded`.
 | 14 | 0.10.0 | runs have journals of version 2; they keep late outcomes and unread signals, can continue as new, and can be retried from a step |
 | 15 | 0.11.0 | steps can be detached, and have checkpoints; runs have large values |
 | 16 | 0.12.0 | runs and steps can be limited; timers can follow a cron expression; runs know their parents and their latest output; a retry keeps the order of signals |
+| 17 | 0.13.0 | only a changed checkpoint is progress between two deaths of a detached step; the drain of its node is no death |
 """  # noqa: E501 - a table
 
 from __future__ import annotations
@@ -32,7 +33,7 @@ from typing import Final, final
 FIRST: Final = 1
 """The level of an island that was never raised, and of a citizen that reports no level."""
 
-LEVEL: Final = 16
+LEVEL: Final = 17
 """The highest level that this release knows."""
 
 
@@ -170,6 +171,12 @@ class Feature:
     """The timers of durable actors can follow a cron expression."""
     FAMILIES: Final = 16
     """A run knows its parent and its children."""
+
+    STEP_DEATHS: Final = 17
+    """The store counts the deaths of a detached step that find the same checkpoint, and has the
+    order `END`."""
+    DRAINED_STEPS: Final = 17
+    """The store knows the attempts whose nodes are drained."""
 
 
 # Earlier releases have these names here.

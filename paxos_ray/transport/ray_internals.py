@@ -12,7 +12,7 @@ import os
 import tempfile
 import threading
 import time
-from collections.abc import Callable, Collection, Mapping
+from collections.abc import Callable, Mapping
 from functools import cache, update_wrapper
 from typing import Any, NamedTuple, TypeVar, cast
 
@@ -149,10 +149,11 @@ def copy_method_options(method: Callable[..., Any], wrapper: Callable[..., Any])
     wrapper.__dict__.update(method.__dict__)
 
 
-def draining_nodes() -> Collection[str]:
-    """The ids of the nodes that are about to be removed, so that processes can leave them in time.
-    `ray.nodes` does not show that. Empty under Ray Client, which cannot ask."""
-    return () if RAY_CLIENT.is_connected() else state.get_draining_nodes()
+def draining_nodes() -> Mapping[str, int]:
+    """The nodes that are about to be removed, so that processes can leave them in time. Each id has
+    its deadline in milliseconds since 1970, or 0 without one. `ray.nodes` does not show that. Empty
+    under Ray Client, which cannot ask."""
+    return {} if RAY_CLIENT.is_connected() else state.get_draining_nodes()
 
 
 HEAD_RESOURCE = "node:__internal_head__"

@@ -10,7 +10,6 @@ import pytest
 
 import paxos_ray
 from paxos_ray import context, step, testing, workflow
-from paxos_ray.durable.runtime.attempt_watch import MAX_LOST_PROCESSES
 from paxos_ray.durable.states.actor_class import ActorClass
 from paxos_ray.machines.actors.keys import encode_key
 from paxos_ray.machines.actors.store import ActorStore
@@ -221,18 +220,6 @@ def test_output_without_a_checkpoint_is_reset(local, jobs):
     assert [(item.value, item.is_reset) for item in run.follow()] == [
         *[("begun", False), (None, True), ("begun", False)]
     ]
-
-
-def test_a_step_whose_processes_keep_dying_fails(local, jobs):
-    run = start(jobs, train, 2)
-    for count in range(1, 2 * MAX_LOST_PROCESSES):
-        until(lambda count=count: starts(local) == count)
-        if count == MAX_LOST_PROCESSES:  # this begins the count anew
-            allow(local, run, 1)
-        local.kill_detached_steps()
-    with pytest.raises(paxos_ray.HostCrashed, match="5 of its processes"):
-        run.result(10)
-    assert starts(local) == 2 * MAX_LOST_PROCESSES - 1
 
 
 @pytest.mark.parametrize("is_detached", [True, False])

@@ -22,7 +22,7 @@ from paxos_ray.machines.actors.limit_rows import Bounds, PermitRow
 from paxos_ray.machines.actors.rows import AFTER, AT, CRON, HANDLED, Mail
 from paxos_ray.machines.actors.run_rows import CANCELLED, RUNNING, WAITING, RunRow
 from paxos_ray.machines.actors.run_values import REFERENCES_MAP
-from paxos_ray.machines.actors.step_rows import ASK, MISSING, STOP, StepOrder
+from paxos_ray.machines.actors.step_rows import ASK, CLAIMED, MISSING, STOP, StepOrder
 from paxos_ray.machines.classes.deployed_class import PYTHON, pack_for_deployment
 from paxos_ray.machines.classes.upgrade import Successor
 from paxos_ray.machines.level import Feature
@@ -222,6 +222,15 @@ def steps(shop: Shop) -> None:
     assert store.ask("last_checkpoint", KEY, "id", "a") == b"epoch"
 
 
+def deaths(shop: Shop) -> None:
+    """Let one detached step lose its process, and the node of another be drained."""
+    steps(shop)
+    store = Store(shop)
+    store.change("give_up_attempt", (KEY, "id", "a", 1), CLAIMED, b"out of memory")
+    store.change("claim_attempt", (KEY, "id", "c", 1), "c", "node", 8)
+    store.change("note_drain", (KEY, "id", "c", 1), "c")
+
+
 def schedules(shop: Shop) -> None:
     """Set a timer that follows a cron expression, and is due within `LATER_MS`."""
     actors(shop)
@@ -307,7 +316,7 @@ def main() -> None:
     """Write the file."""
     written = {}
     fills = standard, timers, clock, keys, actors, histories, held, full, leaving, items, holders
-    for fill in (*fills, steps, run_values, limits, schedules, families):
+    for fill in (*fills, steps, deaths, run_values, limits, schedules, families):
         shop = Shop(ScriptedLog())
         shop.log.append(encode_raise(LEVEL, ()))
         fill(shop)

@@ -43,8 +43,9 @@ def test_runs_of_version_2_are_replayed_without_repeating_anything():
         assert island.counter("sales").value() == 0
 
 
-def test_steps_go_on_from_their_checkpoints_and_outcomes():
-    stored = pickle.loads((trainings.FOLDER / "trainings.pickle").read_bytes())
+@pytest.mark.parametrize("file", trainings.FILES, ids=lambda file: file.parent.name)
+def test_steps_go_on_from_their_checkpoints_and_outcomes(file):
+    stored = pickle.loads(file.read_bytes())
     with testing.island() as island:
         group = adopt(island, "trainings", stored)
         results = {name: group.run(name, name).result(SOON_S) for name in trainings.RESULTS}

@@ -1,4 +1,4 @@
-"""Writes a group whose steps are under way to `tests/released/detached-steps-1`. See README.md.
+"""Writes a group whose steps are under way to `tests/released/detached-steps-2`. See README.md.
 
 python -m tests.released.trainings
 """
@@ -16,6 +16,7 @@ from tests.released.shop import HERE
 from tests.support.soon import until
 
 FOLDER = HERE / "detached-steps-1"
+FILES = [HERE / f"detached-steps-{version}" / "trainings.pickle" for version in (1, 2)]
 
 SAVED = {"epoch": 7}
 RESULTS = {"detached": SAVED, "in_host": SAVED, "task_error": SAVED, "finished": 1}
@@ -40,12 +41,13 @@ def start_runs(island):
 
 def main() -> None:
     """Write the file, unless it exists."""
-    file = FOLDER / "trainings.pickle"
+    file = FILES[-1]
     if file.exists():
         sys.exit(f"{file} exists: what was released stays as it is")
     with testing.island() as island:
         start_runs(island)
         stored = save(island, "trainings")
+    file.parent.mkdir(exist_ok=True)
     file.write_bytes(stored)
 
 

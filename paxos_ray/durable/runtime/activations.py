@@ -240,7 +240,7 @@ class Activations:
             self._replay(turn)
         loaded: LoadedRun = turn.instance.loaded
         with loaded.active(turn):
-            loaded.execution.can_detach = self._runner.level() >= Feature.LONG_STEPS
+            loaded.execution.level = self._runner.level()
             mail = [each.entry for each in (turn, *turn.signals) if each.entry is not None]
             effects = loaded.execution.activate(mail, turn.run.events, self._runner.now_ms())
             loaded.size += effects.size - effects.passing_bytes
@@ -269,7 +269,7 @@ class Activations:
         loaded = self._load(turn, history)
         turn.instance = self._instance_of(loaded)
         loaded.size = turn.journal.size
-        loaded.execution.can_detach = self._runner.level() >= Feature.LONG_STEPS
+        loaded.execution.level = self._runner.level()
         with loaded.active(turn):
             loaded.execution.replay(history, self._runner.now_ms())
 

@@ -11,7 +11,8 @@ from paxos_ray.durable.runtime.attempt_watch import name_of, pack_outcome
 from paxos_ray.durable.workflows.journal import CHECKPOINT, OUTPUT, STARTED, Entry, OutputRow
 from paxos_ray.durable.workflows.steps import Attempt
 from paxos_ray.machines.actors.items import ITEM_BYTES
-from paxos_ray.machines.actors.step_rows import CLAIMED, AttemptName, AttemptView
+from paxos_ray.machines.actors.step_rows import CLAIMED, AttemptName, AttemptView, digest_in
+from paxos_ray.machines.level import Feature
 from paxos_ray.machines.operations import Operation
 from paxos_ray.machines.values.paged_snapshot import Fields
 
@@ -41,14 +42,32 @@ class AttemptReports:
         self._interrupt = interrupt
         self._count = 0
         self._has_checkpoint = False  # in the report that is under way
+        self._digest = b""  # of the last checkpoint
+        self._has_progress = False  # the report that is under way has a changed one
+        self._is_drain_noted = False
+        self._has_room_elsewhere = False
         self.entries: deque[Entry] = deque()
         """The output, the checkpoints and the outcome that are still to be reported. An entry of
         the kind `STARTED` only causes a report, which tells the store that the function runs."""
         self.is_island_full = False
         self.must_end = False
+        self.is_moving = False
+        """Whether it must end because of a drain."""
 
-    def next(self) -> tuple[Operation, bool]:
-        """The next report, or a query if there is nothing to report; and whether it is a query."""
+    def drain(self, deadline_ms: float, has_room_elsewhere: bool) -> None:
+        """The node is drained. The process leaves it at the deadline, which may be infinite; or
+        with its next changed checkpoint, while another node has room. For any thread."""
+        self._has_room_elsewhere = has_room_elsewhere
+        self._attempt.drain_ms = deadline_ms
+
+    def next(self, level: int) -> tuple[Operation, bool]:
+        """The next report to an island of this feature `level`, or a query if there is nothing to
+        report; and whether it is a query."""
+        self._has_progress = False
+        is_drain_new = self._attempt.drain_ms is not None and not self._is_drain_noted
+        if is_drain_new and level >= Feature.DRAINED_STEPS:
+            self._is_drain_noted = True
+            return (self._group, "actors.note_drain", (self._name, self._claimant)), False
         if not self.entries:
             return (self._group, "actors.attempt", (self._name,)), True
         output: list[bytes] = []
@@ -67,6 +86,10 @@ class AttemptReports:
                 outcome = pack_outcome(self._attempt, entry)
         self._count += 1
         self._has_checkpoint = bool(checkpoint)
+        if checkpoint:
+            digest = digest_in(checkpoint)
+            self._has_progress = digest != self._digest
+            self._digest = digest
         arguments = self._name, self._claimant, self._count, output, checkpoint, outcome
         return (self._group, "actors.report_attempt", arguments), False
 
@@ -92,5 +115,13 @@ class AttemptReports:
                 attempt.is_replaced = view.record.is_replaced
                 attempt.is_over = True
                 self._interrupt(attempt)
+        elif self._must_move(now_ms):
+            self.must_end = self.is_moving = True
         elif has_checkpoint:
             attempt.note_saved()
+
+    def _must_move(self, now_ms: int) -> bool:
+        deadline_ms = self._attempt.drain_ms
+        if deadline_ms is None or not self._is_drain_noted:  # its end would count as a death
+            return False
+        return deadline_ms <= now_ms or (self._has_progress and self._has_room_elsewhere)

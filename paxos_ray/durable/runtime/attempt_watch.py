@@ -16,6 +16,7 @@ from paxos_ray.durable.workflows.steps import Attempt, error_entry
 from paxos_ray.machines.actors.step_rows import (
     ASKED,
     CLAIMED,
+    DRAINED,
     FINISHED,
     AttemptName,
     AttemptRecord,
@@ -25,7 +26,9 @@ from paxos_ray.machines.errors import HostCrashed, InvalidArguments
 from paxos_ray.wire.errors import InvalidArgument
 
 MAX_LOST_PROCESSES: Final = 5
-"""A step fails when this many of its processes in a row have died without a new checkpoint."""
+"""From this many deaths in a row without a changed checkpoint on, each uses up an attempt."""
+
+_MIN_DEATH_PAUSE_S: Final = 1.0
 
 MAX_WAITS_PER_READ: Final = 30
 """See `AttemptWatch._wait`."""
@@ -88,7 +91,8 @@ class AttemptWatch:
             await self._change("forget_attempt", self._name)
         if view.record.state != FINISHED:
             attempt.has_noticed = True
-            return self._lost(view.record.outcome.decode(), view.losses)
+            losses = 0 if view.record.shortage == DRAINED else view.losses
+            return self._lost(view.record.outcome.decode(), losses)
         fields, keys, is_new, attempt.has_noticed, *rest = pickle.loads(view.record.outcome)
         if rest and not attempt.is_adopted:  # a replay has counted what was there
             attempt.output_bytes = rest[0]
@@ -160,13 +164,16 @@ class AttemptWatch:
 
     def _lost(self, how: str, losses: int) -> Entry:
         step = self._attempt.step
+        if losses > 1:  # a single death is no sign of a fault in the step
+            pause_s = max(step.options.pause_s, _MIN_DEATH_PAUSE_S) * (1 << min(losses - 2, 40))
+            self._attempt.pause_ms = int(1000 * min(pause_s, step.options.max_pause_s, 1e9))
         if losses < MAX_LOST_PROCESSES:
             return Entry(FAILED_ATTEMPT, step.key, error=how, is_restart=True, is_lost=True)
         error = HostCrashed(
-            f"the step {step.target.name} was given up: {losses} of its processes in a row ended "
-            f"without an outcome or a new checkpoint. The last one: {how}"
+            f"the step {step.target.name} keeps dying: {losses} of its processes in a row ended "
+            f"without an outcome or a changed checkpoint. The last one: {how}"
         )
-        return error_entry(step, error, is_final=True)
+        return error_entry(step, error)
 
     async def _read(self, name: AttemptName) -> AttemptView | None:
         query = self._group, "actors.attempt", (tuple(name),)

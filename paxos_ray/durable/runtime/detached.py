@@ -154,6 +154,10 @@ class AttemptProcess:
             self._steps.serve()  # only the main thread can install signal handlers
         self._has_ended.wait()
 
+    def drain(self, deadline_ms: float, has_room_elsewhere: bool) -> None:
+        """See `AttemptReports.drain`."""
+        self._reports.drain(deadline_ms, has_room_elsewhere)
+
     def _call(self) -> Entry | None:
         job = self._job
         step = self._attempt.step
@@ -192,16 +196,23 @@ class AttemptProcess:
                 if not reports.entries:
                     with suppress(TimeoutError):
                         await asyncio.wait_for(self._has_entries.wait(), self._poll_s)
-                answer = await ask_island(self._client, *reports.next())
+                answer = await ask_island(self._client, *reports.next(self._client.level))
                 reports.answer(answer, self._client.link.hosts.now_ms())
         finally:
-            attempt = self._attempt
-            attempt.is_over = attempt.is_abandoned = True
-            self._interrupt(attempt)
+            # A function that took its move for a cancellation might delete what it has saved.
+            if not reports.is_moving:
+                self._abandon()
             await in_thread(self._end)
+            if reports.is_moving:  # on a test island, its thread is still there
+                self._abandon()
             if self._steps is not None:
                 self._steps.close()
             self._has_ended.set()
+
+    def _abandon(self) -> None:
+        attempt = self._attempt
+        attempt.is_over = attempt.is_abandoned = True
+        self._interrupt(attempt)
 
 
 def _attempt_for(job: StepJob) -> Attempt:

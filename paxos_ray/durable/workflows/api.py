@@ -239,11 +239,15 @@ class StepCaller:
         - `detached`: whether each attempt runs in a process of its own, which outlives hosts and
           deployments. The function and its arguments are pickled, and it gets no context variables
           of the method. The wait for resources counts towards no time limit. If the process dies,
-          the step runs again without using up an attempt. After five deaths in a row without a new
-          checkpoint, it raises `HostCrashed`. A cycle of calls through such a step is not found,
-          and waits for ever. The function runs in the main thread, so it can install signal
-          handlers. Other threads have no `context()`, so hand it to them. A method of `self` works
-          on a copy of the actor. `sys.exit` fails the attempt, even with code 0.
+          the step runs again at once, without using up an attempt. Further deaths that leave an
+          equal checkpoint, or none, are followed by pauses, which begin at `pause_s` or 1 s,
+          whichever is more, and double up to `max_pause_s`. From the fifth such death on, each
+          fails its attempt with `HostCrashed`. A cycle of calls through such a step is not found,
+          and waits for ever. The function runs in the main thread, also if it is `async`, so it can
+          install signal handlers. Without one, SIGTERM is a death. Other threads have no
+          `context()`, so hand it to them. A method of `self` works on a copy of the actor.
+          `sys.exit` fails the attempt, even with code 0. All processes that the function has
+          started end with its own, unless they belong to another user.
         - `ray_options`: the options of that process, as for a Ray actor: `{"num_gpus": 1}`. By
           default it reserves as much as a host, which on one machine is nothing. If Ray rejects
           them, or cannot build their `runtime_env`, the attempt fails with `InvalidArgument`. A

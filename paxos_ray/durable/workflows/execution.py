@@ -37,8 +37,9 @@ from paxos_ray.durable.workflows.steps import (
 from paxos_ray.machines.actors.holders import STEP
 from paxos_ray.machines.actors.items import ITEM_BYTES
 from paxos_ray.machines.actors.keys import decode_key
-from paxos_ray.machines.actors.step_rows import CLEAR, RESET, SAVE, STOP, StepOrder
+from paxos_ray.machines.actors.step_rows import CLEAR, END, RESET, SAVE, STOP, StepOrder
 from paxos_ray.machines.errors import NoContext, TooLarge, format_error
+from paxos_ray.machines.level import FIRST, Feature
 
 log = logging.getLogger("paxos_ray")
 
@@ -127,8 +128,8 @@ class Execution:
         self.is_replaying = False
         self.is_closed = False
         self.is_cancelled = False
-        self.can_detach = False
-        """Whether the island has detached steps."""
+        self.level = FIRST
+        """The island's feature level."""
         self.under_way = 0
         """The number of attempts that have no outcome yet."""
         self.futile_retry = ""
@@ -297,6 +298,7 @@ class Execution:
                     step.attempt.is_cleaned_up = self._is_cleaning_up
                     self._effects.stop.append(step.attempt)
                 self._end_attempt(step)
+                self._forget_deaths(step)
         if error is not None:
             raise error
         return result
@@ -378,9 +380,8 @@ class Execution:
             self._queued.add(step.key, step.options.limit)
             self._record(entry, now_ms)
         elif entry.kind == journal.FAILED_ATTEMPT:
-            due_ms = max(now_ms, self.loop.now_ms)
-            if not entry.is_restart:
-                due_ms += step.pause_ms
+            pause_ms = max(attempt.pause_ms, 0 if entry.is_restart else step.pause_ms)
+            due_ms = max(now_ms, self.loop.now_ms) + pause_ms
             self._record(entry._replace(due_ms=due_ms), now_ms)
         elif entry.kind == journal.RESULT:
             self._effects.steps += 1
@@ -394,7 +395,13 @@ class Execution:
             # After an error the run may be retried, so the keys stay until `Run.delete`.
             if step.is_new:
                 entry = entry._replace(kept_keys=tuple(attempt.keys))
+            self._forget_deaths(step)
             self._record(entry, now_ms)
+
+    def _forget_deaths(self, step: Step) -> None:
+        """A step ends without a result. Its alarm must end, too, even if its run goes on."""
+        if step.key in self._ever_detached and self.level >= Feature.STEP_DEATHS:
+            self._effects.order(StepOrder(END, step.tag))
 
     def _let_go(self, step: Step, has_keys: bool) -> None:
         """A step will not run again: rule "lifetimes"."""
@@ -529,7 +536,7 @@ class Execution:
 
     def _begin(self, step: Step) -> Attempt:
         """Have the host begin an attempt after the commit."""
-        is_detached = step.options.detached and self.can_detach
+        is_detached = step.options.detached and self.level >= Feature.LONG_STEPS
         self._reset_output(step, is_detached)
         self._queued.remove(step.key)
         step.prepare_call()

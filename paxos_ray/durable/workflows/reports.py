@@ -91,7 +91,8 @@ class RunStatus:
 @dataclass(slots=True)
 class StepAttempt:
     """One attempt at a step. It `began` when the method asked for it, and was `"lost"` if its host
-    ended first; for a detached step, its process. A failed one has the traceback as its `error`.
+    ended first; for a detached step, its process, and its `error` then says why, as for a drained
+    node. A failed one has the traceback as its `error`.
     Under a limit, it is `"waiting"` until it has a permit, and has then begun anew.
 
     One that `is_late` has completed or failed after it was cancelled or had timed out, so the

@@ -236,6 +236,7 @@ class Summary(HostsSummary, BacklogCounts, LimitsSummary, _Contents, _Hold):
     stuck: NotRequired[list[Fields]]  # the `RunRecord` of the latest paused and failed run
     detached: NotRequired[int]  # the number of attempts at detached steps, if there are any
     without_node: NotRequired[tuple[int, Fields, Fields] | None]  # see `ActorSteps.without_node`
+    dying: NotRequired[tuple[int, str, str, Fields] | None]  # see `ActorSteps.dying`
 
 
 def group_summary(name: str, backlog: BacklogCounts) -> Summary | None:

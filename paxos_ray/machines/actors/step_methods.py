@@ -53,7 +53,7 @@ class StepMethods(FamilyMethods):
         earlier = [other.number for other, _ in steps.attempts(key, id, tag)]
         del earlier[earlier.index(number) :]
         is_full = OVER_QUOTA in self.island.full()
-        return AttemptView(record, steps.progress(key, id, tag).losses, earlier, is_full).plain()
+        return AttemptView(record, steps.losses(key, id, tag), earlier, is_full).plain()
 
     @_for_steps
     @query(run=list_of(TEXT))
@@ -99,13 +99,20 @@ class StepMethods(FamilyMethods):
         view = AttemptView.parse(self.attempt(name))
         return view and view._replace(record=view.record._replace(outcome=b"")).plain()
 
+    @since(Feature.DRAINED_STEPS)
+    @change(name=_NAME, claimant=TEXT)
+    def note_drain(self, context: Context, name: Fields, claimant: str) -> Fields | None:
+        """See `ActorSteps.note_drain`."""
+        self._runs.steps.note_drain(AttemptName._make(name), claimant)
+        return self.attempt(name)
+
     @_for_steps
     @change(name=_NAME, state=TEXT, why=BYTES)
     def give_up_attempt(self, context: Context, name: Fields, state: str, why: bytes) -> None:
         """See `ActorSteps.give_up`."""
         if state == CLAIMED:
             self._count_as_begun(context, AttemptName._make(name))
-        self._runs.steps.give_up(AttemptName._make(name), state, why)
+        self._runs.steps.give_up(AttemptName._make(name), state, why, context.level)
 
     @_for_steps
     @change(name=_NAME, shortage=TEXT, resources=TEXT)

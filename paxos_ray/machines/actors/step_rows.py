@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+from hashlib import blake2b
 from typing import Final, NamedTuple
 
 ASK: Final = "ask"
@@ -11,7 +12,8 @@ DROP: Final = "drop"
 SAVE: Final = "save"
 CLEAR: Final = "clear"
 RESET: Final = "reset"
-ACTIONS: Final = ASK, STOP, REPLACE, DROP, SAVE, CLEAR, RESET
+END: Final = "end"
+ACTIONS: Final = ASK, STOP, REPLACE, DROP, SAVE, CLEAR, RESET, END
 """See `StepOrder`."""
 
 ASKED: Final = "asked"  # it has no process yet, or that has not claimed it
@@ -21,6 +23,13 @@ LOST: Final = "lost"  # it was given up
 
 IN_USE: Final = "in use"  # Ray has queued the process until its resources are free
 MISSING: Final = "missing"  # no node has them, and it has waited for long
+DRAINED: Final = "drained"  # it has them, but on a node that is about to be removed
+
+ALARMING_DEATHS: Final = 3
+"""This many `StepDeaths` raise an alarm."""
+
+_DIGEST_BYTES: Final = 16
+_DIGEST_MARK: Final = b"digest"  # no pickle ends with it
 
 
 class StepOrder(NamedTuple):
@@ -35,6 +44,7 @@ class StepOrder(NamedTuple):
     - `CLEAR`: the step will not run again, so it needs no checkpoint.
     - `RESET`: the step has had attempts both in hosts and in processes, and runs again. Unless it
       has a checkpoint, the `payload` is added to the output.
+    - `END`: the step has failed or was cancelled, so its deaths no longer count.
     """
 
     action: str
@@ -70,7 +80,7 @@ class AttemptRecord(NamedTuple):
     - `reports`: how many of that process's reports have been applied.
     - `stop_ms`: when its grace ends; 0 while it is wanted.
     - `outcome`: that of its function, or why it is lost.
-    - `shortage`: why its process has not got its `resources`; empty if it does not wait for them.
+    - `shortage`: why its process has not got its `resources`, or cannot keep them; else empty.
     """
 
     step: str
@@ -90,11 +100,21 @@ class AttemptRecord(NamedTuple):
 
 class StepProgress(NamedTuple):
     """What the attempts at a step leave to the next: a pickled `checkpoint`, how many processes
-    were lost since it was saved, and whether a process has emitted something."""
+    were lost since it was saved, and whether a process has emitted something. From
+    `Feature.STEP_DEATHS` on, `StepDeaths` counts in place of `losses`."""
 
     checkpoint: bytes = b""
     losses: int = 0
     has_output: bool = False
+
+
+class StepDeaths(NamedTuple):
+    """The last `losses` processes of the `step` with this key have died, and each has left the
+    checkpoint with this `digest`."""
+
+    step: str
+    losses: int
+    digest: bytes
 
 
 class AttemptView(NamedTuple):
@@ -117,6 +137,18 @@ class AttemptView(NamedTuple):
             return None
         view = cls._make(plain)
         return view._replace(record=AttemptRecord._make(view.record))
+
+
+def with_digest(checkpoint: bytes, digest: bytes) -> bytes:
+    """A pickled checkpoint with the `digest` of its value. Equal values can have other pickles."""
+    return checkpoint + digest[:_DIGEST_BYTES] + _DIGEST_MARK
+
+
+def digest_in(checkpoint: bytes) -> bytes:
+    """The digest that `with_digest` has added, or else that of the pickle."""
+    if checkpoint.endswith(_DIGEST_MARK):
+        return checkpoint[-_DIGEST_BYTES - len(_DIGEST_MARK) : -len(_DIGEST_MARK)]
+    return blake2b(checkpoint, digest_size=_DIGEST_BYTES).digest()
 
 
 def name_in(key: str) -> str:

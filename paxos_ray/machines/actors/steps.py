@@ -12,11 +12,14 @@ from typing import Any
 from paxos_ray.machines.actors.items import ITEM_BYTES
 from paxos_ray.machines.actors.limits import PROCESSES, ActorLimits
 from paxos_ray.machines.actors.step_rows import (
+    ALARMING_DEATHS,
     ASK,
     ASKED,
     CLAIMED,
     CLEAR,
+    DRAINED,
     DROP,
+    END,
     FINISHED,
     LOST,
     MISSING,
@@ -25,9 +28,12 @@ from paxos_ray.machines.actors.step_rows import (
     SAVE,
     AttemptName,
     AttemptRecord,
+    StepDeaths,
     StepOrder,
     StepProgress,
+    digest_in,
 )
+from paxos_ray.machines.level import Feature
 from paxos_ray.machines.paging.paged_map import Pages
 from paxos_ray.machines.values.paged_snapshot import Fields, Frozen, load_rows
 
@@ -38,12 +44,13 @@ class ActorSteps:
     """Those of one group. A step is named by its actor's key, its run's id and its tag. A
     detached attempt has its permit of the `limits` for as long as its function may run."""
 
-    __slots__ = ("_attempts", "_limits", "_progress", "size_bytes")
+    __slots__ = ("_attempts", "_deaths", "_limits", "_progress", "size_bytes")
 
     def __init__(self, limits: ActorLimits) -> None:
         self._limits = limits
         self._attempts: Pages[tuple[Any, ...], Fields] = Pages()  # `AttemptRecord` by `AttemptName`
         self._progress: Pages[tuple[str, ...], Fields] = Pages()  # `StepProgress` by step
+        self._deaths: Pages[tuple[str, ...], Fields] = Pages()  # `StepDeaths` by step
         self.size_bytes = 0
 
     @property
@@ -78,6 +85,26 @@ class ActorSteps:
         """That of a step."""
         return StepProgress(*self._progress.get((key, id, tag), ()))
 
+    def losses(self, key: str, id: str, tag: str) -> int:
+        """How many processes of a step have died in a row without progress."""
+        fields = self._deaths.get((key, id, tag))
+        return StepDeaths._make(fields).losses if fields else self.progress(key, id, tag).losses
+
+    def dying(self) -> tuple[int, str, str, Fields] | None:
+        """How many steps keep dying and have made no progress since; and the actor's key, the run's
+        id and the plain `StepDeaths` of the one with the most. None if there is none."""
+        rows = ((step, StepDeaths._make(fields)) for step, fields in self._deaths.items())
+        found = [
+            (step, deaths)
+            for step, deaths in rows
+            if deaths.losses >= ALARMING_DEATHS
+            and deaths.digest == digest_in(self.progress(*step).checkpoint)
+        ]
+        if not found:
+            return None
+        (key, id, _), deaths = max(found, key=lambda each: each[1].losses)
+        return len(found), key, id, tuple(deaths)
+
     # -- for hosts ------------------------------------------------------------------------------
 
     def apply(self, key: str, id: str, order: StepOrder, now_ms: int) -> tuple[bytes, ...]:
@@ -95,13 +122,16 @@ class ActorSteps:
             self._set_progress(name, StepProgress(order.payload))
         elif order.action == CLEAR:
             self._set_progress(name, StepProgress())
+            self._set_deaths(name[:3], None)
+        elif order.action == END:
+            self._set_deaths(name[:3], None)
         elif order.action == DROP:
             self._put(name, None)
         elif (record := self.get(name)) is not None:
             self._stop(name, record._replace(is_replaced=order.action == REPLACE), now_ms)
         return ()
 
-    def give_up(self, name: AttemptName, state: str, why: bytes) -> None:
+    def give_up(self, name: AttemptName, state: str, why: bytes, level: int) -> None:
         """Lose an attempt whose process is gone, if it is still in this state: rule "watched
         processes". So an outcome that came first stays."""
         record = self.get(name)
@@ -110,9 +140,14 @@ class ActorSteps:
         if record.stop_ms:
             self._put(name, None)
             return
+        if record.shortage == DRAINED and level >= Feature.DRAINED_STEPS:
+            why = f"its node {record.node} was drained".encode(errors="replace")
+        elif level >= Feature.STEP_DEATHS:
+            self._count_death(name[:3], record.step)
+        else:
+            progress = self.progress(name.key, name.id, name.tag)
+            self._set_progress(name, progress._replace(losses=progress.losses + 1))
         self._put(name, record._replace(state=LOST, outcome=why))
-        progress = self.progress(name.key, name.id, name.tag)
-        self._set_progress(name, progress._replace(losses=progress.losses + 1))
 
     def forget(self, name: AttemptName) -> None:
         """Remove an attempt whose process is gone, if it was stopped."""
@@ -128,13 +163,15 @@ class ActorSteps:
 
     def end_run(self, key: str, id: str, now_ms: int, keeps_checkpoints: bool) -> None:
         """Stop all attempts of a run. One that can be retried keeps its checkpoints."""
-        if not (self._attempts or self._progress):
+        if not (self._attempts or self._progress or self._deaths):
             return
         for name, record in list(self.attempts(key, id)):
             self._stop(name, record, now_ms)
         for step, fields in list(self._progress.items(*_range_of((key, id)))):
             kept = StepProgress._make(fields)._replace(losses=0)
             self._set_progress(step, kept if keeps_checkpoints else StepProgress())
+        for step, _ in list(self._deaths.items(*_range_of((key, id)))):
+            self._set_deaths(step, None)
 
     # -- for processes --------------------------------------------------------------------------
 
@@ -144,6 +181,12 @@ class ActorSteps:
         if record is not None and record.state == ASKED:
             claimed = record._replace(state=CLAIMED, claimant=claimant, since_ms=now_ms)
             self._put(name, claimed._replace(node=node, pid=pid, shortage=""))
+
+    def note_drain(self, name: AttemptName, claimant: str) -> None:
+        """The node of the attempt's own process is drained, so the end of that is no death."""
+        record = self.get(name)
+        if record is not None and (record.state, record.claimant) == (CLAIMED, claimant):
+            self._put(name, record._replace(shortage=DRAINED))
 
     def report(
         self,
@@ -205,13 +248,31 @@ class ActorSteps:
         else:
             self._progress.pop(step, None)
 
+    def _count_death(self, step: tuple[str, ...], step_key: str) -> None:
+        """Only the checkpoints at two deaths are compared: a step that starts over each time saves
+        many different ones, and gets no further."""
+        digest = digest_in(self.progress(*step).checkpoint)
+        former = StepDeaths._make(self._deaths.get(step) or (step_key, 0, digest))
+        losses = former.losses + 1 if former.digest == digest else 1
+        self._set_deaths(step, StepDeaths(step_key, losses, digest))
+
+    def _set_deaths(self, step: tuple[str, ...], deaths: StepDeaths | None) -> None:
+        if self._deaths.pop(step, None) is not None:
+            self.size_bytes -= _RECORD_BYTES
+        if deaths is not None:
+            self._deaths[step] = tuple(deaths)
+            self.size_bytes += _RECORD_BYTES
+
     # -- snapshots ------------------------------------------------------------------------------
 
     def snapshot(self) -> dict[str, Any]:
         """Its part of the store's snapshot. Those of earlier feature levels must not have one."""
-        if not (self._attempts or self._progress):
-            return {}
-        return {"steps": (Frozen(self._attempts), Frozen(self._progress))}
+        snapshot: dict[str, Any] = {}
+        if self._attempts or self._progress:
+            snapshot["steps"] = Frozen(self._attempts), Frozen(self._progress)
+        if self._deaths:
+            snapshot["step deaths"] = Frozen(self._deaths)
+        return snapshot
 
     def load(self, snapshot: Any) -> None:
         """See `Standard.load`."""
@@ -222,10 +283,13 @@ class ActorSteps:
             payloads = [record.outcome for _, record in self.attempts()]
             payloads += [StepProgress._make(each).checkpoint for _, each in self._progress.items()]
             self.size_bytes = sum(_RECORD_BYTES + len(payload) for payload in payloads)
+        if "step deaths" in snapshot:
+            self._deaths = load_rows(snapshot["step deaths"], len(StepDeaths._fields))
+            self.size_bytes += _RECORD_BYTES * len(self._deaths)
 
     def let_go(self) -> bool:
         """See `Pages.let_go`."""
-        return self._attempts.let_go() or self._progress.let_go()
+        return self._attempts.let_go() or self._progress.let_go() or self._deaths.let_go()
 
 
 def _range_of(prefix: tuple[str, ...]) -> tuple[Any, Any]:

@@ -545,10 +545,13 @@ class ActorStore(HostMethods):
             "stuck": [*latest_paused, *latest_failed],
             "detached": self._runs.steps.attempt_count,
             "without_node": self._runs.steps.without_node(),
+            "dying": self._runs.steps.dying(),
             **self._limits_summary(),
         }
         if not summary["detached"]:
             del summary["detached"], summary["without_node"]
+        if summary["dying"] is None:
+            del summary["dying"]
         return summary
 
     # -- calls: below all uses of the decorator `query`, which the method would hide -------------

@@ -9,6 +9,7 @@ from __future__ import annotations
 from collections.abc import Callable, Mapping
 from dataclasses import fields
 from functools import partial
+from math import inf
 from types import SimpleNamespace
 from typing import Any, Final
 
@@ -18,6 +19,7 @@ from paxos_ray.durable.step_processes import ProcessSweeper, StepJob
 from paxos_ray.durable.workflows.journal import Entry
 from paxos_ray.durable.workflows.steps import Attempt, Step
 from paxos_ray.machines.actors.step_rows import AttemptName, AttemptView
+from paxos_ray.machines.level import LEVEL
 from paxos_ray.simulation.workloads.actor_island import Process
 from paxos_ray.simulation.workloads.actor_ledger import GROUP, WALL_OFFSET_MS
 from paxos_ray.simulation.workloads.coroutines import ask, drive, sleep, until
@@ -96,6 +98,10 @@ class StepActor(Process):
             self._history.has_died = True
             if fault == "process dies":
                 self.end()
+            elif fault == "node is drained":
+                notice_ms = self.island.random.choice((0, 300, inf))
+                has_room = self.island.random.random() < 0.7
+                self._reports.drain(WALL_OFFSET_MS + self.clock.now + notice_ms, has_room)
             else:
                 self._ray.forget(self)
 
@@ -133,11 +139,11 @@ class StepActor(Process):
                 raise Violation(OUTCOMES, f"the process of {self.job.name} outlasts its outcome")
             if not reports.entries:
                 await self._has_entries.wait(self)
-            answer = await ask(self, *reports.next())
+            answer = await ask(self, *reports.next(LEVEL))
             reports.answer(answer, WALL_OFFSET_MS + self.clock.now)
 
 
-PROCESS_FAULTS: Final = "process dies", "process seems dead", "process freezes"
+PROCESS_FAULTS: Final = "process dies", "process seems dead", "process freezes", "node is drained"
 """What can happen to a process at any time."""
 
 

@@ -68,6 +68,9 @@ LONG_RATES: Final = {
 """These add to them in the schedules with long steps: those with checkpoints, which may be
 detached."""
 
+DRAIN_RATES: Final = {"node is drained": 1.0}
+"""These add to them in some of those schedules."""
+
 ORDERS: Final = {SIGNAL_RUN: 6, CANCEL_RUN: 2, END_RUN: 1, "retry_run": 6, "delete_run": 2}
 """What the operator does to runs, with its weight."""
 
@@ -117,6 +120,8 @@ class WorkflowSchedule(ActorSchedule):
         rates, is_planned = self._draw_rates(actor_schedule.RATES | RATES), self.seed % 3 == 0
         if self._has_long_steps:
             rates |= self._draw_rates(LONG_RATES)
+        if self.seed % 16 == 14:
+            rates |= self._draw_rates(DRAIN_RATES)
         if is_planned:
             rates |= dict.fromkeys(_LOSES_STEPS, 0)
         self._choose_keys()

@@ -125,6 +125,14 @@ class LocalIsland(IslandActors):
         for name in list(processes.clients):
             processes.end(name)
 
+    def drain_detached_steps(self, notice_ms: Duration = 30_000) -> None:
+        """Act as if Ray drained the nodes of all detached steps. Their contexts get a
+        `drain_deadline` after `notice_ms` of log time. Each step runs again after its next changed
+        checkpoint, or at that deadline. Raises `InvalidArgument`."""
+        deadline_ms = self._server.now_ms + milliseconds("notice_ms", notice_ms)
+        for process in list(self._hosts.processes.attempts.values()):
+            process.drain(deadline_ms, has_room_elsewhere=True)
+
     def end_session(self) -> None:
         """End this client's session, as if its process had been silent for too long: its locks and
         leases are released. As on a real island, the next write raises `OutcomeUnknown`, and those

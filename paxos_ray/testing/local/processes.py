@@ -7,12 +7,15 @@ import asyncio
 import os
 import threading
 from collections.abc import Callable, Mapping
-from typing import Any
+from typing import TYPE_CHECKING, Any
 
 from paxos_ray.client.client import Client
 from paxos_ray.durable.step_processes import StepJob
 from paxos_ray.testing.local.server import CITIZEN
 from paxos_ray.wire.errors import IslandShutDown
+
+if TYPE_CHECKING:
+    from paxos_ray.durable.runtime.detached import AttemptProcess
 
 _POLL_S = 0.005
 
@@ -24,6 +27,8 @@ class LocalProcesses:
         self.new_client = new_client
         self.clients: dict[str, Client] = {}
         """Those of the living processes, by their names."""
+        self.attempts: dict[str, AttemptProcess] = {}
+        """Likewise."""
 
     def named(self, name: str) -> _LocalProcess:
         """See `StepProcesses.named`."""
@@ -35,6 +40,7 @@ class LocalProcesses:
 
     def end(self, name: str) -> None:
         """Cut a process off. Its thread cannot be stopped, but its step is cancelled."""
+        self.attempts.pop(name, None)
         if (client := self.clients.pop(name, None)) is not None:
             client.close(IslandShutDown("this process of the test island has ended"))
 
@@ -53,6 +59,7 @@ class _LocalProcess:
         if self._name not in processes.clients:
             client = processes.clients[self._name] = processes.new_client()
             process = AttemptProcess(client, job, lambda: processes.end(self._name), _POLL_S)
+            processes.attempts[self._name] = process
             place = CITIZEN, os.getpid()
             threading.Thread(target=process.run, args=place, name=job.step, daemon=True).start()
 

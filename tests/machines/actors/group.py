@@ -26,9 +26,9 @@ class Host(NamedTuple):
 class Store:
     """The store `NAME`. Its hosts are called `h-1`, `h-2`, and so on."""
 
-    def __init__(self, shop: Shop) -> None:
+    def __init__(self, shop: Shop, level: int = LEVEL) -> None:
         self.shop = shop
-        shop.log.append(encode_raise(LEVEL, ()))
+        shop.log.append(encode_raise(level, ()))
 
     def change(self, method: str, *arguments: Any) -> Any:
         """Call a method that changes the store."""

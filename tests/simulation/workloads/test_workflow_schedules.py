@@ -11,6 +11,7 @@ from paxos_ray.simulation import Tally, Workload, run_schedule
 from paxos_ray.simulation.workloads.actor_schedule import FAULTS
 from paxos_ray.simulation.workloads.workflow_processes import WAYS
 from paxos_ray.simulation.workloads.workflow_schedule import (
+    DRAIN_RATES,
     LONG_RATES,
     ORDERS,
     RATES,
@@ -39,7 +40,7 @@ def test_many_schedules_hold_and_have_all_faults() -> None:
     wanted += "run paused", "queued run cancelled", "entry handover", "entry next attempt"
     wanted += "entry late", "entry abandoned", "entry started", "run continued", "unread signal"
     wanted += "repeated call of a step", "adopted attempt", "step goes on from a checkpoint"
-    wanted += *LONG_RATES, "step returns to its host"
+    wanted += *LONG_RATES, *DRAIN_RATES, "step returns to its host"
     assert [name for name in wanted if not deeds[name]] == []
 
 
