@@ -4,6 +4,7 @@ import asyncio
 import pickle
 import sys
 import threading
+from contextlib import suppress
 from unittest import mock
 
 import pytest
@@ -365,6 +366,22 @@ def test_a_cancelled_attempt_is_not_told_that_it_has_no_checkpoint(local, jobs, 
 def test_a_step_that_exits_is_told_to_return(jobs):
     with pytest.raises(paxos_ray.OperationFailed, match=r"SystemExit: 0\. A step must return"):
         start(jobs, sys.exit, 0).result(10)
+
+
+def test_an_exit_in_a_callback_fails_a_coroutine_but_one_in_a_task_can_be_caught(jobs):
+    """A signal handler is such a callback."""
+
+    async def leave():
+        sys.exit(1)
+
+    async def wait():
+        with suppress(SystemExit):
+            await asyncio.create_task(leave())
+        asyncio.get_running_loop().call_soon(sys.exit, 2)
+        await asyncio.Event().wait()
+
+    with pytest.raises(paxos_ray.OperationFailed, match="SystemExit: 2"):
+        start(jobs, wait).result(10)
 
 
 def test_a_checkpoint_that_cannot_be_loaded_is_named(jobs):

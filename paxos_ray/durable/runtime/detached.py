@@ -151,7 +151,7 @@ class AttemptProcess:
         if (entry := self._call()) is not None:
             self._report(self._attempt, entry)
         elif self._steps is not None:
-            self._steps.serve()  # only the main thread can install signal handlers
+            self._steps.serve(self._attempt)  # only the main thread can install signal handlers
         self._has_ended.wait()
 
     def drain(self, deadline_ms: float, has_room_elsewhere: bool) -> None:

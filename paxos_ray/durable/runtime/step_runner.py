@@ -7,6 +7,7 @@ import asyncio
 import decimal
 import inspect
 import threading
+import traceback
 from collections.abc import Callable
 from concurrent.futures import Future, ThreadPoolExecutor
 from contextlib import suppress
@@ -96,10 +97,10 @@ class StepRunner:
         entry = attempt.step.variables.copy().run(self._run, attempt)
         return entry and self._timed(attempt, entry)
 
-    def serve(self) -> None:
-        """Run the event loop in this thread until `close`, if an attempt has needed one."""
+    def serve(self, attempt: Attempt) -> None:
+        """Run the event loop of the only `attempt` in this thread, until `close`."""
         if self._loop is not None:
-            _serve(self._loop)
+            _serve(self._loop, lambda error: self._report(attempt, self._failure(attempt, error)))
 
     def interrupt(self, attempt: Attempt) -> None:
         """An attempt is stopped, or abandoned. For any thread."""
@@ -270,7 +271,8 @@ class StepRunner:
             self._loop.set_default_executor(_Threads(MAX_STEP_THREADS, "asyncio"))
             report_cancelled_waits(self._loop, self._cancel_ray_task)
             if self._has_own_thread:
-                threading.Thread(target=self.serve, name="paxos_ray steps", daemon=True).start()
+                name = "paxos_ray steps"
+                threading.Thread(target=_serve, args=[self._loop], name=name, daemon=True).start()
         return self._loop
 
 
@@ -297,9 +299,20 @@ async def _result_of(run: Run[Any]) -> Any:
     return await run
 
 
-def _serve(loop: asyncio.AbstractEventLoop) -> None:
+def _serve(
+    loop: asyncio.AbstractEventLoop, on_exit: Callable[[BaseException], None] | None = None
+) -> None:
+    """`on_exit` gets an exit that no task has, such as that of a signal handler."""
     while True:
-        with suppress(SystemExit, KeyboardInterrupt):  # of a task that a step has started
+        try:
             loop.run_forever()
             break
+        except (SystemExit, KeyboardInterrupt) as error:
+            if on_exit is not None and not _is_from_task(error):
+                on_exit(error)
     discard(loop)
+
+
+def _is_from_task(error: BaseException) -> bool:
+    codes = [frame.f_code for frame, _ in traceback.walk_tb(error.__traceback__)]
+    return any(code.co_flags & inspect.CO_COROUTINE for code in codes)
