@@ -36,7 +36,7 @@ from paxos_ray.transport.ray_internals import (
 )
 from paxos_ray.transport.starter import create_actor
 from paxos_ray.wire.errors import InvalidArgument
-from paxos_ray.wire.labels import selects
+from paxos_ray.wire.labels import NODE_ID, checked_selector, selects
 from paxos_ray.wire.settings import STEP, namespace
 from paxos_ray.wire.signing import Credentials
 
@@ -175,9 +175,8 @@ class _RayProcess:
         strategy = options.get("scheduling_strategy")
         if isinstance(strategy, NodeAffinitySchedulingStrategy) and not strategy.soft:
             # Ray's record of the actor lacks the strategy, but `_has_room_for` must know of it.
-            options["label_selector"] = options.get("label_selector") or {
-                "ray.io/node-id": strategy.node_id
-            }
+            pinned = dict(checked_selector({NODE_ID: strategy.node_id}))
+            options["label_selector"] = options.get("label_selector") or pinned
         arguments = processes.island, processes.credentials, job
         try:
             self._actor = await in_thread(call_ray, create_actor, DetachedStep, options, arguments)
