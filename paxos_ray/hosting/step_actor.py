@@ -130,7 +130,7 @@ def _has_room_for(request: ActorRecord) -> bool:
 
 
 class RayStepProcesses:
-    """The `StepProcesses` of an island. By default, each reserves as many `cpus` as a host."""
+    """The `StepProcesses` of an island. By default, each reserves these `cpus`."""
 
     def __init__(self, island: str, credentials: Credentials, cpus: float = 0) -> None:
         self.island = island

@@ -249,7 +249,7 @@ class StepCaller:
           `sys.exit` fails the attempt, even with code 0. All processes that the function has
           started end with its own, unless they belong to another user.
         - `ray_options`: the options of that process, as for a Ray actor: `{"num_gpus": 1}`. By
-          default it reserves as much as a host, which on one machine is nothing. If Ray rejects
+          default it reserves at most 0.1 CPU, and on one machine nothing. If Ray rejects
           them, or cannot build their `runtime_env`, the attempt fails with `InvalidArgument`. A
           `runtime_env` cannot upload a local folder here: pass such a `working_dir` to `ray.init`.
         """
