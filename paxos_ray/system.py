@@ -21,7 +21,7 @@ from contextlib import suppress
 from functools import cache
 from pathlib import Path
 from stat import S_ISSOCK
-from typing import NamedTuple
+from typing import Any, NamedTuple
 
 if sys.platform == "win32":
     raise ImportError("paxos_ray does not run on Windows: use WSL 2 or a Linux container")
@@ -471,15 +471,19 @@ def start_watcher(marks: range) -> None:
 
     The watcher keeps the sockets open that this process has now. So their peers notice the end of
     this process only when the marked processes are gone, too."""
+    import marshal
     import subprocess
 
+    # Its file may be in a zip file, or belong to another release by now.
+    loader: Any = __spec__.loader
+    program = "import marshal, sys; exec(marshal.load(sys.stdin.buffer))"
     # Unlike the end of a pipe, this lock is not inherited by forked children.
     lock = anonymous_file()
     fcntl.lockf(lock, fcntl.LOCK_EX)
-    arguments = os.getpid(), lock, marks.start, marks.stop  # the first is for readers of `ps`
+    arguments = __file__, os.getpid(), lock, marks.start, marks.stop  # two for readers of `ps`
     subprocess.run(
-        [sys.executable, "-P", "-S", __file__, *map(str, arguments)],
-        stdin=subprocess.DEVNULL,
+        [sys.executable, "-P", "-S", "-c", program, *map(str, arguments)],
+        input=marshal.dumps(loader.get_code(__name__)),
         stdout=subprocess.DEVNULL,
         stderr=subprocess.DEVNULL,
         pass_fds=[lock, *_open_sockets()],
@@ -527,5 +531,5 @@ def _limits_of(pid: int) -> str:
 
 
 if __name__ == "__main__":
-    _, _lock, *_marks = map(int, sys.argv[1:])
+    _lock, *_marks = map(int, sys.argv[3:])
     _watch(_lock, range(*_marks))

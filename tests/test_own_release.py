@@ -84,15 +84,24 @@ served = dict(_files_below(files("paxos_ray.cli.ui") / "static", ""))
     )
 
 
+START_WATCHER = "system.start_watcher(range(0)); print('started')"
+
+
+def test_the_watcher_of_a_step_has_its_release(site: Path) -> None:
+    assert run_through_upgrade(site, "from paxos_ray import system", START_WATCHER) == "started"
+
+
 def test_the_package_can_be_imported_from_a_zip_file(tmp_path: Path) -> None:
     with zipfile.ZipFile(tmp_path / "package.zip", "w") as packed:
         for source in PACKAGE.rglob("*.py"):
             packed.write(source, source.relative_to(PACKAGE.parent))
-    code = """
+    code = f"""
 import subprocess
+from paxos_ray import system
 from paxos_ray.own_release import python_command
 with python_command("import paxos_ray.retry as retry; print(retry.__file__)") as (command, files):
     subprocess.run(command, pass_fds=files, check=True)
+{START_WATCHER}
 """
     environment = {**os.environ, "PYTHONPATH": str(tmp_path / "package.zip")}
     output = subprocess.check_output([sys.executable, "-c", code], cwd=tmp_path, env=environment)
