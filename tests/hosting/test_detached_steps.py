@@ -81,7 +81,19 @@ def job_class(label="first") -> type:
         await first.wait()
         return second.is_set()
 
+    async def await_alarm():
+        def give_up(*_):
+            raise TimeoutError("the alarm has rung")
+
+        signal.signal(signal.SIGALRM, give_up)
+        signal.alarm(1)
+        await asyncio.Event().wait()
+
     class Job:
+        @workflow
+        async def ring(self):
+            return await step.options(detached=True)(await_alarm)
+
         @workflow
         async def shell(self, folder, **options):
             return await step.options(detached=True, grace_s=0.1, **options)(run_commands, folder)
@@ -214,6 +226,13 @@ def test_a_coroutine_can_handle_signals(jobs, tmp_path: Path) -> None:
     for pid in starts(tmp_path):
         os.kill(pid, signal.SIGTERM)
     assert run.result(SOON_S) is True
+
+
+def test_the_error_of_a_signal_handler_fails_a_coroutine(jobs) -> None:
+    run = jobs["alarm"].ring.start()
+    with pytest.raises(TimeoutError, match="the alarm has rung"):
+        run.result(SOON_S)
+    assert [attempt.state for attempt in run.steps()[0].attempts] == ["failed"]
 
 
 def test_the_wait_for_resources_counts_towards_no_time_limit(jobs, tmp_path: Path) -> None:

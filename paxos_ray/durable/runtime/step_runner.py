@@ -300,16 +300,20 @@ async def _result_of(run: Run[Any]) -> Any:
 
 
 def _serve(
-    loop: asyncio.AbstractEventLoop, on_exit: Callable[[BaseException], None] | None = None
+    loop: asyncio.AbstractEventLoop, on_error: Callable[[BaseException], None] | None = None
 ) -> None:
-    """`on_exit` gets an exit that no task has, such as that of a signal handler."""
+    """`on_error` gets an error that no task has, such as that of a signal handler."""
     while True:
         try:
             loop.run_forever()
             break
         except (SystemExit, KeyboardInterrupt) as error:
-            if on_exit is not None and not _is_from_task(error):
-                on_exit(error)
+            if on_error is not None and not _is_from_task(error):
+                on_error(error)
+        except BaseException as error:  # a signal handler runs wherever the loop is waiting
+            if on_error is None:
+                raise
+            on_error(error)
     discard(loop)
 
 
