@@ -87,9 +87,10 @@ class DetachedStep:
         )
         process.run(str(ray.util.get_node_ip_address()), os.getpid())
 
-    def _end(self) -> None:
+    def _end(self, is_crash: bool = False) -> None:
         with suppress(Exception):  # a step may have closed them, and Ray may be away
-            ray_shutdown.leave()  # so that the locks of its session are free at once
+            if not is_crash:  # this frees the locks of its session, but fails the function's calls
+                ray_shutdown.leave()
             sys.stdout.flush()
             sys.stderr.flush()
             ray.kill(self._actor)  # Ray would report any other end as a failure

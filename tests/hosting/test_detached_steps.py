@@ -89,7 +89,25 @@ def job_class(label="first") -> type:
         signal.alarm(1)
         await asyncio.Event().wait()
 
+    def call_until_drained(folder):
+        from paxos_ray.hosting import step_actor
+
+        if context().last_checkpoint:
+            return "moved"
+        context().checkpoint("saved")
+        drains = {ray.get_runtime_context().get_node_id(): int(1000 * time.time())}
+        step_actor.draining_nodes = lambda: drains
+        try:
+            while True:
+                context().island.counter("calls").increment()
+        finally:
+            (folder / "cleaned up").touch()
+
     class Job:
+        @workflow
+        async def outlast(self, folder):
+            return await step.options(detached=True)(call_until_drained, folder)
+
         @workflow
         async def ring(self):
             return await step.options(detached=True)(await_alarm)
@@ -233,6 +251,14 @@ def test_the_error_of_a_signal_handler_fails_a_coroutine(jobs) -> None:
     with pytest.raises(TimeoutError, match="the alarm has rung"):
         run.result(SOON_S)
     assert [attempt.state for attempt in run.steps()[0].attempts] == ["failed"]
+
+
+def test_a_step_does_not_clean_up_at_the_deadline_of_a_drain(jobs, tmp_path: Path) -> None:
+    """It might delete what it has saved for the next attempt."""
+    run = jobs["drained"].outlast.start(tmp_path)
+    assert run.result(SOON_S) == "moved"
+    assert "was drained" in run.steps()[0].attempts[0].error
+    assert not (tmp_path / "cleaned up").exists()
 
 
 def test_the_wait_for_resources_counts_towards_no_time_limit(jobs, tmp_path: Path) -> None:

@@ -119,10 +119,11 @@ class _Run(NamedTuple):
 
 class AttemptProcess:
     """The work of a process for its `job`. It calls `end`, in any thread, when nothing is left to
-    do, or when its function must not go on. It asks for news every `poll_s` seconds."""
+    do, or when its function must not go on. It tells `end` whether to act as a crash, which the
+    function cannot notice. It asks for news every `poll_s` seconds."""
 
     def __init__(
-        self, client: Client, job: StepJob, end: Callable[[], None], poll_s: float
+        self, client: Client, job: StepJob, end: Callable[[bool], None], poll_s: float
     ) -> None:
         self._client = client
         self._job = job
@@ -145,7 +146,7 @@ class AttemptProcess:
         with suppress(PaxosError):  # the actors were retired, or the island was shut down
             view = AttemptView.parse(claiming.result())
         if not is_claimed_by(self._claimant, view):
-            self._end()
+            self._end(False)
             return
         asyncio.run_coroutine_threadsafe(self._send_reports(), self._loop)
         if (entry := self._call()) is not None:
@@ -202,7 +203,7 @@ class AttemptProcess:
             # A function that took its move for a cancellation might delete what it has saved.
             if not reports.is_moving:
                 self._abandon()
-            await in_thread(self._end)
+            await in_thread(self._end, reports.is_moving)
             if reports.is_moving:  # on a test island, its thread is still there
                 self._abandon()
             if self._steps is not None:

@@ -58,7 +58,7 @@ class _LocalProcess:
         processes = self._processes
         if self._name not in processes.clients:
             client = processes.clients[self._name] = processes.new_client()
-            process = AttemptProcess(client, job, lambda: processes.end(self._name), _POLL_S)
+            process = AttemptProcess(client, job, lambda _: processes.end(self._name), _POLL_S)
             processes.attempts[self._name] = process
             place = CITIZEN, os.getpid()
             threading.Thread(target=process.run, args=place, name=job.step, daemon=True).start()
