@@ -227,6 +227,24 @@ def test_drains_are_no_deaths(local, job, end):
     assert not alarms(local)
 
 
+def test_an_outcome_is_reported_although_the_deadline_has_passed(local, job):
+    """The function returns while its process waits for an answer of the island."""
+    run = job.perform.start(save_nothing)
+    until(lambda: starts(local))
+    local.drain_detached_steps(1_000)
+    until(lambda: is_drain_noted(local))
+    (process,) = local._hosts.processes.attempts.values()
+    reports, answer = process._reports, process._reports.answer
+
+    def answer_late(plain, now_ms):
+        process._report(process._attempt, process._steps._success(process._attempt, "done"))
+        answer(plain, now_ms + 1_000)
+
+    reports.answer = answer_late
+    until(lambda: states(run)[0] != "running")
+    assert states(run) == ["completed"]
+
+
 def is_drain_noted(local):
     ((_, record),) = steps_of(local).attempts()
     return record.shortage == DRAINED

@@ -124,4 +124,6 @@ class AttemptReports:
         deadline_ms = self._attempt.drain_ms
         if deadline_ms is None or not self._is_drain_noted:  # its end would count as a death
             return False
+        if any(entry.kind not in (OUTPUT, CHECKPOINT, STARTED) for entry in self.entries.copy()):
+            return False  # its outcome would be lost
         return deadline_ms <= now_ms or (self._has_progress and self._has_room_elsewhere)
