@@ -70,6 +70,7 @@ spec:
       rayStartParams: {}
       template:
         spec:
+          shareProcessNamespace: true # so that orphaned processes are reaped
           # Two of them on one machine would be lost at once; and a zone takes a minority with it.
           topologySpreadConstraints:
             - topologyKey: kubernetes.io/hostname
@@ -116,6 +117,7 @@ spec:
       rayStartParams: {}
       template:
         spec:
+          shareProcessNamespace: true # so that orphaned processes are reaped
 #          volumes: *volumes
 #          initContainers: *owner
           containers:
@@ -139,6 +141,7 @@ spec:
       rayStartParams: {}
       template:
         spec:
+          shareProcessNamespace: true # so that orphaned processes are reaped
 #          volumes: *volumes
 #          initContainers: *owner
           containers:

@@ -141,6 +141,7 @@ class PodSpec(Model):
     volumes: list[Volume] = []
     topology_spread_constraints: list[Spread] = []
     termination_grace_period_seconds: int = 30
+    share_process_namespace: bool = False
     node_selector: dict[str, str] = {}
 
 

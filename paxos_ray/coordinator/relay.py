@@ -21,7 +21,7 @@ from paxos_ray.transport.ray_calls import as_remote, create_named, normal_priori
 from paxos_ray.wire import messages
 from paxos_ray.wire.codec import reply_version, seal, unseal
 from paxos_ray.wire.messages import ClientAnswer, SessionOpened
-from paxos_ray.wire.settings import Settings, TargetSize, namespace
+from paxos_ray.wire.settings import COORDINATOR, Settings, TargetSize, namespace
 
 log = logging.getLogger("paxos_ray")
 
@@ -160,6 +160,6 @@ def start(
         max_concurrency=10_000,
         enable_task_events=False,
         runtime_env=normal_priority(),
-        **relay_options(settings, node),
+        **relay_options(settings, node, name == COORDINATOR),
     )
     return create_named(configured, *arguments)

@@ -177,7 +177,7 @@ class _RayProcess:
         if isinstance(strategy, NodeAffinitySchedulingStrategy) and not strategy.soft:
             # Ray's record of the actor lacks the strategy, but `_has_room_for` must know of it.
             pinned = dict(checked_selector({NODE_ID: strategy.node_id}))
-            options["label_selector"] = options.get("label_selector") or pinned
+            options["label_selector"] = pinned | (options.get("label_selector") or {})
         arguments = processes.island, processes.credentials, job
         try:
             self._actor = await in_thread(call_ray, create_actor, DetachedStep, options, arguments)

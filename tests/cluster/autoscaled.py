@@ -241,7 +241,9 @@ def _end_node(node: str) -> None:
     import psutil  # Ray brings it
 
     for process in psutil.process_iter(["name", "cmdline"]):
-        if process.info["name"] == "raylet" and f"--node_id={node}" in process.info["cmdline"]:
+        if process.info["name"] == "raylet" and f"--node_id={node}" in (
+            process.info["cmdline"] or ()
+        ):
             for each in (process, *process.children(recursive=True)):
                 with suppress(psutil.NoSuchProcess):
                     each.kill()
@@ -286,6 +288,7 @@ def churn(minutes: float = 20.0, seed: int = 0) -> None:
                 until(lambda: is_whole(island.status()))
                 assert set(work.homes("shop").values()).isdisjoint(_nodes("GPU"))
                 faults.append(_disturb(island, chance))
+                typer.echo(f"{(end - time.monotonic()) / 60:.1f} minutes left, after: {faults[-1]}")
         finally:
             stop.set()
         filling.result()

@@ -12,7 +12,6 @@ from paxos_ray.transport.scheduling import preferring, reserving
 from paxos_ray.wire.settings import Settings
 
 _RESOURCES = {"num_cpus", "num_gpus", "memory", "resources", "accelerator_type", "label_selector"}
-_STRATEGIES = "scheduling_strategy", "fallback_strategy", "placement_group"
 _ACCELERATOR_TYPE_AMOUNT = 0.001  # that Ray reserves for the option `accelerator_type`
 
 
@@ -30,7 +29,7 @@ def host_needs(options: Mapping[str, Any], settings: Settings) -> Needs:
 
 def has_own_strategy(options: Mapping[str, Any]) -> bool:
     """Whether these `ray_options` say how Ray chooses the node. The island does not choose then."""
-    return any(options.get(name) for name in _STRATEGIES)
+    return options.get("scheduling_strategy") is not None
 
 
 def scheduled(
@@ -38,7 +37,7 @@ def scheduled(
 ) -> dict[str, Any]:
     """The `ray_options` of a host, completed for the chosen `node`. With None, Ray chooses."""
     given = {name: value for name, value in options.items() if value is not None}
-    if "placement_group" in given or hasattr(given.get("scheduling_strategy"), "placement_group"):
+    if hasattr(given.get("scheduling_strategy"), "placement_group"):
         return {"num_cpus": needs.node_cpus, **given}  # a bundle has only what it declares
     if needs.reserved:
         given.setdefault("num_cpus", 0)

@@ -97,6 +97,7 @@ class HostSupervisor:
         self.environments = HostEnvironments(router)
         self._versions: dict[str, int] = {}  # of each group, when its deployment was read
         self._needs: dict[str, placement.Needs] = {}  # of the groups whose nodes are chosen here
+        self._tried_moves: dict[str, tuple[int, set[str]]] = {}  # the last of each group
         self._changed = asyncio.Event()
         self._tasks: dict[str, asyncio.Task[None]] = {}  # by the id of their host
         self._killing: dict[str, asyncio.Task[None]] = {}  # likewise
@@ -195,24 +196,36 @@ class HostSupervisor:
         self.wake()  # nothing polls after the last group was retired
 
     async def _dismiss_misplaced(self, groups: dict[str, Summary]) -> None:
+        draining = {node.id for node in self._nodes.all if node.draining}
         for name, group in groups.items():
-            ids = self._misplaced(name, group)
-            if not set(ids) <= set(group.get("dismissed", ())):
-                with contextlib.suppress(Exception):  # the next poll tries again
-                    await self._ask((name, "actors.dismiss", (ids,)), level=Feature.DISMISSED_HOSTS)
+            with contextlib.suppress(Exception):  # the next poll tries again
+                ids = [host.id for host in hosts_in(group) if host.node in draining]
+                if not set(ids) <= set(group.get("dismissed", ())):
+                    await self._dismiss(name, ids)
+                elif not ids and name in self._needs and group["settled"]:
+                    await self._move_to_better_node(name, group)
 
-    def _misplaced(self, name: str, group: Summary) -> list[str]:
-        """All hosts on nodes that are being drained, or else one for which there is a better node.
-        That may have room for only one."""
-        nodes, needs, hosts = self._nodes, self._needs.get(name), hosts_in(group)
-        draining = {node.id for node in nodes.all if node.draining}
-        if evicted := [host.id for host in hosts if host.node in draining]:
-            return evicted
-        if needs is None or not group["settled"]:
-            return []
-        homes = {host.node: host.id for host in hosts}
+    async def _move_to_better_node(self, name: str, group: Summary) -> None:
+        """Dismiss one host for which there is a better node: that may have room for only one.
+
+        Ray may find no room there after all, as when two GPUs are each half free. So a move that
+        has changed nothing is not repeated, until other nodes have room."""
+        nodes, needs, hosts = self._nodes, self._needs[name], hosts_in(group)
         suitable = self._suitable_nodes()
-        return [id for home, id in homes.items() if nodes.should_leave(home, needs, suitable)][:1]
+        bad = {
+            home for home in {h.node for h in hosts} if nodes.should_leave(home, needs, suitable)
+        }
+        misplaced = [host for host in hosts if host.node in bad]
+        if not misplaced:
+            self._tried_moves.pop(name, None)
+            return
+        move = len(misplaced), {node.id for node in suitable(nodes.targets(needs))}
+        if self._tried_moves.get(name) != move:
+            await self._dismiss(name, [misplaced[0].id])
+            self._tried_moves[name] = move
+
+    async def _dismiss(self, name: str, ids: list[str]) -> None:
+        await self._ask((name, "actors.dismiss", (ids,)), level=Feature.DISMISSED_HOSTS)
 
     def _suitable_nodes(self) -> placement.Suitable:
         return partial(placement.for_host, citizens=self._membership.homes())
@@ -256,6 +269,7 @@ class HostSupervisor:
         for name in [name for name in self._versions if name not in groups]:
             del self._versions[name]
             self._needs.pop(name, None)
+            self._tried_moves.pop(name, None)
             self.environments.forget(name)
         for name, group in groups.items():
             if self._versions.get(name) != group["version"]:

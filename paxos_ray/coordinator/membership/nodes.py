@@ -133,11 +133,11 @@ def first_node(island: str, settings: Settings) -> str | None:
     return placement.choose(needs.with_room(nodes) or needs.eligible(nodes), ())
 
 
-def relay_options(settings: Settings, node: str | None) -> dict[str, Any]:
+def relay_options(settings: Settings, node: str | None, is_coordinator: bool) -> dict[str, Any]:
     """Ray's options for a coordinator or a deputy on the chosen `node`.
 
-    Ray keeps them for all restarts, when that node may be gone. So they also list the classes of
-    nodes in their order, where Ray can follow such a list."""
+    Ray keeps them for all restarts, and a coordinator can only move by a restart. So its options
+    also list the classes of nodes in their order. Ray ranks that list above the chosen node."""
     options = options_for(Needs(settings.relay_cpus, settings.label_selector), node)
     nodes = living_nodes()
     unfit = [each for each in nodes if not each.holds(settings.num_cpus)]
@@ -149,7 +149,7 @@ def relay_options(settings: Settings, node: str | None) -> dict[str, Any]:
         avoiding(unfit, nodes),
     ]
     *better, last = ({**each, **options["label_selector"]} for each in preferences)
-    if not HAS_FALLBACKS:
+    if not (is_coordinator and HAS_FALLBACKS):
         return {**options, "label_selector": last}
     fallbacks = [{"label_selector": selector} for selector in (*better[1:], last)]
     return {**options, "label_selector": better[0], "fallback_strategy": fallbacks}
@@ -244,14 +244,14 @@ class Nodes:
             steady &= {node.id for node in needs.with_room(nodes.values())}
         return [node for node in self.all if node.id in steady]
 
-    def for_citizen(self, occupied: list[str], seats: int, may_share: float | None) -> str | None:
+    def for_citizen(self, occupied: list[str], seats: int, may_share: int | None) -> str | None:
         """The node for the next citizen of an island with these `seats`, given the nodes that the
         present ones have `occupied`. `may_share` is None unless it replaces one: see `choose`."""
         among: Sequence[Node] = self.needs.with_room(self.all) or self.eligible
         if may_share is None:
             among = placement.for_new_citizen(among, occupied, seats)
-            may_share = placement.sharing_of_new_citizen(occupied, seats)
-        return placement.choose(self.all, occupied, self.here, self.shunned(), may_share, among)
+        shunned = self.shunned()
+        return placement.choose(self.eligible, occupied, self.here, shunned, may_share or 0, among)
 
     def move(self, homes: Mapping[str, str]) -> str | None:
         """The id of a citizen that should move, if any."""

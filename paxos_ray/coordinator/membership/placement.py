@@ -3,15 +3,17 @@
 Nodes have classes, see `NodeClass`. A lasting process keeps the autoscaler from releasing its node,
 and ends with a spot node. So these rules hold:
 
-1. New voters are spread over the nodes, of whatever class. Only a majority on spot is avoided.
+1. New citizens are spread over the nodes, of whatever class. Any of them can get a vote.
+   Only a majority on spot is avoided.
 2. A successor takes the best class that keeps the citizens as far apart as they were.
 3. Any other process takes the best class that it fits.
 4. No process moves to a worse class by choice. It leaves for a better one that has room.
+
+A head that is better than all workers does not attract the citizens that are spread over those.
 """
 
 from __future__ import annotations
 
-import math
 from collections import Counter
 from collections.abc import Callable, Collection, Iterable, Mapping, Sequence
 from typing import NamedTuple
@@ -75,7 +77,7 @@ def order(nodes: Iterable[Node], island: str) -> list[Node]:
 class _Rank(NamedTuple):
     """The reasons against a node, the most important first."""
 
-    crowding: float  # by how many its processes exceed those that the new one may share it with
+    crowding: int  # by how many its processes exceed those that the new one may share it with
     is_failing: bool
     node_class: NodeClass
     load: int
@@ -85,20 +87,25 @@ class _Rank(NamedTuple):
 
 
 def _ranking(
-    nodes: Iterable[Node],
+    nodes: Sequence[Node],
     occupied: Iterable[str],
     coordinator: str | None,
     shunned: Mapping[str, int],
-    may_share: float,
+    may_share: int,
 ) -> Callable[[Node], _Rank]:
     load = Counter(occupied)
     zones: Counter[str] = Counter()
     for node in nodes:
         zones[node.zone] += load[node.id]
+    classes = {node.id: node.node_class for node in nodes}
+    best = best_class(nodes)
+    used = [node.node_class for node in nodes if load[node.id] and not node.is_head]
+    if used and all(node.is_head for node in best):
+        classes |= {node.id: min(used) for node in best}
     return lambda node: _Rank(
         crowding=max(0, load[node.id] - may_share),
         is_failing=shunned.get(node.id, 0) >= FAILING_DEATHS,
-        node_class=node.node_class,
+        node_class=classes[node.id],
         load=load[node.id],
         is_shunned=node.id in shunned,
         lacks_coordinator=node.id != coordinator,
@@ -111,7 +118,7 @@ def choose(
     occupied: Iterable[str],
     coordinator: str | None = None,
     shunned: Mapping[str, int] = {},
-    may_share: float = 0,
+    may_share: int = 0,
     among: Sequence[Node] | None = None,
 ) -> str | None:
     """The id of the node for a process; None if there is none.
@@ -134,11 +141,6 @@ def _is_busy(node: Node) -> bool:
 
 
 # -- citizens ---------------------------------------------------------------------------------
-
-
-def sharing_of_new_citizen(occupied: Collection[str], seats: int) -> float:
-    """The `may_share` of a citizen that replaces none. Only voters must be apart."""
-    return 0 if len(occupied) < seats else math.inf
 
 
 def for_new_citizen(nodes: Sequence[Node], occupied: Iterable[str], seats: int) -> Sequence[Node]:

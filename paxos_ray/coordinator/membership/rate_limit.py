@@ -1,4 +1,4 @@
-"""Limits how fast lost citizens are replaced, and how often the leader hands over."""
+"""Limits how fast lost citizens are replaced, and how often the leader or the deputy moves."""
 
 from __future__ import annotations
 

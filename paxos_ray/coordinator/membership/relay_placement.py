@@ -18,6 +18,7 @@ from ray.exceptions import RayError
 from paxos_ray.coordinator.membership import placement
 from paxos_ray.coordinator.membership.membership import Membership
 from paxos_ray.coordinator.membership.placement import Needs, Suitable
+from paxos_ray.coordinator.membership.rate_limit import RateLimit
 from paxos_ray.coordinator.relaying.router import Router
 from paxos_ray.transport.peer import Peer
 from paxos_ray.transport.ray_internals import actor_record
@@ -26,6 +27,10 @@ from paxos_ray.wire.errors import NotAdmitted
 CHECK_INTERVAL_S = 0.25
 DEPUTY_TIMEOUT_S = 2.0
 """The coordinator waits this long for its deputy to begin relaying, before it leaves."""
+
+DEPUTY_MOVE_BURST = 4
+DEPUTY_MOVE_INTERVAL_S = 30.0
+"""After a burst, a deputy moves at most once in each interval, in case Ray puts it back."""
 
 _FAREWELL_S = 0.2  # until the last messages of a coordinator have reached its clients
 
@@ -43,6 +48,8 @@ class RelayPlacement:
         self._needs = Needs(router.settings.num_cpus, router.settings.label_selector)
         self._deputy: Peer | None = None  # if it is well placed, and has answered last time
         self._holds_cpus = True
+        self._deputy_moves = RateLimit(DEPUTY_MOVE_INTERVAL_S, asyncio.get_running_loop().time)
+        self._deputy_moves.refill(DEPUTY_MOVE_BURST)
 
     # -- the deputy ---------------------------------------------------------------------------
 
@@ -62,7 +69,7 @@ class RelayPlacement:
             node, self._needs, self._for_deputy()
         )
         self._deputy = None if node is None or should_leave else deputy
-        return should_leave
+        return should_leave and bool(self._deputy_moves.take(1))
 
     # -- the coordinator ----------------------------------------------------------------------
 

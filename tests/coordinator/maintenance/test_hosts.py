@@ -65,6 +65,18 @@ def test_hosts_on_a_draining_node_are_dismissed_once() -> None:
     ask.assert_called_once_with(("carts", "actors.dismiss", (["h-2"],)), level=11)
 
 
+def test_a_move_to_a_better_node_is_repeated_only_if_it_has_helped() -> None:
+    nodes = Mock(all=[], targets=lambda _: [Node("plain", "", "", 1.0)])
+    nodes.should_leave = lambda home, *_: home == "spot"
+    supervisor = hosts.HostSupervisor(Mock(), Mock(nodes=nodes))
+    supervisor._needs["carts"] = Mock()
+    supervisor._ask = ask = AsyncMock()
+    for homes, dismissed in (("spot spot", 1), ("plain spot", 2), ("plain spot", 2)):
+        rows = [(f"h-{number}", 1, home, 1, 64) for number, home in enumerate(homes.split())]
+        asyncio.run(supervisor._dismiss_misplaced({"carts": {"hosts": rows, "settled": True}}))
+        assert ask.call_count == dismissed
+
+
 def test_only_a_new_or_released_group_is_starting(monkeypatch: pytest.MonkeyPatch) -> None:
     supervisor = hosts.HostSupervisor(Mock(), Mock())
 

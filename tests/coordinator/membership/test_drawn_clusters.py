@@ -12,7 +12,7 @@ import pytest
 from paxos_ray.coordinator.membership import placement
 from paxos_ray.coordinator.membership.nodes import MIN_NODE_AGE_S, Nodes
 from paxos_ray.coordinator.membership.placement import Needs
-from paxos_ray.wire.reports import Node
+from paxos_ray.wire.reports import Node, NodeClass
 
 
 class Model:
@@ -85,7 +85,16 @@ class Model:
         self.citizens[id] = new = self.tracker.for_citizen(others, self.seats, sharing)
         with_room = self.needs.with_room(self.tracker.all)
         if apart := [node for node in with_room if others.count(node.id) <= sharing]:
-            assert self.nodes[new].id in {node.id for node in placement.best_class(apart)}
+            assert new in {node.id for node in apart}
+            best = min(self.class_of(node.id, others) for node in apart)
+            assert self.class_of(new, others) == best
+
+    def class_of(self, id: str, others: list[str]) -> NodeClass:
+        """A head that is better than all workers counts like those that `others` use."""
+        workers = [node for node in self.tracker.eligible if not node.is_head]
+        used = [node.node_class for node in workers if node.id in others]
+        is_exception = id == "head" and used and all(node.node_class for node in workers)
+        return min(used) if is_exception else self.nodes[id].node_class
 
     def change(self) -> None:
         node = self.chance.choice(sorted(self.nodes))
@@ -120,7 +129,8 @@ class Model:
             old, fullest = self.nodes[self.citizens[id]], max(Counter(self.homes()).values())
             self.replace(id)
             if not old.draining:
-                assert self.nodes[self.citizens[id]].node_class <= old.node_class
+                others = self.homes(without=id)
+                assert self.class_of(self.citizens[id], others) <= self.class_of(old.id, others)
                 assert max(Counter(self.homes()).values()) <= fullest
             return True
         for name, home in self.others.items():
@@ -137,10 +147,11 @@ class Model:
         worse = {id for id in used if self.nodes[id].node_class > best}
         assert worse <= set(self.homes()), "only a citizen keeps a worse node running"
         empty = [node for node in self.needs.with_room(tracker.all) if node.id not in self.homes()]
-        for home in self.homes():
-            own = self.nodes[home].node_class
-            is_shared = self.homes().count(home) > 1
-            assert all(n.node_class > own or (n.node_class == own and not is_shared) for n in empty)
+        for id, home in self.citizens.items():
+            others = self.homes(without=id)
+            own = self.class_of(home, others)
+            for other in (self.class_of(node.id, others) for node in empty):
+                assert other > own or (other == own and home not in others)
 
 
 @pytest.mark.parametrize("first_seed", range(0, 200, 50))

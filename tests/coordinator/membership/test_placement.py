@@ -6,10 +6,13 @@ from collections import Counter
 
 import pytest
 
+from paxos_ray.coordinator.membership import nodes as nodes_module
 from paxos_ray.coordinator.membership import placement
 from paxos_ray.coordinator.membership.nodes import CONFIRMED_S, MIN_NODE_AGE_S, SHUN_S, Nodes
 from paxos_ray.coordinator.membership.placement import FAILING_DEATHS, Needs
 from paxos_ray.coordinator.membership.rate_limit import RateLimit
+from paxos_ray.transport.ray_internals import HAS_FALLBACKS
+from paxos_ray.wire.labels import NODE_ID, selects
 from paxos_ray.wire.reports import Node
 from paxos_ray.wire.settings import Settings
 
@@ -93,10 +96,25 @@ def test_new_voters_are_spread_but_avoid_a_majority_on_spot(classes: str, voters
     assert "".join(sorted(classes[int(home[1:])] for home in homes)) == voters
 
 
-def test_a_new_citizen_without_a_vote_takes_no_worse_node(tracker: Nodes) -> None:
+def test_citizens_beyond_the_seats_are_spread_too(tracker: Nodes) -> None:
+    """Any of them can get a vote."""
     tracker.update(mixed("pppg"))
-    assert tracker.for_citizen(["n0", "n1", "n2"], 3, None) != "n3"
-    assert tracker.for_citizen(["n0", "n1", "n2"], 5, None) == "n3"
+    assert tracker.for_citizen(["n0", "n1", "n2"], 3, None) == "n3"
+
+
+def test_citizens_leave_the_head_only_for_workers_of_a_class_that_they_use() -> None:
+    assert placement.move(mixed("hgg"), {"a": "n0", "b": "n1", "c": "n0"}) == "c"
+    assert placement.move(mixed("hgs"), {"a": "n0", "b": "n1", "c": "n0"}) is None
+    assert placement.move(mixed("hgg"), {"a": "n0", "b": "n0", "c": "n0"}) is None
+
+
+def test_ray_is_not_told_to_prefer_other_nodes_than_that_of_a_deputy(monkeypatch) -> None:
+    head, gpu = (node._replace(labels={NODE_ID: node.id * 28}) for node in mixed("hg"))
+    monkeypatch.setattr(nodes_module, "living_nodes", lambda: [head, gpu])
+    for is_coordinator in (False, True):
+        options = nodes_module.relay_options(Settings(), "1" * 56, is_coordinator)
+        avoids_gpu = not selects(tuple(options["label_selector"].items()), gpu.labels)
+        assert avoids_gpu is (is_coordinator and HAS_FALLBACKS)
 
 
 def test_no_citizen_moves_to_a_worse_node_in_another_zone() -> None:
