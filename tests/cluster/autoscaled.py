@@ -236,22 +236,31 @@ def _keep_training(trainer: Any, stop: threading.Event) -> int:
     return epochs
 
 
-def _end_node(node: str) -> None:
-    """Kill the raylet of a node of this cluster, and all its descendants."""
+def _raylets() -> dict[str, Any]:
+    """The processes of the raylets, by their nodes. Ray notices their end only later."""
     import psutil  # Ray brings it
 
-    for process in psutil.process_iter(["name", "cmdline"]):
-        if process.info["name"] == "raylet" and f"--node_id={node}" in (
-            process.info["cmdline"] or ()
-        ):
-            for each in (process, *process.children(recursive=True)):
-                with suppress(psutil.NoSuchProcess):
-                    each.kill()
+    return {
+        argument.removeprefix("--node_id="): process
+        for process in psutil.process_iter(["name", "cmdline"])
+        for argument in process.info["cmdline"] or ()
+        if process.info["name"] == "raylet" and argument.startswith("--node_id=")
+    }
+
+
+def _end_node(node: str) -> None:
+    """Kill the raylet of a node, and all its descendants."""
+    import psutil
+
+    if raylet := _raylets().get(node):
+        for process in (raylet, *raylet.children(recursive=True)):
+            with suppress(psutil.NoSuchProcess):
+                process.kill()
 
 
 def _disturb(island: paxos_ray.Island, chance: random.Random) -> str:
     """Inject one fault, and return its name."""
-    spot = sorted(node.id for node in island.status().nodes if node.is_spot and node.alive)
+    spot = sorted({node.id for node in island.status().nodes if node.is_spot} & _raylets().keys())
     fault = chance.choice(["host", "voter", "coordinator", *["drain", "loss"] * 2 * bool(spot)])
     if fault in ("drain", "loss"):
         node = chance.choice(spot)
