@@ -75,7 +75,11 @@ def citizen_id_of(path: str) -> str:
 
 def size_on_disk(path: Path) -> int:
     """The size of a citizen's file in bytes, with its journal."""
-    return sum(member.stat().st_size for member in path.parent.glob(f"{path.name}*"))
+    size = 0
+    for member in path.parent.glob(f"{path.name}*"):
+        with suppress(FileNotFoundError):  # a journal goes when another process closes the file
+            size += member.stat().st_size
+    return size
 
 
 def delete_files(path: Path, values: bool = True) -> None:

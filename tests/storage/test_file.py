@@ -13,7 +13,7 @@ from paxos_ray import StorageError
 from paxos_ray.core import Legislator, Position
 from paxos_ray.simulation.schedules.disks import ScheduleWithDisks
 from paxos_ray.storage.contents import FileContents
-from paxos_ray.storage.file import FORMAT, CitizenFile, FileOwner, StoredLog
+from paxos_ray.storage.file import FORMAT, CitizenFile, FileOwner, StoredLog, size_on_disk
 from paxos_ray.storage.journal import DiskChange, Journal
 
 OWNER = FileOwner("a", "republic", "cookie", "shop", b"proof", b"about")
@@ -190,3 +190,10 @@ def test_a_file_that_is_replaced_or_gone_takes_nothing_more(tmp_path: Path) -> N
     path.write_bytes(b"")
     with pytest.raises(StorageError, match="was replaced"):
         file.write(changes)
+
+
+def test_a_journal_that_another_process_has_just_deleted_has_no_size(tmp_path: Path) -> None:
+    """Several nodes can list the same directory at once, and each closes its files."""
+    (tmp_path / "a.citizen").write_bytes(b"four")
+    (tmp_path / "a.citizen-wal").symlink_to(tmp_path / "gone")
+    assert size_on_disk(tmp_path / "a.citizen") == 4
