@@ -27,7 +27,9 @@ NODE_CHECK_INTERVAL_S = 1.0  # how often the origins check whether their node ha
 
 def main() -> None:
     """Have this worker forked, and end."""
-    path = f"{option(sys.argv, '--raylet-name')}.{os.getpid() % ORIGINS}"
+    # A later node of the same machine can get the name of one that has ended.
+    raylet = f"{option(sys.argv, '--raylet-name')}.{os.environ['RAY_RAYLET_PID']}"
+    path = f"{raylet}.{os.getpid() % ORIGINS}"
     listening = _socket.socket(_socket.AF_UNIX)
     try:
         listening.bind(path)
