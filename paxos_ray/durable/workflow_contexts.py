@@ -3,9 +3,12 @@
 from __future__ import annotations
 
 import asyncio
+import os
 import pickle
 import threading
+from _thread import start_new_thread
 from collections.abc import Callable
+from concurrent.futures import Future
 from datetime import UTC, datetime
 from functools import partial
 from hashlib import blake2b
@@ -58,7 +61,7 @@ from paxos_ray.machines.pickling.annotations import signature_of
 from paxos_ray.machines.standard.backlog import OVER_QUOTA
 from paxos_ray.machines.values.checks import text
 from paxos_ray.released_names import keep_names
-from paxos_ray.wire.errors import UpgradeNeeded
+from paxos_ray.wire.errors import ProcessForked, UpgradeNeeded
 
 MAX_KEYS: Final = 10_000
 """The most idempotency keys of one attempt at a step. All calls of an island share their room."""
@@ -241,7 +244,7 @@ class StepContext(_ContextOfRun):
     """The context of a step. Its `call_id` is the same in all attempts, and after a crash. It has
     no timers, and its messages leave at once."""
 
-    __slots__ = ("_attempt", "_checkpoint", "_queries", "_report", "_saving")
+    __slots__ = ("_attempt", "_checkpoint", "_pid", "_queries", "_report", "_saving")
 
     _group: StepGroup
 
@@ -258,6 +261,7 @@ class StepContext(_ContextOfRun):
         self._report = report
         self._checkpoint: bytes | None = None  # None until it is read or saved
         self._saving = threading.Lock()
+        self._pid = os.getpid()
         self._queries: set[Response[Any]] = set()  # those among its unanswered calls
         self._holds = attempt.step.holds
         self.closed = "a step is not part of a turn. Do that in the workflow's method"
@@ -303,7 +307,8 @@ class StepContext(_ContextOfRun):
     def emit(self, value: Any) -> None:
         """Add a copy of a value to the run's output. If the step runs again, followers are told
         that this is void, unless the step has a checkpoint. Raises `TurnCancelled` if the step
-        `is_cancelled`; `InvalidArguments`, `TooLarge`, `IslandFull`."""
+        `is_cancelled`; `InvalidArguments`, `TooLarge`, `IslandFull`, `ProcessForked`."""
+        self._check_process()
         self._check_wanted()
         if OVER_QUOTA in self._group.full():
             raise island_full()
@@ -351,8 +356,35 @@ class StepContext(_ContextOfRun):
         Keep the class itself for as long as an open run may use it.
 
         Raises `TurnCancelled` if the step `is_cancelled`; `InvalidArguments`, `TooLarge`,
-        `UpgradeNeeded`."""
+        `UpgradeNeeded`, `ProcessForked`."""
+        self._check_process()
         packed = self._pack_checkpoint(value)
+        if threading.current_thread() is not threading.main_thread():
+            self._save(packed)
+            return
+        # A signal handler can interrupt this thread, and save too. So it must hold no lock, not
+        # even those with which `threading` and executors start a thread.
+        outcome: Future[None] = Future()
+
+        def save() -> None:
+            try:
+                self._save(packed)
+            except BaseException as error:  # noqa: BLE001 - the caller gets it
+                outcome.set_exception(error)
+            else:
+                outcome.set_result(None)
+
+        start_new_thread(save, ())
+        outcome.result()
+
+    def _check_process(self) -> None:
+        if os.getpid() != self._pid:
+            raise ProcessForked(
+                "a forked process cannot emit or save checkpoints: pass the values to the step's "
+                "own process"
+            )
+
+    def _save(self, packed: bytes) -> None:
         is_saved = threading.Event()
         with self._saving:
             self._check_wanted()

@@ -74,10 +74,12 @@ class DetachedStep:
 
     def _run(self) -> None:
         from paxos_ray.durable.runtime.detached import AttemptProcess
+        from paxos_ray.durable.runtime.turn_loop import use_asyncios_loops
         from paxos_ray.transport.registry import connect
 
         island, credentials, job = self._arguments
         signal.signal(signal.SIGTERM, signal.SIG_DFL)  # Ray's handler would raise in the step
+        use_asyncios_loops()  # uvloop would swallow the errors of signal handlers
         _watch_descendants(credentials, job.name)
         system.keep_sockets_from_forks()  # such as the workers of a data loader
         process = AttemptProcess(connect(island, credentials), job, self._end, POLL_S)
@@ -238,5 +240,7 @@ async def _reason_of_end(call: Any) -> str:
     except ActorUnavailableError:
         await asyncio.sleep(POLL_S)
     except RayError as error:
-        return str(error)[:_MAX_REASON_LENGTH]
+        # Ray's text lists the actor's ids first, and ends in general advice.
+        reason = str(error).strip().rpartition("\n")[2].partition(" Some common causes")[0]
+        return reason[:_MAX_REASON_LENGTH]
     return ""

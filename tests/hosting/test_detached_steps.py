@@ -14,7 +14,7 @@ import pytest
 import ray
 
 import paxos_ray
-from paxos_ray import context, step, system, workflow
+from paxos_ray import ProcessForked, context, step, system, workflow
 from paxos_ray.transport.ray_calls import names
 from tests.support.soon import SOON_S, until
 
@@ -89,6 +89,32 @@ def job_class(label="first") -> type:
         signal.alarm(1)
         await asyncio.Event().wait()
 
+    def save_in_handler():
+        """The signal arrives while the loop waits for a checkpoint, as it nearly always does."""
+        saved = threading.Event()
+
+        def save(*_):
+            context().checkpoint("in the handler")
+            saved.set()
+
+        signal.signal(signal.SIGALRM, save)
+        signal.setitimer(signal.ITIMER_REAL, 0.2)
+        while not saved.is_set():
+            context().checkpoint("in the loop")
+        return "saved"
+
+    def save_in_fork():
+        if (child := os.fork()) == 0:
+            refusals = 0
+            for method in (context().emit, context().checkpoint):
+                try:
+                    signal.alarm(5)
+                    method(1)
+                except ProcessForked:
+                    refusals += 1
+            os._exit(refusals)
+        return os.waitstatus_to_exitcode(os.waitpid(child, 0)[1])
+
     def call_until_drained(folder):
         from paxos_ray.hosting import step_actor
 
@@ -109,8 +135,14 @@ def job_class(label="first") -> type:
             return await step.options(detached=True)(call_until_drained, folder)
 
         @workflow
+        async def save(self, where):
+            function = {"handler": save_in_handler, "fork": save_in_fork}[where]
+            return await step.options(detached=True)(function)
+
+        @workflow
         async def ring(self):
-            return await step.options(detached=True)(await_alarm)
+            as_by_default = {"runtime_env": {"env_vars": {"RAY_USE_UVLOOP": "1"}}}
+            return await step.options(detached=True, ray_options=as_by_default)(await_alarm)
 
         @workflow
         async def shell(self, folder, **options):
@@ -244,6 +276,14 @@ def test_a_coroutine_can_handle_signals(jobs, tmp_path: Path) -> None:
     for pid in starts(tmp_path):
         os.kill(pid, signal.SIGTERM)
     assert run.result(SOON_S) is True
+
+
+def test_a_signal_handler_can_save_a_checkpoint_during_another(jobs) -> None:
+    assert jobs["handler"].save("handler", timeout_s=SOON_S) == "saved"
+
+
+def test_a_forked_child_cannot_emit_or_save(jobs) -> None:
+    assert jobs["fork"].save("fork", timeout_s=SOON_S) == 2
 
 
 def test_the_error_of_a_signal_handler_fails_a_coroutine(jobs) -> None:

@@ -25,8 +25,8 @@ def new_loop() -> asyncio.AbstractEventLoop:
 
 
 def use_asyncios_loops() -> None:
-    """For a host's process. Ray's workers use uvloop if it is installed, but two of its loops
-    cannot start subprocesses at the same time."""
+    """For the process of a host or a step. Ray's workers use uvloop if it is installed, but two of
+    its loops cannot start subprocesses at the same time."""
     if sys.version_info < (3, 14):
         asyncio.set_event_loop_policy(None)
 
