@@ -347,8 +347,8 @@ class Actors(Messages, Generic[T]):
             )
         return TimedOut(
             f"the hosts of {self.name!r} are still starting: {state}. Check that the "
-            "cluster has free resources for their ray_options, or raise timeout_s if "
-            "Ray is still installing their runtime_env"
+            "cluster has free resources and the labels for their ray_options, or raise timeout_s "
+            "if Ray is still installing their runtime_env"
         )
 
     def _check_start(self, summary: Summary, version: int | None) -> None:

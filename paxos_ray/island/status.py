@@ -182,6 +182,7 @@ class IslandStatus:
     - `state_bytes`: the estimated size of the state; None until the leader has measured it.
     - `object_bytes`: the sizes of the 100 largest objects and groups by name, the largest first.
     - `quota_bytes`, `full`: the quota, if there is one, and whether growth is refused now.
+    - `label_selector`: the nodes on which the island may run; empty for all.
 
     There is an alarm about runs if:
 
@@ -253,6 +254,7 @@ class IslandStatus:
     object_bytes: dict[str, int] = field(default_factory=dict, hash=False)
     quota_bytes: int | None = None
     full: bool = False
+    label_selector: dict[str, str] = field(default_factory=dict, hash=False)
 
     @property
     def leader(self) -> CitizenStatus | None:
@@ -329,6 +331,7 @@ def status_from_report(name: str, report: IslandReport) -> IslandStatus:
         health_reason=health_reason,
         events=from_rows(report.events),
         held=report.is_held,
+        label_selector=dict(progress.settings.label_selector),
         **report.size._asdict(),
     )
 

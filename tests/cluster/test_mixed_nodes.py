@@ -255,6 +255,7 @@ def test_a_label_selector_keeps_an_island_on_chosen_nodes(
     command(
         nodes, "launch", name, "--label-selector", "pool=island", "--storage", f"{DISK}/islands"
     )
+    assert "only on nodes with pool=island" in command(nodes, "status", name)
     user.call(deploy, name, "tallies", 3)
     until(lambda: user.call(machines, name, "deputy"))
     assert {*user.call(machines, name)} == {HEAD, 3, 4}, "the starter is on the head"

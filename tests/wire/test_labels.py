@@ -49,6 +49,7 @@ def test_a_malformed_selector_is_refused(selector) -> None:
 def test_the_option_takes_pairs_and_json() -> None:
     texts = ["pool = in(a,b)", '{"zone": "!c"}']
     assert parse_selector(texts) == {"pool": "in(a,b)", "zone": "!c"}
+    assert parse_selector(["pool!=a", "zone==b"]) == {"pool": "!a", "zone": "b"}
     assert parse_selector(["{}"]) == {}
     assert parse_selector(None) is None
 

@@ -92,9 +92,9 @@ def parse_selector(texts: list[str] | None) -> dict[str, str] | None:
         return None
     selector: dict[str, str] = {}
     for text in map(str.strip, texts):
-        name, has_value, value = map(str.strip, text.partition("="))
+        pair = re.fullmatch(r"([^!={]*?) *(!?)==? *(.*)", text)  # Kubernetes has != and ==, too
         try:
-            given = {name: value} if has_value else json.loads(text)
+            given = {pair[1]: pair[2] + pair[3]} if pair else json.loads(text)
         except ValueError:
             given = None
         if not isinstance(given, dict):

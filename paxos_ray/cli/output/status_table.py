@@ -48,6 +48,7 @@ def status_json(status: IslandStatus) -> dict[str, Any]:
         **fields_json(status, "health", "health_reason", "republic", "population"),
         "autoscale": status.autoscale and fields_json(status.autoscale),
         **fields_json(status, "reads_per_s", "shaped", "underway", "alarms", "storage"),
+        "label_selector": status.label_selector,
         "archive": archive and {**fields_json(archive), "url": redact_url(archive.url)},
         "divergences": [
             {
@@ -203,6 +204,8 @@ def notes(status: IslandStatus) -> Iterator[str]:
         lag_s, upto = status.archive.lag_s, status.archive.position
         behind = "" if upto is None or lag_s is None else f" up to {upto}, {lag_s:.1f} s behind"
         yield f"archived in {redact_url(status.archive.url)}{behind}"
+    if selector := status.label_selector:
+        yield f"only on nodes with {', '.join(f'{name}={selector[name]}' for name in selector)}"
     if len(status.nodes) > 1:
         yield _placement(status)
 
@@ -225,7 +228,11 @@ def _placement(status: IslandStatus) -> str:
     text = f"{place}; the loss {loss} writes"
     is_shared = any(node.vital and len(node.citizens) > 1 for node in status.nodes)
     unused = [node for node in status.nodes if not node.citizens and not node.draining]
-    if is_shared and any(node.is_spot or node.has_accelerators for node in unused):
+    if (
+        is_shared
+        and not status.label_selector
+        and any(node.is_spot or node.has_accelerators for node in unused)
+    ):
         text += (
             ". Citizens do not move to nodes that are spot or have accelerators: add plain nodes, "
             "or launch the island with a label_selector for those"
