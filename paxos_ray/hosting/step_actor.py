@@ -241,6 +241,7 @@ async def _reason_of_end(call: Any) -> str:
         await asyncio.sleep(POLL_S)
     except RayError as error:
         # Ray's text lists the actor's ids first, and ends in general advice.
-        reason = str(error).strip().rpartition("\n")[2].partition(" Some common causes")[0]
+        _, _, last_line = str(error).strip().rpartition("\n")
+        reason, _, _ = last_line.partition(" Some common causes")
         return reason[:_MAX_REASON_LENGTH]
     return ""

@@ -154,6 +154,11 @@ def _nodes(resource: str) -> set[str]:
     return {n["NodeID"] for n in ray.nodes() if n["Alive"] and n["Resources"].get(resource)}
 
 
+def _avoids_gpu_nodes() -> bool:
+    """Whether no lasting process of the island is on one. The spot nodes have GPUs, too."""
+    return set(work.homes("shop").values()).isdisjoint(_nodes("GPU"))
+
+
 # -- the application ------------------------------------------------------------------------------
 
 
@@ -193,7 +198,7 @@ def releases(version: int = typer.Option(2, min=1, max=2, help="Of Ray's autosca
         until(island.counter("epochs").value, run.status)
         island.actors("others", Trainer, hosts=4, progress=False)
         island.renew(progress=False)
-        assert set(work.homes("shop").values()).isdisjoint(_nodes("GPU"))
+        assert _avoids_gpu_nodes()
         island.map("stop").put(run.id, True)
         assert run.result() == island.counter("epochs").value()
         until(lambda: not _nodes("GPU"))
@@ -295,7 +300,7 @@ def churn(minutes: float = 20.0, seed: int = 0) -> None:
             while time.monotonic() < end:
                 time.sleep(chance.uniform(5, 15))
                 until(lambda: is_whole(island.status()))
-                assert set(work.homes("shop").values()).isdisjoint(_nodes("GPU"))
+                until(_avoids_gpu_nodes, lambda: work.homes("shop"))  # Ray places a restart
                 faults.append(_disturb(island, chance))
                 typer.echo(f"{(end - time.monotonic()) / 60:.1f} minutes left, after: {faults[-1]}")
         finally:

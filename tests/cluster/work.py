@@ -11,7 +11,7 @@ from contextlib import ExitStack
 from typing import Any
 
 import ray
-from ray.core.generated.autoscaler_pb2 import DRAIN_NODE_REASON_PREEMPTION
+from ray.core.generated import autoscaler_pb2
 
 import paxos_ray
 from paxos_ray import IslandStatus, StoredIsland
@@ -157,8 +157,10 @@ def homes(name: str) -> dict[str, str]:
 def drain(node: str, notice_s: float) -> None:
     """Have Ray drain a node, as before the end of a spot instance."""
     deadline_ms = int(1000 * (time.time() + notice_s))
-    gcs = ray._private.worker.global_worker.gcs_client
-    is_accepted, why = gcs.drain_node(node, DRAIN_NODE_REASON_PREEMPTION, "test", deadline_ms)
+    worker: Any = ray._private.worker.global_worker
+    messages: Any = autoscaler_pb2
+    reason = messages.DRAIN_NODE_REASON_PREEMPTION
+    is_accepted, why = worker.gcs_client.drain_node(node, reason, "test", deadline_ms)
     assert is_accepted, why
 
 

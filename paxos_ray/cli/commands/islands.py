@@ -92,9 +92,10 @@ def parse_selector(texts: list[str] | None) -> dict[str, str] | None:
         return None
     selector: dict[str, str] = {}
     for text in map(str.strip, texts):
-        pair = re.fullmatch(r"([^!={]*?) *(!?)==? *(.*)", text)  # Kubernetes has != and ==, too
+        # Kubernetes also has the spellings != and ==.
+        pair = re.fullmatch(r"(?P<name>[^!={]*?) *(?P<negation>!?)==? *(?P<value>.*)", text)
         try:
-            given = {pair[1]: pair[2] + pair[3]} if pair else json.loads(text)
+            given = {pair["name"]: pair["negation"] + pair["value"]} if pair else json.loads(text)
         except ValueError:
             given = None
         if not isinstance(given, dict):

@@ -221,11 +221,11 @@ class Nodes:
         """Note that a citizen was lost on this node."""
         self._deaths.setdefault(node, deque(maxlen=8)).append(self._clock())
 
-    def shunned(self) -> dict[str, int]:
-        """The nodes to avoid, with the number of citizens that have died on each recently. On the
-        node of this process, which is alive, one death does not count."""
+    def shunned(self) -> list[str]:
+        """The nodes to avoid, because citizens have died there recently. On the node of this
+        process, which is alive, one death does not count."""
         now = self._clock()
-        shunned = {}
+        shunned = []
         for node, deaths in list(self._deaths.items()):
             while deaths and now - deaths[0] > MAX_SHUN_S:
                 deaths.popleft()
@@ -233,7 +233,7 @@ class Nodes:
             if not deaths:
                 del self._deaths[node]
             elif counted and now - deaths[-1] < _SHUN.delay_s(counted - 1):
-                shunned[node] = counted
+                shunned.append(node)
         return shunned
 
     def targets(self, needs: Needs) -> list[Node]:

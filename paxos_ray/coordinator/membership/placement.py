@@ -23,9 +23,6 @@ from paxos_ray.wire.labels import Selector, selects
 from paxos_ray.wire.reports import Node, NodeClass
 from paxos_ray.wire.settings import Settings
 
-FAILING_DEATHS = 3
-"""A node on which so many citizens have died recently is worse than a node of any class."""
-
 _PRECISION = 1e-4  # of Ray's amounts
 
 
@@ -78,7 +75,6 @@ class _Rank(NamedTuple):
     """The reasons against a node, the most important first."""
 
     crowding: int  # by how many its processes exceed those that the new one may share it with
-    is_failing: bool
     node_class: NodeClass
     load: int
     is_shunned: bool
@@ -90,7 +86,7 @@ def _ranking(
     nodes: Sequence[Node],
     occupied: Iterable[str],
     coordinator: str | None,
-    shunned: Mapping[str, int],
+    shunned: Collection[str],
     may_share: int,
 ) -> Callable[[Node], _Rank]:
     load = Counter(occupied)
@@ -104,7 +100,6 @@ def _ranking(
         classes |= {node.id: min(used) for node in best}
     return lambda node: _Rank(
         crowding=max(0, load[node.id] - may_share),
-        is_failing=shunned.get(node.id, 0) >= FAILING_DEATHS,
         node_class=classes[node.id],
         load=load[node.id],
         is_shunned=node.id in shunned,
@@ -117,7 +112,7 @@ def choose(
     nodes: Sequence[Node],
     occupied: Iterable[str],
     coordinator: str | None = None,
-    shunned: Mapping[str, int] = {},
+    shunned: Collection[str] = (),
     may_share: int = 0,
     among: Sequence[Node] | None = None,
 ) -> str | None:
@@ -125,7 +120,7 @@ def choose(
 
     - `occupied` has the node of each other process of its kind.
     - `coordinator` is the node of the coordinator, if the process should be beside it.
-    - `shunned` has the nodes to avoid, with the number of citizens that have died on each.
+    - `shunned` are nodes to avoid, if others are as good.
     - `may_share` is the number of those others with which it may share a node of a better class.
     - `among` are the nodes that it can take, by default all `nodes`.
     """
@@ -176,7 +171,7 @@ def move(
     movable.sort(key=lambda id: (-known[homes[id]].node_class, -load[homes[id]]))
     for id in movable:
         others = [home for other, home in homes.items() if other != id]
-        rank = _ranking(nodes, others, coordinator, {}, others.count(homes[id]))
+        rank = _ranking(nodes, others, coordinator, (), others.count(homes[id]))
         present = rank(known[homes[id]])
         if any(rank(node) < present for node in (nodes if targets is None else targets)):
             return id

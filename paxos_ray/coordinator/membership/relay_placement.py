@@ -84,7 +84,7 @@ class RelayPlacement:
             return None  # an earlier release has created it: on a full cluster it would not return
         if not nodes.should_leave(nodes.here, needs, placement.best_class):
             return None
-        move = f"move {nodes.here} {placement.best_class(nodes.eligible or nodes.all)[0].id}"
+        move = f"move {nodes.here} {placement.best_class(nodes.eligible)[0].id}"
         return None if any(event.id == move for event in self._router.events.known.events) else move
 
     async def run(self, has_events: asyncio.Event, announce: Announce) -> None:

@@ -158,9 +158,7 @@ class Attempt:
     on_saved: Callable[[], None] | None = None  # while it waits for its checkpoint's commit
     output_bytes: int = 0  # for a detached one: what it has emitted past its host
     is_detached: bool = False
-    drain_ms: float | None = (
-        None  # for a detached one: when its node is removed, if that is drained
-    )
+    drain_ms: float | None = None  # for a detached one on a drained node: when that is removed
     pause_ms: int = 0  # for a detached one whose process has died: the least time until the next
     is_adopted: bool = False  # it is detached, and was begun before the replay
     is_gone: bool = False  # it is detached, and its process has ended

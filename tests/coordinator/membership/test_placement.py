@@ -9,7 +9,7 @@ import pytest
 from paxos_ray.coordinator.membership import nodes as nodes_module
 from paxos_ray.coordinator.membership import placement
 from paxos_ray.coordinator.membership.nodes import CONFIRMED_S, MIN_NODE_AGE_S, SHUN_S, Nodes
-from paxos_ray.coordinator.membership.placement import FAILING_DEATHS, Needs
+from paxos_ray.coordinator.membership.placement import Needs
 from paxos_ray.coordinator.membership.rate_limit import RateLimit
 from paxos_ray.transport.ray_internals import HAS_FALLBACKS
 from paxos_ray.wire.labels import NODE_ID, selects
@@ -122,12 +122,12 @@ def test_no_citizen_moves_to_a_worse_node_in_another_zone() -> None:
     assert placement.move(cluster, {"a": "n0", "b": "n1", "c": "n2"}) is None
 
 
-def test_a_better_node_is_given_up_only_if_citizens_keep_dying_there(tracker: Nodes) -> None:
+def test_a_successor_returns_to_a_plain_node_although_citizens_have_died_there(
+    tracker: Nodes,
+) -> None:
     tracker.update(mixed("pppg"))
-    for _ in range(FAILING_DEATHS):
-        assert tracker.for_citizen(["n0", "n1"], 3, 0) == "n2"
-        tracker.note_death("n2")
-    assert tracker.for_citizen(["n0", "n1"], 3, 0) == "n3"
+    tracker.note_death("n2")
+    assert tracker.for_citizen(["n0", "n1"], 3, 0) == "n2"
 
 
 def test_of_equal_nodes_one_with_free_cpus_is_chosen() -> None:
