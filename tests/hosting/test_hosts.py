@@ -184,6 +184,7 @@ def test_a_host_frees_large_values_in_cycles(island: Island) -> None:
         if (growth := actor.megabytes() - before) < 250:
             break
         time.sleep(1)
+    island.retire("wasteful")  # other tests count the hosts
     assert growth < 250
 
 
