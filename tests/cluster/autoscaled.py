@@ -36,7 +36,7 @@ import paxos_ray
 from paxos_ray import context, step
 from tests.cluster import work
 from tests.support import lean_node
-from tests.support.soon import is_whole, until
+from tests.support.soon import SOON_S, is_whole, until
 
 ROOT = Path(__file__).resolve().parents[2]
 INSIDE = "PAXOS_RAY_OWN_NAMESPACES"
@@ -203,7 +203,7 @@ def releases(version: int = typer.Option(2, min=1, max=2, help="Of Ray's autosca
         assert run.result() == island.counter("epochs").value()
         until(lambda: not _nodes("GPU"))
         assert _nodes("plain") == plain, "the island keeps its nodes without reserving CPUs"
-        assert is_whole(island.status())
+        assert is_whole(island.status(timeout_s=SOON_S))
 
 
 # -- churn ----------------------------------------------------------------------------------------
@@ -265,7 +265,10 @@ def _end_node(node: str) -> None:
 
 def _disturb(island: paxos_ray.Island, chance: random.Random) -> str:
     """Inject one fault, and return its name."""
-    spot = sorted({node.id for node in island.status().nodes if node.is_spot} & _raylets().keys())
+    spot = sorted(
+        {node.id for node in island.status(timeout_s=SOON_S).nodes if node.is_spot}
+        & _raylets().keys()
+    )
     fault = chance.choice(["host", "voter", "coordinator", *["drain", "loss"] * 2 * bool(spot)])
     if fault in ("drain", "loss"):
         node = chance.choice(spot)
@@ -274,7 +277,7 @@ def _disturb(island: paxos_ray.Island, chance: random.Random) -> str:
             time.sleep(NOTICE_S)
         _end_node(node)
         return fault
-    status = island.status()
+    status = island.status(timeout_s=SOON_S)
     pids = {
         "host": [host.pid for group in status.actors for host in group.hosts if host.pid],
         "voter": [citizen.pid for citizen in status.citizens if citizen.pid],
@@ -299,7 +302,7 @@ def churn(minutes: float = 20.0, seed: int = 0) -> None:
             end = time.monotonic() + 60 * minutes
             while time.monotonic() < end:
                 time.sleep(chance.uniform(5, 15))
-                until(lambda: is_whole(island.status()))
+                until(lambda: is_whole(island.status(timeout_s=SOON_S)))
                 until(_avoids_gpu_nodes, lambda: work.homes("shop"))  # Ray places a restart
                 faults.append(_disturb(island, chance))
                 typer.echo(f"{(end - time.monotonic()) / 60:.1f} minutes left, after: {faults[-1]}")
