@@ -48,7 +48,7 @@ def running(monkeypatch: pytest.MonkeyPatch) -> list[str]:
 
     monkeypatch.setattr(stored_islands, "start", start)
     monkeypatch.setattr(stored_islands, "run_on_nodes", on_nodes)
-    monkeypatch.setattr(stored_islands.placement, "living_nodes", lambda: NODES)
+    monkeypatch.setattr(stored_islands, "living_nodes", lambda: NODES)
     monkeypatch.setattr(stored_islands, "islands", lambda: list(islands))
     monkeypatch.setattr(stored_islands, "names", lambda name: ["citizen/a"] * (name in islands))
     monkeypatch.setattr(stored_islands, "marker", lambda name: nullcontext())
