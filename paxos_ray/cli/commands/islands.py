@@ -190,6 +190,7 @@ def run(
             for category in (
                 paxos_ray.FewCitizens,
                 paxos_ray.SharedDisk,
+                paxos_ray.SharedNodes,
                 paxos_ray.NotStored,
                 paxos_ray.TimersPending,
             ):
