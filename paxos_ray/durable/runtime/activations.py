@@ -221,7 +221,7 @@ class Activations:
         return large_values.placeholder(content, is_call)
 
     def _start_entry(self, arguments: bytes) -> Entry:
-        version = journal.VERSION if self._runner.level() >= Feature.JOURNALS_2 else 1
+        version = journal.version_at(self._runner.level())
         return Entry(journal.START, journal.seed_for(version, self._new_seed()), arguments)
 
     def _migrate(self, turn: Turn) -> Outcome:

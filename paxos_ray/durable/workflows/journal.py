@@ -7,11 +7,12 @@ from collections.abc import Sequence
 from typing import Final, NamedTuple, Self
 
 from paxos_ray.machines.actors.step_rows import name_in as name_in
+from paxos_ray.machines.level import Feature
 
 MAX_JOURNAL_BYTES: Final = 256 << 20
 """The limit for the journal and the output of a run together."""
 
-VERSION: Final = 2
+VERSION: Final = 3
 """That of new journals. Whatever changes the digest of a step, or the order in which a method sees
 things, needs another version: a run keeps the rules with which it began."""
 
@@ -120,6 +121,13 @@ class OutputRow(NamedTuple):
     def pack(self) -> bytes:
         """As it is stored."""
         return pickle.dumps(tuple(self), 5)
+
+
+def version_at(level: int) -> int:
+    """That of a new journal, on an island of this feature level."""
+    if level < Feature.JOURNALS_2:
+        return 1
+    return VERSION if level >= Feature.JOURNALS_3 else 2
 
 
 def seed_for(version: int, random_hex: str) -> str:
