@@ -49,11 +49,17 @@ from paxos_ray.machines.classes.running_method import (
     refuse_nested_call,
 )
 from paxos_ray.machines.context import current_context
-from paxos_ray.machines.errors import InvalidArguments, UnknownMethod, UnknownObject, format_error
+from paxos_ray.machines.errors import (
+    InvalidArguments,
+    NoContext,
+    UnknownMethod,
+    UnknownObject,
+    format_error,
+)
 from paxos_ray.machines.level import FIRST, Feature
 from paxos_ray.machines.operations import KEYED, Operation, with_key
-from paxos_ray.machines.values.checks import Duration
-from paxos_ray.wire.errors import InvalidArgument, PaxosError
+from paxos_ray.machines.values.checks import Duration, flag
+from paxos_ray.wire.errors import InvalidArgument, PaxosError, UpgradeNeeded
 
 T = TypeVar("T")
 
@@ -112,7 +118,10 @@ class ActorMethod(ObjectMethod):
     result, `remote(…)` returns a response, and `send(…)` sends a message. Queries are always
     linearizable. For a workflow, each of these starts a run, and so does `start(…)`."""
 
-    __slots__ = ("_actor", "_run_id")
+    # `_in_parents_place` is set only if it is true, since earlier releases cannot unpickle it.
+    __slots__ = ("_actor", "_in_parents_place", "_run_id")
+
+    _in_parents_place: bool
 
     def __init__(self, client: Client, name: str, actor: str, method: str) -> None:
         super().__init__(client, name, method, {})
@@ -138,9 +147,10 @@ class ActorMethod(ObjectMethod):
         idempotency_ttl_ms: Duration | None = None,
         delay_ms: Duration | None = None,
         run_id: str | None = None,
+        in_parents_place: bool = False,
     ) -> Self:
-        """See `Method.options`. `run_id` is for `start`. The only `consistency` is
-        `"linearizable"`."""
+        """See `Method.options`. `run_id` and `in_parents_place` are for `start`. The only
+        `consistency` is `"linearizable"`."""
         if consistency is not None and check_consistency(consistency) != "linearizable":
             raise InvalidArgument(
                 f"durable actors have no consistency {consistency!r}: {self!r} is answered by its "
@@ -155,11 +165,18 @@ class ActorMethod(ObjectMethod):
         )
         if run_id is not None:
             changed._run_id = checked_id(run_id)  # noqa: SLF001 - of the same class
+        if flag("in_parents_place", in_parents_place):
+            changed._in_parents_place = True  # noqa: SLF001 - of the same class
         return changed
 
     def start(self, /, *args: Any, **kwargs: Any) -> Run[Any]:
         """Start a run of this workflow, and return its handle when it is in the log. With
         `options(run_id=…)`, a run of this actor that has that id is returned instead.
+
+        With `options(in_parents_place=True)`, a workflow or its step starts a child that shares its
+        place under `max_runs`: the child begins beyond that limit, unless the parent has ended by
+        then. In another group, it shares the place of its nearest ancestor in that group, if there
+        is one. The option raises `NoContext` where there is no parent, and `UpgradeNeeded`.
 
         In a method of a durable actor it is a message, so the run exists only after the commit.
         Raises `IdempotencyConflict` if the id was used with other arguments, `UnknownMethod` if the
@@ -175,6 +192,9 @@ class ActorMethod(ObjectMethod):
     ) -> Run[Any]:
         client = self._client
         context = current_context.get()
+        in_parents_place = hasattr(self, "_in_parents_place")
+        if in_parents_place:
+            await self._check_parent(waiter)
         payload, digest = await self._start_arguments(waiter, args, kwargs)
         id = self._run_id or uuid4().hex
         if self._run_id is None and isinstance(context, CallingContext):  # its method may run again
@@ -190,7 +210,7 @@ class ActorMethod(ObjectMethod):
             start: Operation = self._object, "actors.start_run", arguments
             if holder:
                 start = self._object, "actors.start_child", (*arguments, holder)
-            start = for_parent(self._parent, start)
+            start = for_parent(self._parent, start, in_parents_place)
             if loan is None:
                 return start
             return RunName(self._object, self._actor, id).keeping(loan.content, start)
@@ -229,6 +249,18 @@ class ActorMethod(ObjectMethod):
         if not isinstance(context, CallingContext):
             return None
         return context.parent_on(self._client.island)
+
+    async def _check_parent(self, waiter: Waiter) -> None:
+        """Raises unless a run can be started in its parent's place."""
+        if not in_workflow():
+            await waiter.require(Feature.SHARED_PLACES, self.patience_s)
+        elif self._client.level < Feature.SHARED_PLACES:  # it cannot wait for the island's answer
+            raise UpgradeNeeded("in_parents_place needs a newer paxos_ray: renew the island")
+        if self._parent is None:
+            raise NoContext(
+                f"{self!r} has no parent here, so it was not started: use in_parents_place in a "
+                "workflow or a step on the same island, and pass the run to threads and Ray tasks"
+            )
 
     async def _start_arguments(
         self, waiter: Waiter, args: tuple[Any, ...], kwargs: dict[str, Any]
@@ -293,6 +325,8 @@ class ActorMethod(ObjectMethod):
     def _operation(self, args: tuple[Any, ...], kwargs: dict[str, Any]) -> tuple[Operation, int]:
         if self._run_id is not None:
             raise InvalidArgument("run_id is for start: write options(run_id=…).start(…).result()")
+        if hasattr(self, "_in_parents_place"):
+            raise InvalidArgument("in_parents_place is for start: call start(…) on this method")
         is_replicated = in_replicated_method()
         client = None if is_replicated else self._client
         payload = pack_arguments(client, self._method, args, kwargs, may_be_large=not is_replicated)

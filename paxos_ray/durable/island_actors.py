@@ -135,9 +135,8 @@ class IslandActors(IslandObjects):
         `max_runs` also counts runs that sleep, wait for a signal, or are paused. The actor of a
         queued run is created at once, and its later calls wait behind the run, except for queries.
         If a step waits for a run of its own group, that run begins beyond `max_runs`, or parents
-        would wait for ever. To limit such children exactly, put them into another group. A child
-        stays queued if its parent waits for it only by a signal, in a detached step, or through
-        another actor.
+        would wait for ever. So does a child that is started with `in_parents_place`. To limit
+        children exactly, put them into another group.
 
         If only the constants or functions that a known migration uses have changed, its stored
         version stays, with a warning. A migration that is added without new code also runs for the

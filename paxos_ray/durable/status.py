@@ -3,13 +3,15 @@
 from __future__ import annotations
 
 import shlex
+import time
 from collections.abc import Iterable, Iterator, Mapping
 from dataclasses import dataclass, field
 from operator import add
 
-from paxos_ray.durable.activity import HostActivity, MethodStats, RunningTurn, stall_alarms
+from paxos_ray.durable.activity import STALL_S, HostActivity, MethodStats, RunningTurn, stall_alarms
 from paxos_ray.durable.later_fields import gains_fields
 from paxos_ray.machines.actors.answers import (
+    Blockage,
     HostSummary,
     Summary,
     group_summary,
@@ -198,6 +200,7 @@ def alarms_of(
     if (group := group_summary(name, summary)) is not None:
         yield from _host_alarms(whose, name, group, is_starting)
         yield from _run_alarms(island, whose, name, group)
+        yield from _blockage_alarms(island, whose, name, group)
         yield from _step_alarms(whose, name, group)
         yield from _death_alarms(island, whose, name, group)
     if dead := summary["dead"]:
@@ -248,6 +251,27 @@ def _run_alarms(island: str, whose: str, name: str, summary: Summary) -> Iterato
             f"`{_show_command(island, name, key, run.id)}`, then {remedy}"
         )
         yield f"{run.state} runs of {whose}", line
+
+
+def _blockage_alarms(island: str, whose: str, name: str, summary: Summary) -> Iterator[Alarm]:
+    if "blockage" not in summary:
+        return
+    blockage = Blockage._make(summary["blockage"])
+    if time.time() - blockage.since_ms / 1000 < STALL_S:
+        return
+    families = [
+        f"{id!r} of {name}[{decode_key(key)!r}] has {child!r} of {name}[{decode_key(child_key)!r}]"
+        for key, id, child_key, child in blockage.examples
+    ]
+    if others := blockage.parents - len(families):
+        families.append(f"and so on for {others:,} more")
+    command = shlex.join(["paxos-ray", "actors", "limit", island, name, "max_runs", "--at-once"])
+    line = (
+        f"parents fill max_runs of {whose}, and their children are queued behind them: "
+        f"{'; '.join(families)}. If they wait for these children, no run can end. Start such a "
+        f"child with options(in_parents_place=True). To go on now, raise the limit: `{command} N`"
+    )
+    yield f"parents that fill max_runs of {whose}", line
 
 
 def _step_alarms(whose: str, name: str, summary: Summary) -> Iterator[Alarm]:

@@ -62,8 +62,9 @@ class TypedMethod(Protocol[P, R]):
         idempotency_ttl_ms: Duration | None = None,
         delay_ms: Duration | None = None,
         run_id: str | None = None,
+        in_parents_place: bool = False,
     ) -> Self:
-        """See `Method.options`. `run_id` is for `start`."""
+        """See `Method.options`. `run_id` and `in_parents_place` are for `start`."""
 
 
 @overload

@@ -260,6 +260,14 @@ def limits(shop: Shop) -> None:
     assert (summary["max_runs"], summary["limits"]) == ((1, 0, 1, 0, 1), {"model": (1, 5, 1, 1, 1)})
 
 
+def places(shop: Shop) -> None:
+    """Start a child in its parent's place."""
+    limits(shop)
+    start = "actors.start_run", ("sbob", "child", "add", b"", b"", True)
+    Store(shop).change("in_parents_place", (NAME, KEY, "id", False), *start)
+    assert "shared places" in shop.replica._objects.messages.stores[NAME].snapshot()
+
+
 def held(shop: Shop) -> None:
     """Hold an island with timers and messages."""
     actors(shop)
@@ -316,7 +324,7 @@ def main() -> None:
     """Write the file."""
     written = {}
     fills = standard, timers, clock, keys, actors, histories, held, full, leaving, items, holders
-    for fill in (*fills, steps, deaths, run_values, limits, schedules, families):
+    for fill in (*fills, steps, deaths, run_values, limits, places, schedules, families):
         shop = Shop(ScriptedLog())
         shop.log.append(encode_raise(LEVEL, ()))
         fill(shop)

@@ -218,11 +218,22 @@ class _Hold(TypedDict, total=False):
     held: bool  # whether the island is held; releases up to 0.7 leave it out
 
 
+class Blockage(NamedTuple):
+    """So many `parents` fill `max_runs`, and each has had a descendant that waits for this limit
+    since `since_ms` of the wall clock, or longer. The `examples` have the key and the id of a
+    parent, and those of its descendant."""
+
+    parents: int
+    examples: list[tuple[str, str, str, str]]
+    since_ms: int
+
+
 class LimitsSummary(TypedDict, total=False):
     """The part of `Summary` about limits; from release 0.12 on."""
 
     max_runs: Fields  # its `LimitUse`, if the group has that limit
     limits: dict[str, Fields]  # likewise, by name
+    blockage: Fields  # a `Blockage`, if there is one; from release 0.13 on
     departed: list[str]  # the hosts with permits that are not among its `hosts`
 
 

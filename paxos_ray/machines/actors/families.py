@@ -101,6 +101,11 @@ class Families:
         rows = self._children.items((*parent, after + 1), (*parent, maxsize))
         return ((place, child) for (_, _, place), child in rows)
 
+    def latest_children(self, parent: ParentId) -> Iterator[RunKey]:
+        """The children of a run, the latest first."""
+        rows = self._children.items((*parent, 0), (*parent, maxsize), reverse=True)
+        return (child for _, child in rows)
+
     def count_children(self, parent: ParentId) -> int:
         """The number of a run's children in this store."""
         return self._children.count((*parent, 0), (*parent, maxsize))

@@ -10,7 +10,7 @@ from paxos_ray.machines.actors.family_rows import FamilyPage, Parent
 from paxos_ray.machines.actors.keys import slot_of
 from paxos_ray.machines.actors.mail import ActorMail, FiredMessage
 from paxos_ray.machines.actors.rows import FAILED, AttemptRow
-from paxos_ray.machines.actors.run_methods import RunMethods
+from paxos_ray.machines.actors.run_methods import STARTS, RunMethods
 from paxos_ray.machines.actors.run_rows import (
     CANCEL_RUN,
     CONTINUED,
@@ -21,6 +21,7 @@ from paxos_ray.machines.actors.run_rows import (
     RunRecord,
     RunRow,
 )
+from paxos_ray.machines.actors.runs import ActorRuns
 from paxos_ray.machines.context import Context
 from paxos_ray.machines.level import Feature
 from paxos_ray.machines.standard.base import first
@@ -36,12 +37,13 @@ from paxos_ray.machines.values.argument_kinds import (
 )
 from paxos_ray.machines.values.paged_snapshot import Fields
 
-_STARTS: Final = "actors.start_run", "actors.start_child"
 _MESSAGES: Final = "actors.post", "actors.deliver"
 _PARENTS: Final = rows_of(Parent)
 _PARENT: Final = ArgumentKind("a run", lambda value: _PARENTS.fits([value]))
-_CHANGE: Final = ArgumentKind("a start or a message", lambda value: value in _STARTS + _MESSAGES)
+_CHANGE: Final = ArgumentKind("a start or a message", lambda value: value in STARTS + _MESSAGES)
+_START: Final = ArgumentKind("a start", lambda value: value in STARTS)
 _ARGUMENTS: Final = ArgumentKind("a tuple", lambda value: type(value) is tuple)
+_MAX_ANCESTORS: Final = 100  # that are searched for an owner; part of `Feature.SHARED_PLACES`
 _for_families = since(Feature.FAMILIES)
 
 
@@ -61,7 +63,7 @@ class FamilyMethods(RunMethods):
         number: int = self.apply(method, arguments, context)
         key, name, *_ = arguments  # the id of the run, or the method of the message
         deployment: Any = self._hosts.deployment
-        if method in _STARTS:
+        if method in STARTS:
             if self._runs.last_number != latest_run:
                 self._link(context, Parent._make(parent), (key, name))
         elif name in deployment.get("workflows", ()):
@@ -69,6 +71,21 @@ class FamilyMethods(RunMethods):
             timer_id = 0 if mail else self._mail.last_delayed_id
             id = mail.id if mail else _id_of_delayed(timer_id)
             self._link(context, Parent._make(parent), (key, id), timer_id)
+        return number
+
+    @since(Feature.SHARED_PLACES)
+    @change(parent=_PARENT, method=_START, arguments=_ARGUMENTS)
+    def in_parents_place(
+        self, context: Context, parent: Fields, method: str, arguments: Fields
+    ) -> int:
+        """As `for_parent`, and the run becomes a guest: see `shared_places`. So does one that
+        exists already, since `parent` waits for it all the same."""
+        number = self.for_parent(context, parent, method, arguments)
+        key, id, *_ = arguments
+        guest = self._runs.get(key, id)
+        owner = self._nearest_in_group(Parent._make(parent))
+        if guest is not None and owner is not None:
+            self._runs.share_place(context, guest, owner)
         return number
 
     @_for_families
@@ -172,6 +189,25 @@ class FamilyMethods(RunMethods):
     @property
     def _stores(self) -> Mapping[str, FamilyMethods]:
         return self.island.stores
+
+    def _runs_of_all_groups(self) -> list[ActorRuns]:
+        return [store._runs for _, store in sorted(self._stores.items())]  # noqa: SLF001
+
+    def _nearest_in_group(self, parent: Parent) -> RunRecord | None:
+        """This run if it is of this group, or else its nearest ancestor that is."""
+        group = parent.group
+        name = parent.key, parent.id
+        for _ in range(_MAX_ANCESTORS):
+            store = self._stores.get(group)
+            if store is self:
+                return self._runs.get(*name)
+            above = None if store is None else store._parent_of(name)  # noqa: SLF001
+            if above is None:
+                break
+            group, fields = above
+            run = RunRecord._make(fields)
+            name = run.key, run.id
+        return None
 
     def _link(self, context: Context, parent: Parent, child: RunKey, timer_id: int = 0) -> None:
         families = self._runs.families

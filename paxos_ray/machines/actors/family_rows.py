@@ -8,6 +8,7 @@ from paxos_ray.machines.operations import Operation
 from paxos_ray.machines.values.paged_snapshot import Fields
 
 FOR_PARENT: Final = "actors.for_parent"
+IN_PARENTS_PLACE: Final = "actors.in_parents_place"
 
 
 class Parent(NamedTuple):
@@ -20,18 +21,24 @@ class Parent(NamedTuple):
     is_cleanup: bool
 
 
-def for_parent(parent: Parent | None, operation: Operation) -> Operation:
+def for_parent(
+    parent: Parent | None, operation: Operation, in_its_place: bool = False
+) -> Operation:
     """The start of a run, or a message to an actor, as this parent makes it, if there is one."""
     if parent is None:
         return operation
     group, method, arguments = operation
-    return group, FOR_PARENT, (tuple(parent), method, arguments)
+    return (
+        group,
+        IN_PARENTS_PLACE if in_its_place else FOR_PARENT,
+        (tuple(parent), method, arguments),
+    )
 
 
 def without_parent(operation: Operation) -> Operation:
     """The inverse of `for_parent`."""
     group, method, arguments = operation
-    if method != FOR_PARENT:
+    if method not in (FOR_PARENT, IN_PARENTS_PLACE):
         return operation
     _, method, arguments = arguments
     return group, method, arguments

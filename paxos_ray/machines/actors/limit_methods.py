@@ -3,10 +3,12 @@ repeated."""
 
 from __future__ import annotations
 
+from collections import deque
 from collections.abc import Iterable
+from sys import maxsize
 from typing import Any, Final
 
-from paxos_ray.machines.actors.answers import LimitsSummary
+from paxos_ray.machines.actors.answers import Blockage, LimitsSummary
 from paxos_ray.machines.actors.limit_rows import (
     MAX_LIMITS,
     NO_BOUND,
@@ -16,12 +18,13 @@ from paxos_ray.machines.actors.limit_rows import (
     Refusals,
 )
 from paxos_ray.machines.actors.limits import PROCESSES
-from paxos_ray.machines.actors.run_rows import RunRow
+from paxos_ray.machines.actors.run_rows import BEGUN, ENDED, RunRecord, RunRow
 from paxos_ray.machines.actors.step_methods import StepMethods
 from paxos_ray.machines.actors.step_rows import ASK, AttemptName, StepOrder
 from paxos_ray.machines.context import Context
 from paxos_ray.machines.errors import InvalidArguments
 from paxos_ray.machines.level import Feature
+from paxos_ray.machines.standard.base import first
 from paxos_ray.machines.standard.method_spec import change, query, since
 from paxos_ray.machines.values.argument_kinds import (
     FLAG,
@@ -34,6 +37,9 @@ from paxos_ray.machines.values.argument_kinds import (
 from paxos_ray.machines.values.paged_snapshot import Fields
 
 _MAX_RUNS: Final = ""  # its name among the declared limits
+_NAMED_PARENTS: Final = 3
+_SEARCHED_CHILDREN: Final = 20  # of one run in one group
+_SEARCHED_DESCENDANTS: Final = 20  # whose children are searched, for each run under the limit
 
 
 def _are_bounds(value: object) -> bool:
@@ -111,9 +117,7 @@ class LimitMethods(StepMethods):
     @change(keys=list_of(TEXT))
     def admit_runs(self, context: Context, keys: list[str]) -> None:
         """Let the runs of these actors begin beyond `max_runs`: rule "awaited runs pass"."""
-        for key in keys:
-            if (run := self._runs.held_run(key)) is not None:
-                self._runs.admit(context, run)
+        self._runs.admit(context, keys)
 
     def _report_permits(
         self, context: Context, host: str, begun: Iterable[str], ended: Iterable[str]
@@ -146,12 +150,52 @@ class LimitMethods(StepMethods):
         """Those that the group has given up or let go, and whose attempts may still be running."""
         return [host for host in self._runs.limits.owners() if self._hosts.view(host) is None]
 
+    def _blockage(self) -> Blockage | None:
+        """None unless runs with queued descendants fill `max_runs` by themselves."""
+        runs = self._runs
+        spare = runs.begun_count - runs.max_runs
+        if spare < 0 or not runs.held_count:
+            return None
+        families = []
+        since_ms = 0
+        for parent in runs.listed(list(BEGUN), before=maxsize):
+            if (found := self._held_descendant(parent)) is not None:
+                child, held = found
+                families.append((parent.key, parent.id, child.key, child.id))
+                since_ms = max(since_ms, held.changed_ms)
+            elif spare:
+                spare -= 1
+            else:
+                return None
+        return Blockage(len(families), families[-_NAMED_PARENTS:][::-1], since_ms)
+
+    def _held_descendant(self, parent: RunRecord) -> tuple[RunRecord, RunRecord] | None:
+        """A descendant in this group that `max_runs` holds back, and the held run of its actor. The
+        limit admits the earliest first, so only the latest descendants are searched."""
+        left = _SEARCHED_DESCENDANTS
+        ancestors = deque([self._runs.parent_id(parent)])
+        while ancestors:
+            ancestor = ancestors.popleft()
+            for runs in self._runs_of_all_groups():
+                for name in first(runs.families.latest_children(ancestor), _SEARCHED_CHILDREN):
+                    child = runs.get(*name)
+                    if child is None or child.state in ENDED:
+                        continue
+                    if runs is self._runs and (held := runs.held_run(child.key)) is not None:
+                        return child, held
+                    if left:
+                        left -= 1
+                        ancestors.append(runs.parent_id(child))
+        return None
+
     def _limits_summary(self) -> LimitsSummary:
         summary: LimitsSummary = {}
         runs = self._runs
         if runs.max_runs:
             use = LimitUse(runs.max_runs, NO_BOUND, runs.begun_count, 0, runs.held_count)
             summary["max_runs"] = tuple(use)
+            if (blockage := self._blockage()) is not None:
+                summary["blockage"] = tuple(blockage)
         if runs.limits.bounds:
             summary["limits"] = {name: tuple(runs.limits.use(name)) for name in runs.limits.bounds}
         if departed := self._departed_hosts():

@@ -6,7 +6,7 @@ from collections.abc import Sequence
 from itertools import chain
 from typing import Any, Final
 
-from paxos_ray.machines.actors.family_rows import FOR_PARENT
+from paxos_ray.machines.actors.family_rows import FOR_PARENT, IN_PARENTS_PLACE
 from paxos_ray.machines.actors.holders import STEP, holder_in, id_of_keyed_run, tag_of
 from paxos_ray.machines.actors.hosts import ActorHosts
 from paxos_ray.machines.actors.island_services import IslandServices
@@ -50,15 +50,15 @@ from paxos_ray.machines.values.argument_kinds import (
 )
 from paxos_ray.machines.values.paged_snapshot import Fields
 
+STARTS: Final = "actors.start_run", "actors.start_child"
+
 _ORDER: Final = ArgumentKind(
     "a signal or a cancellation", lambda value: value in (SIGNAL_RUN, CANCEL_RUN, END_RUN)
 )
 _KEY: Final = ArgumentKind("an object and a key", lambda value: are_pairs([value]))
 _WITH_VALUE: Final = ArgumentKind(
     "a change that can bring a large value",
-    lambda value: (
-        value in ("", "actors.start_run", "actors.start_child", "actors.notify_run", FOR_PARENT)
-    ),
+    lambda value: value in ("", *STARTS, "actors.notify_run", FOR_PARENT, IN_PARENTS_PLACE),
 )
 _ARGUMENTS: Final = ArgumentKind("a tuple", lambda value: type(value) is tuple)
 _OUTPUT_BYTES: Final = 64 << 10  # even a small instance has some kilobytes, with its class's code

@@ -16,6 +16,8 @@ RunState = Literal["queued", "running", "waiting", "paused", "completed", "faile
 STATES: Final[tuple[RunState, ...]] = get_args(RunState)
 QUEUED, RUNNING, WAITING, PAUSED, COMPLETED, FAILED, CANCELLED = STATES
 ENDED: Final = frozenset((COMPLETED, FAILED, CANCELLED))
+BEGUN: Final = RUNNING, WAITING, PAUSED
+"""The states that count towards `max_runs`."""
 
 HELD: Final = "held"
 """The state of a run that occupies its actor, but waits for `max_runs` before its method is called.

@@ -7,6 +7,7 @@ actor, with negative numbers: they stay if the actor is deleted.
 
 from __future__ import annotations
 
+from collections import deque
 from collections.abc import Iterator, Sequence
 from heapq import merge
 from itertools import islice
@@ -42,6 +43,7 @@ from paxos_ray.machines.actors.rows import (
     TimerRow,
 )
 from paxos_ray.machines.actors.run_rows import (
+    BEGUN,
     CANCELLED,
     COMPLETED,
     CONTINUED,
@@ -67,6 +69,7 @@ from paxos_ray.machines.actors.run_rows import (
     RunRow,
     topic,
 )
+from paxos_ray.machines.actors.shared_places import PlaceOwner, SharedPlaces
 from paxos_ray.machines.actors.step_rows import StepOrder
 from paxos_ray.machines.actors.steps import ActorSteps
 from paxos_ray.machines.actors.timer_runs import TimerRuns
@@ -99,7 +102,7 @@ class ActorRuns:
 
     __slots__ = (
         *("_active", "_by_state", "_expiry", "_held", "_hosts", "_items", "_last", "_mail"),
-        *("_of_timers", "_open", "_runs", "_to_resume", "_unread", "_size_bytes"),
+        *("_of_timers", "_open", "_places", "_runs", "_to_resume", "_unread", "_size_bytes"),
         *("families", "held_count", "island", "limits", "max_runs", "steps"),
     )
 
@@ -112,6 +115,7 @@ class ActorRuns:
         self._held = HeldRuns()
         self.families = Families()
         self._of_timers = TimerRuns()
+        self._places = SharedPlaces()
         self.max_runs = NO_BOUND
         self.limits = ActorLimits()
         self.steps = ActorSteps(self.limits)
@@ -130,7 +134,7 @@ class ActorRuns:
     @property
     def size_bytes(self) -> int:
         """About the memory of the records of runs and steps."""
-        parts = self.steps, self.limits, self.families
+        parts = self.steps, self.limits, self.families, self._places
         return self._size_bytes + sum(part.size_bytes for part in parts)
 
     @property
@@ -286,7 +290,7 @@ class ActorRuns:
         if run is None:
             run = self._new(context, row.key, row.id, row.method, digest=b"")
         is_start = run.state == QUEUED and row.state == RUNNING
-        if is_start and self.max_runs and (self.held_count or not self._has_room()):
+        if is_start and self.max_runs and self._must_wait(run):
             row = row._replace(state=HELD, note="the limit max_runs")
         journal, output = _collections(run)
         for order in map(StepOrder._make, row.orders):
@@ -312,6 +316,8 @@ class ActorRuns:
             payload=row.reply,
         )
         self._replace(context, old, new)
+        if is_start and self.held_count and new.state == RUNNING:
+            self.admit(context, self._places.actors_of_guests(new.number))
         timer = TimerRow(row.slot, row.key, _TIMER_ID, CANCEL)
         if row.wake_ms:
             due = b"%d" % row.wake_ms
@@ -367,21 +373,42 @@ class ActorRuns:
         for (_, key), id in self._to_resume.items((slot, ""), (slot + 1, "")):
             self.send(context, key, id, RESUME_RUN)
 
-    def admit(self, context: Context, run: RunRecord) -> None:
-        """Let a run begin that has waited for `max_runs`."""
-        admitted = run._replace(state=RUNNING, note="", changed_ms=wall_ms(context))
-        self._replace(context, run, admitted)
-        self.send(context, run.key, run.id, RESUME_RUN)
+    def admit(self, context: Context, keys: Sequence[str]) -> None:
+        """Let the runs of these actors begin if they wait for `max_runs`, and then their guests."""
+        waiting = deque(keys)
+        while waiting:
+            if (run := self.held_run(waiting.popleft())) is not None:
+                admitted = run._replace(state=RUNNING, note="", changed_ms=wall_ms(context))
+                self._replace(context, run, admitted)
+                self.send(context, run.key, run.id, RESUME_RUN)
+                waiting += self._places.actors_of_guests(run.number)
+
+    def share_place(self, context: Context, guest: RunRecord, owner: RunRecord) -> None:
+        """See `shared_places`."""
+        if guest.state not in _FINAL:
+            self._places.add((guest.key, guest.id), PlaceOwner(owner.key, owner.id, owner.number))
+            if owner.state in BEGUN:
+                self.admit(context, [guest.key])
 
     def wake_waiting(self, context: Context) -> None:
         """Wake the first of the runs and steps for which their limits have room."""
         for _ in range(_WOKEN_PER_ENTRY):
             if not self._can_admit():
                 break
-            _, name = next(self._by_state.items((HELD, 0), (HELD, maxsize)))
-            self.admit(context, RunRecord._make(self._runs[name]))
+            _, (key, _) = next(self._by_state.items((HELD, 0), (HELD, maxsize)))
+            self.admit(context, [key])
         for key, id, step in islice(self.limits.offer(), _WOKEN_PER_ENTRY):
             self.send(context, key, id, OFFER, step.encode(errors="surrogatepass"))
+
+    def _must_wait(self, run: RunRecord) -> bool:
+        """For `max_runs`. A run that is ahead of a guest at its actor passes the limit, too."""
+        if not self.held_count and self._has_room():
+            return False
+        for owner in self._places.owners_for(run.key):
+            found = self.get(owner.key, owner.id)
+            if found is not None and found.number == owner.number and found.state in BEGUN:
+                return False
+        return True
 
     def _has_room(self) -> bool:
         return not self.max_runs or self.begun_count < self.max_runs
@@ -511,6 +538,7 @@ class ActorRuns:
     def _close(self, context: Context, run: RunRecord) -> None:
         """A run can neither go on nor be retried any more."""
         self._of_timers.remove(run)
+        self._places.remove((run.key, run.id))
         self.steps.end_run(run.key, run.id, wall_ms(context), keeps_checkpoints=False)
         holder = self.holder(run.key, run.id)
         self._open.pop(holder, None)
@@ -586,7 +614,7 @@ class ActorRuns:
         snapshot["runs"] = self._last, Frozen(self._runs), self._expiry.frozen()
         if self._unread:  # snapshots of earlier feature levels must not have this key
             snapshot["unread signals"] = Frozen(self._unread)
-        snapshot |= self._held.snapshot() | self._of_timers.snapshot()
+        snapshot |= self._held.snapshot() | self._of_timers.snapshot() | self._places.snapshot()
         return snapshot | self.steps.snapshot()
 
     def load(self, snapshot: Any) -> None:
@@ -607,6 +635,7 @@ class ActorRuns:
                 if run.state == FAILED:
                     self._of_timers.note_failure(run)
         self._held.load(snapshot)
+        self._places.load(snapshot)
         self.families.load(snapshot)
         self.steps.load(snapshot)
         if "unread signals" in snapshot:
@@ -615,10 +644,8 @@ class ActorRuns:
     def let_go(self) -> bool:
         """See `Pages.let_go`."""
         parts = self._runs, self._by_state, self._active, self._to_resume, self._expiry, self.limits
-        return self.families.let_go() or any(
-            part.let_go()
-            for part in (*parts, self._unread, self._held, self._open, self._of_timers, self.steps)
-        )
+        others = self._unread, self._held, self._open, self._of_timers, self._places, self.steps
+        return any(part.let_go() for part in (self.families, *parts, *others))
 
 
 def _collections(run: RunRecord) -> tuple[int, int]:
