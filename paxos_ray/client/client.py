@@ -20,7 +20,7 @@ from functools import partial
 from typing import Any
 
 from paxos_ray.client.citizen_directory import CitizenDirectory
-from paxos_ray.client.encodable import encodable
+from paxos_ray.client.encodable import PLACEHOLDER, encodable
 from paxos_ray.client.event_loop import Waker, in_thread, shared_loop
 from paxos_ray.client.flow_control import FlowControl, weigh
 from paxos_ray.client.home import home, home_client
@@ -36,6 +36,7 @@ from paxos_ray.client.streams.event_reader import EventReader
 from paxos_ray.client.tracing import trace
 from paxos_ray.core.log import NOTHING
 from paxos_ray.core.position import Position
+from paxos_ray.core.retirement import EPOCH
 from paxos_ray.machines import FIRST, Operation, encode_close
 from paxos_ray.machines.classes.running_method import refuse_nested_call
 from paxos_ray.machines.errors import Malformed
@@ -106,6 +107,7 @@ class Client:
         self._retries = Retries(self, self._calls, self._loop.time)
         self._queries: deque[tuple[Operation, Response[Any]]] = deque()  # from other threads
         self._closed: Exception | None = None
+        self._next_epoch = 0  # the first government after the next recovery
         self._level_asked_for: ClientSession | None = None  # see `can_end_session`
         self._collected_for: ClientSession | None = None  # see `_end_with_task`
         self._task_reference: weakref.ref[Client] | None = None
@@ -486,8 +488,27 @@ class Client:
         self._retries.no_quorum = 0
         if isinstance(answer, SessionOpened):
             self._calls.opened(call, answer.position, answer.lifetime_ms)
-        else:
-            self._calls.answered(call, answer)
+            return
+        session = self._calls.session
+        self._calls.answered(call, answer)
+        if answer.position.government >= self._next_epoch:
+            self._check_session(answer.position.government // EPOCH * EPOCH)
+        if session is not self._calls.session and session is not None and session.has_lost_writes:
+            log.warning("island %s: a recovery has lost writes of this process", self.island)
+            self._close_session(session)  # or it would keep its locks until it expires
+
+    def _check_session(self, epoch: int) -> None:
+        """Find out whether the recovery that has begun with the government `epoch` has lost writes
+        of the session. Only a write shows that, and keep-alives would renew it for ever."""
+        self._next_epoch = epoch + EPOCH
+        session = self.session
+        if session is not None and session.name.government < epoch:
+            self.submit(PLACEHOLDER, Response(weigh(PLACEHOLDER)), is_query=False)
+
+    def _close_session(self, session: ClientSession) -> None:
+        """Have the island end a session that is no longer used. If that fails, it expires."""
+        if self.level >= Feature.CLOSE_SESSION:
+            self.link.relay.ask("write", (encode_close(session.name),), lambda *_: None)
 
     def interrupt(self, error: NoQuorum) -> None:
         """Make all waiting callers raise `error`. Calls that were sent continue."""
@@ -510,7 +531,7 @@ class Client:
             return
         abandoned = self._calls.leave_session()  # the next write opens another
         if abandoned is not None:
-            self.link.relay.ask("write", (encode_close(abandoned.name),), lambda *_: None)
+            self._close_session(abandoned)
 
     def _end(self, error: Exception) -> None:
         """The client is closed: all calls fail."""

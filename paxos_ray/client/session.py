@@ -108,6 +108,7 @@ class ClientSession:
         self.unanswered: deque[WriteBatch] = deque()
         self.in_flight = 0  # calls in progress
         self.must_repeat = False  # whether all unanswered operations must be sent again
+        self.has_lost_writes = False  # whether a recovery has lost some that were answered
         self._next = 1
         self._dropped = (0, 0)  # see `dropped`
 
@@ -175,6 +176,7 @@ class ClientSession:
         if replies and replies[-1].status is GAP:
             if batch.repeated:
                 # All operations before it are answered, so a live session would have no gap.
+                self.has_lost_writes = True
                 return None
             self.must_repeat = True
             return []

@@ -77,6 +77,41 @@ def test_a_lost_request_is_made_again(
     own.release(waiting.result(SOON_S))
 
 
+@pytest.mark.parametrize(("kind", "options"), [("lock", {}), ("semaphore", {"permits": 1})])
+def test_a_waiter_does_not_queue_behind_the_request_of_its_ended_session(
+    island: LocalIsland, threads: ThreadPoolExecutor, kind: str, options: dict[str, int]
+) -> None:
+    own, other = (
+        getattr(each, kind)("door", **options) for each in (island, island.another_client())
+    )
+    held = other.acquire()
+    waiting = start_waiting(threads, own.acquire)
+    with lost(island):
+        island.counter("count").increment()
+    other.release(held)
+    own.release(waiting.result(SOON_S))
+
+
+def test_a_lock_whose_release_is_lost_is_freed_without_another_write(
+    island: LocalIsland, threads: ThreadPoolExecutor, caplog: pytest.LogCaptureFixture
+) -> None:
+    own = island.lock("door")
+    held = own.acquire()
+    with own.watch(), lost(island):
+        own.release(held)
+    until(lambda: own.holder() is None)
+    assert "a recovery has lost writes" in caplog.text
+
+
+def test_a_session_that_has_lost_nothing_keeps_its_lock(island: LocalIsland) -> None:
+    own = island.lock("door")
+    held = own.acquire()
+    with own.watch(), lost(island):
+        island.another_client().counter("count").increment()
+    assert own.holder() is not None
+    own.release(held)
+
+
 def test_a_lost_request_for_an_item_is_made_again(
     island: LocalIsland, threads: ThreadPoolExecutor
 ) -> None:
