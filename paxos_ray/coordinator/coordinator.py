@@ -336,7 +336,7 @@ class Coordinator:
         router, ended = self._router, True
         while ended:
             peer = Peer(await self._appointed(), self._credentials)
-            ended = await deputy.inform(router, peer, self._relays.on_deputy)
+            ended = await deputy.inform(router, peer, self._relays)
             # After a shutdown, this process is about to end, too.
             await asyncio.sleep(SWEEP_INTERVAL_S)
 
@@ -360,12 +360,13 @@ class CoordinatorActor(Coordinator):
     """The Ray actor: a `Coordinator` that checks the signature of each call, and accepts lines."""
 
     async def __init__(self, *arguments: Any) -> None:  # type: ignore[misc]
-        from paxos_ray.coordinator.relaying.lines import accept_lines
+        from paxos_ray.coordinator.relaying.lines import accept_lines, client_server
 
         await super().__init__(*arguments)
         submit, settings = self._router.submit, self._router.settings
         holders = partial(Coordinator.holders, self)
-        self._line = await accept_lines(submit, settings, self._credentials, holders=holders)
+        server = client_server(submit, self._credentials, holders=holders)
+        self._line = await accept_lines(server, settings)
 
 
 def create(

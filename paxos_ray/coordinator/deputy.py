@@ -37,6 +37,7 @@ from paxos_ray.wire.settings import (
 from paxos_ray.wire.signing import NO_SECRET, Credentials
 
 if TYPE_CHECKING:
+    from paxos_ray.coordinator.membership.relay_placement import RelayPlacement
     from paxos_ray.coordinator.relay import Relay
     from paxos_ray.coordinator.relaying.leader_queue import ResultSink
     from paxos_ray.coordinator.relaying.router import Router
@@ -58,6 +59,7 @@ class Deputy:
     ) -> None:
         from paxos_ray.coordinator.relay import Relay
         from paxos_ray.coordinator.relaying.failure_detector import error_of
+        from paxos_ray.coordinator.relaying.lines import client_server
         from paxos_ray.coordinator.relaying.router import Router
 
         self._credentials, self._settings, self._error_of = credentials, settings, error_of
@@ -67,11 +69,12 @@ class Deputy:
         self._citizens: dict[str, Any] = {}  # those that this process has called successfully
         self._greeted: set[str] = set()  # those that have not answered their first call yet
         self._ports: dict[str, Port] = {}  # at which the nodes of citizens can be checked
+        self._server = client_server(self._submit, credentials)
         self._line: LineAddress | None = None
 
-    async def know(self, citizens: tuple[tuple[str, Any], ...]) -> str:
+    async def know(self, citizens: tuple[tuple[str, Any], ...]) -> tuple[str, frozenset[str]]:
         """Note the citizens of the island: the id and the actor of each. Returns the id of this
-        node."""
+        node, and the IP addresses of the clients that have a line to it."""
         ids = dict(citizens)
         self._citizens = {id: handle for id, handle in self._citizens.items() if id in ids}
         self._ports = {id: port for id, port in self._ports.items() if id in ids}
@@ -79,7 +82,7 @@ class Deputy:
         new = [(id, handle) for id, handle in citizens if id not in known]
         self._greeted.update(id for id, _ in new)
         await asyncio.gather(*(self._greet(id, handle) for id, handle in new))
-        return str(ray.get_runtime_context().get_node_id())
+        return str(ray.get_runtime_context().get_node_id()), self._server.caller_addresses()
 
     async def _greet(self, id: str, handle: Any) -> None:
         # The first call to an actor needs Ray's control service, to find the actor. So it is made
@@ -164,27 +167,26 @@ class DeputyActor(Deputy):
         from paxos_ray.coordinator.relaying.lines import accept_lines
 
         super().__init__(*arguments)
-        self._line = await accept_lines(self._submit, self._settings, self._credentials)
+        self._line = await accept_lines(self._server, self._settings)
 
 
-async def inform(
-    router: Router, deputy: Peer, on_answer: Callable[[Peer, str | None], bool]
-) -> bool:
+async def inform(router: Router, deputy: Peer, placement: RelayPlacement) -> bool:
     """Tell the deputy which citizens there are, after each change and regularly.
 
-    `on_answer` is `RelayPlacement.on_deputy`: if it returns True, the deputy is ended. Returns True
-    when it has ended, and another is to be appointed."""
+    The deputy is ended if the `placement` says so. Returns True when it has ended, and another is
+    to be appointed."""
     seen = -1
     while True:
         alive = [m for m in router.members.values() if not (m.dead or m.stopped)]
         try:
             async with asyncio.timeout(INFORM_INTERVAL_S):
-                node = await deputy.know.remote(tuple((m.id, m.handle) for m in alive))
-                if on_answer(deputy, node):
+                answer = await deputy.know.remote(tuple((m.id, m.handle) for m in alive))
+                # The deputy of an earlier release answers None.
+                if await placement.on_deputy(deputy, *(answer or ())):
                     await asyncio.to_thread(ray.kill, deputy.actor)
                     return True
         except (RayError, NotAdmitted, TimeoutError) as error:  # if it lives, it is told again
-            on_answer(deputy, None)
+            await placement.on_deputy(deputy)
             if isinstance(error, ActorDiedError):
                 return True
         seen = await router.changed.wait(seen, INFORM_INTERVAL_S)

@@ -77,6 +77,11 @@ class LineServer:
                 self._servers.append(await loop.create_unix_server(accept, sock=sock))
         return ip, int(self._servers[0].sockets[0].getsockname()[1]), self.key
 
+    def caller_addresses(self) -> frozenset[str]:
+        """The IP addresses from which lines are open, without those over Unix sockets."""
+        names = (line.peer_name() for line in self.lines)
+        return frozenset(name[0] for name in names if isinstance(name, tuple))
+
     def close(self) -> None:
         """Stop listening, and close all lines."""
         for server in self._servers:
@@ -117,6 +122,10 @@ class _ServedLine(LineEnd):
         self._tls_socket = accepted
         self._await_handshake()
         self._tls_task = asyncio.create_task(self._negotiate_tls(accepted, context))
+
+    def peer_name(self) -> object:
+        """The address of the caller's socket."""
+        return self._transport.get_extra_info("peername")
 
     def close(self) -> None:
         """Close the connection, at once."""

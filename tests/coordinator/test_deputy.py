@@ -101,23 +101,58 @@ def test_a_deputy_on_the_coordinators_node_is_replaced_if_there_is_another_node(
     async def play() -> None:
         router, informed = Router("shop", Settings()), asyncio.Event()
 
-        async def know(_: object) -> str:
+        async def know(_: object) -> tuple[str, set[str]]:
             if killed:
                 raise ActorDiedError
             informed.set()
-            return "here"
+            return "here", set()
 
         deputy: Any = SimpleNamespace(know=SimpleNamespace(remote=know), actor="the deputy")
         membership = Membership(router, TargetSize(1, 3))
         membership.nodes.update([Node(id, "", "", 1.0) for id in ("here", *others)])
-        on_deputy = RelayPlacement(router, membership).on_deputy
-        informing = asyncio.ensure_future(inform(router, deputy, on_deputy))
+        informing = asyncio.ensure_future(
+            inform(router, deputy, RelayPlacement(router, membership))
+        )
         await informed.wait()
         await until_async(lambda: killed or not ended)
         router.changed.notify()
         await until_async(lambda: informing.done() is ended)
         assert killed == ["the deputy"] * ended
         informing.cancel()
+        router.close()
+
+    asyncio.run(play())
+
+
+@pytest.mark.parametrize(
+    ("is_listed", "is_running", "is_draining", "is_replaced"),
+    [
+        (False, True, False, False),
+        (True, True, False, True),
+        (False, False, False, True),
+        (False, True, True, True),
+    ],
+)
+def test_a_deputy_stays_for_a_client_that_could_not_find_another(
+    is_listed: bool,
+    is_running: bool,
+    is_draining: bool,
+    is_replaced: bool,
+    monkeypatch: pytest.MonkeyPatch,
+) -> None:
+    async def play() -> None:
+        router = Router("shop", Settings())
+        membership = Membership(router, TargetSize(1, 3))
+        membership.nodes.update(
+            [Node("here", "", "", 1.0, is_draining), Node("other", "", "", 1.0)]
+        )
+        deputy: Any = object()
+        with port(silent=not is_running) as machine:
+            ip, number = machine.address
+            record = {"NodeManagerAddress": ip, "NodeManagerPort": number, "Alive": is_listed}
+            monkeypatch.setattr("ray.nodes", lambda: [record])
+            placement = RelayPlacement(router, membership)
+            assert await placement.on_deputy(deputy, "here", {ip}) is is_replaced
         router.close()
 
     asyncio.run(play())

@@ -76,6 +76,14 @@ def _node(
     )
 
 
+def lost_nodes() -> dict[str, int]:
+    """The IP addresses at which Ray has only dead nodes, each with the port of one of them."""
+    listed: list[dict[str, Any]] = ray.nodes()
+    living = {record["NodeManagerAddress"] for record in listed if record["Alive"]}
+    ports = {record["NodeManagerAddress"]: record["NodeManagerPort"] for record in listed}
+    return {ip: port for ip, port in ports.items() if ip not in living}
+
+
 def fitting_nodes(needs: Needs) -> list[Node]:
     """The living nodes on which a process with these needs could run when they are empty."""
     return [node for node in living_nodes() if needs.fits(node)]

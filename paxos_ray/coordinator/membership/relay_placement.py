@@ -9,7 +9,7 @@ from __future__ import annotations
 
 import asyncio
 import contextlib
-from collections.abc import Awaitable, Callable
+from collections.abc import Awaitable, Callable, Collection
 from functools import partial
 
 import ray
@@ -17,10 +17,12 @@ from ray.exceptions import RayError
 
 from paxos_ray.coordinator.membership import placement
 from paxos_ray.coordinator.membership.membership import Membership
+from paxos_ray.coordinator.membership.nodes import lost_nodes
 from paxos_ray.coordinator.membership.placement import Needs, Suitable
 from paxos_ray.coordinator.membership.rate_limit import RateLimit
 from paxos_ray.coordinator.relaying.router import Router
 from paxos_ray.transport.peer import Peer
+from paxos_ray.transport.probes import measure_port
 from paxos_ray.transport.ray_internals import actor_record
 from paxos_ray.wire.errors import NotAdmitted
 
@@ -61,15 +63,23 @@ class RelayPlacement:
         """The node for a new deputy."""
         return self._nodes.choose(self._needs, self._for_deputy(), self._membership.homes())
 
-    def on_deputy(self, deputy: Peer, node: str | None) -> bool:
-        """Note the node that the deputy has named; None if it has not answered, or is of a release
-        that does not say. Returns whether it should be replaced."""
+    async def on_deputy(
+        self, deputy: Peer, node: str | None = None, clients: Collection[str] = ()
+    ) -> bool:
+        """Note the node that the deputy has named, and the addresses of its clients; no node if it
+        has not answered, or is of a release that does not say. Returns whether it should be
+        replaced."""
         nodes = self._nodes
         should_leave = node is not None and nodes.should_leave(
             node, self._needs, self._for_deputy()
         )
         self._deputy = None if node is None or should_leave else deputy
-        return should_leave and bool(self._deputy_moves.take(1))
+        if not should_leave:
+            return False
+        may_stay = any(each.id == node for each in self._needs.eligible(nodes.all))
+        if may_stay and await _is_any_cut_off_from_ray(clients):
+            return False  # such a client could not find its successor
+        return bool(self._deputy_moves.take(1))
 
     # -- the coordinator ----------------------------------------------------------------------
 
@@ -105,3 +115,12 @@ class RelayPlacement:
         await announce(move)
         await asyncio.sleep(_FAREWELL_S)
         await asyncio.to_thread(ray.kill, actor, no_restart=False)
+
+
+async def _is_any_cut_off_from_ray(addresses: Collection[str]) -> bool:
+    """Whether a machine with one of these IP addresses still runs, though Ray has given it up."""
+    if not addresses:
+        return False
+    lost = await asyncio.to_thread(lost_nodes)
+    probes = [measure_port((ip, port)) for ip, port in lost.items() if ip in addresses]
+    return any(await asyncio.gather(*probes))

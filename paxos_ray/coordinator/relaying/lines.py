@@ -99,17 +99,13 @@ async def _present_address(member: Member) -> LineAddress | None:
     return None
 
 
-async def accept_lines(
+def client_server(
     submit: Callable[[str, bytes, ResultSink], None],
-    settings: Settings,
     credentials: Credentials,
     **others: Callable[..., Any],
-) -> LineAddress | None:
-    """Accept lines of clients, and pass their writes and reads to `submit`, see `Router.submit`.
-    `others` are further methods to serve. Returns the address for clients; None if lines are
-    switched off, or no port is free."""
-    if not settings.lines:
-        return None
+) -> LineServer:
+    """A server that passes the writes and reads of clients to `submit`, see `Router.submit`.
+    `others` are further methods to serve."""
 
     def write(body: bytes, respond: Respond) -> None:
         submit(messages.WRITE, body, ResultCallback(respond))
@@ -117,7 +113,14 @@ async def accept_lines(
     def read(queries: bytes, respond: Respond) -> None:
         submit(messages.READ, queries, ResultCallback(respond))
 
-    server = LineServer(line_methods(credentials, {"write": write, "read": read, **others}))
+    return LineServer(line_methods(credentials, {"write": write, "read": read, **others}))
+
+
+async def accept_lines(server: LineServer, settings: Settings) -> LineAddress | None:
+    """Let the server listen. Returns the address for clients; None if lines are switched off, or no
+    port is free."""
+    if not settings.lines:
+        return None
     try:
         return await server.listen(ray.util.get_node_ip_address(), settings.ports)
     except OSError as error:
