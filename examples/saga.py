@@ -3,7 +3,8 @@
     python examples/saga.py
 
 The compensation is an ordinary `except`. It runs if a part is sold out, if the customer does not
-pay within a day, and if the run is cancelled. It waits for a booking that is still under way.
+pay within a day, and if the run is cancelled. Its steps are marked as undos, so they wait for a
+booking that is still under way, even after its timeout.
 """
 
 import asyncio
@@ -41,7 +42,7 @@ class Trip:
     @paxos_ray.workflow
     async def arrange(self, folder: Path, *parts: str) -> str:
         """Book all parts, and wait for the payment."""
-        context, step = paxos_ray.context(), paxos_ray.step.options(attempts=5)
+        context, step = paxos_ray.context(), paxos_ray.step.options(attempts=5, timeout_s=30)
         bookings: list[Path] = []
         try:
             for part in parts:
@@ -53,7 +54,7 @@ class Trip:
                 return f"paid by {await context.receive('payment')}"
         except (Exception, asyncio.CancelledError):
             for booking in reversed(bookings):
-                await step(cancel, booking)
+                await step.options(undo=True)(cancel, booking)
             raise
 
 

@@ -186,6 +186,19 @@ def test_a_task_is_left_from_the_end_of_a_wait_until_it_is_seen(is_seen_by: Any)
     assert run(main()) == [False, True, True, False]
 
 
+def test_an_error_in_gather_makes_orphans_of_its_other_tasks() -> None:
+    async def fail() -> None:
+        raise LookupError
+
+    async def main() -> list[bool]:
+        tasks: Any = [asyncio.create_task(asyncio.sleep(1)) for _ in range(3)]
+        with pytest.raises(LookupError):
+            await asyncio.gather(fail(), tasks[0], asyncio.gather(tasks[1]))
+        return [task.is_orphan for task in tasks]
+
+    assert run(main()) == [True, True, False]
+
+
 def test_a_result_is_seen_only_when_gather_or_as_completed_hands_it_on() -> None:
     async def leave() -> None:
         task: Any = asyncio.current_task()

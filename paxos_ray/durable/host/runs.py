@@ -100,6 +100,7 @@ class Runs:
             self._note,
             code.await_processes,
             store.permits,
+            code.report_overtaken,
         )
         self.growing = GrowingRuns(lambda: self.steps.is_island_full, turns.advance)
 

@@ -49,7 +49,7 @@ class HostedCode(NamedTuple):
       whose outcome is not wanted.
     - `await_processes`: gets each attempt that `follows_process`. When those of the earlier
       attempts are gone, it has to give it to `StepQueue.add` again.
-    - `report_unread`: see `Notices.unread_signals`.
+    - `report_unread`, `report_overtaken`: see `Notices.unread_signals` and `Notices.overtaken`.
     - `next_time`: answers the store's question for the next time of a schedule; None if it cannot.
     """
 
@@ -60,6 +60,7 @@ class HostedCode(NamedTuple):
     interrupt_step: Callable[[Attempt], None] = lambda _: None
     await_processes: Callable[[Attempt], None] = lambda _: None
     report_unread: Callable[[str, str, list[str]], None] = lambda *_: None
+    report_overtaken: Callable[[Attempt, str], None] = lambda *_: None
     next_time: Callable[[Question], int | None] = lambda _: None
 
 

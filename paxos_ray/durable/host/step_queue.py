@@ -44,7 +44,7 @@ _RAY_TASK_ADVICE: Final = (
 class StepQueue:
     """Take attempts with `next`, and call their functions in a thread. Then call `finish`, and if
     there is something to await, later `report`. `advance` is told of each actor with an event. For
-    `interrupt` and `note` see `StoppedAttempts`, and for `await_processes` see `HostedCode`."""
+    `interrupt`, `note` and `warn` see `StoppedAttempts`, and for `await_processes` `HostedCode`."""
 
     def __init__(
         self,
@@ -54,13 +54,15 @@ class StepQueue:
         note: Callable[..., None],
         await_processes: Callable[[Attempt], None],
         permits: Permits,
+        warn: Callable[[Attempt, str], None],
     ) -> None:
+        self._warn = warn
         self._permits = permits
         self._advance = advance
         self._handovers = handovers
         self._note = note
         self._await_processes = await_processes
-        self.stopped = StoppedAttempts(note, interrupt, self.add, advance)
+        self.stopped = StoppedAttempts(note, interrupt, self.add, advance, warn)
         self.now = 0.0
         self.is_island_full = False
         self.running: dict[Attempt, None] = {}
@@ -137,6 +139,8 @@ class StepQueue:
         attempt.reports += 1
         if entry.kind == RESULT and not attempt.is_detached:
             self.times.add(attempt.method, self.now - attempt.began)
+        if entry.kind == RESULT and (overtaker := attempt.step.overtaker):
+            self._warn(attempt, overtaker)
         run = attempt.actor.run
         run.events.append(Event(entry, attempt))
         if entry.kind not in PROGRESS:
@@ -198,10 +202,13 @@ class StepQueue:
 
     def restart(self, run: ActiveRun, name: str) -> int:
         """Returns the number of running steps with this name or key. If that is 1, the step gets
-        another attempt."""
-        running = (each for each in run.attempts if each in self.running)
+        another attempt. An undo that waits for stopped attempts counts, and begins instead."""
+        undos = dict(self.stopped.waiting_undos())
+        running = (each for each in run.attempts if each in self.running or each in undos)
         chosen = [each for each in running if name in (each.method, each.step.key)]
-        if len(chosen) == 1:
+        if len(chosen) == 1 and chosen[0] in undos:
+            self.stopped.let_undo_begin(chosen[0])
+        elif len(chosen) == 1:
             (attempt,) = chosen
             attempt.is_replaced = True
             entry = Entry(

@@ -3,6 +3,7 @@
 Such an attempt may still do its work. So the host follows it to its end, and notes its outcome in
 the journal: the rule "late outcomes". For its `grace_s`, some things wait for it: a handover, a
 retry of its run, and by the rule "cleanup waits" the run's next steps. Then it is *abandoned*.
+Only an undo waits until its end: the rule "undo waits".
 """
 
 from __future__ import annotations
@@ -11,7 +12,7 @@ from collections.abc import Callable, Iterator
 from dataclasses import dataclass, field
 
 from paxos_ray.durable.host.slots import Actor
-from paxos_ray.durable.workflows.journal import ABANDONED, Entry
+from paxos_ray.durable.workflows.journal import ABANDONED, RESULT, Entry
 from paxos_ray.durable.workflows.steps import Attempt, late_entry
 
 
@@ -26,12 +27,15 @@ class _Run:
     held: list[Attempt] = field(default_factory=list)  # until nothing is left to clean up
     successors: dict[Attempt, Attempt] = field(default_factory=dict)  # of Ray tasks
     retried: Actor | None = None
+    to_undo: dict[Attempt, None] = field(default_factory=dict)  # all but those at undos
+    undos: dict[Attempt, dict[Attempt, None]] = field(default_factory=dict)  # and what each awaits
+    to_overtake: dict[Attempt, None] = field(default_factory=dict)  # those without an `overtaker`
 
 
 class StoppedAttempts:
     """`note` adds an entry to the journal of an attempt's run. `interrupt` is told when an attempt
     is stopped, and again when it is abandoned. `release` gets the attempts that were held back, and
-    `advance` the actors."""
+    `advance` the actors. For `warn`, see `Notices.overtaken`."""
 
     def __init__(
         self,
@@ -39,7 +43,9 @@ class StoppedAttempts:
         interrupt: Callable[[Attempt], None],
         release: Callable[[list[Attempt]], None],
         advance: Callable[[Actor], None],
+        warn: Callable[[Attempt, str], None],
     ) -> None:
+        self._warn = warn
         self._note = note
         self._interrupt = interrupt
         self._release = release
@@ -53,6 +59,11 @@ class StoppedAttempts:
         run = self._runs.setdefault(_name_of(attempt), _Run())
         run.followed[attempt] = None
         run.in_grace[attempt] = None
+        if not attempt.step.options.undo:
+            run.to_undo[attempt] = None
+            attempt.overtaker = attempt.step.overtaker
+            if not attempt.overtaker:
+                run.to_overtake[attempt] = None
         if attempt.is_cleaned_up:
             run.to_clean_up[attempt] = None
         if attempt.is_detached:
@@ -78,6 +89,10 @@ class StoppedAttempts:
             del run.ray_tasks[attempt.step.key]
         if (successor := run.successors.pop(attempt, None)) is not None:
             self._release([successor])
+        run.to_overtake.pop(attempt, None)
+        self._stop_awaiting(run, attempt)
+        if attempt.overtaker and (outcome.kind == RESULT or attempt.has_late_thread):
+            self._warn(attempt, attempt.overtaker)
         self._end_grace(run, attempt)
 
     def abandon(self, attempt: Attempt) -> None:
@@ -97,13 +112,36 @@ class StoppedAttempts:
         run = self._runs.get(_name_of(attempt)) if self._runs else None
         if run is None:
             return False
-        if run.to_clean_up:
+        if attempt.step.options.undo and run.to_undo and not attempt.has_waited:
+            run.undos[attempt] = run.to_undo.copy()
+            for earlier in run.to_undo:
+                earlier.overtaker = ""
+                run.to_overtake.pop(earlier, None)
+                earlier.actor.slot.steps[earlier] = None  # so a handover waits, too
+        elif run.to_clean_up:
             run.held.append(attempt)
         elif (former := run.ray_tasks.get(attempt.step.key)) is not None:
             run.successors[former] = attempt
         else:
+            if attempt.number == 1 and not attempt.step.options.undo:
+                _overtake(run, attempt)
             return False
         return True
+
+    def let_undo_begin(self, undo: Attempt) -> None:
+        """From now on, no undo waits for the attempts that this one waits for."""
+        run = self._runs[_name_of(undo)]
+        for earlier in list(run.undos[undo]):
+            earlier.overtaker = undo.method
+            self._stop_awaiting(run, earlier)
+            self._end_grace(run, earlier)
+
+    def waiting_undos(self) -> Iterator[tuple[Attempt, Attempt]]:
+        """Each undo that waits, with the first attempt that it waits for."""
+        for run in self._runs.values():
+            for undo, earlier in run.undos.items():
+                if not undo.is_over:
+                    yield undo, next(iter(earlier))
 
     def hold_retry(self, actor: Actor, run_id: str) -> bool:
         """Returns whether a retry has to wait for late outcomes. Its actor is advanced later."""
@@ -121,6 +159,8 @@ class StoppedAttempts:
                 attempt.number = 0
             run.to_clean_up.clear()
             run.ray_tasks.clear()
+            run.to_undo.clear()
+            run.to_overtake.clear()
 
     def awaited(self) -> Iterator[Attempt]:
         """The attempts for which steps or retries wait now."""
@@ -130,11 +170,27 @@ class StoppedAttempts:
             elif run.held:
                 yield from run.to_clean_up
             yield from run.successors
+            for undo, earlier in run.undos.items():
+                if not undo.is_over:
+                    yield from earlier
+
+    def _stop_awaiting(self, run: _Run, attempt: Attempt) -> None:
+        run.to_undo.pop(attempt, None)
+        for undo, earlier in list(run.undos.items()):
+            if attempt in earlier and undo.actor.slot.forgotten:  # another host has begun it
+                attempt.overtaker = undo.method
+            earlier.pop(attempt, None)
+            if not earlier:
+                del run.undos[undo]
+                undo.has_waited = True
+                self._release([undo])
 
     def _end_grace(self, run: _Run, attempt: Attempt) -> None:
         self.deadlines.pop(attempt, None)
-        for attempts in (run.in_grace, run.to_clean_up, attempt.actor.slot.steps):
-            attempts.pop(attempt, None)
+        run.in_grace.pop(attempt, None)
+        run.to_clean_up.pop(attempt, None)
+        if not any(attempt in earlier for earlier in run.undos.values()):
+            attempt.actor.slot.steps.pop(attempt, None)
         if run.held and not run.to_clean_up:
             held = run.held
             run.held = []
@@ -144,6 +200,13 @@ class StoppedAttempts:
             run.retried = None
             if not actor.slot.forgotten:
                 self._advance(actor)
+
+
+def _overtake(run: _Run, attempt: Attempt) -> None:
+    """A step begins. It overtakes the attempts of those that the method has given up."""
+    for earlier in [each for each in run.to_overtake if each.step.future.done()]:
+        earlier.overtaker = attempt.method
+        del run.to_overtake[earlier]
 
 
 def _name_of(attempt: Attempt) -> tuple[str, str]:

@@ -68,6 +68,7 @@ class AttemptWatch:
         self._process = processes.named(self._name.process)
         self._job = job
         self._observe = observe
+        self._awaits_stopped = attempt.step.options.undo
         self._has_started = False
         self._waits = 0
         self._end = ""  # how its process has ended. Only the first answer has the reason
@@ -103,13 +104,25 @@ class AttemptWatch:
         return Entry(*fields[: len(Entry._fields)])
 
     async def await_processes(self) -> None:
-        """For an attempt in the host: wait until the earlier attempts have no process."""
+        """Wait until the earlier attempts at the step have no process. An undo also waits for the
+        stopped ones of other steps, which may be from before its host."""
         query = self._group, "actors.attempts", ([self._name.key, self._name.id],)
         for fields, _ in await self._ask(query, True):
             other = AttemptName._make(fields)
             if other.tag == self._name.tag and other.number < self._name.number:
                 while not self._attempt.is_over and await self._read(other):
                     await self._wait_for_earlier(other)
+            elif self._attempt.step.options.undo:
+                await self._wait_if_stopped(other)
+
+    async def _wait_if_stopped(self, name: AttemptName) -> None:
+        """It leaves the record alone, since another watch may still need the outcome."""
+        process = self._processes.named(name.process)
+        while not (self._attempt.is_over or self._attempt.is_left):
+            view = await self._read(name)
+            is_stopping = view is not None and view.record.state == CLAIMED and view.record.stop_ms
+            if not is_stopping or await process.wait():
+                return
 
     async def _follow(self) -> AttemptView | None:
         """Wait until the attempt has finished, is lost, or has no record any more."""
@@ -122,6 +135,10 @@ class AttemptWatch:
                 self._observe(record)
             elif view.earlier:
                 await self._wait_for_earlier(self._name._replace(number=view.earlier[0]))
+                continue
+            elif self._awaits_stopped:
+                await self.await_processes()
+                self._awaits_stopped = False
                 continue
             elif not self._has_started:
                 await self._start()

@@ -98,7 +98,19 @@ def _stall_of(host: Host) -> str:
                 f"the message {actor.paused[0].method} to {decode_key(actor.key)!r} has been "
                 f"failing for {turns.now - since:.0f} s. Inspect that actor to see the error"
             )
-    return _stall_by_step(host) or _stall_by_long_step(host)
+    return _stall_by_undo(host) or _stall_by_step(host) or _stall_by_long_step(host)
+
+
+def _stall_by_undo(host: Host) -> str:
+    for undo, earlier in host.turns.runs.steps.stopped.waiting_undos():
+        if earlier.is_abandoned:
+            return (
+                f"the undo {undo.method} of the run {undo.run_id!r} of "
+                f"{decode_key(undo.actor.key)!r} waits for a cancelled attempt at "
+                f"{earlier.method}, which has outlasted its grace_s. If that cannot do its work "
+                "any more, let the undo begin with `paxos-ray runs restart-step`"
+            )
+    return ""
 
 
 def _stall_by_step(host: Host) -> str:

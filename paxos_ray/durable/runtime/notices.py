@@ -11,6 +11,7 @@ from typing import Final
 from paxos_ray.client import feature_level
 from paxos_ray.client.client import Client
 from paxos_ray.durable.host.slots import Turn
+from paxos_ray.durable.workflows.steps import Attempt
 from paxos_ray.machines.actors.keys import decode_key
 from paxos_ray.machines.level import Feature
 from paxos_ray.machines.values.reprs import escaped, escaped_lines
@@ -68,6 +69,18 @@ class Notices:
             "unread signals",
             f"the run {run_id!r} of {self._name}[{decode_key(key)!r}] has ended with unread "
             f"signals: {listed}. Its history has them. To pass them on, use continue_as_new",
+        )
+
+    def overtaken(self, attempt: Attempt, overtaker: str) -> None:
+        """Report that an attempt has completed after its run had gone on to another step. Of many
+        alike, only a few are logged."""
+        actor = f"{self._name}[{decode_key(attempt.actor.key)!r}]"
+        self._log_few(
+            ("overtaken", attempt.method),
+            f"an attempt at the step {attempt.method} of the run {attempt.run_id!r} of {actor} has "
+            f"completed, although the run had gone on to the step {overtaker}. If {overtaker} "
+            "undoes it, mark it with step.options(undo=True), so that it waits. To stop the other "
+            "branches after an error, use asyncio.TaskGroup instead of gather",
         )
 
     def _log_few(self, kind: object, text: str) -> None:

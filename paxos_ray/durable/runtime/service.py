@@ -224,6 +224,7 @@ class HostService:
             interrupt_step=self._steps.interrupt,
             await_processes=self._detached.follow,
             report_unread=self._runner.report_unread,
+            report_overtaken=self._runner.report_overtaken,
             next_time=self._runner.next_time,
         )
 

@@ -190,6 +190,7 @@ class StepRunner:
             entry = await asyncio.to_thread(self._store, attempt, entry)
         if attempt.is_over and (threads := awaiting.threads.copy()):
             await asyncio.gather(*map(asyncio.wrap_future, threads), return_exceptions=True)
+            attempt.has_late_thread = any(not (t.cancelled() or t.exception()) for t in threads)
         self._report(attempt, self._timed(attempt, entry))
 
     def _cancel(self, attempt: Attempt) -> None:

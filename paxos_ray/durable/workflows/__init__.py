@@ -20,6 +20,7 @@ These rules hold where something ends while another thing depends on it:
 - *Late outcomes.* An attempt that has begun is followed to its end, and a retry uses its result.
 - *Cleanup waits.* After a cancellation or an error, steps wait for the attempts that it has
   stopped.
+- *Undo waits.* A step that is marked as an undo waits for all earlier steps and their attempts.
 - *Lifetimes.* A step's idempotency keys stay while it can run again, and a run's children while it
   can ask for them.
 

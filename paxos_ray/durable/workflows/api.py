@@ -202,6 +202,7 @@ class StepCaller:
         ray_options: Mapping[str, Any] | None = None,
         limit: str | None = None,
         retry_on: RetryOn | None = None,
+        undo: bool | None = None,
     ) -> StepCaller:
         """A `step` with other options. Raises `InvalidArgument`.
 
@@ -231,6 +232,11 @@ class StepCaller:
           With keys, a further attempt gets the same answers as the first, even if an answer was the
           failure of another workflow. Queries are exempt. Turn the keys off if the step polls any
           other method, or undoes its own calls before it raises.
+        - `undo`: whether it undoes earlier work. It then begins only when the run's earlier steps
+          have ended, apart from other undos. So cancel an endless background step first. It also
+          waits for the attempts that were cancelled or have timed out, even beyond their `grace_s`.
+          If one of those hangs, an alarm says so, and `Run.restart_step` lets the undo begin. The
+          wait does not count towards its `timeout_s`.
         - `grace_s`: how long a cancelled attempt is waited for, by default 30 s. Then it is
           abandoned, and a Ray task or the process of a detached step is killed.
         - `by_reference`: the method gets a `Stored` in place of the result, to pass to other steps.
@@ -277,6 +283,8 @@ class StepCaller:
             changed["idempotency_keys"] = flag("idempotency_keys", idempotency_keys)
         if by_reference is not None:
             changed["by_reference"] = flag("by_reference", by_reference)
+        if undo is not None:
+            changed["undo"] = flag("undo", undo)
         if detached is not None:
             changed["detached"] = flag("detached", detached)
         if ray_options is not None:

@@ -34,6 +34,7 @@ from paxos_ray.durable.workflows.steps import (
     labels_of,
     tag_of_step,
 )
+from paxos_ray.durable.workflows.undo_steps import UndoSteps
 from paxos_ray.machines.actors.holders import STEP
 from paxos_ray.machines.actors.items import ITEM_BYTES
 from paxos_ray.machines.actors.keys import decode_key
@@ -138,6 +139,8 @@ class Execution:
         self._steps: dict[str, Step] = {}  # by key, those that the method waits for
         self._due = DueSteps()
         self._queued = QueuedSteps()
+        self._undos = UndoSteps(self._steps)
+        self._may_have_processes = False  # of stopped attempts, which this host does not follow
         self._occurrences: Counter[str] = Counter()  # how often each identity was asked for
         self._attempts: Counter[str] = Counter()  # see `History`
         self._redone: Counter[str] = Counter()
@@ -173,7 +176,9 @@ class Execution:
         elif self._steps:
             waits.append(self._open_steps())
         if self._steps:
-            waits[-1] += self._queued.describe(len(self._steps))
+            waits[-1] += self._queued.describe(len(self._steps) - len(self._undos.waiting))
+            if self._undos.waiting:
+                waits[-1] += self._undos.describe()
         if self.loop.next_timer() is not None:
             waits.append("a timer")
         return ", ".join(waits)
@@ -186,10 +191,14 @@ class Execution:
         self._with_output = history.with_output
         self._with_checkpoint = history.with_checkpoint
         self._ever_detached = history.ever_detached
+        self._may_have_processes = bool(history.ever_detached) or (
+            self.continuations > 0 and self.level >= Feature.LONG_STEPS
+        )
         self._attempts = history.attempts.copy()
         self._redone = history.redone
         self.is_replaying = True
         self._replay_entries(history)
+        self._undos.take_ready()
         self._check_unfinished_steps(history)
         self._check_new_steps(history)
         self.is_replaying = False
@@ -206,14 +215,16 @@ class Execution:
         self._adopt_detached(history, late)
         for key, step in self._steps.items():
             if key in late or step.attempt is not None:
-                continue
-            if key in history.queued and step.options.limit:
+                self._undos.waiting.pop(key, None)
+            elif key in history.queued and step.options.limit:
+                self._undos.waiting.pop(key, None)
                 self._queued.add(key, step.options.limit)
-            else:
+            elif key not in self._undos.waiting:
                 self._due.add(step)
         # Messages leave and attempts begin only with an entry: rule "resumed steps".
         unqueued = (step for key, step in self._steps.items() if key not in self._queued)
-        is_any_step_due = any(not step.due_ms for step in unqueued)
+        undos = self._undos.waiting
+        is_any_step_due = any(not step.due_ms and step.key not in undos for step in unqueued)
         if self._sent or history.unfinished or is_any_step_due or restates_taken:
             self._record(Entry(journal.RESUME), now_ms)
         for key, result in late.items():
@@ -280,9 +291,15 @@ class Execution:
             step.begun = self._attempts.pop(key, 0)
             step.redone = self._redone[key]
             step.is_new &= not step.begun
+        step.task = asyncio.current_task(self.loop)
+        if self.loop.orphans:
+            self.loop.overtake_orphans(step.task, target.name)
         self._steps[key] = step
+        if options.undo:
+            self._undos.add(step)
         if not self.is_replaying:
-            self._due.add(step)
+            if not options.undo:
+                self._due.add(step)
             if earlier := self._steps.get(f"{identity}:{self._occurrences[identity] - 1}"):
                 warn_if_confusable(earlier, step, self.version)
         try:
@@ -290,6 +307,8 @@ class Execution:
         finally:
             # An outcome removes its step. So if the step is still here, its task was cancelled.
             cancelled_step = self._steps.pop(key, None)
+            if options.undo:
+                self._undos.waiting.pop(key, None)
             if cancelled_step is not None and not self.is_replaying:
                 self._stopped.append(key)
                 if options.limit:
@@ -453,6 +472,9 @@ class Execution:
         effects = self._effects
         now_ms = max(now_ms, self.loop.now_ms)
         self._apply(entry, now_ms)
+        if self._undos.waiting:
+            for undo in self._undos.take_ready():
+                self._due.add(undo)
         began = [] if self.has_ended else list(map(self._begin, self._due.take(now_ms)))
         for _, content in self._sent:
             if isinstance(content, bytes):
@@ -546,7 +568,7 @@ class Execution:
             attempt.is_detached = True
             self._ever_detached.add(step.key)
             self._effects.order(order_to_begin(attempt))
-        elif step.key in self._ever_detached:
+        elif step.key in self._ever_detached or (step.options.undo and self._may_have_processes):
             attempt.follows_process = True
         return attempt
 
@@ -663,7 +685,7 @@ class Execution:
         if self.has_ended or history.entries[-1].kind in (journal.RETRY, journal.HANDOVER):
             return
         for key in self._steps:
-            if key not in history.known:
+            if key not in history.known and key not in self._undos.waiting:
                 why = f"the code asks for the step {name_in(key)}, which the journal lacks"
                 raise self._misfit(why)
 
@@ -690,12 +712,14 @@ class Execution:
         return f"the code has raised {format_error(error)}" if error else "the code has ended"
 
     def _open_steps(self) -> str:
-        names = dict.fromkeys(step.target.name for step in islice(self._steps.values(), 5))
-        listed = ", ".join(names)
-        count = len(self._steps)
+        undos = self._undos.waiting
+        steps = (step for key, step in self._steps.items() if key not in undos)
+        first = list(islice(steps if undos else self._steps.values(), 5))
+        listed = ", ".join(dict.fromkeys(step.target.name for step in first))
+        count = len(self._steps) - len(undos)
         if count != 1:
             return f"{count:,} steps ({listed})"
-        (only,) = self._steps.values()
+        (only,) = first
         if only.options.label:
             listed += f" {only.options.label!r}"
         if only.target.actor:

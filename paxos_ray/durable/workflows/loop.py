@@ -26,6 +26,7 @@ _NEVER_S: Final = 1e11  # the year 5138
 _UNWIND_ROUNDS: Final = 100
 
 _Loop: Any = asyncio.AbstractEventLoop
+_Gathering: Any = vars(asyncio.tasks)["_GatheringFuture"]
 
 
 class Timer(NamedTuple):
@@ -39,10 +40,17 @@ class Timer(NamedTuple):
 
 class RunTask(asyncio.Task[Any]):
     """A task that `is_left` was given up by a wait, such as `asyncio.wait`, or has a signal as
-    its result. Since then, nothing has begun to wait for it, or has seen that it is done."""
+    its result. Since then, nothing has begun to wait for it, or has seen that it is done.
+
+    One that `is_orphan` goes on although its `gather` has failed. Its `overtaker` is the name of
+    the first step that the rest of the method has asked for since."""
+
+    is_orphan = False
+    overtaker = ""
 
     def __init__(self, number: int, coroutine: Any, **options: Any) -> None:
         self._number = number
+        self._parent: Any = asyncio.current_task(options["loop"])
         self._waits = 0
         self._is_in_group = False
         self.is_left = False
@@ -72,6 +80,15 @@ class RunTask(asyncio.Task[Any]):
         self.is_left = self._waits == 1 and not super().done()  # the loop's own callback remains
         return removed
 
+    def orphan(self) -> RunTask | None:
+        """The nearest orphan among this task and those that have created it."""
+        task = self
+        while isinstance(task, RunTask):
+            if task.is_orphan:
+                return task
+            task = task._parent
+        return None
+
     def leave_until_seen(self) -> None:
         """It is about to return a signal. A task group waits for that, but never looks at it."""
         self.is_left = not self._is_in_group
@@ -97,6 +114,23 @@ class RunTask(asyncio.Task[Any]):
         return any_value or (super().exception() is None and super().result() is not None)
 
 
+class _GatheringFuture(_Gathering):  # type: ignore[misc]
+    """Stands for the result of `gather` in the module `asyncio.tasks`, and is the same outside of
+    runs. It keeps that name, which can be part of the digest of a step."""
+
+    def set_exception(self, error: BaseException) -> None:
+        super().set_exception(error)
+        self._note_orphans()
+
+    def _note_orphans(self) -> None:
+        for child in self._children:
+            if isinstance(child, _GatheringFuture):
+                child._note_orphans()
+            elif isinstance(child, RunTask) and not asyncio.Task.done(child):
+                child.is_orphan = self._loop.has_had_orphans = True
+                self._loop.orphans.append(child)
+
+
 class RunLoop(_Loop):  # type: ignore[misc]
     """`report` gets the errors that nobody awaits."""
 
@@ -107,13 +141,17 @@ class RunLoop(_Loop):  # type: ignore[misc]
         self.has_error = False
         """Whether, in the present `run`, an error has ended a task, or a task was cancelled while
         one was being handled. The `TimeoutError` of asyncio does not count."""
+        self.orphans: list[RunTask] = []
+        """Those that no step has overtaken yet."""
+        self.has_had_orphans = False
         self.call_exception_handler = report
         self._ready: deque[asyncio.Handle] = deque()
         self._timers: list[Timer] = []
         self._numbers = count(seed)  # asyncio has one set of the tasks of all loops
         self._tasks: dict[asyncio.Task[Any], None] = {}
         self._generators: list[Any] = []  # kept, so that the garbage collector finishes none
-        vars(asyncio.tasks)["set"] = _set_for_asyncio  # only in processes that have runs
+        # Only processes that have runs get these.
+        vars(asyncio.tasks).update(set=_set_for_asyncio, _GatheringFuture=_GatheringFuture)
 
     def run(self) -> None:
         """Run callbacks until there are none, or until it `is_spinning`."""
@@ -149,6 +187,19 @@ class RunLoop(_Loop):  # type: ignore[misc]
     def _on_done(self, task: asyncio.Task[Any]) -> None:
         del self._tasks[task]
         self.note_error(task._exception)  # `exception()` would count as having looked at it
+
+    def overtake_orphans(self, task: object, step: str) -> None:
+        """A task asks for the step of this name."""
+        if isinstance(task, RunTask) and task.orphan() is None:
+            for orphan in self.orphans:
+                if not orphan.cancelling():  # else the host knows whether the step waits for it
+                    orphan.overtaker = step
+            self.orphans = []
+
+    def overtaker_of(self, task: object) -> str:
+        """See `RunTask`; empty if there is none."""
+        orphan = task.orphan() if isinstance(task, RunTask) else None
+        return "" if orphan is None else orphan.overtaker
 
     def next_timer(self) -> Timer | None:
         """The first timer that is not cancelled."""

@@ -228,16 +228,16 @@ class Run(Identified, Generic[R]):
         Neither a thread nor a call of another actor can be interrupted, so a cancelled step may
         still do its work. Its attempt then `is_late`, and a retry uses its outcome. A coroutine
         that gets `CancelledError` counts as cancelled, even if it finishes its work. After its
-        `grace_s`, nothing waits for a step any more, and neither does anything if the host dies
-        meanwhile. A method of a Ray actor may then finish after the cleanup. It can also count as
-        cancelled although it has finished, so make it safe to repeat.
+        `grace_s`, or if the host dies meanwhile, only a step with `undo=True` waits for it. A
+        method of a Ray actor may finish even after an undo. It can also count as cancelled although
+        it has finished, so make it safe to repeat.
 
         Further steps also wait for those that another step's error has cancelled, as in a task
-        group. They do not wait after a timeout or a lost race, or for a child run. As in any
-        `asyncio` program, a cancellation does not reach the steps in `wait`, `as_completed` or
-        `shield`, and an error in `gather` does not cancel the others. Messages and starts of runs
-        never wait, so undo work in a step. A thread that waits in `child.result()` holds up the
-        cleanup, so wait with `step(child.result)`.
+        group. Only an undo waits after a timeout or a lost race, and for the steps that are not
+        cancelled: as in any `asyncio` program, those in `wait`, `as_completed` or `shield`, and the
+        others after an error in `gather`. Cancelling the wait for a child run ends it at once.
+        Messages and starts of runs never wait, so undo work in a step. A thread that waits in
+        `child.result()` holds up the cleanup, so wait with `step(child.result)`.
 
         With `children`, the island then cancels its children in the same way, and theirs, also
         if this run or one below it has ended. A child whose start is still on its way is cancelled
@@ -294,6 +294,7 @@ class Run(Identified, Generic[R]):
         thread cannot be interrupted, so it may still finish its work beside the new attempt. A
         Ray task or a detached step begins again when the old attempt has ended, at the latest after
         `grace_s`. This call has no idempotency key, so repeating it restarts the step again.
+        An undo that waits for cancelled attempts begins without them.
 
         It first reads the run's status. Like any read, that waits while this process has too many
         unanswered calls; then use another process, or `paxos-ray runs restart-step`."""

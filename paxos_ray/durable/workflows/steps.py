@@ -59,6 +59,7 @@ class StepOptions(NamedTuple):
     ray_options: Mapping[str, Any] | None = None
     limit: str | None = None
     label: str | None = None
+    undo: bool = False
 
     def __reduce_ex__(self, protocol: SupportsIndex) -> tuple[Any, ...]:
         """Deployed classes contain it. Unless they use later options, they keep the fingerprints
@@ -94,6 +95,8 @@ class Step:
     seed: str = ""  # of its run
     holds: bool = False  # whether its run holds keys and children
     is_cleanup: bool = False  # the method asked for it after it had got a cancellation
+    task: Any = None  # the `RunTask` that waits for it
+    is_before_undo: bool = False  # an undo waits for it, or for one of its attempts
 
     @property
     def tag(self) -> str:
@@ -116,6 +119,13 @@ class Step:
         doublings = min(self.failures - self.restarts, 40)
         pause_s = self.options.pause_s * (1 << doublings)
         return int(1000 * min(pause_s, self.options.max_pause_s, 1e9))
+
+    @property
+    def overtaker(self) -> str:
+        """The name of a step that has followed a failed `gather` without waiting for this one."""
+        loop: Any = self.future.get_loop()
+        is_possible = loop.has_had_orphans and not self.is_before_undo
+        return loop.overtaker_of(self.task) if is_possible else ""
 
     def prepare_call(self) -> None:
         """Before each attempt: undo what an earlier one has done to the arguments."""
@@ -167,6 +177,9 @@ class Attempt:
     is_replaced: bool = False  # another one takes its place although it has not failed
     is_cleaned_up: bool = False  # it was stopped, and the run's next steps may undo it
     is_abandoned: bool = False  # it has outlasted its grace
+    has_waited: bool = False  # for an undo: it need not wait for stopped attempts any more
+    overtaker: str = ""  # it was stopped, and the step of this name has begun before its end
+    has_late_thread: bool = False  # its coroutine was cancelled, but a thread of that has returned
     is_left: bool = False  # see `journal.LEFT`. A detached one goes on without this host
     has_noticed: bool = False  # that it was stopped
     is_ray_task: bool = False
