@@ -21,6 +21,14 @@ class CallingContext:
         """See `ActorContext.id_for`."""
         raise NotImplementedError
 
+    def id_for_run(self, call: Call, group: str) -> str:
+        """The id of the run that a call of `start` creates in this `group`."""
+        return self.id_for(call)
+
+    def step_holder_on(self, island: str) -> str:
+        """The holder of its idempotency keys on an island; empty unless it is a step."""
+        return ""
+
     def holder_on(self, island: str) -> str:
         """The holder of the runs that it starts on an island; empty if it holds none."""
         return ""
@@ -42,3 +50,9 @@ class CallingContext:
     def _note_wait(self, island: str, target: ActorName, wait: Future[Any]) -> None:
         """See `ActorContext._note_wait`."""
         raise NotImplementedError
+
+
+def with_run_id(start: Call, id: str) -> Call:
+    """The call by which a replay knows the start of the run with this id."""
+    method, args, kwargs = start
+    return method, (id, *args), kwargs

@@ -18,7 +18,7 @@ from paxos_ray.client.response import Response
 from paxos_ray.client.steps import repeater_for
 from paxos_ray.client.tracing import trace
 from paxos_ray.durable.caller import ActorCaller
-from paxos_ray.durable.context_base import CallingContext
+from paxos_ray.durable.context_base import CallingContext, with_run_id
 from paxos_ray.durable.deployment_fields import About
 from paxos_ray.durable.large_values import (
     RunName,
@@ -197,9 +197,11 @@ class ActorMethod(ObjectMethod):
             await self._check_parent(waiter)
         payload, digest = await self._start_arguments(waiter, args, kwargs)
         id = self._run_id or uuid4().hex
-        if self._run_id is None and isinstance(context, CallingContext):  # its method may run again
-            id = context.id_for((self, args, kwargs))
         holder = context.holder_on(client.island) if isinstance(context, CallingContext) else ""
+        if self._run_id is None and isinstance(context, CallingContext):  # its method may run again
+            id = context.id_for_run((self, args, kwargs), self._object)
+            if client.level >= Feature.NEW_KEYS:
+                holder = context.step_holder_on(client.island) or holder
         loan = None
         if len(payload) > MESSAGE_BYTES:
             loan = await waiter.lend(self._method, payload)
@@ -221,7 +223,7 @@ class ActorMethod(ObjectMethod):
             operation=operation(is_committed=True),
             delay_ms=0,
             size=len(payload),
-            call=(self, (id, *args), kwargs),
+            call=with_run_id((self, args, kwargs), id),
         )
         is_sent = send_with_turn(client, message)
         if not is_sent:

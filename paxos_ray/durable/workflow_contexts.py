@@ -20,6 +20,7 @@ from uuid import UUID
 from paxos_ray.client.home import AtHome
 from paxos_ray.client.response import Response
 from paxos_ray.durable.context import ActorContext, ActorGroup
+from paxos_ray.durable.context_base import with_run_id
 from paxos_ray.durable.effects import Outgoing
 from paxos_ray.durable.inspection import time_of
 from paxos_ray.durable.invocation import Invocation
@@ -238,6 +239,17 @@ class RunContext(_ContextOfRun):
     def id_for(self, call: Call) -> str:
         """See `ActorContext.id_for`."""
         return self._new_id(digest_of(call, self._execution.version))
+
+    def id_for_run(self, call: Call, group: str) -> str:
+        """See `CallingContext.id_for_run`. It skips the ids that a retry has given up."""
+        id = self.id_for(call)
+        execution = self._execution
+        while execution.undone_starts:
+            digest = digest_of(with_run_id(call, id), execution.version)
+            if f"{group}.start_run:{digest}" not in execution.undone_starts:
+                break
+            id = blake2b(id.encode(), digest_size=16).hexdigest()
+        return id
 
 
 class StepContext(_ContextOfRun):
@@ -484,6 +496,11 @@ class StepContext(_ContextOfRun):
         return IdempotencyKey(
             with_holder(self.id_for(call), holder), _KEY_TTL_MS, self._attempt.keys
         )
+
+    def step_holder_on(self, island: str) -> str:
+        """See `CallingContext.step_holder_on`."""
+        holder = self.holder_on(island)
+        return holder and holder + self._attempt.step.tag
 
     def id_for(self, call: Call) -> str:
         """See `ActorContext.id_for`. A function may make other calls when it runs again, so all of

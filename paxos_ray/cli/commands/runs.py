@@ -302,13 +302,21 @@ def retry(
         str | None,
         typer.Option(metavar="STEP", help="Go back to the step with this name or id."),
     ] = None,
+    new_keys: Annotated[
+        bool | None,
+        typer.Option(
+            "--new-keys/--same-keys",
+            help="With --from-step: whether the calls of failed steps are made again, because the "
+            "method has undone them. By default they are not, and a warning lists them.",
+        ),
+    ] = None,
 ) -> None:
     """Let a failed or paused run go on, with the present code.
 
     Steps that have completed do not run again, unless --from-step goes back before them.
     """
     with _found(name, group, actor, id, key_type, address, timeout) as run:
-        within(timeout, partial(run.retry, from_step=from_step))
+        within(timeout, partial(run.retry, from_step=from_step, new_keys=new_keys))
     if as_json:
         print_json(_run_json(name, run))
     else:

@@ -196,7 +196,8 @@ class Activations:
             return outcome
         if turn.is_retry:
             _, options = pickle.loads(turn.payload)
-            entry = Entry(journal.RETRY, options.get("from_step", ""))
+            has_new_keys = options.get("new_keys", False)
+            entry = Entry(journal.RETRY, options.get("from_step", ""), is_restart=has_new_keys)
         else:
             entry = self._start_entry(turn.payload)
         content = large_values.content_of(entry.payload)

@@ -5,7 +5,7 @@ from __future__ import annotations
 import asyncio
 import logging
 from collections import Counter, deque
-from collections.abc import Callable, Container, Coroutine, Iterable, Sequence
+from collections.abc import Callable, Collection, Container, Coroutine, Iterable, Sequence
 from contextlib import suppress
 from contextvars import ContextVar, copy_context
 from dataclasses import dataclass, field
@@ -136,6 +136,8 @@ class Execution:
         self.futile_retry = ""
         """The key of a step whose recorded error the method has got again, if a retry has ended
         without running any step."""
+        self.undone_starts: Collection[str] = ()
+        """See `History`."""
         self._steps: dict[str, Step] = {}  # by key, those that the method waits for
         self._due = DueSteps()
         self._queued = QueuedSteps()
@@ -196,6 +198,7 @@ class Execution:
         )
         self._attempts = history.attempts.copy()
         self._redone = history.redone
+        self.undone_starts = history.undone_starts
         self.is_replaying = True
         self._replay_entries(history)
         self._undos.take_ready()

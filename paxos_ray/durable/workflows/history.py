@@ -43,7 +43,13 @@ class History:
         self.late: dict[str, Entry] = {}
         """The results that steps have, but that the method has not got."""
         self.redone: Counter[str] = Counter()
-        """How often a retry has dropped the result of each step."""
+        """How often a retry has dropped the result of each step, or has given it new keys."""
+        self.resumed: list[str] = []
+        """The steps that had begun, and had no outcome after the last retry from a step."""
+        self.dropped_starts: dict[str, None] = {}
+        """The starts of runs, as in `Entry.sent`, that this retry has the method send again."""
+        self.undone_starts: set[str] = set()
+        """Likewise, for all retries with new keys. These starts get other ids."""
         self._void: dict[str, int] = {}  # by step, the last attempt whose result is not to be used
         self._last_errors: set[str] = set()  # the steps after whose failure nothing new was done
         self._after_loss: set[str] = set()  # the steps whose last attempt has followed a lost one
@@ -87,6 +93,8 @@ class History:
         elif entry.kind == journal.RETRY:
             self._go_back(entry.name)
             self._drop_last_errors()
+            if entry.name:
+                self._note_resumed(has_new_keys=entry.is_restart)
         # Once the method has gone on after an error, a retry must not drop that error.
         has_sent_message = any(entry.sent)  # output does not count, as `EMITTED` is empty
         has_ended_wait = entry.since_ms != 0
@@ -135,7 +143,7 @@ class History:
     def _go_back(self, key: str) -> None:
         """Drop the end of the step with this key, and all that follows it. The steps beside it keep
         their results, and the method gets the signals again."""
-        ends = (index for index, entry in enumerate(self.entries) if _ends(entry, key))
+        ends = (index for index, entry in enumerate(self.entries) if key in _ended_by(entry))
         if not key or (index := next(ends, None)) is None:
             return
         dropped = self.entries[index:]
@@ -144,6 +152,7 @@ class History:
         self.sent = Counter(recipient for entry in self.entries for recipient in entry.sent)
         self._last_errors = set()
         for entry in dropped:
+            self.dropped_starts |= dict.fromkeys(filter(journal.started_group, entry.sent))
             if entry.kind == journal.SIGNAL:
                 self.entries.append(Entry(entry.kind, entry.name, entry.payload, is_batched=True))
             elif entry.kind == RESULT:
@@ -153,14 +162,29 @@ class History:
         for repeated in (key, *self.attempts.keys() - self.known):
             self._void[repeated] = self.attempts[repeated]
             if self.late.pop(repeated, None) is not None:
-                self.redone[repeated] += 1
-                self.with_checkpoint.discard(repeated)
-                if repeated in self.ever_detached:  # the store has forgotten whether it had any
-                    self.with_output.add(repeated)
+                self._redo(repeated)
+
+    def _note_resumed(self, has_new_keys: bool) -> None:
+        """A retry has gone back. With new keys, all that is made again counts as undone."""
+        ended = {key for entry in self.entries for key in _ended_by(entry)}
+        self.resumed = [key for key in self.attempts if key not in ended and key not in self.late]
+        self.dropped_starts = {each: None for each in self.dropped_starts if not self.sent[each]}
+        if has_new_keys:
+            for key in self.resumed:
+                self._redo(key)
+            self.undone_starts.update(self.dropped_starts)
+            self.dropped_starts = {}
+
+    def _redo(self, key: str) -> None:
+        """A step starts over, with other idempotency keys and without its checkpoint."""
+        self.redone[key] += 1
+        self.with_checkpoint.discard(key)
+        if key in self.ever_detached:  # the store has forgotten whether it had any
+            self.with_output.add(key)
 
 
-def _ends(entry: Entry, key: str) -> bool:
-    """Whether the method gets the outcome of a step with this entry, or cancels the step."""
-    if entry.kind in (RESULT, ERROR) and entry.name == key:
-        return True
-    return entry.kind != journal.HANDOVER and key in entry.stopped
+def _ended_by(entry: Entry) -> tuple[str, ...]:
+    """The step whose outcome the method gets with this entry, and those that it cancels."""
+    if entry.kind in (RESULT, ERROR):
+        return entry.name, *entry.stopped
+    return () if entry.kind == journal.HANDOVER else entry.stopped

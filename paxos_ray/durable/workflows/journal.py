@@ -63,7 +63,7 @@ class Entry(NamedTuple):
       `patched`.
     - `kept_keys`: the idempotency keys of a step whose only attempt has failed, each with its
       object. A retry of the run needs them.
-    - `is_restart`: the attempt was ended by `Run.restart_step`.
+    - `is_restart`: the attempt was ended by `Run.restart_step`; or a retry has `new_keys`.
     - `number`: that of the attempt at the step, from 1 on, in a note. A result with a number has no
       payload, because it is the late one of that attempt. A start has the number of the run's
       continuations so far.
@@ -140,6 +140,13 @@ def parse_seed(seed: str) -> tuple[int, str]:
     """The inverse of `seed_for`."""
     version, _, random_hex = seed.rpartition("-")
     return int(version or 1), random_hex
+
+
+def started_group(sent: str) -> str:
+    """The group in which a message of `Entry.sent` starts a run; empty for any other message."""
+    recipient, _, _ = sent.rpartition(":")
+    group, _, method = recipient.rpartition(".")
+    return group if method == "start_run" else ""
 
 
 def ends_with_retry(packed: Sequence[bytes]) -> bool:

@@ -244,7 +244,7 @@ async def read_history(ask: Ask, key: str, id: str) -> RunHistory:
     (status,) = statuses_in(found)
     record = RunRecord._make(found.records[0])
     reader = _Reader(deployment, status.created)
-    await _read_entries(ask, record, reader.add)
+    await read_entries(ask, record, reader.add)
     steps = list(reader.steps.values())
     if status.has_ended:
         _end(steps, status.changed, "cancelled")
@@ -406,11 +406,12 @@ async def read_kept_keys(ask: Ask, run: RunRecord) -> list[tuple[str, str]]:
         for step in entry.began:
             kept.pop(step, None)
 
-    await _read_entries(ask, run, add)
+    await read_entries(ask, run, add)
     return [each for keys in kept.values() for each in keys]
 
 
-async def _read_entries(ask: Ask, run: RunRecord, add: Callable[[Entry], None]) -> None:
+async def read_entries(ask: Ask, run: RunRecord, add: Callable[[Entry], None]) -> None:
+    """Pass each entry of a run's journal to `add`."""
     count = 0
     while count < run.entries:
         rows = RunPage._make(await ask("run_page", run.key, run.id, False, count)).rows

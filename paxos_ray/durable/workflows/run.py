@@ -257,7 +257,7 @@ class Run(Identified, Generic[R]):
         """Async version of `cancel`."""
         return await self._awaiting.cancel(force, children)
 
-    def retry(self, *, from_step: str | None = None) -> None:
+    def retry(self, *, from_step: str | None = None, new_keys: bool | None = None) -> None:
         """Let a failed or paused run go on, with the present code. Steps whose errors were the last
         that happened run again, and no others that have an outcome. Raises `WrongRunState`.
 
@@ -271,19 +271,24 @@ class Run(Identified, Generic[R]):
 
         With the name or the id of a step as `from_step`, a failed run goes back to that step: it
         runs again, and so does all that the method did after its outcome. Steps that had completed
-        get new `call_id`s, and messages are sent again. The method gets its signals again, and the
-        runs that it has started stay as they are. Raises `InvalidArgument` unless exactly one step
-        fits; `UpgradeNeeded`.
+        get new `call_id`s, and messages are sent again. The method gets its signals again. Raises
+        `InvalidArgument` unless exactly one step fits; `UpgradeNeeded`.
 
-        Two things are not repeated, even if the method has undone them. A step that had failed or
-        was cancelled keeps its `call_id` and its idempotency keys, because its calls must not be
-        applied twice. A child that the method starts again with the same arguments is the same run,
-        so if it has failed, retry the child first."""
-        finish(self._blocking.retry(from_step))
+        A step that had failed or was cancelled may have made some of its calls. Only you know
+        whether the method has undone them, so say that with `new_keys`:
 
-    async def retry_async(self, *, from_step: str | None = None) -> None:
+        - True: they are made again. Each step that runs again gets a new `call_id` and new
+          idempotency keys, and has no checkpoint. Each `start` that the method makes again creates
+          another run, unless it has a `run_id`.
+        - False: they count as made, and a repeated `start` returns the same run.
+        - None: as False, but a warning lists the calls on this island that are not made again."""
+        finish(self._blocking.retry(from_step, new_keys))
+
+    async def retry_async(
+        self, *, from_step: str | None = None, new_keys: bool | None = None
+    ) -> None:
         """Async version of `retry`."""
-        await self._awaiting.retry(from_step)
+        await self._awaiting.retry(from_step, new_keys)
 
     def restart_step(self, name: str, *, timeout_s: Duration = TIMEOUT_S) -> bool:
         """Cancel the running attempt at the step with this `name` or `id`, and begin a new one at

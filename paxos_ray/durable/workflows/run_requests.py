@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import logging
 import pickle
 from functools import partial
 from sys import maxsize
@@ -16,6 +17,7 @@ from paxos_ray.durable.pending_calls import Call
 from paxos_ray.durable.protocol import RESTART_STEP
 from paxos_ray.durable.values import MESSAGE_BYTES, pack_arguments
 from paxos_ray.durable.waiters import Waiter
+from paxos_ray.durable.workflows.kept_calls import describe_kept_calls
 from paxos_ray.durable.workflows.relatives import Family, read_family
 from paxos_ray.durable.workflows.reports import (
     RunHistory,
@@ -37,9 +39,12 @@ from paxos_ray.machines.actors.run_rows import (
 from paxos_ray.machines.level import Feature
 from paxos_ray.machines.operations import Operation
 from paxos_ray.machines.values.checks import Duration, flag, text
+from paxos_ray.machines.values.reprs import escaped
 from paxos_ray.retry import Deadline
 from paxos_ray.wire.errors import InvalidArgument, TimedOut, UpgradeNeeded
 from paxos_ray.wire.large_values import Content
+
+log = logging.getLogger("paxos_ray")
 
 _KEYS_PER_WRITE: Final = 1_000
 _RESTART_DELAY_S: Final = 0.1
@@ -108,13 +113,16 @@ class RunRequests:
             return True
         return bool(await self._write(self._operation("cancel_tree", force, False)))
 
-    async def retry(self, from_step: str | None) -> None:
+    async def retry(self, from_step: str | None, new_keys: bool | None) -> None:
         """See `Run.retry`."""
+        has_new_keys = new_keys is not None and flag("new_keys", new_keys)
         if from_step is None:
+            if has_new_keys:
+                raise InvalidArgument("new_keys needs a from_step: name the step to go back to")
             await self._write(self._operation("retry_run"))
             return
         name = text("from_step", from_step)
-        await self._waiter.require(Feature.JOURNALS_2)
+        await self._waiter.require(Feature.NEW_KEYS if has_new_keys else Feature.JOURNALS_2)
         history = await self.history()
         ids = [step.id for step in history.steps if name in (step.name, step.id)]
         if len(ids) != 1:
@@ -122,8 +130,21 @@ class RunRequests:
                 f"{self._handle!r} has {len(ids):,} steps named {name!r}, so it was not retried. "
                 "Pass the id of one, from run.steps() or `paxos-ray runs show --json`"
             )
-        options = pickle.dumps(((), {"from_step": ids[0]}), 5)
+        kept_calls = ""
+        if new_keys is None:
+            _, actor, id = self._name
+            kept_calls = await describe_kept_calls(self._ask, actor, id, ids[0], self._client.level)
+        options = pickle.dumps(((), {"from_step": ids[0], "new_keys": has_new_keys}), 5)
         await self._write(self._operation("retry_run_with", options))
+        if kept_calls:
+            log.warning(
+                "%r is being retried, but these calls count as made, and will not be made again: "
+                "%s. If the method has undone them, the run goes on without their effects. Pass "
+                "new_keys=True (--new-keys) to have a retry make such calls again, or "
+                "new_keys=False (--same-keys) to keep them without this warning",
+                self._handle,
+                escaped(kept_calls),
+            )
 
     async def restart_step(self, name: str, timeout_s: Duration) -> bool:
         """See `Run.restart_step`."""

@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 from collections import deque
+from collections.abc import Iterator
 from typing import Any, Final
 
 from paxos_ray.machines.paging.paged_map import Pages
@@ -44,6 +45,11 @@ class Holdings:
     def is_closed(self, holder: str) -> bool:
         """See `close`."""
         return (holder, "", "") in self._held
+
+    def of(self, holder: str) -> Iterator[tuple[str, str]]:
+        """The two names of each that exactly this holder has."""
+        rows = self._held.items((holder, "\0", ""), (holder + "\0", "", ""))
+        return ((first, second) for (_, first, second), _ in rows)
 
     def named(self, holder: str, name: str) -> list[Holding]:
         """Those of exactly this holder that have this first name."""

@@ -2,7 +2,7 @@
 
 from __future__ import annotations
 
-from collections.abc import Sequence
+from collections.abc import Iterator, Sequence
 from typing import Any, Protocol
 
 from paxos_ray.machines.actors.families import ParentId
@@ -47,6 +47,12 @@ class IslandServices(Protocol):
 
     def hold_result(self, context: Context, name: str, key: str) -> None:
         """A key was just stored. If it is that of a step, let it live as long as that needs it."""
+
+    def note_key(self, holder: str, name: str, key: str) -> None:
+        """Have `keys_of` list a key that is not stored, until its holder lets go."""
+
+    def keys_of(self, holder: str) -> Iterator[tuple[str, str]]:
+        """The idempotency keys of a step, each after its object."""
 
     def is_open(self, holder: str) -> bool:
         """Whether a holder is not closed, and its run is on this island, and can go on or be

@@ -7,7 +7,13 @@ from itertools import chain
 from typing import Any, Final
 
 from paxos_ray.machines.actors.family_rows import FOR_PARENT, IN_PARENTS_PLACE
-from paxos_ray.machines.actors.holders import STEP, holder_in, id_of_keyed_run, tag_of
+from paxos_ray.machines.actors.holders import (
+    RUN_HOLDER_LENGTH,
+    STEP,
+    holder_in,
+    id_of_keyed_run,
+    tag_of,
+)
 from paxos_ray.machines.actors.hosts import ActorHosts
 from paxos_ray.machines.actors.island_services import IslandServices
 from paxos_ray.machines.actors.items import are_pairs
@@ -60,6 +66,7 @@ _WITH_VALUE: Final = ArgumentKind(
     "a change that can bring a large value",
     lambda value: value in ("", *STARTS, "actors.notify_run", FOR_PARENT, IN_PARENTS_PLACE),
 )
+_MAX_LISTED_KEYS: Final = 10_000
 _ARGUMENTS: Final = ArgumentKind("a tuple", lambda value: type(value) is tuple)
 _OUTPUT_BYTES: Final = 64 << 10  # even a small instance has some kilobytes, with its class's code
 _PAGE_OUTPUT_BYTES: Final = 4 << 20  # the runs of a page get equal shares
@@ -119,8 +126,12 @@ class RunMethods(Standard):
         is_committed: bool,
         holder: str,
     ) -> int:
-        """As `start_run`, for another run, which holds this one."""
+        """As `start_run`, for another run, which holds this one. If the `holder` is a step, the id
+        serves as one of its keys."""
         number = self.start_run(context, key, id, method, payload, digest, is_committed)
+        if context.level >= Feature.NEW_KEYS and len(holder) > RUN_HOLDER_LENGTH:
+            self.island.note_key(holder, self.name, f"{len(key)}:{key}{id}")
+            holder = holder[:RUN_HOLDER_LENGTH]
         self._hold_run(holder, key, id)
         return number
 
@@ -251,6 +262,15 @@ class RunMethods(Standard):
         """See `ActorRuns.page`."""
         run = self._known(key, id)
         return tuple(self._runs.page(run, is_output, start, PAGE_BYTES))
+
+    @since(Feature.NEW_KEYS)
+    @query(key=TEXT, id=TEXT, tags=list_of(TEXT))
+    def held_keys(self, key: str, id: str, tags: list[str]) -> list[tuple[str, str, str]]:
+        """The first idempotency keys that the steps of a run with these `tags` hold, each after its
+        step's tag and its object."""
+        holder = self._runs.holder(key, id)
+        held = ((tag, *each) for tag in tags for each in self.island.keys_of(holder + tag))
+        return list(first(held, _MAX_LISTED_KEYS))
 
     # -- holders ------------------------------------------------------------------------------
 

@@ -7,7 +7,7 @@ like a call without a session, unless it has to wait in `ObjectMessages`.
 from __future__ import annotations
 
 from collections import deque
-from collections.abc import Callable, Mapping, Sequence
+from collections.abc import Callable, Iterator, Mapping, Sequence
 from typing import Any, Final
 
 from paxos_ray.machines.actors.families import ParentId
@@ -105,6 +105,15 @@ class MessageRouter:
         elif any(store.holder == holder[:TAG_LENGTH] for store in self.stores.values()):
             self._keys.guard(name, key, context.stamp)
         # Otherwise the step may be of another island, and then needs the result until it expires.
+
+    def note_key(self, holder: str, name: str, key: str) -> None:
+        """See `IslandServices.note_key`."""
+        if self.is_open(holder):
+            self._keys.held.add((holder, name, key))
+
+    def keys_of(self, holder: str) -> Iterator[tuple[str, str]]:
+        """See `IslandServices.keys_of`."""
+        return self._keys.held.of(holder)
 
     def is_open(self, holder: str) -> bool:
         """See `IslandServices.is_open`."""

@@ -39,6 +39,11 @@ def pay(amount: Any) -> Line:
     return Line("refund", amount)
 
 
+def reserve() -> None:
+    paxos_ray.context().island.counter("reserved").increment()
+    pay(1)
+
+
 class Refund:
     @paxos_ray.workflow
     async def request(self, amount: int) -> Line | None:
@@ -50,6 +55,10 @@ class Refund:
     @paxos_ray.workflow
     async def grant(self, amount: int) -> Line:
         return await paxos_ray.step(pay, amount)
+
+    @paxos_ray.workflow
+    async def reserve(self) -> None:
+        await paxos_ray.step(reserve)
 
     @paxos_ray.workflow
     async def grant_in_group(self) -> None:
@@ -159,6 +168,19 @@ def test_a_failed_run_is_retried(shop: Any, command: Any) -> None:
     lines = command("follow", "ann", "r", "--json").out.splitlines()
     assert [json.loads(line)["is_reset"] for line in lines] == [False, True, False]
     assert (command(*start).out, alarms(shop)) == ("Line(article='refund', count='3')\n", [])
+
+
+@pytest.mark.parametrize(("choice", "calls"), [("--new-keys", 2), ("--same-keys", 1), ("", 1)])
+def test_a_retry_from_a_step_can_have_new_keys(
+    shop: Any, command: Any, caplog: Any, choice: str, calls: int
+) -> None:
+    outside.faults.add("declined")
+    assert command("start", "ann", "reserve", "--id", "r", "--wait").code == 4
+    outside.faults.clear()
+    assert command("retry", "ann", "r", "--from-step", "reserve", *choice.split()).code == 0
+    assert command("follow", "ann", "r").code == 0
+    assert shop.counter("reserved").value() == calls
+    assert ("1 call of 'reserved'" in caplog.text) == (not choice)
 
 
 @pytest.mark.parametrize("key", ["order 17", "-a", -7, UUID(int=7)])

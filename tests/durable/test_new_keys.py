@@ -1,0 +1,157 @@
+"""A retry that goes back to a step whose calls the method has undone."""
+
+# ruff: noqa: F811 - fixtures
+
+from __future__ import annotations
+
+import pytest
+
+import paxos_ray
+from paxos_ray.machines.level import LEVEL, Feature
+from tests.durable import outside
+from tests.durable.test_lifetimes import SHOP, restore, shops  # noqa: F401
+from tests.durable.test_workflows import deploy, pytestmark, reaches, start  # noqa: F401
+from tests.support.soon import SOON_S
+
+ORDER = """
+    reserved = context().island.counter("reserved")
+    def reserve():
+        reserved.increment()
+        note("reserve")
+    try:
+        await step.options({options})(reserve)
+    except Declined:
+        await step(reserved.increment, -1)
+        raise
+"""
+
+
+def fail(start, body, fault="reserve"):
+    outside.faults.add(fault)
+    run = start(body)
+    reaches(run, "failed")
+    outside.faults.clear()
+    return run
+
+
+@pytest.mark.parametrize("options", ["", "attempts=2, pause_s=0", "detached=True"])
+def test_new_keys_make_the_undone_call_again(island, start, caplog, options):
+    run = fail(start, ORDER.format(options=options))
+    run.retry(from_step="reserve", new_keys=True)
+    run.result(SOON_S)
+    assert island.counter("reserved").value() == 1
+    assert "not be made again" not in caplog.text
+
+
+def test_new_keys_stay_the_same_through_a_crash_and_a_plain_retry(island, start):
+    body = """
+        def reserve():
+            context().island.counter("reserved").increment()
+            note("reserve")
+            hold("reserved")
+            note("later")
+        await step(reserve)
+    """
+    run = fail(start, body)
+    outside.faults.add("later")
+    run.retry(from_step="reserve", new_keys=True)
+    outside.wait("reserved")
+    restore(island)
+    island.kill_hosts()
+    outside.release("reserved")
+    reaches(run, "failed")
+    outside.faults.clear()
+    run.retry()
+    run.result(SOON_S)
+    assert island.counter("reserved").value() == 2
+
+
+@pytest.mark.parametrize("options", ["", "attempts=2, pause_s=0", "detached=True"])
+@pytest.mark.parametrize("new_keys", [None, False])
+def test_without_a_choice_a_warning_lists_the_calls(island, start, caplog, options, new_keys):
+    run = fail(start, ORDER.format(options=options))
+    run.retry(from_step="reserve", new_keys=new_keys)
+    run.result(SOON_S)
+    assert island.counter("reserved").value() == 0
+    assert ("1 call of 'reserved' by the step reserve" in caplog.text) == (new_keys is None)
+
+
+@pytest.mark.parametrize("call", ["stock(1)", "stock.send(1)", "pay()", "pay.start()"])
+@pytest.mark.parametrize("new_keys", [None, True])
+def test_calls_of_actors_are_listed_or_made_again(island, shops, start, caplog, call, new_keys):
+    run = fail(start, f"def reserve(): {SHOP}.{call}; note('reserve')\nawait step(reserve)")
+    run.retry(from_step="reserve", new_keys=new_keys)
+    run.result(SOON_S)
+    island.advance(0)
+    assert shops["s"].count() == (2 if new_keys else 1)
+    assert ("1 call of shops['s'] by the step reserve" in caplog.text) == (new_keys is None)
+
+
+def test_a_call_that_was_not_applied_is_not_listed(shops, start, caplog):
+    run = fail(start, f"await step({SHOP}.stock, -1)")
+    run.retry(from_step=run.steps()[0].id)
+    assert "not be made again" not in caplog.text
+
+
+@pytest.mark.parametrize("new_keys", [None, True])
+def test_a_step_that_was_cancelled_beside_it_counts_too(island, start, caplog, new_keys):
+    body = """
+        reserved = context().island.counter("reserved")
+        async def book():
+            from tests.durable import outside
+            await reserved.increment.remote()
+            if outside.faults: await hang("booked")
+        def pay():
+            from tests.durable import outside
+            outside.wait("booked")
+            note("pay")
+        try:
+            async with asyncio.TaskGroup() as group:
+                group.create_task(step(book))
+                group.create_task(step(pay))
+        except* Declined:
+            await step(reserved.increment, -1)
+            raise
+    """
+    run = fail(start, body, "pay")
+    run.retry(from_step="pay", new_keys=new_keys)
+    run.result(SOON_S)
+    assert island.counter("reserved").value() == (1 if new_keys else 0)
+    assert ("by the step book" in caplog.text) == (new_keys is None)
+
+
+def test_only_the_runs_that_the_method_starts_again_are_new(island, shops, start, caplog):
+    body = f"""
+        {SHOP}.pay.start()
+        await step(note, "first")
+        {SHOP}.pay.start()
+        await step.options(key="second")(note, "second")
+        {SHOP}.pay.start()
+        await step(note, "last")
+    """
+    run = fail(start, body, "last")
+    outside.faults.add("last")
+    first = run.steps()[0].id
+    for from_step, new_keys, count in [("second", True, 4), (first, None, 4), (first, True, 6)]:
+        run.retry(from_step=from_step, new_keys=new_keys)
+        island.kill_hosts()
+        island.advance(0)
+        assert run.status().state == "failed"
+        assert shops["s"].count() == count
+    assert caplog.text.count("2 starts of runs of 'shops' by the method") == 1
+
+
+def test_an_earlier_level_warns_and_refuses_new_keys(start, caplog, monkeypatch):
+    monkeypatch.setattr(Feature, "NEW_KEYS", LEVEL + 1)
+    run = fail(start, ORDER.format(options=""))
+    with pytest.raises(paxos_ray.UpgradeNeeded):
+        run.retry(from_step="reserve", new_keys=True)
+    run.retry(from_step="reserve")
+    assert "1 call of 'reserved' by the step reserve" in caplog.text
+
+
+def test_new_keys_need_a_step(start):
+    run = fail(start, ORDER.format(options=""))
+    with pytest.raises(paxos_ray.InvalidArgument, match="from_step"):
+        run.retry(new_keys=True)
+    assert run.status().state == "failed"
