@@ -111,7 +111,7 @@ class IslandActors(IslandObjects):
         - `turn_timeout_s`: a turn that takes longer is cancelled; at first `math.inf`. For a
           workflow, this time begins anew after each large value that it reads or stores.
         - `keep_runs_s`: how long a run of a workflow is kept after it has completed or was
-          cancelled; at first a day, and at least 10 s.
+          cancelled; at first a day, and at least 10 s. A change applies to all runs that are kept.
         - `max_runs`: the most runs that have begun and not ended; at first `math.inf`: no limit.
         - `limits`: a `Limit` for each name that steps use, at most 100. Those that are not named
           stay. None removes a limit, and the steps that wait for it then raise `InvalidArgument`.

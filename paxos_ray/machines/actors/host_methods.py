@@ -48,7 +48,8 @@ class HostMethods(LimitMethods):
         self, context: Context, id: str, replaces: int, deployment: StoredDeployment, hosts: int
     ) -> int:
         """Make a deployment the current one. Only this method creates the store."""
-        return self._hosts.deploy(context, id, replaces, deployment, hosts)
+        with self._runs.changing_deployment(context):
+            return self._hosts.deploy(context, id, replaces, deployment, hosts)
 
     @query(fields=list_of(TEXT))
     def deployment(self, fields: list[str]) -> dict[str, object]:
@@ -76,7 +77,8 @@ class HostMethods(LimitMethods):
     @change(host=TEXT, error=maybe(TEXT))
     def remove(self, context: Context, host: str, error: str | None = None) -> None:
         """The coordinator gives up a host."""
-        self._hosts.remove(context, host, error)
+        with self._runs.changing_deployment(context):
+            self._hosts.remove(context, host, error)
 
     @change(host=TEXT)
     def make_room(self, context: Context, host: str) -> None:

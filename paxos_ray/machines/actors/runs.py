@@ -9,6 +9,8 @@ from __future__ import annotations
 
 from collections import deque
 from collections.abc import Iterator, Sequence
+from contextlib import contextmanager
+from functools import partial
 from heapq import merge
 from itertools import islice
 from sys import maxsize
@@ -42,6 +44,7 @@ from paxos_ray.machines.actors.rows import (
     Mail,
     TimerRow,
 )
+from paxos_ray.machines.actors.run_expiry import RunExpiry
 from paxos_ray.machines.actors.run_rows import (
     BEGUN,
     CANCELLED,
@@ -78,7 +81,6 @@ from paxos_ray.machines.level import Feature
 from paxos_ray.machines.paging.paged_map import Pages
 from paxos_ray.machines.standard.backlog import OVER_QUOTA
 from paxos_ray.machines.standard.base import natural
-from paxos_ray.machines.standard.schedule import Schedule
 from paxos_ray.machines.values.paged_snapshot import Fields, Frozen, load_rows
 
 KEEP_RUNS_S: Final = 86_400.0
@@ -89,7 +91,6 @@ MAX_LATE_SIGNALS: Final = 1_000
 
 _FINAL: Final = COMPLETED, CANCELLED  # a failed run can be retried
 _TIMER_ID: Final = 1  # those that hosts choose are far higher
-_EXPIRED_PER_ENTRY: Final = 100
 _WOKEN_PER_ENTRY: Final = 200
 _MAX_KEEP_MS: Final = 1 << 50  # `keep_runs_s` can be infinite
 _RUN_BYTES: Final = 5 * ITEM_BYTES  # of a record and its indexes
@@ -120,7 +121,7 @@ class ActorRuns:
         self.limits = ActorLimits()
         self.steps = ActorSteps(self.limits)
         self._runs: Pages[tuple[str, str], Fields] = Pages()  # `RunRecord` by key and id
-        self._expiry: Schedule[tuple[str, str]] = Schedule()
+        self._expiry = RunExpiry()
         self._unread: Pages[tuple[str, str], Fields] = Pages()  # the number of such signals, if any
         self._last = 0  # the number of the latest run
         self._size_bytes = 0
@@ -440,7 +441,7 @@ class ActorRuns:
         self._unindex(run)
         self._size_bytes -= _size(run)
         del self._runs[run.key, run.id]
-        self._expiry.cancel((run.key, run.id))
+        self._expiry.times.cancel((run.key, run.id))
         self._set_unread(run, 0)
         for collection in _collections(run):
             self._clear(run, collection)
@@ -453,7 +454,7 @@ class ActorRuns:
             return self.limits.due()
         if self._held.is_releasing or self._can_admit():
             return 0
-        due = [each for each in (self._expiry.next(), self.limits.due()) if each is not None]
+        due = [each for each in (self._expiry.due(), self.limits.due()) if each is not None]
         return min(due, default=None)
 
     def tick(self, context: Context) -> None:
@@ -462,14 +463,28 @@ class ActorRuns:
         self.wake_waiting(context)
         for name in self._held.take_freed():
             is_final = RunRecord._make(self._runs[name]).state in _FINAL
-            if is_final and name not in self._expiry:  # it has expired while it was held
-                self._expiry.set(name, context.stamp, None, b"")
-        for _ in range(_EXPIRED_PER_ENTRY):
-            if not self._expiry.is_due(context.stamp):
-                break
-            name, _call = self._expiry.take(context.stamp)
+            if is_final and name not in self._expiry.times:  # it has expired while it was held
+                self._expiry.set(name, context.stamp)
+        for name in self._expiry.take_expired(context, partial(self._left_ms, context)):
             if not self._held.is_held(*name):
                 self.delete(context, RunRecord._make(self._runs[name]))
+
+    def _left_ms(self, context: Context, name: tuple[str, str]) -> int:
+        ended_ms = RunRecord._make(self._runs[name]).changed_ms
+        return ended_ms + self._keep_ms - wall_ms(context)
+
+    @property
+    def _keep_ms(self) -> int:
+        keep_s: Any = self._hosts.deployment.get("keep_runs_s", KEEP_RUNS_S)
+        return int(min(1000 * keep_s, _MAX_KEEP_MS))
+
+    @contextmanager
+    def changing_deployment(self, context: Context) -> Iterator[None]:
+        """Within this, another deployment may become the current one."""
+        former_ms = self._keep_ms if self._last else 0
+        yield
+        if former_ms and self._keep_ms < former_ms:
+            self._expiry.begin_sweep(context)
 
     def keep_signal(self, context: Context, key: str, id: str, payload: bytes) -> None:
         """Keep a signal that came after the end of its run: for a retry, or as unread."""
@@ -577,9 +592,7 @@ class ActorRuns:
             self.pass_on_order(new)
         if new.state in _FINAL:  # a failed run stays until it is retried or deleted
             self._close(context, new)
-            keep_s: Any = self._hosts.deployment.get("keep_runs_s", KEEP_RUNS_S)
-            until = context.stamp + int(min(1000 * keep_s, _MAX_KEEP_MS))
-            self._expiry.set((new.key, new.id), until, None, b"")
+            self._expiry.set((new.key, new.id), context.stamp + self._keep_ms)
         elif new.state == FAILED:
             self.steps.end_run(new.key, new.id, wall_ms(context), keeps_checkpoints=True)
             self._limit_failures(context, new)
@@ -611,10 +624,11 @@ class ActorRuns:
             snapshot["max runs"] = self.max_runs
         if not self._last:
             return snapshot
-        snapshot["runs"] = self._last, Frozen(self._runs), self._expiry.frozen()
+        snapshot["runs"] = self._last, Frozen(self._runs), self._expiry.times.frozen()
         if self._unread:  # snapshots of earlier feature levels must not have this key
             snapshot["unread signals"] = Frozen(self._unread)
         snapshot |= self._held.snapshot() | self._of_timers.snapshot() | self._places.snapshot()
+        snapshot |= self._expiry.snapshot()
         return snapshot | self.steps.snapshot()
 
     def load(self, snapshot: Any) -> None:
@@ -626,7 +640,7 @@ class ActorRuns:
             last, runs, expiry = snapshot["runs"]
             self._last = natural(last)
             self._runs = load_rows(runs, len(RunRecord._fields))
-            self._expiry.load(expiry, 1)
+            self._expiry.load(snapshot, expiry)
             for run in (RunRecord._make(fields) for _, fields in self._runs.items()):
                 self._index(run)
                 self._size_bytes += _size(run)
