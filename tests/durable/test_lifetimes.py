@@ -411,3 +411,30 @@ def test_the_failed_runs_of_all_timers_have_a_limit(island, pollers, monkeypatch
     for key in "abc":
         pollers[key].begin("poll")
     assert len(failed_after(island, pollers, 3)) == 3, "the latest of each"
+
+
+@pytest.mark.parametrize("is_detached", [False, True])
+def test_a_step_that_was_unloaded_in_a_queue_leaves_no_keys(
+    island, deploy, monkeypatch, is_detached
+):
+    orders = deploy(
+        f"""
+        def pay():
+            context().island.counter("paid").increment()
+            if x: hold(x)
+        await step.options(limit="model", detached={is_detached})(pay)
+        """,
+        limits={"model": paxos_ray.Limit(per_minute=1)},
+    )
+    orders["first"].place()
+    run = orders["second"].place.start("paying")
+    reaches(run, "waiting")
+    island.kill_hosts()
+    island.advance(70_000, hanging="pay")
+    outside.wait("paying")
+    if is_detached:  # another host adopts it
+        island.kill_hosts()
+    outside.release("paying")
+    run.result(SOON_S)
+    monkeypatch.setattr(idempotency, "CAPACITY_BYTES", 1)  # no room while any key is stored
+    assert island.counter("paid").increment.options(idempotency_key="k")() == 3

@@ -145,6 +145,7 @@ class Execution:
         self._may_have_processes = False  # of stopped attempts, which this host does not follow
         self._occurrences: Counter[str] = Counter()  # how often each identity was asked for
         self._attempts: Counter[str] = Counter()  # see `History`
+        self._taken_back: Counter[str] = Counter()
         self._redone: Counter[str] = Counter()
         self._patches: dict[str, bool] = {}
         self._with_output: set[str] = set()  # the steps whose last attempt has emitted something
@@ -197,6 +198,7 @@ class Execution:
             self.continuations > 0 and self.level >= Feature.LONG_STEPS
         )
         self._attempts = history.attempts.copy()
+        self._taken_back = history.taken_back
         self._redone = history.redone
         self.undone_starts = history.undone_starts
         self.is_replaying = True
@@ -285,15 +287,14 @@ class Execution:
         self._occurrences[identity] += 1
         key = f"{identity}:{self._occurrences[identity]}"
         future = self.loop.create_future()
-        is_new = not self.is_replaying
-        step = Step(key, call, target, options, copy_context(), future, is_new)
+        step = Step(key, call, target, options, copy_context(), future, is_new=True)
         step.seed = self.seed
         step.holds = self.version >= 2
         step.is_cleanup = self.is_cancelled
         if self._attempts:
             step.begun = self._attempts.pop(key, 0)
             step.redone = self._redone[key]
-            step.is_new &= not step.begun
+            step.is_new = step.begun == self._taken_back[key]
         step.task = asyncio.current_task(self.loop)
         if self.loop.orphans:
             self.loop.overtake_orphans(step.task, target.name)
@@ -665,7 +666,7 @@ class Execution:
             if key in self._steps and key not in late:
                 attempt = self._add_attempt(self._steps[key])
                 attempt.is_detached = attempt.is_adopted = True
-                attempt.step.is_new = attempt.number == 1
+                attempt.step.is_new = attempt.number == 1 + self._taken_back[key]
             else:
                 tag = tag_of_step(self.seed, key, history.redone[key])
                 self._effects.order(StepOrder(STOP, tag, history.attempts[key]))

@@ -40,6 +40,8 @@ class History:
         """The steps that have begun, unless a retry has gone back before that."""
         self.attempts: Counter[str] = Counter()
         """How often each step has begun."""
+        self.taken_back: Counter[str] = Counter()
+        """Those of the `attempts` that never ran, because of a limit or a handover."""
         self.late: dict[str, Entry] = {}
         """The results that steps have, but that the method has not got."""
         self.redone: Counter[str] = Counter()
@@ -83,7 +85,10 @@ class History:
             self._last_errors.add(entry.name)
         elif entry.kind == journal.PUT_BACK:
             put_back = self.unfinished.pop(entry.name)
+            self.taken_back[entry.name] += 1
             self.queued[entry.name] = put_back if entry.name in self._after_loss else None
+        elif entry.kind == journal.HANDOVER:
+            self.taken_back.update(key for key in entry.stopped if key in self.unfinished)
         elif entry.kind == journal.OUTPUT:
             self.with_output.add(entry.name)
         elif entry.kind == journal.CHECKPOINT:
