@@ -4,16 +4,25 @@ from __future__ import annotations
 
 import asyncio
 from collections.abc import Callable, Iterator
-from contextlib import contextmanager, suppress
+from contextlib import AbstractContextManager, contextmanager, suppress
+from functools import partial
 from typing import Any, Final
 
 from paxos_ray.client.client import Client
+from paxos_ray.durable.large_values import RunName
 from paxos_ray.durable.port import ask_island
 from paxos_ray.durable.protocol import encode_error
 from paxos_ray.handles.watch import Watch
-from paxos_ray.machines.actors.run_rows import CANCELLED, ENDED, RUN_ENDED, RunRecord, topic
-from paxos_ray.machines.errors import OperationFailed, RunCancelled
-from paxos_ray.machines.operations import Operation
+from paxos_ray.machines.actors.run_rows import (
+    CANCELLED,
+    ENDED,
+    RUN_ENDED,
+    OutputPage,
+    RunPage,
+    RunRecord,
+    topic,
+)
+from paxos_ray.machines.errors import OperationFailed, RunCancelled, UnknownMethod
 from paxos_ray.retry import spawn
 from paxos_ray.wire.errors import TimedOut
 
@@ -93,33 +102,50 @@ def awaited_topics(client: Client, group: str) -> set[str]:
     return set(listeners._by_topic) if listeners else set()  # noqa: SLF001 - of this module
 
 
-async def read_until(
-    client: Client, query: Operation, key: str, topic: str, is_enough: Callable[[Any], object]
-) -> Any:
-    """The first answer to a query that `is_enough`. It is asked again after each event of this
-    `key` about the run's `topic`."""
-    group, _, _ = query
+def _listening(
+    client: Client, group: str, key: str, topic: str
+) -> AbstractContextManager[asyncio.Event]:
+    """The event is set after each event of this `key` about the run's `topic`."""
     name = client.core, group, key
     if name not in _listeners:
         _listeners[name] = _Listeners(*name)
-    with _listeners[name].listening(topic) as changed:
-        while True:
-            answer = await ask_island(client, query, is_query=True)
-            if is_enough(answer):
-                return answer
+    return _listeners[name].listening(topic)
+
+
+async def _ask(client: Client, group: str, method: str, *arguments: Any) -> Any:
+    return await ask_island(client, (group, f"actors.{method}", arguments), is_query=True)
+
+
+async def output_of(
+    client: Client, name: RunName, start: int, is_enough: Callable[[OutputPage], bool]
+) -> OutputPage:
+    """The output of a run from the index `start` on, when that `is_enough`."""
+    group, key, id = name
+
+    async def read() -> OutputPage:
+        with suppress(UnknownMethod):  # from a citizen of release 0.12 or earlier
+            return OutputPage._make(await ask("run_output", key, id, start))
+        record = await ask("run", key, id, False)  # first, or output before its end could be missed
+        page = RunPage._make(await ask("run_page", key, id, True, start))
+        return OutputPage(record, 0, page.rows)
+
+    ask = partial(_ask, client, group)
+    with _listening(client, group, topic(key, id), topic(key, id)) as changed:
+        while not is_enough(page := await read()):
             await changed.wait()
             changed.clear()
+    return page
 
 
 async def reply_of(client: Client, group: str, key: str, id: str) -> bytes:
     """The encoded reply of a run, when it has ended."""
-
-    def has_ended(fields: Any) -> bool:
-        return RunRecord._make(fields).state in ENDED
-
-    query = group, "actors.run", (key, id, True)
-    answer = await read_until(client, query, RUN_ENDED, topic(key, id), has_ended)
-    run = RunRecord._make(answer)
+    with _listening(client, group, RUN_ENDED, topic(key, id)) as changed:
+        while True:
+            run = RunRecord._make(await _ask(client, group, "run", key, id, True))
+            if run.state in ENDED:
+                break
+            await changed.wait()
+            changed.clear()
     if run.state == CANCELLED:
         return encode_error(RunCancelled(f"the run {id!r} has no result: {run.note}"))
     return run.payload or encode_error(OperationFailed(f"the run {id!r} has failed: {run.note}"))

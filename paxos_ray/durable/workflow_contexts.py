@@ -32,7 +32,6 @@ from paxos_ray.durable.workflows.execution import ContinueAsNew, Execution
 from paxos_ray.durable.workflows.journal import (
     CHECKPOINT,
     EMITTED,
-    MAX_JOURNAL_BYTES,
     OUTPUT,
     Entry,
 )
@@ -44,6 +43,7 @@ from paxos_ray.handles.sending import Call, Message
 from paxos_ray.machines.actors.family_rows import Parent, without_parent
 from paxos_ray.machines.actors.holders import holder_of_run, with_holder
 from paxos_ray.machines.actors.items import ITEM_BYTES
+from paxos_ray.machines.actors.run_rows import MAX_RUN_BYTES
 from paxos_ray.machines.actors.step_rows import AttemptView, with_digest
 from paxos_ray.machines.classes.call_digest import call_digest
 from paxos_ray.machines.errors import (
@@ -181,6 +181,9 @@ class RunContext(_ContextOfRun):
         throughout. Its unfinished steps are cancelled. Of the runs that it has started, it keeps
         those from expiring whose handles are in these arguments, or in the actor's attributes
         outside of its collections.
+
+        The earlier output does not count towards the run's limit of 256 MiB any more. It stays
+        while it fits, and then its oldest part is dropped.
 
         It raises an exception that `except Exception` does not catch, so `finally` blocks run. If
         more than 8 MiB of signals are unread then, the run fails with `TooLarge`. Raises
@@ -326,8 +329,8 @@ class StepContext(_ContextOfRun):
             raise island_full()
         payload = self._group.pack_arguments("emit", (value,))
         self._bytes += ITEM_BYTES + len(payload)
-        if self._bytes > MAX_JOURNAL_BYTES:
-            raise TooLarge(f"a run can emit {MAX_JOURNAL_BYTES >> 20} MiB")
+        if self._bytes > MAX_RUN_BYTES:
+            raise TooLarge(f"a run can emit {MAX_RUN_BYTES >> 20} MiB")
         self._report(self._attempt, Entry(OUTPUT, payload=payload))
 
     @property

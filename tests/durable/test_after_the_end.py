@@ -81,7 +81,7 @@ def test_each_replay_gives_the_method_the_same_late_result():
 
 
 def test_late_results_count_towards_the_limit_of_the_journal(island, start, monkeypatch):
-    monkeypatch.setattr(activations, "MAX_JOURNAL_BYTES", LARGE)
+    monkeypatch.setattr(activations, "MAX_RUN_BYTES", LARGE)
     run = start(f"""
         def fetch():
             from tests.durable import outside

@@ -12,7 +12,7 @@ from tests.support.soon import SOON_S
 
 
 def test_a_run_fails_when_its_detached_steps_have_emitted_too_much(start, monkeypatch):
-    monkeypatch.setattr(activations, "MAX_JOURNAL_BYTES", 100_000)
+    monkeypatch.setattr(activations, "MAX_RUN_BYTES", 100_000)
     run = start("""
         def talk(): context().emit(bytes(60_000))
         for _ in range(5):

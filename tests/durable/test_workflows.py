@@ -378,7 +378,7 @@ def test_bad_input_is_refused(deploy, monkeypatch):
         orders.run("a", "none").signal("go")
     assert orders.runs() == []
     assert len(orders) == 0
-    monkeypatch.setattr("paxos_ray.durable.runtime.activations.MAX_JOURNAL_BYTES", 10_000)
+    monkeypatch.setattr("paxos_ray.durable.runtime.activations.MAX_RUN_BYTES", 10_000)
     with pytest.raises(paxos_ray.TooLarge, match="journal"):
         orders["a"].place(timeout_s=SOON_S)
 

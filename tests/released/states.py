@@ -20,7 +20,7 @@ from paxos_ray.machines import LEVEL, STANDARD, Replica, encode_pass, encode_rai
 from paxos_ray.machines.actors.holders import tag_of, with_holder
 from paxos_ray.machines.actors.limit_rows import Bounds, PermitRow
 from paxos_ray.machines.actors.rows import AFTER, AT, CRON, HANDLED, Mail
-from paxos_ray.machines.actors.run_rows import CANCELLED, RUNNING, WAITING, RunRow
+from paxos_ray.machines.actors.run_rows import CANCELLED, CONTINUED, RUNNING, WAITING, RunRow
 from paxos_ray.machines.actors.run_values import REFERENCES_MAP
 from paxos_ray.machines.actors.step_rows import ASK, CLAIMED, MISSING, STOP, StepOrder
 from paxos_ray.machines.classes.deployed_class import PYTHON, pack_for_deployment
@@ -268,6 +268,16 @@ def places(shop: Shop) -> None:
     assert "shared places" in shop.replica._objects.messages.stores[NAME].snapshot()
 
 
+def old_output(shop: Shop) -> None:
+    """Let a run with output continue as new."""
+    actors(shop)
+    store = Store(shop)
+    host, epoch = store.fetch("epoch", SLOT)
+    run = RunRow(SLOT, KEY, "id", "add", CONTINUED, entries=(b"start",), output=(b"line",))
+    store.change("commit_with_items", (host, [(SLOT, epoch, 2)], *[[]] * 7), [], [run.plain()])
+    assert "old output" in shop.replica._objects.messages.stores[NAME].snapshot()
+
+
 def held(shop: Shop) -> None:
     """Hold an island with timers and messages."""
     actors(shop)
@@ -324,7 +334,17 @@ def main() -> None:
     """Write the file."""
     written = {}
     fills = standard, timers, clock, keys, actors, histories, held, full, leaving, items, holders
-    for fill in (*fills, steps, deaths, run_values, limits, places, schedules, families):
+    for fill in (
+        *fills,
+        steps,
+        deaths,
+        run_values,
+        limits,
+        places,
+        old_output,
+        schedules,
+        families,
+    ):
         shop = Shop(ScriptedLog())
         shop.log.append(encode_raise(LEVEL, ()))
         fill(shop)

@@ -108,6 +108,8 @@ def history_lines(group: str, history: RunHistory, is_whole: bool) -> Iterator[s
     attempt, and its outcome. Unless it `is_whole`, most events and attempts are left out."""
     run = history.status
     counts = f"{texts.count(run.steps, 'completed step')}, {texts.count(run.outputs, 'output')}"
+    if history.dropped_outputs:
+        counts += f" (the oldest {history.dropped_outputs:,} were dropped)"
     yield f"run {run.id!r} of {group}[{run.key!r}].{run.method}: {run.state}, {counts}"
     yield from _summary_lines(history.steps)
     if run.latest_output is not None:
@@ -197,6 +199,7 @@ def history_json(history: RunHistory) -> dict[str, Any]:
     ]
     return {
         "status": status_json(history.status),
+        "dropped_outputs": history.dropped_outputs,
         "result": value_json(history.result) if history.status.state == "completed" else None,
         "summary": list(map(_totals_json, totals_by_name(history.steps))),
         "steps": steps,

@@ -121,6 +121,8 @@ def _outcome(group: str, history: RunHistory) -> Table:
     cells = {"Actor": actor_link(group, run.key)}
     if run.latest_output is not None:
         cells["Latest output"] = code(run.latest_output)
+    if history.dropped_outputs:
+        cells["Dropped outputs"] = f"the oldest {history.dropped_outputs:,}"
     if run.state == "completed":
         cells["Result"] = code(history.result)
     elif run.error:

@@ -31,13 +31,14 @@ from paxos_ray.durable.workflow_contexts import RunContext
 from paxos_ray.durable.workflows import journal
 from paxos_ray.durable.workflows.execution import POLLING, ContinueAsNew, Effects, Execution, Misfit
 from paxos_ray.durable.workflows.history import History
-from paxos_ray.durable.workflows.journal import MAX_JOURNAL_BYTES, Entry
+from paxos_ray.durable.workflows.journal import Entry
 from paxos_ray.durable.workflows.run import noting_runs
 from paxos_ray.machines.actors.run_rows import (
     CANCELLED,
     COMPLETED,
     CONTINUED,
     FAILED,
+    MAX_RUN_BYTES,
     RUNNING,
     WAITING,
 )
@@ -295,9 +296,9 @@ class Activations:
             )
             return outcome._replace(run=update)
         assert turn.run is not None
-        if loaded.size + turn.run.noted_bytes > MAX_JOURNAL_BYTES:
+        if loaded.size + turn.run.noted_bytes > MAX_RUN_BYTES:
             raise TooLarge(
-                f"the journal and the output of the run exceed {MAX_JOURNAL_BYTES >> 20} MiB. Let "
+                f"the journal and the output of the run exceed {MAX_RUN_BYTES >> 20} MiB. Let "
                 "steps return keys of a large_map, or call context().continue_as_new in time"
             )
         if execution.loop.is_spinning:

@@ -9,9 +9,6 @@ from typing import Final, NamedTuple, Self
 from paxos_ray.machines.actors.step_rows import name_in as name_in
 from paxos_ray.machines.level import Feature
 
-MAX_JOURNAL_BYTES: Final = 256 << 20
-"""The limit for the journal and the output of a run together."""
-
 VERSION: Final = 3
 """That of new journals. Whatever changes the digest of a step, or the order in which a method sees
 things, needs another version: a run keeps the rules with which it began."""

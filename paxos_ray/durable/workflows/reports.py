@@ -7,6 +7,7 @@ from collections.abc import Awaitable, Callable, Iterable
 from contextlib import suppress
 from dataclasses import dataclass, field, replace
 from datetime import datetime
+from sys import maxsize
 from typing import Any, Final, Literal, cast
 
 from paxos_ray.durable.deployment_fields import Layouts
@@ -22,6 +23,7 @@ from paxos_ray.machines.actors.run_rows import (
     ENDED,
     FAILED,
     PAUSED,
+    OutputPage,
     RunPage,
     RunRecord,
     RunState,
@@ -157,29 +159,37 @@ class RunEvent:
     value: Any = None
 
 
+@gains_fields
 @dataclass(frozen=True, slots=True)
 class RunHistory:
     """All that the journal of a run says, each list in the order of time. The `result` of a
-    completed run is read as `Actors.inspect` reads."""
+    completed run is read as `Actors.inspect` reads. `dropped_outputs` counts the oldest outputs
+    that the run does not have any more: see `RunOutput`."""
 
     status: RunStatus
     steps: list[RunStep]
     events: list[RunEvent]
     result: Any = None
+    dropped_outputs: int = 0
 
 
+@gains_fields
 @dataclass(frozen=True, slots=True)
 class RunOutput:
     """A `value` that was emitted by the step with the id `step`, or by the method if that is None.
     Pass its `offset` as `after` to go on from here.
 
     One that `is_reset` has no value. It says that the step runs again, so all earlier output of
-    that step is void."""
+    that step is void.
+
+    `dropped` counts the outputs directly before this one that the reader has missed. A run that
+    continues as new drops its oldest output when it would exceed 256 MiB."""
 
     offset: int
     value: Any
     step: str | None = None
     is_reset: bool = False
+    dropped: int = 0
 
 
 def status_of(fields: Fields, output: Any = None) -> RunStatus:
@@ -263,7 +273,11 @@ async def read_history(ask: Ask, key: str, id: str) -> RunHistory:
             reader.events.append(replace(signal, kind=_UNREAD, time=status.changed, since=None))
     reply = record.payload if status.state == "completed" else b""
     result = _value(Entry(journal.RESULT, payload=reply), deployment)
-    return RunHistory(status, steps, reader.events, result)
+    dropped = 0
+    if reader.has_continued:
+        with suppress(UnknownMethod):  # from a citizen of release 0.12 or earlier
+            dropped = OutputPage._make(await ask("run_output", key, id, maxsize)).dropped
+    return RunHistory(status, steps, reader.events, result, dropped)
 
 
 class _Reader:
@@ -274,6 +288,7 @@ class _Reader:
         self.events: list[RunEvent] = []
         self.unread: dict[int, RunEvent] = {}  # by the numbers of the signals
         self.open: set[str] = set()  # the steps that the method waits for
+        self.has_continued = False
         self.has_detached = False
         self._deployment = deployment
         self._time = created  # of the last entry that an activation has added
@@ -323,6 +338,7 @@ class _Reader:
         if entry.kind == journal.START:  # the entries of version 1 may not say what was `taken`
             version, _ = journal.parse_seed(entry.name)
             self._knows_taken = version >= 2
+            self.has_continued = entry.number > 0
         elif entry.kind == journal.RESUME:
             _end(self.in_host(), time, "lost")
         elif entry.kind == journal.RETRY:  # the attempts were stopped when the run failed

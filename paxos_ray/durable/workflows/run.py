@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import asyncio
+import logging
 import pickle
 from collections import deque
 from collections.abc import Coroutine, Generator, Iterator
@@ -21,7 +22,7 @@ from paxos_ray.client.response import Response
 from paxos_ray.durable.context_base import CallingContext
 from paxos_ray.durable.large_values import RunName, content_of, expand
 from paxos_ray.durable.protocol import ActorName, decode_reply
-from paxos_ray.durable.run_waiting import read_until, reply_of
+from paxos_ray.durable.run_waiting import output_of, reply_of
 from paxos_ray.durable.waiters import Blocking, awaiting, finish
 from paxos_ray.durable.workflows.journal import OutputRow
 from paxos_ray.durable.workflows.relatives import Family, Relative
@@ -38,8 +39,8 @@ from paxos_ray.handles.messages import TIMEOUT_S
 from paxos_ray.machines.actors.keys import ActorKey, encode_key
 from paxos_ray.machines.actors.run_rows import (
     ENDED,
-    RunPage,
-    topic,
+    OutputPage,
+    RunRecord,
 )
 from paxos_ray.machines.classes.results import value_of
 from paxos_ray.machines.classes.running_method import refuse_nested_call
@@ -52,6 +53,10 @@ R = TypeVar("R")
 T = TypeVar("T")
 
 MAX_ID_LENGTH: Final = 256
+
+_GAP_WARNING: Final = "%r has dropped its oldest output, so this reader misses the offsets %d to %d"
+
+log = logging.getLogger("paxos_ray")
 
 _pickled_ids: ContextVar[set[str] | None] = ContextVar("paxos_ray pickled runs", default=None)
 
@@ -193,7 +198,10 @@ class Run(Identified, Generic[R]):
 
     def follow(self, after: int = 0, *, timeout_s: Duration | None = None) -> RunFollower:
         """Iterate over its output with `for` or `async for`, until the run has ended. It begins
-        after the offset `after`, and raises `TimedOut` if nothing comes for `timeout_s` seconds."""
+        after the offset `after`, and raises `TimedOut` if nothing comes for `timeout_s` seconds.
+
+        If the run has dropped the next output, it logs a warning, and goes on with the oldest that
+        is left: see `RunOutput.dropped`."""
         return RunFollower(self._client, self, integer("after", after, 0), limit_of(timeout_s))
 
     def signal(self, name: str, value: Any = None, *, idempotency_key: str | None = None) -> None:
@@ -373,6 +381,8 @@ class RunFollower:
     """An iterator over the `RunOutput` of a run: see `Run.follow`. It can go on after `TimedOut`,
     and after a wait was cancelled."""
 
+    _dropped = 0  # the outputs between `offset` and the first of the rows
+
     def __init__(self, client: Client, run: Run[Any], after: int, limit_s: float | None) -> None:
         self._client = client
         self._run = run
@@ -390,7 +400,7 @@ class RunFollower:
     def __next__(self) -> RunOutput:
         if not self._rows:
             refuse_nested_call(self._client.island)
-            self._rows += result_of(_submit(self._run, self._next_rows()))
+            self._add(result_of(_submit(self._run, self._next_page())))
         if not self._rows:
             raise StopIteration
         return self._take()
@@ -398,43 +408,44 @@ class RunFollower:
     async def __anext__(self) -> RunOutput:
         if not self._rows:
             refuse_nested_call(self._client.island)
-            self._rows += await result_of_async(_submit(self._run, self._next_rows()))
+            self._add(await result_of_async(_submit(self._run, self._next_page())))
         if not self._rows:
             raise StopAsyncIteration
         return self._take()
 
-    async def _next_rows(self) -> list[bytes]:
+    async def _next_page(self) -> OutputPage:
         """The time limit begins with the first answer, so output that exists is always returned."""
-        key = encode_key(self._run.key)
-        id = self._run.id
         loop = asyncio.get_running_loop()
         limit_s = self._limit_s
         began = loop.time()
 
-        def is_enough(fields: Any) -> bool:
-            page = RunPage._make(fields)
+        def is_enough(page: OutputPage) -> bool:
             limit.reschedule(None if limit_s is None else began + limit_s)
-            return bool(page.rows) or page.state in ENDED
+            return bool(page.rows) or RunRecord._make(page.record).state in ENDED
 
-        query = (self._run.group, "actors.run_page", (key, id, True, self.offset))
-        name = topic(key, id)
-        first_limit_s = _answer_s(limit_s)
+        name = RunName(self._run.group, encode_key(self._run.key), self._run.id)
         with suppress(TimeoutError):
-            async with asyncio.timeout(first_limit_s) as limit:
-                answer = await read_until(
-                    self._client, query, key=name, topic=name, is_enough=is_enough
-                )
-                return RunPage._make(answer).rows
+            async with asyncio.timeout(_answer_s(limit_s)) as limit:
+                return await output_of(self._client, name, self.offset, is_enough)
         raise TimedOut(f"{self._run!r} has emitted nothing for {limit_s:g} s; you can wait again")
+
+    def _add(self, page: OutputPage) -> None:
+        self._rows += page.rows
+        self._dropped = max(page.dropped - self.offset, 0)
 
     def _take(self) -> RunOutput:
         row = OutputRow._make(pickle.loads(self._rows.popleft()))
+        dropped = self._dropped
+        self._dropped = 0
+        if dropped:
+            log.warning(_GAP_WARNING, self._run, self.offset + 1, self.offset + dropped)
         value = None
-        self.offset += 1
+        self.offset += dropped + 1
         if row.payload:
             with AtHome(self._client):
                 (value,), _ = unpack_result(row.payload)
-        return RunOutput(self.offset, value, row.step or None, is_reset=not row.payload)
+        step = row.step or None
+        return RunOutput(self.offset, value, step, is_reset=not row.payload, dropped=dropped)
 
 
 def note_pickled(id: str) -> None:

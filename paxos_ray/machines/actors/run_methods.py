@@ -31,6 +31,7 @@ from paxos_ray.machines.actors.run_rows import (
     RUNNING,
     SIGNAL_RUN,
     WAITING,
+    OutputPage,
     RunRecord,
     RunRow,
     RunsWithOutput,
@@ -259,8 +260,13 @@ class RunMethods(Standard):
     @_for_runs
     @query(key=TEXT, id=TEXT, is_output=FLAG, start=NATURAL)
     def run_page(self, key: str, id: str, is_output: bool, start: int) -> Fields:
-        """See `ActorRuns.page`."""
+        """See `ActorRuns.page`. Its readers count the rows, so it cannot skip dropped ones."""
         run = self._known(key, id)
+        if is_output and start < (dropped := self._runs.old_output.of(run).start):
+            raise WrongRunState(
+                f"the run {id!r} has dropped its oldest output: follow it with after={dropped}, or "
+                "upgrade paxos_ray in this process"
+            )
         return tuple(self._runs.page(run, is_output, start, PAGE_BYTES))
 
     @since(Feature.NEW_KEYS)
@@ -271,6 +277,15 @@ class RunMethods(Standard):
         holder = self._runs.holder(key, id)
         held = ((tag, *each) for tag in tags for each in self.island.keys_of(holder + tag))
         return list(first(held, _MAX_LISTED_KEYS))
+
+    @since(Feature.DROPPED_OUTPUT)
+    @query(key=TEXT, id=TEXT, start=NATURAL)
+    def run_output(self, key: str, id: str, start: int) -> Fields:
+        """An `OutputPage` with the rows from the index `start` on."""
+        run = self._known(key, id)
+        rows = self._runs.page(run, is_output=True, start=start, limit_bytes=PAGE_BYTES).rows
+        dropped = self._runs.old_output.of(run).start
+        return tuple(OutputPage(self._for_programs(run, b""), dropped, rows))
 
     # -- holders ------------------------------------------------------------------------------
 

@@ -30,6 +30,10 @@ else changes. A run that is continued is running, and its entries replace the jo
 
 UNCHANGED: Final = -1
 
+MAX_RUN_BYTES: Final = 256 << 20
+"""The limit for the journal and the output of a run together. It is part of
+`Feature.DROPPED_OUTPUT`."""
+
 SIGNAL_RUN: Final = "<signal>"
 CANCEL_RUN: Final = "<cancel run>"
 END_RUN: Final = "<end run>"
@@ -112,14 +116,28 @@ class RunRecord(NamedTuple):
     signals: tuple[bytes, ...] = ()
 
 
+def collections_of(run: RunRecord) -> tuple[int, int]:
+    """The numbers of its journal and of its output."""
+    return -2 * run.number, -2 * run.number - 1
+
+
 class RunPage(NamedTuple):
     """The next `rows` of a run's journal or output, of which there are `total`. Both together have
-    `size` bytes."""
+    `size` bytes, without the output from before its last continuation."""
 
     method: str
     state: str
     total: int
     size: int
+    rows: list[bytes]
+
+
+class OutputPage(NamedTuple):
+    """The plain `record` of a run, the number of its oldest outputs that were `dropped`, and the
+    next `rows` among the others."""
+
+    record: Fields
+    dropped: int
     rows: list[bytes]
 
 

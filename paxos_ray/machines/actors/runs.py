@@ -33,6 +33,7 @@ from paxos_ray.machines.actors.keys import encode_key, slot_of
 from paxos_ray.machines.actors.limit_rows import NO_BOUND
 from paxos_ray.machines.actors.limits import ActorLimits
 from paxos_ray.machines.actors.mail import ActorMail
+from paxos_ray.machines.actors.old_output import OldOutput
 from paxos_ray.machines.actors.rows import (
     AT,
     CANCEL,
@@ -70,6 +71,7 @@ from paxos_ray.machines.actors.run_rows import (
     RunPage,
     RunRecord,
     RunRow,
+    collections_of,
     topic,
 )
 from paxos_ray.machines.actors.shared_places import PlaceOwner, SharedPlaces
@@ -104,7 +106,7 @@ class ActorRuns:
     __slots__ = (
         *("_active", "_by_state", "_expiry", "_held", "_hosts", "_items", "_last", "_mail"),
         *("_of_timers", "_open", "_places", "_runs", "_to_resume", "_unread", "_size_bytes"),
-        *("families", "held_count", "island", "limits", "max_runs", "steps"),
+        *("families", "held_count", "island", "limits", "max_runs", "old_output", "steps"),
     )
 
     island: IslandServices
@@ -115,6 +117,7 @@ class ActorRuns:
         self._items = items
         self._held = HeldRuns()
         self.families = Families()
+        self.old_output = OldOutput(items)
         self._of_timers = TimerRuns()
         self._places = SharedPlaces()
         self.max_runs = NO_BOUND
@@ -218,7 +221,7 @@ class ActorRuns:
 
     def page(self, run: RunRecord, is_output: bool, start: int, limit_bytes: int) -> RunPage:
         """The entries or the output of a run, from the index `start` on."""
-        journal, output = _collections(run)
+        journal, output = collections_of(run)
         collection = output if is_output else journal
         total = run.outputs if is_output else run.entries
         first_key = encode_key(min(start, total))
@@ -226,13 +229,13 @@ class ActorRuns:
         page = self._items.page(run.key, request, limit_bytes)
         rows = [item.packed for item in page.items]
         size = self._items.size(run.key, journal) + self._items.size(run.key, output)
-        return RunPage(run.method, run.state, total, size, rows)
+        return RunPage(run.method, run.state, total, size - self.old_output.of(run).size, rows)
 
     def output_end(self, run: RunRecord, limit_bytes: int) -> OutputEnd:
         """The end of a run's output, within `limit_bytes`."""
         if not run.outputs:
             return []
-        _, output = _collections(run)
+        _, output = collections_of(run)
         request = PageRequest(output, "", END, reverse=True, limit_bytes=limit_bytes)
         (last,) = self._items.page(run.key, request, limit_bytes=0).items
         if len(last.packed) > limit_bytes:
@@ -293,11 +296,12 @@ class ActorRuns:
         is_start = run.state == QUEUED and row.state == RUNNING
         if is_start and self.max_runs and self._must_wait(run):
             row = row._replace(state=HELD, note="the limit max_runs")
-        journal, output = _collections(run)
+        journal, output = collections_of(run)
         for order in map(StepOrder._make, row.orders):
             resets = self.steps.apply(run.key, run.id, order, wall_ms(context))
             row = row._replace(output=row.output + resets)
-        if row.state == CONTINUED:
+        is_continued = row.state == CONTINUED
+        if is_continued:
             self.limits.withdraw_run(run.key, run.id)
             self.steps.end_run(run.key, run.id, wall_ms(context), keeps_checkpoints=False)
             self._clear(run, journal)
@@ -316,6 +320,9 @@ class ActorRuns:
             outputs=outputs,
             payload=row.reply,
         )
+        if is_continued and context.level >= Feature.DROPPED_OUTPUT:
+            self.old_output.note_continuation(new)
+        self.old_output.make_room(new)
         self._replace(context, old, new)
         if is_start and self.held_count and new.state == RUNNING:
             self.admit(context, self._places.actors_of_guests(new.number))
@@ -331,9 +338,11 @@ class ActorRuns:
         """Add the output of a detached step."""
         run = self.get(key, id)
         if run is not None and rows:
-            _, output = _collections(run)
+            _, output = collections_of(run)
             outputs = self._append(run, output, run.outputs, rows)
-            self._replace(context, run, run._replace(outputs=outputs, changed_ms=wall_ms(context)))
+            new = run._replace(outputs=outputs, changed_ms=wall_ms(context))
+            self.old_output.make_room(new)
+            self._replace(context, run, new)
             context.publish(topic(key, id), topic(key, id))
 
     def before_attempt(self, context: Context, attempt: AttemptRow) -> AttemptRow:
@@ -443,7 +452,8 @@ class ActorRuns:
         del self._runs[run.key, run.id]
         self._expiry.times.cancel((run.key, run.id))
         self._set_unread(run, 0)
-        for collection in _collections(run):
+        self.old_output.remove(run)
+        for collection in collections_of(run):
             self._clear(run, collection)
 
     def due(self) -> int | None:
@@ -527,7 +537,7 @@ class ActorRuns:
             self._unread.pop((run.key, run.id), None)
 
     def _add_notes(self, context: Context, run: RunRecord, notes: tuple[bytes, ...]) -> None:
-        journal, _ = _collections(run)
+        journal, _ = collections_of(run)
         entries = self._append(run, journal, run.entries, notes)
         self._replace(context, run, run._replace(entries=entries))
 
@@ -628,7 +638,7 @@ class ActorRuns:
         if self._unread:  # snapshots of earlier feature levels must not have this key
             snapshot["unread signals"] = Frozen(self._unread)
         snapshot |= self._held.snapshot() | self._of_timers.snapshot() | self._places.snapshot()
-        snapshot |= self._expiry.snapshot()
+        snapshot |= self._expiry.snapshot() | self.old_output.snapshot()
         return snapshot | self.steps.snapshot()
 
     def load(self, snapshot: Any) -> None:
@@ -650,6 +660,7 @@ class ActorRuns:
                     self._of_timers.note_failure(run)
         self._held.load(snapshot)
         self._places.load(snapshot)
+        self.old_output.load(snapshot)
         self.families.load(snapshot)
         self.steps.load(snapshot)
         if "unread signals" in snapshot:
@@ -659,12 +670,7 @@ class ActorRuns:
         """See `Pages.let_go`."""
         parts = self._runs, self._by_state, self._active, self._to_resume, self._expiry, self.limits
         others = self._unread, self._held, self._open, self._of_timers, self._places, self.steps
-        return any(part.let_go() for part in (self.families, *parts, *others))
-
-
-def _collections(run: RunRecord) -> tuple[int, int]:
-    """The numbers of its journal and of its output."""
-    return -2 * run.number, -2 * run.number - 1
+        return any(part.let_go() for part in (self.families, *parts, *others, self.old_output))
 
 
 def _was_retried(context: Context, queued: RunRecord) -> bool:

@@ -15,10 +15,12 @@ import pytest
 
 import paxos_ray
 from paxos_ray.cli.commands import runs
+from paxos_ray.cli.ui.runs import _outcome
 from paxos_ray.coordinator.maintenance import metrics
 from paxos_ray.durable import activity
 from paxos_ray.durable.status import alarms_of
 from paxos_ray.durable.viewer import Viewer
+from paxos_ray.machines.actors import old_output
 from paxos_ray.machines.actors.run_rows import STATES
 from tests.cli.commands.test_actors import Line
 from tests.cli.commands.test_actors import shop as shop
@@ -64,6 +66,14 @@ class Refund:
     async def grant_in_group(self) -> None:
         async with asyncio.TaskGroup() as group:
             group.create_task(paxos_ray.step(pay, 1))
+
+
+class Ticker:
+    @paxos_ray.workflow
+    async def tick(self, left: int) -> None:
+        paxos_ray.context().emit("x" * 10_000)
+        if left:
+            paxos_ray.context().continue_as_new(left - 1)
 
 
 class Changed(Refund):
@@ -156,6 +166,21 @@ def test_runs_are_listed_by_state_in_pages(refunds: Any, command: Any, monkeypat
     assert keys("--state", "waiting", "--state", "failed") == [5]
     assert command("ls", "--count", 1).out.endswith("\twaits for the signal 'approval'\n")
     assert tuple(runs.State) == STATES
+
+
+def test_the_commands_and_the_page_say_that_output_was_dropped(
+    shop: Any, program: Any, monkeypatch: pytest.MonkeyPatch, caplog: pytest.LogCaptureFixture
+) -> None:
+    monkeypatch.setattr(old_output, "MAX_RUN_BYTES", 25_000)
+    run = shop.actors("tickers", Ticker)["a"].tick.start(4)
+    run.result(SOON_S)
+    names = "shop", "tickers", "a", run.id
+    lines = map(json.loads, program("runs", "follow", *names, "--json").out.splitlines())
+    assert [(line["offset"], line["dropped"]) for line in lines] == [(4, 3), (5, 0)]
+    assert "misses the offsets 1 to 3" in caplog.text
+    assert "5 outputs (the oldest 3 were dropped)" in program("runs", "show", *names).out
+    assert json.loads(program("runs", "show", *names, "--json").out)["dropped_outputs"] == 3
+    assert "the oldest 3" in _outcome("tickers", run.history()).rows[0]
 
 
 def test_a_failed_run_is_retried(shop: Any, command: Any) -> None:
