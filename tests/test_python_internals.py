@@ -36,7 +36,8 @@ from paxos_ray.durable.runtime.turn_loop import _TurnLoop
 from paxos_ray.durable.states.class_table import ClassTable
 from paxos_ray.durable.states.state_pickling import StateLoader, named_functions, reduce_slotted
 from paxos_ray.durable.values import plain_pickle
-from paxos_ray.durable.workflows.loop import RunLoop, RunTask
+from paxos_ray.durable.workflows.futures import RunTask
+from paxos_ray.durable.workflows.loop import RunLoop
 from paxos_ray.lines.connection import RECEIVE_BYTES, LineEnd
 from paxos_ray.machines.operations import may_deploy
 from paxos_ray.machines.pickling import by_value
@@ -145,6 +146,26 @@ def test_as_completed_calls_set_by_its_name(iterable_of: Callable[[Any], Any]) -
 
     run(main())
     assert started == list(range(MANY))
+
+
+def test_as_completed_gives_finished_futures_their_callbacks_at_once() -> None:
+    async def main() -> list[int]:
+        futures = [asyncio.Future[int]() for _ in range(MANY)]
+        for number, future in enumerate(futures):
+            future.set_result(number)
+        return [await each for each in asyncio.as_completed(futures)]
+
+    assert run(main()) == list(range(MANY))
+
+
+def test_only_the_futures_of_a_run_are_hashed_by_numbers() -> None:
+    async def main() -> list[int]:
+        futures = [asyncio.gather(asyncio.sleep(0)), asyncio.shield(asyncio.sleep(0))]
+        await asyncio.wait(futures)
+        return [hash(each) - hash(futures[0]) for each in futures]
+
+    assert run(main()) == [0, 1]
+    assert asyncio.run(main()) != [0, 1]
 
 
 @pytest.mark.parametrize("iterable_of", [list, set, iter])

@@ -39,8 +39,10 @@ def workflow(method: F) -> F:
 
     In the method itself, calling a handle raises `NestedCall`, and so does awaiting a socket, a
     thread or a Ray reference. Iterate over a set in `sorted` order, unless all its members are
-    tasks. The run fails if its tasks switch 5 million times without a step, a timer or a signal, as
-    in a loop around `asyncio.sleep(0)`.
+    from `create_task`, `create_future`, `gather` or `shield`.
+
+    The run fails if its tasks switch 5 million times without a step, a timer or a signal, as in a
+    loop around `asyncio.sleep(0)`.
 
     Sleeps follow the wall clock, so they also count the time in which the island is down. New code
     can lengthen a sleep that has already begun, but cannot shorten it.

@@ -121,7 +121,7 @@ class Execution:
             raise Misfit("it was begun by a later release of paxos_ray than that of its host")
         self.version = version
         """That of its journal: see `journal.VERSION`."""
-        self.loop = RunLoop(int(random_hex[:12], 16), self._report)
+        self.loop = RunLoop(int(random_hex[:12], 16), self._report, version)
         self.continuations = start.number
         """How often the run has continued as new."""
         self.inbox = Inbox(self.loop, version)

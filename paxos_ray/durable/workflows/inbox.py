@@ -15,8 +15,9 @@ from dataclasses import dataclass
 from itertools import islice
 from typing import Any, NamedTuple
 
+from paxos_ray.durable.workflows.futures import RunTask
 from paxos_ray.durable.workflows.journal import Entry
-from paxos_ray.durable.workflows.loop import RunLoop, RunTask
+from paxos_ray.durable.workflows.loop import RunLoop
 
 
 class Signal(NamedTuple):

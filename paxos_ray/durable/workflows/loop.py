@@ -12,9 +12,11 @@ from collections import deque
 from collections.abc import AsyncGenerator, Callable, Collection, Iterable, Set
 from itertools import count
 from math import ceil
-from threading import Thread, get_ident
+from threading import get_ident
 from typing import Any, Final, NamedTuple, NoReturn
 
+from paxos_ray.durable.workflows.futures import Future, RunTask, _GatheringFuture
+from paxos_ray.durable.workflows.journal import VERSION
 from paxos_ray.machines.classes.running_method import not_a_step, workflow_threads
 
 MAX_CALLBACKS: Final = 5_000_000
@@ -26,7 +28,6 @@ _NEVER_S: Final = 1e11  # the year 5138
 _UNWIND_ROUNDS: Final = 100
 
 _Loop: Any = asyncio.AbstractEventLoop
-_Gathering: Any = vars(asyncio.tasks)["_GatheringFuture"]
 
 
 class Timer(NamedTuple):
@@ -38,103 +39,13 @@ class Timer(NamedTuple):
     handle: asyncio.TimerHandle
 
 
-class RunTask(asyncio.Task[Any]):
-    """A task that `is_left` was given up by a wait, such as `asyncio.wait`, or has a signal as
-    its result. Since then, nothing has begun to wait for it, or has seen that it is done.
-
-    One that `is_orphan` goes on although its `gather` has failed. Its `overtaker` is the name of
-    the first step that the rest of the method has asked for since."""
-
-    is_orphan = False
-    overtaker = ""
-
-    def __init__(self, number: int, coroutine: Any, **options: Any) -> None:
-        self._number = number
-        self._parent: Any = asyncio.current_task(options["loop"])
-        self._waits = 0
-        self._is_in_group = False
-        self.is_left = False
-        super().__init__(coroutine, **options)
-
-    def __hash__(self) -> int:
-        return self._number  # `asyncio.wait` and task groups use sets, whose order must not vary
-
-    def __await__(self) -> Any:
-        self.is_left = False
-        return super().__await__()
-
-    def add_done_callback(self, callback: Any, /, **options: Any) -> None:
-        self._waits += 1
-        self.is_left = False
-        super().add_done_callback(callback, **options)
-        owner = getattr(callback, "__self__", None)
-        self._is_in_group |= isinstance(owner, asyncio.TaskGroup)
-        # anyio asks the loop for nothing, but ties a thread to a task before it gives it any work.
-        # The callback stays, since it ends that thread.
-        if isinstance(owner, Thread):
-            raise not_a_step("used a thread")
-
-    def remove_done_callback(self, callback: Any, /) -> int:
-        removed = super().remove_done_callback(callback)
-        self._waits -= removed
-        self.is_left = self._waits == 1 and not super().done()  # the loop's own callback remains
-        return removed
-
-    def orphan(self) -> RunTask | None:
-        """The nearest orphan among this task and those that have created it."""
-        task = self
-        while isinstance(task, RunTask):
-            if task.is_orphan:
-                return task
-            task = task._parent
-        return None
-
-    def leave_until_seen(self) -> None:
-        """It is about to return a signal. A task group waits for that, but never looks at it."""
-        self.is_left = not self._is_in_group
-
-    def cancel(self, msg: Any = None) -> bool:
-        loop: Any = self.get_loop()
-        loop.note_error(sys.exception())
-        return super().cancel(msg)
-
-    def done(self) -> bool:
-        is_done = super().done()
-        self.is_left &= not is_done
-        return is_done
-
-    def result(self) -> Any:
-        self.is_left = False
-        return super().result()
-
-    def has_returned(self, any_value: bool) -> bool:
-        """Whether it has a result: one other than None, unless `any_value`. It stays left."""
-        if not super().done() or super().cancelled():
-            return False
-        return any_value or (super().exception() is None and super().result() is not None)
-
-
-class _GatheringFuture(_Gathering):  # type: ignore[misc]
-    """Stands for the result of `gather` in the module `asyncio.tasks`, and is the same outside of
-    runs. It keeps that name, which can be part of the digest of a step."""
-
-    def set_exception(self, error: BaseException) -> None:
-        super().set_exception(error)
-        self._note_orphans()
-
-    def _note_orphans(self) -> None:
-        for child in self._children:
-            if isinstance(child, _GatheringFuture):
-                child._note_orphans()
-            elif isinstance(child, RunTask) and not asyncio.Task.done(child):
-                child.is_orphan = self._loop.has_had_orphans = True
-                self._loop.orphans.append(child)
-
-
 class RunLoop(_Loop):  # type: ignore[misc]
-    """`report` gets the errors that nobody awaits."""
+    """`report` gets the errors that nobody awaits. `version` is that of the run's journal."""
 
-    def __init__(self, seed: int, report: Callable[[dict[str, Any]], None]) -> None:
+    def __init__(
+        self, seed: int, report: Callable[[dict[str, Any]], None], version: int = VERSION
+    ) -> None:
+        self.version = version
         self.now_ms = 0
         self.is_spinning = False
         """Whether its tasks have exceeded `MAX_CALLBACKS`. Only `unwind` runs them again."""
@@ -148,6 +59,7 @@ class RunLoop(_Loop):  # type: ignore[misc]
         self._ready: deque[asyncio.Handle] = deque()
         self._timers: list[Timer] = []
         self._numbers = count(seed)  # asyncio has one set of the tasks of all loops
+        self.future_numbers = count(seed + (1 << 48))  # apart, since open runs rely on the others
         self._tasks: dict[asyncio.Task[Any], None] = {}
         self._generators: list[Any] = []  # kept, so that the garbage collector finishes none
         # Only processes that have runs get these.
@@ -187,6 +99,23 @@ class RunLoop(_Loop):  # type: ignore[misc]
     def _on_done(self, task: asyncio.Task[Any]) -> None:
         del self._tasks[task]
         self.note_error(task._exception)  # `exception()` would count as having looked at it
+
+    def keep_order(self, futures: list[asyncio.Future[Any]]) -> None:
+        """Each of these finished futures is about to get a callback, in the order of a set. Have
+        those run in the order of this list."""
+        ranks = {id(future): rank for rank, future in enumerate(futures)}
+
+        def sort() -> None:
+            others: list[asyncio.Handle] = []  # they begin the tasks of the same call
+            found: list[Any] = []
+            while self._ready and len(found) < len(futures):
+                handle: Any = self._ready.popleft()
+                is_found = handle._args and id(handle._args[0]) in ranks
+                (found if is_found else others).append(handle)
+            found.sort(key=lambda each: ranks[id(each._args[0])])
+            self._ready.extendleft(reversed(others + found))
+
+        self.call_soon(sort)
 
     def overtake_orphans(self, task: object, step: str) -> None:
         """A task asks for the step of this name."""
@@ -266,7 +195,7 @@ class RunLoop(_Loop):  # type: ignore[misc]
     def create_future(self) -> asyncio.Future[Any]:
         if sys._getframe(1).f_code is asyncio.wrap_future.__code__:
             raise not_a_step("awaited a Ray reference, a run or a thread")
-        return asyncio.Future(loop=self)
+        return Future(loop=self)
 
     def create_task(self, coroutine: Any, **options: Any) -> asyncio.Task[Any]:
         task = RunTask(next(self._numbers), coroutine, loop=self, **options)
@@ -313,11 +242,18 @@ def _set_for_asyncio(members: Iterable[Any] = ()) -> Set[Any]:
     """Stands for `set` in the module `asyncio.tasks`, and is the same outside of runs.
 
     `as_completed` starts its coroutines in the order of a set, and so of their addresses, before
-    the loop sees any of them. Replacing that function would miss those who have imported it."""
-    if not isinstance(asyncio._get_running_loop(), RunLoop):
+    the loop sees any of them. Replacing that function would miss those who have imported it. It
+    then makes another set, which decides the order of the futures that have finished already."""
+    loop = asyncio._get_running_loop()
+    if not isinstance(loop, RunLoop):
         return set(members)
     if not isinstance(members, Collection):
         members = list(members)
-    if all(isinstance(each, RunTask) for each in members):  # their order in a set does not vary
-        return set(members)
-    return dict.fromkeys(members).keys()
+    # The order of tasks in a set varies only with new code. Earlier journals rely on it.
+    has_only_tasks = all(isinstance(each, RunTask) for each in members)
+    if loop.version >= 3 or not has_only_tasks:
+        futures = (each for each in dict.fromkeys(members) if isinstance(each, asyncio.Future))
+        # The `done` of a `RunTask` would count as having seen it.
+        if len(finished := list(filter(asyncio.Future.done, futures))) > 1:
+            loop.keep_order(finished)
+    return set(members) if has_only_tasks else dict.fromkeys(members).keys()
