@@ -191,7 +191,9 @@ class Persistence:
         if not self.disk.is_due or not self._state.legislator.stateful or self._is_checkpointing:
             return
         # The state may have grown with the log. A checkpoint would then write the same bytes again.
-        if self.disk.log_outweighs(self._state.applied_log.replica.actor_bytes):
+        # Another thread writes the log, so its last entries may not be in the state yet.
+        replica = self._state.applied_log.replica
+        if self.disk.log_outweighs(replica.actor_bytes) and self.disk.top <= replica.applied:
             self._is_checkpointing = True
             thread = threading.Thread(target=self._try_checkpoint, name="checkpoint", daemon=True)
             try:

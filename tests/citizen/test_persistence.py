@@ -8,7 +8,7 @@ from typing import Any
 
 import pytest
 
-from paxos_ray import StorageError
+from paxos_ray import Position, StorageError
 from paxos_ray.citizen import persistence, value_service
 from paxos_ray.citizen.endpoints import CitizenEndpoints
 from paxos_ray.machines import Replica, encode_open
@@ -71,21 +71,37 @@ def test_an_island_is_not_recovered_without_room_for_its_state(
     assert not list(tmp_path.glob("*.citizen*"))
 
 
-@pytest.mark.usefixtures("cluster")
-def test_a_checkpoint_without_a_thread_is_made_later(
-    tmp_path: Path, monkeypatch: pytest.MonkeyPatch
-) -> None:
+@pytest.fixture
+def due(cluster: object, tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> Any:
+    """The persistence of a citizen whose checkpoint is due."""
     monkeypatch.setattr(persistence, "was_restarted", lambda: False)
     identity = Identity("founder", "republic", "republic", founder=True)
-    citizen = CitizenEndpoints(identity, Settings(storage=str(tmp_path)), TargetSize(1, 1))
-    saved, stored = threading.Event(), citizen.citizen.persistence
-    monkeypatch.setattr(stored, "_try_checkpoint", saved.set)
-    monkeypatch.setattr(type(stored.disk), "is_due", True)
+    citizen = CitizenEndpoints(identity, Settings(storage=str(tmp_path)), TargetSize(1, 1)).citizen
+    citizen.persistence.disk.flush()
+    citizen._apply()
+    monkeypatch.setattr(type(citizen.persistence.disk), "is_due", True)
+    return citizen.persistence
+
+
+def test_a_checkpoint_without_a_thread_is_made_later(
+    due: Any, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    saved = threading.Event()
+    monkeypatch.setattr(due, "_try_checkpoint", saved.set)
     with monkeypatch.context() as patched:
         patched.setattr(threading.Thread, "start", no_thread)
-        stored.checkpoint_if_due()
-    stored.checkpoint_if_due()
+        due.checkpoint_if_due()
+    due.checkpoint_if_due()
     assert saved.wait(SOON_S)
+
+
+def test_a_log_is_not_compared_with_a_state_that_lacks_its_end(
+    due: Any, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    monkeypatch.setattr(due, "_try_checkpoint", lambda: None)
+    due.disk.top = Position(9, 9)  # as if it had just been written
+    due.checkpoint_if_due()
+    assert not due._is_checkpointing
 
 
 @pytest.mark.usefixtures("cluster")
