@@ -50,6 +50,7 @@ class Response(Generic[T], metaclass=_WithAdvice):
         "_interruption",
         "_value",
         "may_repeat",
+        "step",
         "weight",
     )
 
@@ -57,6 +58,7 @@ class Response(Generic[T], metaclass=_WithAdvice):
         self.weight = weight  # of the call in bytes, see `flow_control.weigh`
         # Asked if the session ends before the answer: whether to send the call again.
         self.may_repeat: Callable[[], bool] | None = None
+        self.step: Any = None  # the context of the step whose call of an actor this answers
         self._done = False
         self._value: Any = None
         self._error: Exception | None = None

@@ -17,9 +17,9 @@ from paxos_ray.client.home import AtHome
 from paxos_ray.client.response import Response
 from paxos_ray.client.session import deliver
 from paxos_ray.durable.deployment_fields import About
-from paxos_ray.durable.large_values import content_of, expand
+from paxos_ray.durable.large_values import RunName, content_of, expand
 from paxos_ray.durable.pending_calls import Call, PendingCalls
-from paxos_ray.durable.port import ClientPort
+from paxos_ray.durable.port import ClientPort, ask_island
 from paxos_ray.durable.protocol import (
     NO_RESULT,
     RUN_STARTED,
@@ -28,7 +28,8 @@ from paxos_ray.durable.protocol import (
     Request,
     decode_reply,
 )
-from paxos_ray.durable.run_waiting import reply_of
+from paxos_ray.durable.run_waiting import ended_run, reply_in
+from paxos_ray.machines.actors.run_rows import FAILED, RunRecord
 from paxos_ray.machines.classes.results import value_of
 from paxos_ray.retry import spawn
 
@@ -161,13 +162,27 @@ class ActorCaller:
 
     async def _await_run(self, response: Response[Any], key: str, id: str) -> None:
         try:
-            reply = await reply_of(self._client, self._name, key, id)
+            reply = reply_in(await self._ended_run(response, RunName(self._name, key, id)))
             if content_of(reply) is None:
                 self._deliver(response, reply)
             else:
                 response.set_result(await in_thread(partial(self._read_large, reply)))
         except Exception as error:  # noqa: BLE001 - the caller gets it
             response.set_error(error)
+
+    async def _ended_run(self, response: Response[Any], name: RunName) -> RunRecord:
+        """A step may have its failed child retried: rule "retried children"."""
+        while True:
+            run = await ended_run(self._client, *name)
+            if run.state != FAILED or response.step is None:
+                return run
+            children = response.step.failed_children_on(self._client.island)
+            if children is None:
+                return run
+            is_under_way = await ask_island(self._client, children.retrying(name))
+            if not is_under_way:
+                children.note(name, response)
+                return run
 
     def _read_large(self, reply: bytes) -> Any:
         with AtHome(self._client):

@@ -395,6 +395,7 @@ class ActorMethod(ObjectMethod):
             call.is_concurrent = self._method in caller.concurrent and not call.keyed
         if (step := current_step.get()) is not None and (call.keyed or self._is_query):
             response.may_repeat = step.may_repeat
+            response.step = step
         trace(self._client.island, operation, response)
         caller.add(call)
         return response

@@ -139,13 +139,23 @@ async def output_of(
 
 async def reply_of(client: Client, group: str, key: str, id: str) -> bytes:
     """The encoded reply of a run, when it has ended."""
+    return reply_in(await ended_run(client, group, key, id))
+
+
+async def ended_run(client: Client, group: str, key: str, id: str) -> RunRecord:
+    """The record of a run with its reply, when it has ended."""
     with _listening(client, group, RUN_ENDED, topic(key, id)) as changed:
         while True:
             run = RunRecord._make(await _ask(client, group, "run", key, id, True))
             if run.state in ENDED:
-                break
+                return run
             await changed.wait()
             changed.clear()
+
+
+def reply_in(run: RunRecord) -> bytes:
+    """The encoded reply of a run that has ended."""
+    id = run.id
     if run.state == CANCELLED:
         return encode_error(RunCancelled(f"the run {id!r} has no result: {run.note}"))
     return run.payload or encode_error(OperationFailed(f"the run {id!r} has failed: {run.note}"))

@@ -29,6 +29,7 @@ from paxos_ray.durable.protocol import ActorName, Origin
 from paxos_ray.durable.states.actor_class import ActorClass
 from paxos_ray.durable.values import pack_arguments
 from paxos_ray.durable.workflows.execution import ContinueAsNew, Execution
+from paxos_ray.durable.workflows.failed_children import FailedChildren
 from paxos_ray.durable.workflows.journal import (
     CHECKPOINT,
     EMITTED,
@@ -499,6 +500,21 @@ class StepContext(_ContextOfRun):
         return IdempotencyKey(
             with_holder(self.id_for(call), holder), _KEY_TTL_MS, self._attempt.keys
         )
+
+    def failed_children_on(self, island: str) -> FailedChildren | None:
+        """For a wait that has found a failed run on an island; None if it must not retry that."""
+        parent = self.parent_on(island)
+        attempt = self._attempt
+        if parent is None or attempt.is_over:
+            return None
+        if self._group.level() < Feature.RETRIED_CHILDREN:
+            return None
+        with self._lock:
+            if attempt.failed_children is None:
+                ids = self._ids
+                attempt.failed_children = FailedChildren(parent, lambda: sum(ids.copy().values()))
+        children: FailedChildren = attempt.failed_children
+        return children
 
     def step_holder_on(self, island: str) -> str:
         """See `CallingContext.step_holder_on`."""

@@ -23,7 +23,7 @@ that needs the new level is refused at its caller, with `UpgradeNeeded`.
 | 14 | 0.10.0 | runs have journals of version 2; they keep late outcomes and unread signals, can continue as new, and can be retried from a step |
 | 15 | 0.11.0 | steps can be detached, and have checkpoints; runs have large values |
 | 16 | 0.12.0 | runs and steps can be limited; timers can follow a cron expression; runs know their parents and their latest output; a retry keeps the order of signals |
-| 17 | 0.13.0 | a changed `keep_runs_s` applies to all runs; a retry can give steps new keys; runs have journals of version 3; only a changed checkpoint is progress between two deaths of a detached step; the drain of its node is no death; a child can begin in its parent's place under `max_runs`; a run that continues as new drops its oldest output |
+| 17 | 0.13.0 | steps retry failed children; a changed `keep_runs_s` applies to all runs; a retry can give steps new keys; runs have journals of version 3; only a changed checkpoint is progress between two deaths of a detached step; the drain of its node is no death; a child can begin in its parent's place under `max_runs`; a run that continues as new drops its oldest output |
 """  # noqa: E501 - a table
 
 from __future__ import annotations
@@ -179,6 +179,8 @@ class Feature:
     order `END`."""
     CHANGED_KEEPING: Final = 17
     """A changed `keep_runs_s` also applies to the runs that have ended before."""
+    RETRIED_CHILDREN: Final = 17
+    """The store counts the retries of runs, and lets a step retry a failed child."""
     NEW_KEYS: Final = 17
     """A retry can give steps new idempotency keys. The store lists the keys that a step holds, and
     the starts that it has made."""

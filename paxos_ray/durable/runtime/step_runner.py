@@ -16,6 +16,7 @@ from functools import partial
 from typing import Any, Final, NamedTuple
 
 from paxos_ray.client.client import Client
+from paxos_ray.client.event_loop import shared_loop
 from paxos_ray.client.home import AtHome
 from paxos_ray.client.response import Response
 from paxos_ray.durable.code.task_errors import TASK_MARK, as_task_error, cause_of
@@ -32,7 +33,14 @@ from paxos_ray.durable.runtime.turn_loop import new_loop
 from paxos_ray.durable.values import MESSAGE_BYTES
 from paxos_ray.durable.workflow_contexts import StepContext
 from paxos_ray.durable.workflows.execution import current_execution
-from paxos_ray.durable.workflows.journal import CANCEL, ERROR, RESULT, Entry
+from paxos_ray.durable.workflows.journal import (
+    CANCEL,
+    ERROR,
+    FAILED_ATTEMPT,
+    RESULT,
+    Entry,
+    parse_seed,
+)
 from paxos_ray.durable.workflows.run import Run
 from paxos_ray.durable.workflows.steps import Attempt, decided, error_entry
 from paxos_ray.handles.idempotency import current_step
@@ -44,6 +52,7 @@ from paxos_ray.machines.level import Feature
 from paxos_ray.wire.errors import UpgradeNeeded
 
 _KILL_S: Final = 5.0  # how long Ray may take to kill a task
+_FUTILE: Final = "\nThere is no further attempt, because a retry of the child would run no step."
 
 
 class _Awaiting(NamedTuple):
@@ -95,6 +104,9 @@ class StepRunner:
     def run(self, attempt: Attempt) -> Entry | None:
         """Begin an attempt. Returns its outcome, or None if that will be reported."""
         entry = attempt.step.variables.copy().run(self._run, attempt)
+        if entry is not None and attempt.failed_children is not None:
+            is_futile = self._settle_children(attempt, entry).result()
+            entry = self._after_children(attempt, entry, is_futile)
         return entry and self._timed(attempt, entry)
 
     def serve(self, attempt: Attempt) -> None:
@@ -188,10 +200,27 @@ class StepRunner:
             attempt.task = None
         if stored is None and self._values.must_store(attempt, entry):
             entry = await asyncio.to_thread(self._store, attempt, entry)
+        if attempt.failed_children is not None:
+            is_futile = await asyncio.wrap_future(self._settle_children(attempt, entry))
+            entry = self._after_children(attempt, entry, is_futile)
         if attempt.is_over and (threads := awaiting.threads.copy()):
             await asyncio.gather(*map(asyncio.wrap_future, threads), return_exceptions=True)
             attempt.has_late_thread = any(not (t.cancelled() or t.exception()) for t in threads)
         self._report(attempt, self._timed(attempt, entry))
+
+    def _settle_children(self, attempt: Attempt, entry: Entry) -> Future[bool]:
+        """See `FailedChildren.settle`."""
+        version, _ = parse_seed(attempt.step.seed)
+        has_next_attempt = entry.kind == FAILED_ATTEMPT and not attempt.is_over and version >= 3
+        settling = attempt.failed_children.settle(self._client, has_next_attempt)
+        return asyncio.run_coroutine_threadsafe(settling, shared_loop())
+
+    def _after_children(self, attempt: Attempt, entry: Entry, is_futile: bool) -> Entry:
+        """A step that only waits for a child would get the same error in each further attempt."""
+        if not (is_futile and attempt.step.target.is_repeatable):
+            return entry
+        final = self._failure(attempt, attempt.failed_children.error, is_last=True)
+        return final._replace(error=final.error + _FUTILE)
 
     def _cancel(self, attempt: Attempt) -> None:
         """Cancel the work of an attempt if that is possible, and else wait for it. In the loop."""
@@ -247,14 +276,16 @@ class StepRunner:
         except BaseException as error:  # noqa: BLE001 - the method gets it, whatever it is
             return self._failure(attempt, error)
 
-    def _failure(self, attempt: Attempt, error: BaseException) -> Entry:
+    def _failure(self, attempt: Attempt, error: BaseException, is_last: bool = False) -> Entry:
+        if attempt.failed_children is not None:
+            attempt.failed_children.note_end(error, is_stopped=attempt.is_over)
         with AtHome(self._client):
             error = for_user(error, actor=None, exit_advice=STEP_EXIT_ADVICE)
             cause = cause_of(error)
             text = failure_of(raised(error))
             error = error if cause is None else cause
             is_final = BaseExceptionGroup("", [error]).subgroup((DoNotRetry, TooLarge)) is not None
-            entry = error_entry(attempt.step, error, text, is_final)
+            entry = error_entry(attempt.step, error, text, is_final or is_last)
         if not attempt.is_over:
             entry = decided(attempt.step, entry, error if cause is None else as_task_error(cause))
         if len(entry.payload) > MESSAGE_BYTES:  # the method gets only its text

@@ -210,7 +210,10 @@ class StepCaller:
 
         - `attempts`: how often it is tried if it raises; by default once. `DoNotRetry` ends them.
           Each attempt gets the lists, dicts and sets among its arguments as the first one got them.
-          Other objects, and the variables of a closure, are shared between attempts.
+          Other objects, and the variables of a closure, are shared between attempts. If an
+          attempt fails with the error of a child, the next one retries that child, as `Run.retry`
+          does. A step that is only the wait for a child gets no further attempt if that retry would
+          run no step.
         - `retry_on`: only these errors get further attempts: an exception class, a tuple of them,
           or a quick function that gets the exception and returns whether to try again. That
           includes the `TimedOut` of `timeout_s`. An exception group is tried again if its class is
@@ -231,9 +234,8 @@ class StepCaller:
           file. A replay ignores it, so you can add or change it while runs are open. One of more
           than 100 characters loses its middle.
         - `idempotency_keys`: whether its calls of handles get keys by themselves, as by default.
-          With keys, a further attempt gets the same answers as the first, even if an answer was the
-          failure of another workflow. Queries are exempt. Turn the keys off if the step polls any
-          other method, or undoes its own calls before it raises.
+          With keys, a further attempt gets the same answers as the first. Queries are exempt. Turn
+          the keys off if the step polls any other method, or undoes its own calls before it raises.
         - `undo`: whether it undoes earlier work. It then begins only when the run's earlier steps
           have ended, apart from other undos. So cancel an endless background step first. It also
           waits for the attempts that were cancelled or have timed out, even beyond their `grace_s`.

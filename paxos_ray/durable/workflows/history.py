@@ -62,6 +62,11 @@ class History:
             else:
                 self._add(entry)
 
+    @property
+    def ends_with_error(self) -> bool:
+        """Whether a retry would drop the error of a step."""
+        return bool(self._last_errors)
+
     def _add_note(self, note: Entry) -> None:
         key = note.name
         if note.kind == journal.LATE and not note.error:

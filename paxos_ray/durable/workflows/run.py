@@ -110,7 +110,7 @@ class Run(Identified, Generic[R]):
         limit_s = limit_of(timeout_s)
         is_needed = False
         if current_step.get() is not None:
-            is_needed = not self.status(timeout_s=_status_s(limit_s)).has_ended
+            is_needed = finish(self._blocking.is_under_way(_status_s(limit_s)))
         reply = self._reply(is_needed)
         try:
             waited = wait([reply], limit_s)
@@ -125,8 +125,7 @@ class Run(Identified, Generic[R]):
         limit_s = limit_of(timeout_s)
         is_needed = False
         if current_step.get() is not None:
-            status = await self.status_async(timeout_s=_status_s(limit_s))
-            is_needed = not status.has_ended
+            is_needed = await self._awaiting.is_under_way(_status_s(limit_s))
         reply = self._reply(is_needed)
         try:
             if limit_s is not None and not await _is_done_within(reply, limit_s):
@@ -187,8 +186,7 @@ class Run(Identified, Generic[R]):
         message creates its run only when the actor is free.
 
         A run has only one parent, so cancelling a second run that has started the same id does not
-        reach it. A run keeps its children when it is retried or continues as new, and retrying it
-        does not affect them."""
+        reach it. A run keeps its children when it is retried or continues as new."""
         return list(map(self._handle_of, self._family().children))
 
     async def children_async(self) -> list[Run[Any]]:
@@ -272,6 +270,10 @@ class Run(Identified, Generic[R]):
         If the method took other steps, sent messages or finished a wait after a step's error, as in
         a `finally` block, that step raises its recorded error again. This keeps a run that has
         refunded a payment from continuing as if it had not.
+
+        A child that has failed before the retry is retried, too, when a step then waits for it. But
+        if a step has caught the child's error, or has made further calls after it, it gets that
+        error again. So does a Ray task that waits for the child. Then retry the child first.
 
         An `asyncio.timeout` that has expired stays expired. The other timers of a failed run stand
         still until the retry, and its signals are kept. It first waits for the attempts that
@@ -358,8 +360,13 @@ class Run(Identified, Generic[R]):
 
     def _value(self, reply: bytes, limit_s: float | None = None) -> R:
         reply = expand(self._client, reply, limit_s)
-        with AtHome(self._client):
-            value: R = value_of(decode_reply(reply))
+        try:
+            with AtHome(self._client):
+                value: R = value_of(decode_reply(reply))
+        except Exception as error:
+            if current_step.get() is not None:
+                self._blocking.note_error(error)
+            raise
         return value
 
     async def _check_ended(self, requests: RunRequests, limit_s: float | None) -> None:

@@ -4,6 +4,7 @@ from __future__ import annotations
 
 import logging
 import pickle
+from contextlib import suppress
 from functools import partial
 from sys import maxsize
 from typing import Any, Final
@@ -31,6 +32,7 @@ from paxos_ray.handles.sending import Message, send_with_turn, sending_context
 from paxos_ray.machines.actors.run_rows import (
     CANCEL_RUN,
     END_RUN,
+    FAILED,
     RUNNING,
     SIGNAL_RUN,
     RunRecord,
@@ -41,7 +43,7 @@ from paxos_ray.machines.operations import Operation
 from paxos_ray.machines.values.checks import Duration, flag, text
 from paxos_ray.machines.values.reprs import escaped
 from paxos_ray.retry import Deadline
-from paxos_ray.wire.errors import InvalidArgument, TimedOut, UpgradeNeeded
+from paxos_ray.wire.errors import InvalidArgument, OutcomeUnknown, TimedOut, UpgradeNeeded
 from paxos_ray.wire.large_values import Content
 
 log = logging.getLogger("paxos_ray")
@@ -67,6 +69,23 @@ class RunRequests:
         """See `Run.status`."""
         ask = partial(self._ask, timeout_s=timeout_s)
         return await read_status(ask, self._name.key, self._name.id)
+
+    async def is_under_way(self, timeout_s: Duration) -> bool:
+        """For a step that is about to wait for the run: rule "retried children"."""
+        status = await self.status(timeout_s)
+        if status.state != FAILED:
+            return not status.has_ended
+        children = current_step.get().failed_children_on(self._client.island)
+        while children is not None:
+            with suppress(OutcomeUnknown):
+                return bool(await self._write(children.retrying(self._name)))
+        return False
+
+    def note_error(self, error: Exception) -> None:
+        """A step gets this error in place of the run's result."""
+        children = current_step.get().failed_children_on(self._client.island)
+        if children is not None:
+            children.note(self._name, Response.failed(error))
 
     async def history(self) -> RunHistory:
         """See `Run.history`."""

@@ -188,6 +188,7 @@ class Attempt:
     task: Any = None
     context: Any = None
     result: Any = None  # a `FreshValue`
+    failed_children: Any = None  # a `FailedChildren`, once it has met a failed run
     keys: StepKeys = field(default_factory=StepKeys)
 
     @property

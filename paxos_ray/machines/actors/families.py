@@ -11,8 +11,11 @@
    order. A child that arrives later gets it at once.
 5. Only an order by force concerns a child that its parent has started for cleaning up.
 6. An order is lifted when its run is retried, continues as new, or is deleted. Its sweeps go on.
+7. A failed child is retried when a step of its parent waits for it, if the parent was retried since
+   the failure. A step can plan that otherwise: for its next attempt, or never.
 
-All of this is part of the stored state, from `Feature.FAMILIES` on.
+All of this is part of the stored state, from `Feature.FAMILIES` on, and the last rule from
+`Feature.RETRIED_CHILDREN`.
 """
 
 from __future__ import annotations
@@ -68,16 +71,25 @@ class Order(NamedTuple):
         return self.has_effect and (self.force or not link.is_cleanup)
 
 
-class Families:
-    """The links, orders and sweeps of one store."""
+class Retries(NamedTuple):
+    """A run has had `made` retries. If it has failed, its parent retries it once that has
+    had `due` retries itself."""
 
-    __slots__ = ("_children", "_last_place", "_links", "_orders", "_sweeps")
+    made: int = 0
+    due: int = 1
+
+
+class Families:
+    """The links, orders, sweeps and retries of one store."""
+
+    __slots__ = ("_children", "_last_place", "_links", "_orders", "_retries", "_sweeps")
 
     def __init__(self) -> None:
         self._links: Pages[RunKey, Fields] = Pages()
         self._orders: Pages[RunKey, Fields] = Pages()
         # By `ParentId` and force: the last place that is done, and the last that is to be done.
         self._sweeps: Pages[tuple[str, int, bool], Fields] = Pages()
+        self._retries: Pages[RunKey, Fields] = Pages()  # unless they are the default
         self._last_place = 0
         self._children: Pages[tuple[str, int, int], RunKey] = Pages()  # follows from the links
 
@@ -87,7 +99,9 @@ class Families:
     @property
     def size_bytes(self) -> int:
         """About its memory."""
-        return _LINK_BYTES * len(self._links) + ITEM_BYTES * len(self._orders)
+        return _LINK_BYTES * len(self._links) + ITEM_BYTES * (
+            len(self._orders) + len(self._retries)
+        )
 
     # -- links --------------------------------------------------------------------------------
 
@@ -124,6 +138,7 @@ class Families:
     def remove(self, run: RunKey) -> None:
         """A run is deleted, or a message is gone without having started one."""
         self._orders.pop(run, None)
+        self._retries.pop(run, None)
         if (link := self.link_of(run)) is not None:
             del self._links[run]
             del self._children[link.position]
@@ -163,6 +178,22 @@ class Families:
         if order is not None and order.has_effect:
             del self._orders[run]
 
+    # -- retries ------------------------------------------------------------------------------
+
+    def retries_of(self, run: RunKey) -> Retries:
+        """The retries of any run."""
+        return Retries(*self._retries.get(run, ()))
+
+    def count_retry(self, run: RunKey) -> None:
+        """A run is retried."""
+        self._retries[run] = tuple(Retries(self.retries_of(run).made + 1))
+
+    def plan_retry(self, child: RunKey, due: int) -> None:
+        """See `Retries`."""
+        retries = self.retries_of(child)
+        if retries.due != due:
+            self._retries[child] = tuple(retries._replace(due=due))
+
     # -- sweeps -------------------------------------------------------------------------------
 
     @property
@@ -201,13 +232,16 @@ class Families:
 
     def snapshot(self) -> dict[str, Any]:
         """Its part of the store's snapshot. Those of earlier feature levels must have none."""
+        retries = {"retries": Frozen(self._retries)} if self._retries else {}
         if not (self._last_place or self._orders):
-            return {}
+            return retries
         parts = Frozen(self._links), Frozen(self._orders), Frozen(self._sweeps)
-        return {"families": (self._last_place, *parts)}
+        return {"families": (self._last_place, *parts), **retries}
 
     def load(self, snapshot: Any) -> None:
         """See `Standard.load`."""
+        if "retries" in snapshot:
+            self._retries = load_rows(snapshot["retries"], len(Retries._fields))
         if "families" in snapshot:
             last_place, links, orders, sweeps = snapshot["families"]
             self._last_place = natural(last_place)
@@ -219,5 +253,5 @@ class Families:
 
     def let_go(self) -> bool:
         """See `Pages.let_go`."""
-        parts = self._links, self._orders, self._sweeps, self._children
+        parts = self._links, self._orders, self._sweeps, self._retries, self._children
         return any(part.let_go() for part in parts)

@@ -21,6 +21,7 @@ from paxos_ray.machines.actors.run_rows import (
     RunRecord,
     RunRow,
 )
+from paxos_ray.machines.actors.run_rows import FAILED as RUN_FAILED
 from paxos_ray.machines.actors.runs import ActorRuns
 from paxos_ray.machines.context import Context
 from paxos_ray.machines.level import Feature
@@ -38,6 +39,7 @@ from paxos_ray.machines.values.argument_kinds import (
 from paxos_ray.machines.values.paged_snapshot import Fields
 
 _MESSAGES: Final = "actors.post", "actors.deliver"
+_NEVER: Final = 1 << 62
 _PARENTS: Final = rows_of(Parent)
 _PARENT: Final = ArgumentKind("a run", lambda value: _PARENTS.fits([value]))
 _CHANGE: Final = ArgumentKind("a start or a message", lambda value: value in STARTS + _MESSAGES)
@@ -129,6 +131,48 @@ class FamilyMethods(RunMethods):
         cursor = places[-1][:2] if len(places) == most else None
         return tuple(FamilyPage(self._parent_of((key, id)), children, total, cursor))
 
+    @since(Feature.RETRIED_CHILDREN)
+    @change(parent=_PARENT, key=TEXT, id=TEXT)
+    def retry_child(self, context: Context, parent: Fields, key: str, id: str) -> bool:
+        """A step of `parent` waits for a run. Retry that if it is a failed child, and its retry is
+        due. Returns whether the run is under way now."""
+        run = self._known(key, id)
+        if not self.is_failed_child(parent, key, id):
+            return run.state not in ENDED
+        group, parent_key, parent_id, _ = Parent._make(parent)
+        made = self._stores[group].count_retries((parent_key, parent_id))
+        if made < self._runs.families.retries_of((key, id)).due:
+            return False
+        self._runs.retry(context, run)
+        return True
+
+    @since(Feature.RETRIED_CHILDREN)
+    @change(parent=_PARENT, key=TEXT, id=TEXT, is_wanted=FLAG)
+    def plan_retry(
+        self, context: Context, parent: Fields, key: str, id: str, is_wanted: bool
+    ) -> None:
+        """Make the retry of a failed child due at once; or never, unless it `is_wanted`."""
+        if self.is_failed_child(parent, key, id):
+            self._runs.families.plan_retry((key, id), due=0 if is_wanted else _NEVER)
+
+    @since(Feature.RETRIED_CHILDREN)
+    @query(parent=_PARENT, key=TEXT, id=TEXT)
+    def is_failed_child(self, parent: Fields, key: str, id: str) -> bool:
+        """Whether a run has failed, and is one that `parent` may retry. A parent that cleans up
+        retries only the children that it has started for that."""
+        asking = Parent._make(parent)
+        run = self._runs.get(key, id)
+        link = self._runs.families.link_of((key, id))
+        if run is None or run.state != RUN_FAILED or link is None:
+            return False
+        if (link.group, link.key, link.id) != (asking.group, asking.key, asking.id):
+            return False
+        deployment: Any = self._hosts.deployment
+        order = self._runs.families.order_of((key, id))
+        is_given_up = order is not None or (asking.is_cleanup and not link.is_cleanup)
+        is_workflow = run.method in deployment.get("workflows", ())
+        return is_workflow and not is_given_up and self._parent_of((key, id)) is not None
+
     # -- for the other stores and the replica ---------------------------------------------------
 
     def children_of(self, parent: ParentId, after: int) -> Iterator[tuple[int, RunKey]]:
@@ -138,6 +182,10 @@ class FamilyMethods(RunMethods):
     def count_children(self, parent: ParentId) -> int:
         """See `Families.count_children`."""
         return self._runs.families.count_children(parent)
+
+    def count_retries(self, run: RunKey) -> int:
+        """How often a run was retried."""
+        return self._runs.families.retries_of(run).made
 
     def record_of(self, name: RunKey) -> RunRecord | None:
         """A run as programs get it; None if it is not known."""

@@ -256,6 +256,8 @@ class ActorRuns:
         """Queue a failed run again. Its host gets the `options` in place of arguments."""
         self._of_timers.remove(run)
         self.families.lift((run.key, run.id))
+        if context.level >= Feature.RETRIED_CHILDREN:
+            self.families.count_retry((run.key, run.id))
         # A run that has begun has its arguments in its journal.
         payload = options if run.entries else run.payload
         queued = run._replace(state=QUEUED, note="", payload=payload, signals=())
@@ -526,6 +528,13 @@ class ActorRuns:
             if run.state == FAILED:
                 self._limit_failures(context, run)
 
+    def _await_retry_of_parent(self, failed: RunRecord) -> None:
+        """The retries that a parent has had so far do not concern this failure of its child."""
+        link = self.families.link_of((failed.key, failed.id))
+        if link is not None and (store := self.island.stores.get(link.group)) is not None:
+            made = store.count_retries((link.key, link.id))
+            self.families.plan_retry((failed.key, failed.id), due=made + 1)
+
     def _limit_failures(self, context: Context, failed: RunRecord) -> None:
         if (id := self._of_timers.note_failure(failed)) is not None:
             self.delete(context, RunRecord._make(self._runs[failed.key, id]))
@@ -605,6 +614,8 @@ class ActorRuns:
             self._expiry.set((new.key, new.id), context.stamp + self._keep_ms)
         elif new.state == FAILED:
             self.steps.end_run(new.key, new.id, wall_ms(context), keeps_checkpoints=True)
+            if context.level >= Feature.RETRIED_CHILDREN:
+                self._await_retry_of_parent(new)
             self._limit_failures(context, new)
         if new.state in ENDED:
             for key in (RUN_ENDED, topic(new.key, new.id)):

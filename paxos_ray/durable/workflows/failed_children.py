@@ -1,0 +1,114 @@
+"""The failed runs that an attempt at a step has waited for: its side of rule "retried children"."""
+
+from __future__ import annotations
+
+from collections.abc import Callable
+from contextlib import suppress
+from typing import Any, NamedTuple
+
+from paxos_ray.client.client import Client
+from paxos_ray.client.event_loop import in_thread
+from paxos_ray.client.response import Response
+from paxos_ray.durable.large_values import RunName
+from paxos_ray.durable.port import ask_island
+from paxos_ray.durable.workflows.history import History
+from paxos_ray.durable.workflows.journal import Entry
+from paxos_ray.durable.workflows.reports import read_entries
+from paxos_ray.machines.actors.family_rows import Parent
+from paxos_ray.machines.actors.run_rows import RunRecord
+from paxos_ray.machines.operations import Operation
+from paxos_ray.wire.errors import PaxosError
+
+
+class _Failure(NamedTuple):
+    """The `response` has the error of a run. The attempt had made this many `calls` before."""
+
+    run: RunName
+    response: Response[Any]
+    calls: int
+
+
+class FailedChildren:
+    """For an attempt of the run `parent`. `count_calls` returns how many of its calls have got an
+    idempotency key or have started a run. Only the store knows which runs are children."""
+
+    def __init__(self, parent: Parent, count_calls: Callable[[], int]) -> None:
+        self._parent = tuple(parent)
+        self._count_calls = count_calls
+        self._failures: list[_Failure] = []
+        self._unhandled: list[RunName] = []
+        self.error: BaseException | None = None
+        """That with which the attempt has ended."""
+
+    def retrying(self, run: RunName) -> Operation:
+        """The operation that comes before the attempt gets the error of a run."""
+        return run.group, "actors.retry_child", (self._parent, run.key, run.id)
+
+    def note(self, run: RunName, response: Response[Any]) -> None:
+        """The attempt gets the error of a run. For any thread."""
+        self._failures.append(_Failure(run, response, self._count_calls()))
+
+    def note_end(self, error: BaseException, is_stopped: bool) -> None:
+        """The attempt ends with an error. If it has handled that of a run, or has gone on after it,
+        a later attempt must get the same error: it may have undone work, or have done other."""
+        self.error = error
+        calls = self._count_calls()
+        chain = _ids_in_chain(error)
+        raised = [each for each in self._failures if id(each.response.error) in chain]
+        if raised or is_stopped:
+            self._unhandled = [each.run for each in self._failures if each.calls == calls]
+        if raised and not self._unhandled:
+            error.add_note(
+                f"The step made further calls after the run {raised[0].run.id!r} had failed, so "
+                "retrying the step does not retry that run. To go on, retry that run first"
+            )
+
+    async def settle(self, client: Client, has_next_attempt: bool) -> bool:
+        """Tell the store which runs are to be retried, and when. Returns whether the attempt has
+        failed because of children whose retry would run no step."""
+        with suppress(PaxosError):  # their actors were retired, or the host has ended
+            return await self._settle(client, has_next_attempt)
+        return False
+
+    async def _settle(self, client: Client, has_next_attempt: bool) -> bool:
+        for run in dict.fromkeys(each.run for each in self._failures):
+            if run not in self._unhandled:
+                await ask_island(client, self._planning(run, is_wanted=False))
+        if not has_next_attempt:
+            return False
+        futile = 0
+        for run in self._unhandled:
+            if await _would_run_a_step(client, run):
+                await ask_island(client, self._planning(run, is_wanted=True))
+            else:
+                query = run.group, "actors.is_failed_child", (self._parent, run.key, run.id)
+                futile += await ask_island(client, query, is_query=True)
+        return 0 < futile == len(self._unhandled)
+
+    def _planning(self, run: RunName, is_wanted: bool) -> Operation:
+        return run.group, "actors.plan_retry", (self._parent, run.key, run.id, is_wanted)
+
+
+def _ids_in_chain(error: BaseException) -> set[int]:
+    """The ids of an error, of its causes, and of the members of their groups."""
+    ids: set[int] = set()
+    pending: list[BaseException | None] = [error]
+    while pending:
+        each = pending.pop()
+        if each is not None and id(each) not in ids:
+            ids.add(id(each))
+            members = each.exceptions if isinstance(each, BaseExceptionGroup) else ()
+            pending += each.__cause__, each.__context__, *members
+    return ids
+
+
+async def _would_run_a_step(client: Client, run: RunName) -> bool:
+    """Whether a retry of a failed run would do more than replay it."""
+
+    async def ask(method: str, *arguments: Any) -> Any:
+        return await ask_island(client, (run.group, f"actors.{method}", arguments), is_query=True)
+
+    entries: list[Entry] = []
+    record = RunRecord._make(await ask("run", run.key, run.id, False))
+    await read_entries(ask, record, entries.append)
+    return not entries or await in_thread(lambda: History(map(Entry.pack, entries)).ends_with_error)
