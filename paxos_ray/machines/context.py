@@ -36,6 +36,16 @@ THREAD_ADVICE = (
     "Wait for the thread before the method returns"
 )
 
+_THREAD_WITHOUT_CONTEXT = (
+    "context() can only be called in the thread of a method or a step, and this thread was not "
+    "given their context. Start it with `pool.submit(contextvars.copy_context().run, work)`, with "
+    "a new copy for each task, or with `await asyncio.to_thread(work)`. In a step, you can also "
+    "call context() first, and pass the result to the thread. Wait for the thread before returning"
+)
+
+runs_durable_actors: list[bool] = []
+"""Not empty in a host, and in the process of a detached step."""
+
 _EPOCH = datetime(1970, 1, 1, tzinfo=UTC)
 
 _Kind = TypeVar("_Kind")
@@ -445,6 +455,9 @@ def context(kind: type[_Kind] | None = None, /) -> Context | _Kind:
     """
     current: Context | None = current_context.get()
     if current is None:
+        if runs_durable_actors:
+            raise NoContext(_THREAD_WITHOUT_CONTEXT)
+        # A replicated object may store this text.
         error = NoContext("context() can only be called in a method of a replicated object")
         error.add_note(THREAD_ADVICE)
         raise error

@@ -40,7 +40,7 @@ from paxos_ray.durable.values import MESSAGE_BYTES, pack_arguments, plain_pickle
 from paxos_ray.machines.actors.cron_timers import Question
 from paxos_ray.machines.actors.items import ItemsPage, PageRequest
 from paxos_ray.machines.classes.results import failure_of, raised
-from paxos_ray.machines.context import current_context
+from paxos_ray.machines.context import current_context, runs_durable_actors
 from paxos_ray.machines.errors import (
     DoNotRetry,
     IslandFull,
@@ -102,6 +102,7 @@ class Runner:
         self.read_items = read_items
         self.report_unread = self._notices.unread_signals
         self.report_overtaken = self._notices.overtaken
+        runs_durable_actors[:] = [True]
         self.states = StateWriter(client, self.code, deployment, full, self.warn)
         self._loops = Loops()
         # the loops that actors keep between their turns
