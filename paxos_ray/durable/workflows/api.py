@@ -42,7 +42,8 @@ def workflow(method: F) -> F:
     from `create_task`, `create_future`, `gather` or `shield`.
 
     The run fails if its tasks switch 5 million times without a step, a timer or a signal, as in a
-    loop around `asyncio.sleep(0)`.
+    loop around `asyncio.sleep(0)`. It fails much sooner if a task keeps ignoring cancellations, as
+    when it goes on waiting in a cancelled scope of anyio.
 
     Sleeps follow the wall clock, so they also count the time in which the island is down. New code
     can lengthen a sleep that has already begun, but cannot shorten it.

@@ -49,7 +49,9 @@ MAX_OPEN_STEPS: Final = 100_000
 
 POLLING: Final = (
     "a workflow does not come to rest, as in a loop around asyncio.sleep(0). Steps, timers and "
-    "signals arrive only while all its tasks wait, so await the task itself, or sleep for longer"
+    "signals arrive only while all its tasks wait, so await the task itself, or sleep for longer. "
+    "A cancelled scope of anyio also spins while a task in it goes on waiting: put that wait into "
+    "anyio.CancelScope(shield=True)"
 )
 """The error for a method whose loop `is_spinning`."""
 

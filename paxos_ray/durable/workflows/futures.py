@@ -8,9 +8,11 @@ from __future__ import annotations
 import asyncio
 import sys
 from threading import Thread
-from typing import Any
+from typing import Any, Final
 
 from paxos_ray.machines.classes.running_method import not_a_step
+
+_IGNORED_CANCELLATIONS: Final = 100  # after so many, a further one is taken to be futile
 
 _Gathering: Any = vars(asyncio.tasks)["_GatheringFuture"]
 
@@ -73,6 +75,8 @@ class RunTask(asyncio.Task[Any]):
     def cancel(self, msg: Any = None) -> bool:
         loop: Any = self.get_loop()
         loop.note_error(sys.exception())
+        if self.cancelling() >= _IGNORED_CANCELLATIONS:
+            loop.note_futile_cancellation()
         return super().cancel(msg)
 
     def done(self) -> bool:

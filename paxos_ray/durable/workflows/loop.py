@@ -24,6 +24,11 @@ MAX_CALLBACKS: Final = 5_000_000
 a count, not a time, so that a replay comes to the same verdict. A run with the most steps that a
 journal can hold stays below it."""
 
+FUTILE_CANCELLATION_COST: Final = 100
+"""Cancelling a task that ignores it counts as this many callbacks. A cancelled scope of anyio does
+that without a pause, and each of its rounds is far slower than one of `asyncio.sleep(0)`."""
+
+_MIN_TIMERS_TO_DROP: Final = 1_000
 _NEVER_S: Final = 1e11  # the year 5138
 _UNWIND_ROUNDS: Final = 100
 
@@ -57,7 +62,9 @@ class RunLoop(_Loop):  # type: ignore[misc]
         self.has_had_orphans = False
         self.call_exception_handler = report
         self._ready: deque[asyncio.Handle] = deque()
+        self._callbacks_left = 0
         self._timers: list[Timer] = []
+        self._cancelled_timers = 0  # since they were last dropped
         self._numbers = count(seed)  # asyncio has one set of the tasks of all loops
         self.future_numbers = count(seed + (1 << 48))  # apart, since open runs rely on the others
         self._tasks: dict[asyncio.Task[Any], None] = {}
@@ -78,9 +85,10 @@ class RunLoop(_Loop):  # type: ignore[misc]
         sys.set_asyncgen_hooks(self._keep_generator, None)
         asyncio._set_running_loop(self)
         workflow_threads.add(get_ident())
+        self._callbacks_left = most
         try:
-            while self._ready and most:
-                most -= 1
+            while self._ready and self._callbacks_left > 0:
+                self._callbacks_left -= 1
                 handle = self._ready.popleft()
                 if not handle.cancelled():
                     try:
@@ -95,6 +103,11 @@ class RunLoop(_Loop):  # type: ignore[misc]
     def note_error(self, error: BaseException | None) -> None:
         """See `has_error`."""
         self.has_error |= isinstance(error, Exception) and type(error) is not TimeoutError
+
+    def note_futile_cancellation(self) -> None:
+        """See `FUTILE_CANCELLATION_COST`."""
+        if self.version >= 3:
+            self._callbacks_left -= FUTILE_CANCELLATION_COST
 
     def _on_done(self, task: asyncio.Task[Any]) -> None:
         del self._tasks[task]
@@ -216,7 +229,12 @@ class RunLoop(_Loop):  # type: ignore[misc]
         return None
 
     def _timer_handle_cancelled(self, handle: asyncio.TimerHandle) -> None:
-        pass
+        """A method that spins could otherwise fill the memory with cancelled timers."""
+        self._cancelled_timers += 1
+        if self._cancelled_timers > max(len(self._timers) // 2, _MIN_TIMERS_TO_DROP):
+            self._cancelled_timers = 0
+            self._timers = [timer for timer in self._timers if not timer.handle.cancelled()]
+            heapq.heapify(self._timers)
 
     def call_soon_threadsafe(self, *_: Any, **__: Any) -> NoReturn:
         error = not_a_step("used a thread")
