@@ -14,7 +14,7 @@ from functools import partial
 from hashlib import blake2b
 from math import inf
 from random import Random
-from typing import TYPE_CHECKING, Any, Final, NoReturn, Protocol
+from typing import TYPE_CHECKING, Any, Final, NamedTuple, NoReturn, Protocol
 from uuid import UUID
 
 from paxos_ray.client.home import AtHome
@@ -33,6 +33,7 @@ from paxos_ray.durable.workflows.failed_children import FailedChildren
 from paxos_ray.durable.workflows.journal import (
     CHECKPOINT,
     EMITTED,
+    KEEP,
     OUTPUT,
     Entry,
 )
@@ -75,6 +76,15 @@ MAX_CHECKPOINT_CALLS: Final = 2 * MAX_KEYS
 
 _KEY_TTL_MS: Final = 24 * DEFAULT_TTL_MS
 _CHECK_INTERVAL_S: Final = 0.05
+
+
+class _Checkpoint(NamedTuple):
+    """It is stored as a plain tuple. It counts the step's equal `calls`, and its `outputs`."""
+
+    payload: bytes
+    generation: int
+    calls: dict[str, int] | None = None
+    outputs: int | None = None
 
 
 class StepGroup(ActorGroup, Protocol):
@@ -260,7 +270,10 @@ class StepContext(_ContextOfRun):
     """The context of a step. Its `call_id` is the same in all attempts, and after a crash. It has
     no timers, and its messages leave at once."""
 
-    __slots__ = ("_attempt", "_checkpoint", "_pid", "_queries", "_report", "_saving")
+    __slots__ = (
+        *("_attempt", "_checkpoint", "_is_rewound", "_outputs"),
+        *("_pid", "_queries", "_report", "_saving"),
+    )
 
     _group: StepGroup
 
@@ -276,6 +289,8 @@ class StepContext(_ContextOfRun):
         self._attempt = attempt
         self._report = report
         self._checkpoint: bytes | None = None  # None until it is read or saved
+        self._outputs: int | None = 0  # those that count; None after a checkpoint that lacks it
+        self._is_rewound = False  # it goes on from a checkpoint, and has emitted nothing since
         self._saving = threading.Lock()
         self._pid = os.getpid()
         self._queries: set[Response[Any]] = set()  # those among its unanswered calls
@@ -322,7 +337,7 @@ class StepContext(_ContextOfRun):
 
     def emit(self, value: Any) -> None:
         """Add a copy of a value to the run's output. If the step runs again, followers are told
-        that this is void, unless the step has a checkpoint. Raises `TurnCancelled` if the step
+        that this is void, unless a checkpoint has followed it. Raises `TurnCancelled` if the step
         `is_cancelled`; `InvalidArguments`, `TooLarge`, `IslandFull`, `ProcessForked`."""
         self._check_process()
         self._check_wanted()
@@ -332,6 +347,19 @@ class StepContext(_ContextOfRun):
         self._bytes += ITEM_BYTES + len(payload)
         if self._bytes > MAX_RUN_BYTES:
             raise TooLarge(f"a run can emit {MAX_RUN_BYTES >> 20} MiB")
+        if self._is_rewound:
+            with self._lock:  # the output of another thread must not overtake this one
+                if self._is_rewound:
+                    client = self._group.island._client  # noqa: SLF001 - of this package
+                    payload = pack_arguments(client, "emit", (value,), {KEEP: self._outputs})
+                self._add_output(payload)
+                self._is_rewound = False
+        else:
+            self._add_output(payload)
+        if self._outputs is not None:
+            self._outputs += 1
+
+    def _add_output(self, payload: bytes) -> None:
         self._report(self._attempt, Entry(OUTPUT, payload=payload))
 
     @property
@@ -342,15 +370,21 @@ class StepContext(_ContextOfRun):
 
         Reading it tells the idempotency keys where the step goes on. Its further calls count as
         following that checkpoint, even if they equal calls before it. So make a call that each
-        attempt repeats before you read this, or only if it is None."""
+        attempt repeats before you read this, or only if it is None. Likewise, the step's next
+        output replaces all that it has emitted since that checkpoint: see `RunOutput.keep`."""
         attempt = self._attempt
+        is_first_read = self._checkpoint is None
         if self._checkpoint is None:
             has_none = attempt.number == 1 or self._group.level() < Feature.LONG_STEPS
             self._checkpoint = b"" if has_none else self._read_checkpoint()
         if not self._checkpoint:
             return None
-        payload, generation, *calls = pickle.loads(self._checkpoint)
-        self._count_calls(calls[0] if calls else {})
+        payload, generation, calls, outputs = _Checkpoint(*pickle.loads(self._checkpoint)[:4])
+        self._count_calls(calls or {})
+        if is_first_read:
+            with self._lock:
+                self._outputs = outputs
+                self._is_rewound = outputs is not None
         try:
             return self._group.code.load_value(payload, generation)
         except Exception as error:
@@ -432,7 +466,7 @@ class StepContext(_ContextOfRun):
                 f"a checkpoint can follow {MAX_CHECKPOINT_CALLS:,} different calls that get "
                 "idempotency keys or start runs: use several steps"
             )
-        packed = pickle.dumps((payload, code.generation, calls), 5)
+        packed = pickle.dumps((payload, code.generation, calls, self._outputs), 5)
         if not self._attempt.is_detached:
             return packed
         try:

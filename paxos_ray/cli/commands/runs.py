@@ -208,18 +208,22 @@ def follow(
     """Print the output of a run, until it has ended.
 
     A line has an offset and a value. If a step runs again, its earlier output is void: that is said
-    on standard error, or with --json by `is_reset`. A gap before a line, where an endless run has
-    dropped its oldest output, is said there too, and by `dropped`.
+    on standard error, or with --json by `is_reset`, or by `keep` if the step goes on from a
+    checkpoint. A gap before a line, where an endless run has dropped its oldest output, is said
+    there too, and by `dropped`.
     """
     limit_s = timeout or _ANSWER_TIMEOUT_S
     with until_pipe_closes(), _found(name, group, actor, id, key_type, address, limit_s) as run:
         for each in run.follow(after, timeout_s=timeout):
             if as_json:
                 fields = {"offset": each.offset, "step": each.step, "is_reset": each.is_reset}
-                print_row(to_json({**fields, "dropped": each.dropped, **value_json(each.value)}))
+                fields |= {"dropped": each.dropped, "keep": each.keep}
+                print_row(to_json({**fields, **value_json(each.value)}))
             elif each.is_reset:
                 say(f"The step {each.step} runs again, so its earlier output is void.")
             else:
+                if each.keep is not None:
+                    say(f"The step {each.step} goes on after {each.keep:,} of its outputs.")
                 print_row(each.offset, value_text(each.value))
         if (status := run.status(timeout_s=limit_s)).state != "completed":
             how = "was cancelled" if status.state == "cancelled" else "has failed"

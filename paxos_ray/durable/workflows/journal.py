@@ -46,6 +46,9 @@ PROGRESS: Final = OUTPUT, CHECKPOINT
 EMITTED: Final = ""
 """Among the recipients in `Entry.sent`, for the method's own output."""
 
+KEEP: Final = "keep"
+"""An emitted value is pickled as the argument of a call. This keyword has `RunOutput.keep`."""
+
 
 class Entry(NamedTuple):
     """Something has happened to a run at `time_ms` of the wall clock.

@@ -182,6 +182,10 @@ class RunOutput:
     One that `is_reset` has no value. It says that the step runs again, so all earlier output of
     that step is void.
 
+    If `keep` is not None, only that many of the step's earlier values still count, from its first
+    on. The first value after a step has continued from a checkpoint has it, and a reset has 0. So
+    keep a list for each step, and call `del values[item.keep:]` before you append to it.
+
     `dropped` counts the outputs directly before this one that the reader has missed. A run that
     continues as new drops its oldest output when it would exceed 256 MiB."""
 
@@ -190,6 +194,7 @@ class RunOutput:
     step: str | None = None
     is_reset: bool = False
     dropped: int = 0
+    keep: int | None = None
 
 
 def status_of(fields: Fields, output: Any = None) -> RunStatus:

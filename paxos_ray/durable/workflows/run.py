@@ -24,7 +24,7 @@ from paxos_ray.durable.large_values import RunName, content_of, expand
 from paxos_ray.durable.protocol import ActorName, decode_reply
 from paxos_ray.durable.run_waiting import output_of, reply_of
 from paxos_ray.durable.waiters import Blocking, awaiting, finish
-from paxos_ray.durable.workflows.journal import OutputRow
+from paxos_ray.durable.workflows.journal import KEEP, OutputRow
 from paxos_ray.durable.workflows.relatives import Family, Relative
 from paxos_ray.durable.workflows.reports import (
     RunHistory,
@@ -447,12 +447,14 @@ class RunFollower:
         if dropped:
             log.warning(_GAP_WARNING, self._run, self.offset + 1, self.offset + dropped)
         value = None
+        keep = 0
         self.offset += dropped + 1
         if row.payload:
             with AtHome(self._client):
-                (value,), _ = unpack_result(row.payload)
+                (value,), keywords = unpack_result(row.payload)
+            keep = keywords.get(KEEP)
         step = row.step or None
-        return RunOutput(self.offset, value, step, is_reset=not row.payload, dropped=dropped)
+        return RunOutput(self.offset, value, step, not row.payload, dropped, keep)
 
 
 def note_pickled(id: str) -> None:
