@@ -220,6 +220,20 @@ def test_an_error_in_gather_makes_orphans_of_its_other_tasks() -> None:
     assert run(main()) == [True, True, False]
 
 
+def test_wait_marks_the_receivers_among_its_first_tasks_until_its_sets_are_asked() -> None:
+    async def receive() -> None:
+        task: Any = asyncio.current_task()
+        task.signal = "go"
+
+    async def main() -> list[bool]:
+        tasks: Any = [asyncio.create_task(receive()) for _ in range(3)]
+        done, pending = await asyncio.wait(tasks, return_when=asyncio.FIRST_COMPLETED)
+        assert tasks[0] in done and tasks[1] not in pending
+        return [task.is_overlooked for task in tasks]
+
+    assert run(main()) == [False, False, True]
+
+
 def test_a_result_is_seen_only_when_gather_or_as_completed_hands_it_on() -> None:
     async def leave() -> None:
         task: Any = asyncio.current_task()

@@ -200,9 +200,9 @@ class RunContext(_ContextOfRun):
         more than 8 MiB of signals are unread then, the run fails with `TooLarge`. Raises
         `InvalidArguments`, `TooLarge`, `NoContext` after `delete`.
 
-        A signal that the method has received is not passed on, even if the method ignores it. So
-        handle every task that `asyncio.wait` returns as done. If a background task moves signals
-        into a queue, pass the rest of that queue as an argument.
+        A signal that the method has received is not passed on. So if a background task moves
+        signals into a queue, pass the rest of that queue as an argument. The host warns if
+        `asyncio.wait` has returned a signal among other tasks, and the method has overlooked it.
 
         A method that continues without ever waiting can only be cancelled by force."""
         self._execution.check_loop()

@@ -48,6 +48,10 @@ class _Warnings(Notices):
         pass
 
     @override
+    def run_mistake(self, key: str, run_id: str, text: str, *values: object) -> None:
+        pass
+
+    @override
     def alarm(self, text: str) -> None:
         self.warn(text)
 

@@ -59,7 +59,10 @@ class _UserWorkflow:
     """The `Workflow` of a method of this object. `turn` is the activation that runs, if any. It
     has given the method large values of `value_bytes`."""
 
-    def __init__(self, code: WorkflowClass, method: str, actor: Any) -> None:
+    def __init__(
+        self, code: WorkflowClass, method: str, actor: Any, warn: Callable[..., None]
+    ) -> None:
+        self.warn = warn
         self._class = code
         self._method = method
         self._actor = actor
@@ -100,7 +103,8 @@ class LoadedRun:
         self._runner = runner
         with self._reading(turn):
             runner.load(turn, self.instance)
-        self._workflow = _UserWorkflow(runner.code, turn.method, self.instance.object)
+        warn = partial(runner.report_mistake, turn.actor.key, turn.run_id)
+        self._workflow = _UserWorkflow(runner.code, turn.method, self.instance.object, warn)
         self.execution = Execution(self._workflow, start)
         invocation = DetachedInvocation(
             turn.actor.key,
@@ -260,6 +264,8 @@ class Activations:
         """Tell the store how many signals are unread: rule "signals accounted for"."""
         assert outcome.run is not None
         unread = execution.inbox.count_unread()
+        if outcome.run.state in (COMPLETED, CONTINUED):
+            execution.inbox.warn_of_overlooked()
         if unread and outcome.run.state in (COMPLETED, CANCELLED):
             names = [signal.name for signal in execution.inbox.unread()]
             self._runner.report_unread(turn.actor.key, turn.run_id, names)

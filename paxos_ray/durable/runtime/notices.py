@@ -71,6 +71,12 @@ class Notices:
             f"signals: {listed}. Its history has them. To pass them on, use continue_as_new",
         )
 
+    def run_mistake(self, key: str, run_id: str, text: str, *values: object) -> None:
+        """Report what a run has done. The `text` has a field for each of the `values`. Of many with
+        the same text, only a few are logged."""
+        run = f"the run {run_id!r} of {self._name}[{decode_key(key)!r}]"
+        self._log_few(text, f"{run} {text.format(*values)}")
+
     def overtaken(self, attempt: Attempt, overtaker: str) -> None:
         """Report that an attempt has completed after its run had gone on to another step. Of many
         alike, only a few are logged."""

@@ -101,6 +101,7 @@ class Runner:
         self._deployment = deployment
         self.read_items = read_items
         self.report_unread = self._notices.unread_signals
+        self.report_mistake = self._notices.run_mistake
         self.report_overtaken = self._notices.overtaken
         runs_durable_actors[:] = [True]
         self.states = StateWriter(client, self.code, deployment, full, self.warn)

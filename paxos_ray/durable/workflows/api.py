@@ -60,8 +60,9 @@ def workflow(method: F) -> F:
 
     As in any `asyncio` program, nothing waits for a task that you do not await, and the end of the
     run cancels it. Use a task group instead of `gather` if each branch must clean up. Cancel a task
-    that `asyncio.wait` has left in `receive`: if it takes a signal, that one stays unread. Close an
-    async generator with `contextlib.aclosing`, or its `finally` block has no effect.
+    that `asyncio.wait` has left in `receive`, and close an async generator with
+    `contextlib.aclosing`. The host warns if the method waits for a signal that such a task has
+    taken, and if the `finally` block of an open generator has steps or messages.
 
     `finally` blocks also run when a host drops a waiting run from its memory. Their steps and
     messages then have no effect, and `context().is_replaying` is true.

@@ -55,6 +55,11 @@ POLLING: Final = (
 )
 """The error for a method whose loop `is_spinning`."""
 
+_OPEN_GENERATOR: Final = (
+    "has ended before one of its async generators, whose `finally` block therefore has no effect. "
+    "Close the generator with contextlib.aclosing"
+)
+
 current_execution: ContextVar[Execution | None] = ContextVar("paxos_ray run", default=None)
 
 
@@ -80,6 +85,9 @@ class Workflow(Protocol):
 
     def load(self, entry: Entry) -> Any:
         """The result, the exception or the signal's value in an entry."""
+
+    def warn(self, text: str, *values: object) -> None:
+        """See `Notices.run_mistake`. For any thread."""
 
 
 @dataclass(slots=True)
@@ -126,7 +134,7 @@ class Execution:
         self.loop = RunLoop(int(random_hex[:12], 16), self._report, version)
         self.continuations = start.number
         """How often the run has continued as new."""
-        self.inbox = Inbox(self.loop, version)
+        self.inbox = Inbox(self.loop, version, workflow.warn)
         self.main: asyncio.Task[Any] | None = None
         self.is_replaying = False
         self.is_closed = False
@@ -153,6 +161,7 @@ class Execution:
         self._with_output: set[str] = set()  # the steps whose last attempt has emitted something
         self._with_checkpoint: set[str] = set()  # those that have saved one in a host
         self._ever_detached: set[str] = set()  # see `History`
+        self._had_ended = False  # when it was unwound
         self._effects = Effects()
         self._kind = ""  # of the present entry
         # what the method has done in response to the present entry
@@ -270,6 +279,7 @@ class Execution:
 
     def unwind(self) -> None:
         """Drop the run from memory. Its `finally` blocks run, but have no effects."""
+        self._had_ended = self.has_ended
         self.is_closed = True
         self.is_replaying = True
         self.loop.unwind()
@@ -369,6 +379,8 @@ class Execution:
                 "only a workflow's own method can use its context. In a step, call "
                 "paxos_ray.context() again"
             )
+        if self._had_ended and self.loop.closes_generators:
+            self._workflow.warn(_OPEN_GENERATOR)
 
     @property
     def _is_cleaning_up(self) -> bool:

@@ -7,6 +7,7 @@ from __future__ import annotations
 
 import asyncio
 import sys
+from collections.abc import Iterator
 from threading import Thread
 from typing import Any, Final
 
@@ -22,8 +23,13 @@ class RunTask(asyncio.Task[Any]):
     its result. Since then, nothing has begun to wait for it, or has seen that it is done.
 
     One that `is_orphan` goes on although its `gather` has failed. Its `overtaker` is the name of
-    the first step that the rest of the method has asked for since."""
+    the first step that the rest of the method has asked for since.
 
+    One that does nothing but receive has the name of its `signal`. It `is_overlooked` if a wait
+    for the first task has returned it among others, and the method has not looked at it since."""
+
+    signal = ""
+    is_overlooked = False
     is_orphan = False
     overtaker = ""
 
@@ -39,12 +45,12 @@ class RunTask(asyncio.Task[Any]):
         return self._number  # `asyncio.wait` and task groups use sets, whose order must not vary
 
     def __await__(self) -> Any:
-        self.is_left = False
+        self.is_left = self.is_overlooked = False
         return super().__await__()
 
     def add_done_callback(self, callback: Any, /, **options: Any) -> None:
         self._waits += 1
-        self.is_left = False
+        self.is_left = self.is_overlooked = False
         super().add_done_callback(callback, **options)
         owner = getattr(callback, "__self__", None)
         self._is_in_group |= isinstance(owner, asyncio.TaskGroup)
@@ -82,10 +88,11 @@ class RunTask(asyncio.Task[Any]):
     def done(self) -> bool:
         is_done = super().done()
         self.is_left &= not is_done
+        self.is_overlooked = False
         return is_done
 
     def result(self) -> Any:
-        self.is_left = False
+        self.is_left = self.is_overlooked = False
         return super().result()
 
     def has_returned(self, any_value: bool) -> bool:
@@ -93,6 +100,26 @@ class RunTask(asyncio.Task[Any]):
         if not super().done() or super().cancelled():
             return False
         return any_value or (super().exception() is None and super().result() is not None)
+
+
+class TaskSet(set[Any]):
+    """A set that `asyncio.wait` returns. A signal without a value is handled by asking such a set
+    for its task, so that counts as a look at the task."""
+
+    def __contains__(self, task: object) -> bool:
+        return super().__contains__(_seen(task))
+
+    def __iter__(self) -> Iterator[Any]:
+        return map(_seen, super().__iter__())
+
+    def pop(self) -> Any:
+        return _seen(super().pop())
+
+
+def _seen(task: Any) -> Any:
+    if isinstance(task, RunTask):
+        task.is_overlooked = False
+    return task
 
 
 def _number_of(future: Any) -> int:

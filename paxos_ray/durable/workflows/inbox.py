@@ -5,19 +5,32 @@ accounted for".
 the next signal, and nobody would look at it. From version 2 of journals on, a signal avoids such a
 task where it can. If it cannot, the signal counts as unread until somebody looks at the task.
 So does a signal in any task that does nothing but `receive`, as those of `gather` do.
+
+Whether the method has handled a signal cannot be known. So if it seems to have missed one, it only
+gets a warning.
 """
 
 from __future__ import annotations
 
 import asyncio
 from collections import deque
+from collections.abc import Callable
 from dataclasses import dataclass
 from itertools import islice
-from typing import Any, NamedTuple
+from typing import Any, Final, NamedTuple
 
 from paxos_ray.durable.workflows.futures import RunTask
 from paxos_ray.durable.workflows.journal import Entry
 from paxos_ray.durable.workflows.loop import RunLoop
+
+_STRANDED: Final = (
+    "asks for the signal {!r}, but one has gone to a task that asyncio.wait has left behind. Wait "
+    "for that task again, or cancel it when the wait ends"
+)
+_OVERLOOKED: Final = (
+    "has lost the signal {!r}: asyncio.wait has returned its task together with another, and the "
+    "method has not looked at it. Handle every task that is done"
+)
 
 
 class Signal(NamedTuple):
@@ -40,14 +53,16 @@ class _Receiver:
 
 
 class Inbox:
-    """For a journal of this `version`."""
+    """For a journal of this `version`. `warn` gets a text, and the values for its fields."""
 
-    def __init__(self, loop: RunLoop, version: int) -> None:
+    def __init__(self, loop: RunLoop, version: int, warn: Callable[..., None]) -> None:
         self._loop = loop
+        self._warn = warn
         self._avoids_left_tasks = version >= 2
         self._arrived: dict[str, deque[Signal]] = {}  # by name, and never empty
         self._receivers: dict[str, list[_Receiver]] = {}  # likewise
         self._in_left_tasks: list[tuple[RunTask, Signal]] = []
+        self._stranded: dict[str, RunTask] = {}  # by name, one of those that a wait has given up
         self._taken: list[int] = []
         self.total = 0
         """The number of signals that it has got."""
@@ -86,12 +101,15 @@ class Inbox:
             name, receiver = found
             signal = self._pop(name)
             task = receiver.task
+            was_left = task.is_left
             if receiver.is_whole_task:
                 task.leave_until_seen()
             receiver.future.set_result(signal)
             self._loop.run()
             if task.is_left and task.has_returned(any_value=receiver.is_whole_task):
                 self._in_left_tasks.append((task, signal))
+                if was_left:
+                    self._stranded[name] = task
             else:
                 self._taken.append(signal.number)
 
@@ -103,7 +121,15 @@ class Inbox:
         self._in_left_tasks = [(task, signal) for task, signal in in_tasks if task.is_left]
         taken = *self._taken, *(signal.number for task, signal in in_tasks if not task.is_left)
         self._taken = []
+        if self._stranded:
+            self._stranded = {name: task for name, task in self._stranded.items() if task.is_left}
         return taken
+
+    def warn_of_overlooked(self) -> None:
+        """The method has returned, or continues as new."""
+        for task in self._loop.overlooked:
+            if task.is_overlooked:
+                self._warn(_OVERLOOKED, task.signal)
 
     # -- for the method -------------------------------------------------------------------------
 
@@ -111,7 +137,10 @@ class Inbox:
         """Wait for the next signal of this name."""
         for earlier in self._receivers.get(name, ()):
             earlier.is_replaced = earlier.is_whole_task and earlier.task.is_left
+        if name in self._stranded and self._stranded.pop(name).is_left:
+            self._warn(_STRANDED, name)
         task: Any = asyncio.current_task()
+        task.signal = name if is_whole_task else ""
         if name in self._arrived:
             if not is_whole_task:
                 return self.take(name)

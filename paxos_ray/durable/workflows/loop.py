@@ -10,12 +10,13 @@ import heapq
 import sys
 from collections import deque
 from collections.abc import AsyncGenerator, Callable, Collection, Iterable, Set
+from contextvars import Context, copy_context
 from itertools import count
 from math import ceil
 from threading import get_ident
 from typing import Any, Final, NamedTuple, NoReturn
 
-from paxos_ray.durable.workflows.futures import Future, RunTask, _GatheringFuture
+from paxos_ray.durable.workflows.futures import Future, RunTask, TaskSet, _GatheringFuture
 from paxos_ray.durable.workflows.journal import VERSION
 from paxos_ray.machines.classes.running_method import not_a_step, workflow_threads
 
@@ -31,8 +32,10 @@ that without a pause, and each of its rounds is far slower than one of `asyncio.
 _MIN_TIMERS_TO_DROP: Final = 1_000
 _NEVER_S: Final = 1e11  # the year 5138
 _UNWIND_ROUNDS: Final = 100
+_MAX_OVERLOOKED: Final = 100
 
 _Loop: Any = asyncio.AbstractEventLoop
+_asyncios_wait: Final = vars(asyncio.tasks)["_wait"]
 
 
 class Timer(NamedTuple):
@@ -60,6 +63,10 @@ class RunLoop(_Loop):  # type: ignore[misc]
         self.orphans: list[RunTask] = []
         """Those that no step has overtaken yet."""
         self.has_had_orphans = False
+        self.overlooked: list[RunTask] = []
+        """Some of the tasks that may be so."""
+        self.closes_generators = False
+        """Whether `unwind` has got to the async generators that the method has left open."""
         self.call_exception_handler = report
         self._ready: deque[asyncio.Handle] = deque()
         self._callbacks_left = 0
@@ -68,9 +75,12 @@ class RunLoop(_Loop):  # type: ignore[misc]
         self._numbers = count(seed)  # asyncio has one set of the tasks of all loops
         self.future_numbers = count(seed + (1 << 48))  # apart, since open runs rely on the others
         self._tasks: dict[asyncio.Task[Any], None] = {}
-        self._generators: list[Any] = []  # kept, so that the garbage collector finishes none
+        # These are kept, so that the garbage collector finishes none.
+        self._generators: list[tuple[Any, Context]] = []
         # Only processes that have runs get these.
-        vars(asyncio.tasks).update(set=_set_for_asyncio, _GatheringFuture=_GatheringFuture)
+        vars(asyncio.tasks).update(
+            set=_set_for_asyncio, _wait=_wait, _GatheringFuture=_GatheringFuture
+        )
 
     def run(self) -> None:
         """Run callbacks until there are none, or until it `is_spinning`."""
@@ -169,15 +179,16 @@ class RunLoop(_Loop):  # type: ignore[misc]
             if not self._tasks:
                 generators = self._generators
                 self._generators = []
-                for generator in generators:
-                    self.create_task(generator.aclose())
+                self.closes_generators = True
+                for generator, variables in generators:  # without these, its messages would leave
+                    self.create_task(generator.aclose(), context=variables)
             self._run(_UNWIND_ROUNDS * len(self._tasks))
         _stubborn.append(self)
 
     def _keep_generator(self, generator: AsyncGenerator[Any, Any]) -> None:
         if len(self._generators) % 64 == 63:  # now and then, drop those that have finished
-            self._generators = [each for each in self._generators if each.ag_frame is not None]
-        self._generators.append(generator)
+            self._generators = [each for each in self._generators if each[0].ag_frame is not None]
+        self._generators.append((generator, copy_context()))
 
     # -- for asyncio ----------------------------------------------------------------------------
 
@@ -256,7 +267,19 @@ _stubborn: list[RunLoop] = []
 """The loops whose tasks ignore all cancellations. They must never be collected."""
 
 
-def _set_for_asyncio(members: Iterable[Any] = ()) -> Set[Any]:
+async def _wait(futures: Any, limit_s: Any, return_when: str, loop: Any) -> Any:
+    """Stands for the body of `asyncio.wait`, and is the same outside of runs."""
+    done, pending = await _asyncios_wait(futures, limit_s, return_when, loop)
+    if isinstance(loop, RunLoop) and return_when == asyncio.FIRST_COMPLETED and len(done) > 1:
+        receivers = [each for each in done if isinstance(each, RunTask) and each.signal]
+        earlier = [each for each in loop.overlooked if each.is_overlooked]
+        loop.overlooked = (earlier + receivers)[:_MAX_OVERLOOKED]
+        for task in receivers:
+            task.is_overlooked = task.has_returned(any_value=True)
+    return done, pending
+
+
+def _set_for_asyncio(members: Iterable[Any] | None = None) -> Set[Any]:
     """Stands for `set` in the module `asyncio.tasks`, and is the same outside of runs.
 
     `as_completed` starts its coroutines in the order of a set, and so of their addresses, before
@@ -264,7 +287,9 @@ def _set_for_asyncio(members: Iterable[Any] = ()) -> Set[Any]:
     then makes another set, which decides the order of the futures that have finished already."""
     loop = asyncio._get_running_loop()
     if not isinstance(loop, RunLoop):
-        return set(members)
+        return set() if members is None else set(members)
+    if members is None:
+        return TaskSet()
     if not isinstance(members, Collection):
         members = list(members)
     # The order of tasks in a set varies only with new code. Earlier journals rely on it.

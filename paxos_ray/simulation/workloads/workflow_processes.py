@@ -132,6 +132,9 @@ class _Runner:
     def report_unread(self, key: str, run_id: str, names: list[str]) -> None:
         self._ledger.counts["unread signals logged"] += 1
 
+    def report_mistake(self, key: str, run_id: str, text: str, *values: object) -> None:
+        pass
+
     def now_ms(self) -> int:
         return self._offset_ms + self._clock.now
 

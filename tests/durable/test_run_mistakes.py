@@ -1,0 +1,107 @@
+"""The warnings for workflows that lose a signal, a cleanup or a change."""
+
+# ruff: noqa: F811 - fixtures
+
+import gc
+
+import pytest
+
+from tests.durable import outside
+from tests.durable.test_signals import send_during_step
+from tests.durable.test_workflows import deploy, reaches, start  # noqa: F401
+from tests.support.soon import SOON_S, until
+
+
+@pytest.mark.parametrize("end", ["return", "context().continue_as_new(True)"])
+@pytest.mark.parametrize(
+    ("until_done", "handling", "is_lost"),
+    [
+        ("FIRST", "done.pop().result()", True),
+        ("FIRST", "first in done or second in done", True),
+        ("FIRST", "first in done and second in done", False),
+        ("FIRST", "[task is first for task in done]", False),
+        ("FIRST", "first.done(), await second", False),
+        ("ALL", "first.result()", False),
+    ],
+)
+def test_a_signal_that_wait_returns_among_others_must_be_looked_at(
+    island, start, caplog, until_done, handling, is_lost, end
+):
+    run = start(f"""
+        if x: return
+        await step(hold, "busy")
+        first, second = (asyncio.create_task(context().receive("go")) for _ in range(2))
+        done, _ = await asyncio.wait([first, second], return_when=asyncio.{until_done}_COMPLETED)
+        {handling}
+        {end}
+    """)
+    send_during_step(island, run, [1, 2], "go")
+    run.result(SOON_S)
+    assert caplog.text.count("has lost the signal 'go'") == is_lost
+
+
+@pytest.mark.parametrize(
+    ("after_wait", "after_step", "is_stranded"),
+    [("pass", "pass", True), ("task.cancel()", "pass", False), ("pass", "await task", False)],
+)
+def test_a_method_that_asks_for_the_signal_of_a_left_task_is_warned(
+    island, start, caplog, after_wait, after_step, is_stranded
+):
+    run = start(f"""
+        task = asyncio.create_task(context().receive("go"))
+        await asyncio.wait([task], timeout=0)
+        {after_wait}
+        await step(hold, "busy")
+        {after_step}
+        context().emit("asks")
+        await context().receive("go")
+    """)
+    send_during_step(island, run, [1], "go")
+    until(lambda: run.status().latest_output == "asks")
+    assert ("asyncio.wait has left behind" in caplog.text) == is_stranded
+
+
+GENERATOR = """
+    from contextlib import aclosing, nullcontext
+    sent = context().island.counter("sent")
+    async def pages():
+        try:
+            yield
+        finally:
+            try:
+                {cleanup}
+            finally:
+                note("closed")
+    async with {manager}(pages()) as generator:
+        async for _ in generator:
+            await context().receive("go")
+            break
+"""
+
+
+@pytest.mark.parametrize(
+    ("manager", "cleanup", "is_lost"),
+    [
+        ("nullcontext", "await step(len, '')", True),
+        ("nullcontext", "sent.increment.send()", True),
+        ("nullcontext", "pass", False),
+        ("aclosing", "await step(len, '')", False),
+    ],
+)
+def test_the_cleanup_of_a_generator_that_is_left_open_warns(
+    start, caplog, manager, cleanup, is_lost
+):
+    run = start(GENERATOR.format(manager=manager, cleanup=cleanup))
+    run.signal("go")
+    run.result(SOON_S)
+    until(lambda: outside.notes)
+    assert ("contextlib.aclosing" in caplog.text) == is_lost
+
+
+def test_the_generator_of_a_dropped_run_neither_sends_nor_warns(island, start, caplog):
+    run = start(GENERATOR.format(manager="nullcontext", cleanup="sent.increment.send()"))
+    reaches(run, "waiting")
+    island.kill_hosts()
+    until(lambda: gc.collect() >= 0 and outside.notes)
+    assert island.counter("sent").value() == 0
+    assert "contextlib.aclosing" not in caplog.text
