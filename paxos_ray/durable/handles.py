@@ -294,7 +294,8 @@ class ActorMethod(ObjectMethod):
         parameters = self._description_field("signatures").get(self._method, ([], {}))
         try:
             with AtHome(self._client):
-                return payload, call_digest(self._method, parameters, args, kwargs)
+                level = self._client.level
+                return payload, call_digest(self._method, parameters, args, kwargs, level)
         except Exception as error:
             why = f"the arguments of {self._method} cannot be compared with those of an earlier run"
             raise InvalidArguments(f"{why}: {format_error(error)}") from error

@@ -36,6 +36,7 @@ from paxos_ray.durable.workflows.journal import (
     KEEP,
     OUTPUT,
     Entry,
+    parse_seed,
 )
 from paxos_ray.durable.workflows.run import noting_runs
 from paxos_ray.durable.workflows.step_identity import digest_of
@@ -47,7 +48,7 @@ from paxos_ray.machines.actors.holders import holder_of_run, with_holder
 from paxos_ray.machines.actors.items import ITEM_BYTES
 from paxos_ray.machines.actors.run_rows import MAX_RUN_BYTES
 from paxos_ray.machines.actors.step_rows import AttemptView, with_digest
-from paxos_ray.machines.classes.call_digest import call_digest
+from paxos_ray.machines.classes.call_digest import call_digest, content_digest
 from paxos_ray.machines.errors import (
     CircularCall,
     DoNotRetry,
@@ -471,7 +472,7 @@ class StepContext(_ContextOfRun):
             return packed
         try:
             with AtHome(self._group.island._client):  # noqa: SLF001 - of this package
-                digest = call_digest("", ([], {}), (value,), {})
+                digest = content_digest("", ([], {}), (value,), {})
         except Exception:  # noqa: BLE001 - it can be pickled, but not be compared
             digest = blake2b(payload).digest()
         return with_digest(packed, digest)
@@ -564,9 +565,11 @@ class StepContext(_ContextOfRun):
         if self._attempt.step.target.is_repeatable:  # the step is this one call
             return self._new_id("")
         method, args, kwargs = call
+        version, _ = parse_seed(self._attempt.step.seed)
+        digest_call = content_digest if version >= 3 else call_digest
         try:
             with AtHome(self._group.island._client):  # noqa: SLF001 - of this package
-                digest = call_digest(digest_of(method), ([], {}), args, kwargs)
+                digest = digest_call(digest_of(method), ([], {}), args, kwargs)
                 return self._new_id(digest.hex())
         except Exception as error:
             raise InvalidArguments(

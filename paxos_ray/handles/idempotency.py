@@ -14,6 +14,7 @@ from paxos_ray.machines import Operation
 from paxos_ray.machines.actors.holders import holder_in, with_holder
 from paxos_ray.machines.classes.call_digest import Parameters, call_digest, describe_parameters
 from paxos_ray.machines.errors import InvalidArguments, format_error
+from paxos_ray.machines.level import FIRST
 from paxos_ray.machines.operations import (
     MAX_KEY_LENGTH,
     MAX_TTL_MS,
@@ -69,15 +70,16 @@ class IdempotencyKey(NamedTuple):
         parameters: Parameters,
         args: Sequence[Any],
         kwargs: Mapping[str, Any],
+        level: int = FIRST,
     ) -> Operation:
-        """The operation with this key. Retries are compared by `args` and `kwargs`. Raises
-        `InvalidArguments`."""
+        """The operation with this key, for an island of this feature level. Retries are compared by
+        `args` and `kwargs`. Raises `InvalidArguments`."""
         name, method, _ = operation
         if isinstance(self.compared, StepKeys):
             self.compared.append((name, self.key))
             args, kwargs = (), {}
         try:
-            digest = call_digest(method, parameters, args, kwargs)
+            digest = call_digest(method, parameters, args, kwargs, level)
         except Exception as error:
             raise InvalidArguments(
                 f"{method} cannot have an idempotency key, as its arguments cannot be compared "

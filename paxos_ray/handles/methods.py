@@ -267,12 +267,13 @@ class Method(Identified, Generic[T]):
             )
         # The pickle of a replicated method's arguments may differ between citizens.
         size = result_size((args, kwargs)) if type(context) is Context else weigh(operation)
-        if (key := self._key_for(operation, args, kwargs)) is not None:
-            operation = self._with_key(key, operation, args, kwargs)
         if context is None:
             feature_level.require(
                 self._client, Feature.DURABLE_ACTORS, self.patience_s, is_brief=True
             )
+        if (key := self._key_for(operation, args, kwargs)) is not None:
+            operation = self._with_key(key, operation, args, kwargs)
+        if context is None:
             return self._post(operation, size)
         message = self._message(operation, size)
         if type(context) is Context:
@@ -317,11 +318,12 @@ class Method(Identified, Generic[T]):
             args, kwargs = references.resolved(args, kwargs, limit_s)
         operation, level = self._operation(args, kwargs)
         if (key := self._key_for(operation, args, kwargs)) is not None:
-            operation = self._with_key(key, operation, args, kwargs)
             level = max(level, Feature.IDEMPOTENCY_KEYS)
         if level > FIRST:
             patience_s = self.patience_s if limit_s is None else limit_s
             feature_level.require(self._client, level, patience_s, is_brief=True)
+        if key is not None:  # its digest depends on the island's level, which is known now
+            operation = self._with_key(key, operation, args, kwargs)
         return operation
 
     async def _submit(self, args: tuple[Any, ...], kwargs: dict[str, Any]) -> Response[T]:
@@ -334,6 +336,8 @@ class Method(Identified, Generic[T]):
                 args, kwargs = await references.resolved_async(args, kwargs, limit_s)
             except ArgumentFailed as failed:
                 return Response.failed(failed.error)
+        if self._key is not None:  # its digest depends on the island's level
+            await feature_level.require_async(self._client, Feature.IDEMPOTENCY_KEYS)
         operation, level = self._operation(args, kwargs)
         if (key := self._key_for(operation, args, kwargs)) is not None:
             operation = self._with_key(key, operation, args, kwargs)

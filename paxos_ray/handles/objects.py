@@ -36,6 +36,7 @@ from paxos_ray.machines.classes.deployed_class import (
 from paxos_ray.machines.classes.running_method import in_replicated_method, in_workflow
 from paxos_ray.machines.classes.upgrade import Comparison, successor_of
 from paxos_ray.machines.classes.upgrade_history import UpgradeHistory
+from paxos_ray.machines.context import Context, current_context
 from paxos_ray.machines.errors import (
     AlreadyDeployed,
     ClassNeeded,
@@ -164,7 +165,9 @@ class ObjectMethod(Method[Any]):
         kwargs: dict[str, Any],
     ) -> Operation:
         parameters = self._description_field("signatures").get(self._method, ([], {}))
-        return key.attach(operation, parameters, args, kwargs)
+        context = current_context.get()  # all citizens must compute the same digest
+        level = context.level if type(context) is Context else self._client.level
+        return key.attach(operation, parameters, args, kwargs, level)
 
 
 class ClassHandle(Identified, Generic[T]):

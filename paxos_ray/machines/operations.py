@@ -286,3 +286,12 @@ def _check_batch(
             raise Malformed(
                 "an operation's object and method must be texts, and its arguments a tuple"
             )
+
+
+def is_same_call(first: bytes, second: bytes) -> bool:
+    """Compare two results of `call_digest`, which can have two halves, in either order."""
+    return first == second or not _halves(first).isdisjoint(_halves(second))
+
+
+def _halves(digest: bytes) -> set[bytes]:
+    return {digest[:16], digest[16:]} if len(digest) == 32 else {digest}

@@ -52,6 +52,7 @@ from paxos_ray.machines.errors import (
     TurnCancelled,
     format_error,
 )
+from paxos_ray.machines.operations import is_same_call
 from paxos_ray.machines.replica.idempotency import result_gone
 
 MAX_STARTS: Final = 2
@@ -644,7 +645,7 @@ def _outcome_for_key(turn: Turn, stored: StoredResult | bool) -> Outcome | None:
     assert turn.keyed is not None
     if stored.digest == RESULT_GONE:
         return failure(result_gone())
-    if stored.digest != turn.keyed.digest:
+    if not is_same_call(stored.digest, turn.keyed.digest):
         why = "its idempotency key was used with another method or other arguments"
         return failure(IdempotencyConflict(f"the call was not applied: {why}"))
     return Outcome(stored.reply)

@@ -4,9 +4,10 @@ version 2 depend on what it returns."""
 from __future__ import annotations
 
 import dataclasses
-import sys
 from array import array
 from typing import Any, Final, NamedTuple
+
+from paxos_ray.machines.pickling.array_contents import is_instance
 
 _PACKED_KINDS: Final = "biufcSUmM"  # numpy's codes for numbers, strings and times
 
@@ -74,21 +75,17 @@ def array_content(value: Any) -> list[Any] | None:
     if isinstance(value, array | memoryview):
         with memoryview(value) as view:
             return [view.format, view.shape, view.tobytes()]
-    if _is_instance(value, "numpy", "memmap"):  # its file may be huge, and can change
+    if is_instance(value, "numpy", "memmap"):  # its file may be huge, and can change
         return None
-    if _is_instance(value, "numpy", "ndarray") or _is_instance(value, "numpy", "generic"):
+    if is_instance(value, "numpy", "ndarray") or is_instance(value, "numpy", "generic"):
         return _numpy_content(value)
-    if _is_instance(value, "pandas", "DataFrame"):
+    if is_instance(value, "pandas", "DataFrame"):
         return [value.columns, value.index, *(_cells(column) for _, column in value.items())]
-    if _is_instance(value, "pandas", "Series"):
+    if is_instance(value, "pandas", "Series"):
         return [value.name, value.index, _cells(value)]
-    if _is_instance(value, "pandas", "Index"):
+    if is_instance(value, "pandas", "Index"):
         return [_cells(value)]
     return None
-
-
-def _is_instance(value: Any, module: str, name: str) -> bool:
-    return issubclass(type(value), getattr(sys.modules.get(module), name, ()))
 
 
 def _numpy_content(value: Any) -> list[Any]:
@@ -105,5 +102,5 @@ def _numpy_content(value: Any) -> list[Any]:
 
 def _cells(column: Any) -> Any:
     """Versions of pandas differ in the types that they choose for strings and times."""
-    is_numeric = _is_instance(column.dtype, "numpy", "dtype") and column.dtype.kind in "biufc"
+    is_numeric = is_instance(column.dtype, "numpy", "dtype") and column.dtype.kind in "biufc"
     return column.to_numpy() if is_numeric else column.tolist()

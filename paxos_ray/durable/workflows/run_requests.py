@@ -100,6 +100,8 @@ class RunRequests:
         """See `Run.signal`."""
         name = text("a signal's name", name)
         key = IdempotencyKey.checked(idempotency_key, None)
+        if key is not None and sending_context(self._client) is None:
+            await self._waiter.require(Feature.WORKFLOWS)  # its digest depends on the level
         packed_value = pack_arguments(self._client, "signal", (value,), {}, may_be_large=True)
         step = current_step.get()
         if key is None and step is not None:  # the step may run again
@@ -222,11 +224,13 @@ class RunRequests:
         *args: Any,
         content: Content | None = None,
     ) -> bool:
+        level = self._client.level
+
         def operation(is_committed: bool) -> Operation:
             plain = self._operation("notify_run", order, payload, is_committed)
             if content is not None:
                 plain = self._name.keeping(content, plain)
-            return plain if key is None else key.attach(plain, ([], {}), args, {})
+            return plain if key is None else key.attach(plain, ([], {}), args, {}, level)
 
         if self._send_with_turn(operation(is_committed=True), len(payload), (order, *args)):
             return True

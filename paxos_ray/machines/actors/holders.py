@@ -55,4 +55,5 @@ def holder_in(key: str) -> str:
 
 def id_of_keyed_run(key: str, digest: bytes) -> str:
     """The id of the run that a call with this idempotency key starts. Each retry must find it."""
-    return blake2b(digest + key.encode("utf-8", "surrogatepass"), digest_size=16).hexdigest()
+    call = digest[:16]  # the half that all releases compute: see `call_digest`
+    return blake2b(call + key.encode("utf-8", "surrogatepass"), digest_size=16).hexdigest()

@@ -41,6 +41,7 @@ from paxos_ray.machines.actors.step_phases import describe_attempts, whereabouts
 from paxos_ray.machines.context import Context
 from paxos_ray.machines.errors import IdempotencyConflict, UnknownMethod, UnknownRun, WrongRunState
 from paxos_ray.machines.level import Feature
+from paxos_ray.machines.operations import is_same_call
 from paxos_ray.machines.standard.backlog import OVER_QUOTA, Backlog
 from paxos_ray.machines.standard.base import Standard, check_quota, first
 from paxos_ray.machines.standard.method_spec import change, query, since
@@ -100,7 +101,7 @@ class RunMethods(Standard):
     ) -> int:
         """Create a run, unless it exists. Returns the number of its message, or else 0."""
         if (known := self._runs.get(key, id)) is not None:
-            if known.digest != digest and not is_committed:
+            if not (is_committed or is_same_call(known.digest, digest)):
                 raise IdempotencyConflict(
                     f"the run {id!r} was started with another method or other arguments: choose "
                     "another id, or delete that run when it has ended"

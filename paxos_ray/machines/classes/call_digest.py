@@ -1,6 +1,11 @@
 """The digest of a call: equal for equal arguments, in every process and however they are passed.
 
 Islands store these digests with idempotency keys, so every release must compute the same ones.
+
+Up to release 0.12, a value of pyarrow or polars counted by its pickle, which differs between equal
+values. The digest of a call that has one therefore has two halves: the one that those releases have
+stored, and one of the content. Two calls are the same if they agree in either: see
+`is_same_call`.
 """
 
 from __future__ import annotations
@@ -11,7 +16,9 @@ from inspect import Parameter
 from typing import Any
 
 from paxos_ray.machines.classes.decorators import methods_of
+from paxos_ray.machines.level import FIRST, Feature
 from paxos_ray.machines.pickling.annotations import signature_of
+from paxos_ray.machines.pickling.array_contents import is_table, table_content
 from paxos_ray.machines.pickling.structural_digest import DIGEST_BYTES, StructureReader, read_with
 from paxos_ray.machines.values.scalar_types import ATOMS
 
@@ -41,10 +48,33 @@ def signatures_of(cls: type) -> dict[str, Parameters]:
 
 
 def call_digest(
+    method: str,
+    parameters: Parameters,
+    args: Sequence[Any],
+    kwargs: Mapping[str, Any],
+    level: int = FIRST,
+) -> bytes:
+    """The digest of a method's name and arguments, for an island of this feature level. An argument
+    that equals its default counts as left out. Raises whatever pickling the arguments raises."""
+    call = method, _named(parameters, args, kwargs)
+    reader, encoded = read_with(_UnorderedReader, call)
+    digest = blake2b(encoded, digest_size=DIGEST_BYTES).digest()
+    if reader.has_tables and level >= Feature.TABLE_DIGESTS:
+        digest += content_digest(method, parameters, args, kwargs)
+    return digest
+
+
+def content_digest(
     method: str, parameters: Parameters, args: Sequence[Any], kwargs: Mapping[str, Any]
 ) -> bytes:
-    """The digest of a method's name and arguments. An argument that equals its default counts as
-    left out. Raises whatever pickling the arguments raises."""
+    """As `call_digest`, where no digest of an earlier release has to match."""
+    _, encoded = read_with(_ContentReader, (method, _named(parameters, args, kwargs)))
+    return blake2b(encoded, digest_size=DIGEST_BYTES).digest()
+
+
+def _named(
+    parameters: Parameters, args: Sequence[Any], kwargs: Mapping[str, Any]
+) -> list[tuple[str, Any]]:
     positional, defaults = parameters
     names = [*positional, *map(_unnamed, range(len(positional), len(args)))]
     named = [
@@ -55,9 +85,7 @@ def call_digest(
         )
     ]
     named.sort(key=lambda pair: pair[0])
-    return blake2b(
-        read_with(_UnorderedReader, (method, named))[1], digest_size=DIGEST_BYTES
-    ).digest()
+    return named
 
 
 def _unnamed(index: int) -> str:
@@ -67,6 +95,12 @@ def _unnamed(index: int) -> str:
 class _UnorderedReader(StructureReader):
     """Ignores the order of dicts and of subclasses of sets, and where classes are defined: the
     `__main__` of one program may be an imported module in another."""
+
+    has_tables = False
+
+    def _object(self, value: Any) -> bytes:
+        self.has_tables = self.has_tables or is_table(value)
+        return super()._object(value)
 
     def _parts(self, value: Any) -> bytes:
         if isinstance(value, dict) and type(value).__eq__ is dict.__eq__:
@@ -82,3 +116,10 @@ class _UnorderedReader(StructureReader):
 
     def _class(self, cls: type) -> bytes:
         return b"c" + self.of(cls.__name__)
+
+
+class _ContentReader(_UnorderedReader):
+    def _object(self, value: Any) -> bytes:
+        if not is_table(value):
+            return super()._object(value)
+        return b"A" + self.of(type(value)) + self.of(table_content(value))

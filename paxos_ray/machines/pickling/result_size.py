@@ -41,6 +41,9 @@ class _SizeReader(StructureReader):
             self.size = before + self._sizes.setdefault(encoded, _VALUE_BYTES + self.size - before)
         return encoded
 
+    def _tensor(self, value: Any) -> None:
+        """Its pickle has all of its storage, even if it is a small view of that."""
+
     def _class(self, cls: type) -> bytes:
         if is_user_module(cls.__module__):
             self.class_names.add(cls.__name__)

@@ -7,6 +7,7 @@ and one that is shared, and sets are written in an order that differs by process
   each object counts by its first occurrence);
 * the order of a dict counts, since a method may see it; that of a set and of an object's
   attributes does not;
+* a tensor counts by its items, since its pickle contains an address;
 * other objects count as the parts that `pickle` reduces them to.
 """
 
@@ -14,6 +15,7 @@ from __future__ import annotations
 
 import copyreg
 import struct
+import sys
 from collections.abc import Callable, Iterable, Mapping
 from enum import Enum
 from functools import cached_property
@@ -31,6 +33,7 @@ from types import (
 )
 from typing import Any, TypeVar
 
+from paxos_ray.machines.pickling.array_contents import tensor_content
 from paxos_ray.machines.pickling.bytecode import global_names
 from paxos_ray.machines.pickling.user_modules import is_user_module
 from paxos_ray.released_names import digest_name
@@ -190,7 +193,15 @@ class StructureReader:
         """The name by which an installed function counts."""
         return digest_name(function)
 
+    def _tensor(self, value: Any) -> bytes | None:
+        """The encoding of a tensor; None if the value is to be reduced."""
+        if (content := tensor_content(value)) is None:
+            return None
+        return _hashed(b"T", (self.of(type(value)), self.of(content), self._state(vars(value))))
+
     def _object(self, value: Any) -> bytes:
+        if "torch" in sys.modules and (encoded := self._tensor(value)):
+            return encoded
         kind = type(value)
         reduce = copyreg.dispatch_table.get(kind)
         reduced = value.__reduce_ex__(4) if reduce is None else reduce(value)

@@ -32,7 +32,14 @@ from paxos_ray.machines.errors import (
     TurnCancelled,
     describe,
 )
-from paxos_ray.machines.operations import KEYED, MAX_KEY_LENGTH, MAX_TTL_MS, Operation, without_key
+from paxos_ray.machines.operations import (
+    KEYED,
+    MAX_KEY_LENGTH,
+    MAX_TTL_MS,
+    Operation,
+    is_same_call,
+    without_key,
+)
 from paxos_ray.machines.paging.paged_map import Pages
 from paxos_ray.machines.replies import ERROR, OK, REPEATED, RESULT, Reply
 from paxos_ray.machines.standard.base import MAX_ENDED_PER_ENTRY, natural
@@ -89,7 +96,7 @@ class IdempotencyKeys:
             until, first_digest, result_digest, _ = stored
             if until < stamp:
                 self._remove(until, name, key)
-            elif digest == first_digest:
+            elif is_same_call(digest, first_digest):
                 return Reply(RESULT, (result_digest, *self._results[until, name, key], REPEATED))
             elif first_digest == RESULT_GONE:
                 return _error(result_gone())

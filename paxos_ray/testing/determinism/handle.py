@@ -22,6 +22,7 @@ from paxos_ray.machines.classes.decorators import (
 )
 from paxos_ray.machines.classes.deployed_class import pack_arguments, pack_for_deployment
 from paxos_ray.machines.classes.upgrade import successor_of
+from paxos_ray.machines.level import LEVEL
 from paxos_ray.machines.operations import REGISTRY
 from paxos_ray.machines.values.checks import Duration, milliseconds
 from paxos_ray.testing.determinism.pair import FOREVER_MS, CallDescription, Pair, PairSession
@@ -81,7 +82,7 @@ class TwiceMethod:
             operation: Operation = (NAME, self._method, (payload,))
             if self._key is not None:
                 parameters = signatures_of(self._cls)[self._method]
-                operation = self._key.attach(operation, parameters, args, kwargs)
+                operation = self._key.attach(operation, parameters, args, kwargs, LEVEL)
             reply = self._pair.write(self._session, operation, call)
         return Answer(partial(value_of, reply))
 

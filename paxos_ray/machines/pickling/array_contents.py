@@ -1,0 +1,162 @@
+"""Reads the values of torch, pyarrow and polars for digests, without importing these libraries.
+
+Their pickles cannot be compared: those of torch contain an address, and the others show how a value
+is sliced and chunked. Stored digests depend on what these functions return.
+"""
+
+from __future__ import annotations
+
+import sys
+from array import array
+from ctypes import c_char
+from hashlib import blake2b
+from typing import Any, Final
+
+_TABLES: Final = (
+    *(("pyarrow", name) for name in ("Array", "ChunkedArray", "RecordBatch", "Table")),
+    *(("polars", name) for name in ("Series", "DataFrame")),
+)
+_ROWS_AT_ONCE: Final = 1 << 16  # that are converted to Python's objects
+
+
+def is_instance(value: Any, module: str, name: str) -> bool:
+    """Whether a value has a class of a library that may not be imported."""
+    return issubclass(type(value), getattr(sys.modules.get(module), name, ()))
+
+
+def is_table(value: Any) -> bool:
+    """Whether a value is a table or a column of pyarrow or polars."""
+    if "pyarrow" not in sys.modules and "polars" not in sys.modules:
+        return False
+    return any(is_instance(value, module, name) for module, name in _TABLES)
+
+
+def tensor_content(value: Any) -> list[Any] | None:
+    """The content of a tensor, whatever its device and its strides. None for other values, and for
+    a tensor without data of its own."""
+    if not is_instance(value, "torch", "Tensor"):
+        return None
+    torch = sys.modules["torch"]
+    is_wrapper = type(value).__torch_dispatch__ is not torch.Tensor.__torch_dispatch__
+    if is_wrapper or torch.nn.parameter.is_lazy(value) or value.is_meta:
+        return None
+    tensor = value.detach()
+    items = _tensor_items(tensor.cpu(), torch)
+    return [str(tensor.dtype), str(tensor.layout), value.requires_grad, items]
+
+
+def _tensor_items(tensor: Any, torch: Any) -> list[Any]:
+    if tensor.is_nested:
+        return [_tensor_items(each, torch) for each in tensor.unbind()]
+    if tensor.is_quantized:
+        tensor = tensor.dequantize()
+    elif tensor.is_mkldnn:
+        tensor = tensor.to_dense()
+    elif tensor.layout != torch.strided:
+        sparse = tensor.to_sparse_coo().coalesce()
+        parts = sparse.indices(), sparse.values()
+        return [tuple(tensor.shape), *(_tensor_items(each, torch) for each in parts)]
+    dense = tensor.resolve_conj().resolve_neg().contiguous()
+    # Numpy may be missing, and lacks some types, such as bfloat16.
+    memory = (c_char * (dense.numel() * dense.element_size())).from_address(dense.data_ptr())
+    return [tuple(dense.shape), _digest(memory)]
+
+
+def table_content(value: Any) -> list[Any]:
+    """The names, types and items of a value that `is_table`."""
+    if is_instance(value, "polars", "DataFrame"):
+        return [table_content(column) for column in value.get_columns()]
+    if is_instance(value, "polars", "Series"):
+        return [value.name, str(value.dtype), _polars_items(value)]
+    if is_instance(value, "pyarrow", "Table") or is_instance(value, "pyarrow", "RecordBatch"):
+        return [value.num_rows, value.schema.names, *map(_arrow_items, value.columns)]
+    return _arrow_items(value)
+
+
+def _polars_items(series: Any) -> list[Any]:
+    kind = series.dtype.base_type().__name__
+    if kind == "Object":
+        return [series.to_list()]
+    nulls = _digest_of_rows(series.is_null()) if series.null_count() else b""
+    series = series.drop_nulls()
+    if kind == "Array":
+        series = series.arr.to_list()
+    if kind == "Struct":
+        items = [_polars_items(series.struct.field(name)) for name in series.struct.fields]
+    elif kind in ("Array", "List"):
+        lengths = series.list.len()
+        filled = series.filter(lengths > 0)
+        items = [_digest_of_rows(lengths), len(filled) and _polars_items(filled.explode())]
+    else:
+        # Python's times have no nanoseconds. The codes of categories would differ by process.
+        items = [_digest_of_rows(series.to_physical() if series.dtype.is_temporal() else series)]
+    return [len(series), nulls, *items]
+
+
+def _digest_of_rows(series: Any) -> bytes:
+    hasher = blake2b(digest_size=16)
+    for start in range(0, len(series), _ROWS_AT_ONCE):
+        rows = series.slice(start, _ROWS_AT_ONCE).to_list()
+        hasher.update(array("d", rows) if series.dtype.is_float() else ascii(rows).encode())
+    return hasher.digest()
+
+
+def _arrow_items(column: Any) -> list[Any]:
+    """Buffers are read only where they have items: not at nulls, and not outside a slice."""
+    arrow = sys.modules["pyarrow"]
+    kind = column.type
+    # Fields of lists have names that do not count, such as `item` and `element`.
+    name = type(kind).__name__ if kind.num_fields else str(kind)
+    if isinstance(kind, arrow.BaseExtensionType):
+        parts = [each.storage for each in getattr(column, "chunks", [column])]
+        return [name, _arrow_items(arrow.chunked_array(parts, kind.storage_type))]
+    if arrow.types.is_dictionary(kind):
+        parts = [each.dictionary_decode() for each in getattr(column, "chunks", [column])]
+        return [name, _arrow_items(arrow.chunked_array(parts, kind.value_type))]
+    is_text = name.removeprefix("large_").removesuffix("_view") in ("string", "binary")
+    is_list = isinstance(kind, arrow.ListType | arrow.LargeListType | arrow.FixedSizeListType)
+    is_list &= not arrow.types.is_map(kind)
+    is_packed = kind.num_buffers == 2 and not kind.num_fields and not is_text
+    if not (is_text or is_list or is_packed or arrow.types.is_struct(kind)):
+        return [str(kind), column.to_pylist()]
+    if is_text:
+        column = column.cast(arrow.large_binary())
+    if isinstance(column, arrow.ChunkedArray):
+        column = column.chunk(0) if column.num_chunks == 1 else column.combine_chunks()
+    nulls = b""
+    if column.null_count:
+        nulls = _digest(_packed(column.is_null()))
+        column = column.drop_null()
+    if is_text:
+        items = _arrow_texts(column)
+    elif is_list:
+        items = [_digest(_packed(column.value_lengths())), _arrow_items(column.flatten())]
+    elif is_packed:
+        items = [_digest(_packed(column))]
+    else:
+        items = [[field.name for field in kind], *map(_arrow_items, column.flatten())]
+    return [name, len(column), nulls, *items]
+
+
+def _arrow_texts(column: Any) -> list[Any]:
+    if not len(column):
+        return []
+    _, offsets, data = column.buffers()
+    bounds = memoryview(offsets)[8 * column.offset :][: 8 * (len(column) + 1)].cast("q")
+    lengths = sys.modules["pyarrow.compute"].binary_length(column)  # `cast` has imported it
+    return [_digest(_packed(lengths)), _digest(memoryview(data or b"")[bounds[0] : bounds[-1]])]
+
+
+def _packed(column: Any) -> Any:
+    """The bytes of an array of pyarrow whose items have a fixed size, and are not null."""
+    if not len(column):
+        return b""
+    if column.type.bit_width == 1:
+        column = column.cast("uint8")
+    width = column.type.bit_width // 8
+    _, data = column.buffers()
+    return memoryview(data)[column.offset * width :][: len(column) * width]
+
+
+def _digest(data: Any) -> bytes:
+    return blake2b(data, digest_size=16).digest()
