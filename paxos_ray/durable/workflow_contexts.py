@@ -39,7 +39,7 @@ from paxos_ray.durable.workflows.journal import (
     parse_seed,
 )
 from paxos_ray.durable.workflows.run import noting_runs
-from paxos_ray.durable.workflows.step_identity import digest_of
+from paxos_ray.durable.workflows.step_identity import Seen, digest_of
 from paxos_ray.durable.workflows.steps import Attempt
 from paxos_ray.handles.idempotency import DEFAULT_TTL_MS, IdempotencyKey
 from paxos_ray.handles.sending import Call, Message
@@ -248,8 +248,13 @@ class RunContext(_ContextOfRun):
         elif method == "actors.start_child":  # journals and histories have one name for a start
             method = "actors.start_run"
         outgoing = Outgoing(message.operation, message.delay_ms, message.size)
-        digest = digest_of(message.call, self._execution.version)
-        self._execution.send(f"{target}.{unqualified(method)}:{digest}", outgoing)
+        execution = self._execution
+        seen = Seen()
+        digest = digest_of(message.call, execution.version, seen)
+        recipient = f"{target}.{unqualified(method)}:{digest}"
+        execution.send(recipient, outgoing)
+        if seen.by_type and message.call and execution.version >= 3:
+            execution.arguments.add_message(recipient, message.call)
 
     def id_for(self, call: Call) -> str:
         """See `ActorContext.id_for`."""

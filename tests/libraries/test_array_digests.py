@@ -20,7 +20,7 @@ from paxos_ray.machines.pickling.structural_digest import structural_digest
 from tests.durable import outside
 from tests.durable.conftest import island  # noqa: F401 - a fixture
 from tests.durable.test_workflows import deploy, reaches, start  # noqa: F401 - fixtures
-from tests.support.soon import SOON_S
+from tests.support.soon import SOON_S, until
 
 # ruff: noqa: F811 - the fixtures
 
@@ -234,3 +234,65 @@ def test_the_call_of_a_step_is_applied_once(island, start, monkeypatch, library,
     island.kill_hosts()
     outside.release("sent")
     assert (run.result(SOON_S), outside.notes, tally.add(None)) == (1, [], 2)
+
+
+# -- steps ----------------------------------------------------------------------------------------
+
+STEPS = """
+import polars, pyarrow, torch, types
+for number in (1, 2)[{}:][:1]:
+    await step(type, {})
+return await context().receive("go")
+"""
+
+
+def replayed(deploy, old, new):
+    run = deploy(old)["a"].place.start()
+    until(lambda: run.status().waits_for == "the signal 'go'")
+    deploy(new)
+    run.signal("go", "done")
+    return run
+
+
+@pytest.mark.parametrize(
+    "value",
+    [
+        "torch.tensor([number])",
+        "[types.SimpleNamespace(weights=torch.tensor([number]))]",
+        "pyarrow.table({'a': [number]})",
+        "{'a': polars.DataFrame({'a': [number]})}",
+    ],
+)
+def test_new_code_that_skips_a_value_pauses_the_run(deploy, value):
+    run = replayed(deploy, STEPS.format(0, value), STEPS.format(1, value))
+    assert "with other arguments" in reaches(run, "paused").error
+
+
+@pytest.mark.parametrize(
+    ("old", "new"),
+    [
+        ("torch.tensor([1, 2])", "torch.arange(3)[1:]"),
+        ("pyarrow.array([1, 2])", "pyarrow.array([0, 1, 2])[1:]"),
+        ("polars.Series([1, 2])", "polars.Series([2, 1]).sort()"),
+        ("torch.rand(9)", "torch.rand(9) + 0"),
+    ],
+)
+def test_a_run_goes_on_with_an_equal_or_a_random_value(deploy, old, new):
+    assert replayed(deploy, STEPS.format(0, old), STEPS.format(0, new)).result(SOON_S) == "done"
+
+
+@pytest.mark.parametrize(("change", "state"), [("await step({})", "completed"), ("({})", "paused")])
+def test_only_the_method_s_changes_of_a_tensor_count(deploy, change, state):
+    body = """
+        import torch
+        weights = torch.zeros(2)
+        def train(weights, rate): weights.add_(rate.item())
+        for _ in range(2):
+            await step(len, weights)
+            {}
+        return await context().receive("go")
+    """
+    call = "train, weights, torch.ones(1)" if "step" in change else "weights.add_(RATE)"
+    body = body.format(change.format(call))
+    new = body.replace("RATE", "2").replace("import torch", "import torch, types")
+    reaches(replayed(deploy, body.replace("RATE", "1"), new), state)

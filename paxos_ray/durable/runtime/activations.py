@@ -29,6 +29,7 @@ from paxos_ray.durable.runtime.storing import CACHE_SHARE, Instance
 from paxos_ray.durable.values import MESSAGE_BYTES
 from paxos_ray.durable.workflow_contexts import RunContext
 from paxos_ray.durable.workflows import journal
+from paxos_ray.durable.workflows.argument_check import ArgumentCheck
 from paxos_ray.durable.workflows.execution import POLLING, ContinueAsNew, Effects, Execution, Misfit
 from paxos_ray.durable.workflows.history import History
 from paxos_ray.durable.workflows.journal import Entry
@@ -105,7 +106,8 @@ class LoadedRun:
             runner.load(turn, self.instance)
         warn = partial(runner.report_mistake, turn.actor.key, turn.run_id)
         self._workflow = _UserWorkflow(runner.code, turn.method, self.instance.object, warn)
-        self.execution = Execution(self._workflow, start)
+        arguments = ArgumentCheck(self.instance.object, runner.code.version, warn)
+        self.execution = Execution(self._workflow, start, arguments)
         invocation = DetachedInvocation(
             turn.actor.key,
             id=self.execution.seed,
@@ -279,7 +281,20 @@ class Activations:
         loaded.size = turn.journal.size
         loaded.execution.level = self._runner.level()
         with loaded.active(turn):
-            loaded.execution.replay(history, self._runner.now_ms())
+            again = partial(self._rehearse, turn, history)
+            loaded.execution.replay(history, self._runner.now_ms(), again)
+
+    def _rehearse(self, turn: Turn, history: History) -> ArgumentCheck:
+        """Replay a copy of a run, which has no effects: rule "same content"."""
+        turn.timed_from = time.monotonic()  # a run that fitted the time limit must still do so
+        copy = LoadedRun(self._runner, turn, history.entries[0])
+        copy.execution.level = self._runner.level()
+        with copy.active(turn):
+            try:
+                copy.execution.rehearse(history)
+            finally:
+                copy.execution.unwind()
+        return copy.execution.arguments
 
     def _load(self, turn: Turn, history: History) -> LoadedRun:
         return LoadedRun(self._runner, turn, history.entries[0])

@@ -91,6 +91,8 @@ class ActorClass:
         self._warn = warn
         self.name = deployment["class"]
         self.generation = deployment["generation"]
+        self.version = f"{deployment['fingerprint']} {self.generation}"
+        """It changes with the code, and with each new migration."""
         if deployment["python"] != PYTHON:
             raise InvalidClass(
                 f"{self.name} was compiled by Python {deployment['python']}, and the cluster runs "

@@ -13,7 +13,7 @@ from paxos_ray.durable.collections.base import DurableCollection
 from paxos_ray.durable.limits import check_name
 from paxos_ray.durable.workflows.execution import current_execution
 from paxos_ray.durable.workflows.retry_on import RetryOn, checked_retry_on
-from paxos_ray.durable.workflows.step_identity import digest_of, target_of
+from paxos_ray.durable.workflows.step_identity import Seen, checksums_of, digest_of, target_of
 from paxos_ray.durable.workflows.step_orders import check_ray_options
 from paxos_ray.durable.workflows.steps import StepOptions
 from paxos_ray.durable.workflows.stored import Stored
@@ -83,9 +83,16 @@ class StepCaller:
     A replay recognizes a step by its function's name, its arguments, and how often this combination
     has occurred. Plain values, buffers, numpy's arrays and pandas' frames count by their content,
     also if a lambda or a closure holds them. A lambda also counts by the names and constants in it.
-    Other objects count only by their type, so steps that differ only in such objects are told apart
-    by their order; the host warns if they are concurrent. A message is recognized by its recipient
-    and its arguments in the same way.
+    Steps that differ only in other objects are told apart by their order; the host warns if they
+    are concurrent. A message is recognized by its recipient and its arguments in the same way.
+
+    For dataclasses, models, tensors, and tables of pyarrow and polars, the journal also has digests
+    of the content. The run pauses if new code passes other content, or if two steps have changed
+    places. A class can gain or lose a field. A field is not compared if it differs in each replay,
+    holds about the present time, is changed by a step, or is declared with `compare=False` or
+    `exclude=True`. If the code is the same, or the object is a plain one without `==`, other
+    content causes a warning. Other objects of installed libraries are not compared, and neither is
+    any such content in runs that were begun before feature level 17.
 
     A named tuple, or a frozen dataclass or model, counts by the name of its class and by the fields
     that differ from their defaults. So it can gain a field with a default, but changing a default
@@ -179,7 +186,16 @@ class StepCaller:
             raise InvalidArgument("ray_options are for a detached step: add detached=True")
         # Journals have this name and this digest: rule "step identity".
         name = (options.key or target.name)[:_MAX_NAME_LENGTH]
-        digest = digest_of(options.key or (function, args, kwargs), execution.version)
+        call = function, args, kwargs
+        seen = Seen()
+        digest = digest_of(options.key or call, execution.version, seen)
+        checksums = b""
+        with_contents = None
+        if execution.version >= 3 and not options.key:
+            if len(args) + len(kwargs) > 1:  # an error can name a single one without them
+                checksums = checksums_of(call, execution.version, seen)
+            if seen.by_type and execution.arguments.can_read(seen.by_type):
+                with_contents = call
         identity = f"{name}:{digest}"
         if name != target.name:
             target = target._replace(name=name)
@@ -187,7 +203,8 @@ class StepCaller:
             target = target._replace(is_repeatable=False)
         if Stored in map(type, (*args, *kwargs.values())) and not remote_name(function):
             target = target._replace(blocks=True)  # its thread reads their values first
-        return execution.step(identity, partial(function, *args, **kwargs), target, options)
+        bound = partial(function, *args, **kwargs)
+        return execution.step(identity, bound, target, options, checksums, with_contents)
 
     def options(
         self,

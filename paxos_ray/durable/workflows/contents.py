@@ -29,11 +29,14 @@ def is_hashed_by_value(kind: Any) -> bool:
 def fields_of(record: Any) -> list[Field] | None:
     """The compared fields of a named tuple, or of a frozen dataclass, attrs class or pydantic
     model. None for other values."""
+    return declared_fields(record) if is_hashed_by_value(type(record)) else None
+
+
+def declared_fields(record: Any) -> list[Field] | None:
+    """As `fields_of`, also for a record that can change."""
     kind: Any = type(record)
     declared: list[tuple[str, Any, Any]]
     extra: dict[str, Any] = {}
-    if not is_hashed_by_value(kind):
-        return None
     if isinstance(record, tuple):
         # The package must stay free to rename its own classes.
         if not hasattr(kind, "_field_defaults") or kind.__module__.startswith("paxos_ray."):

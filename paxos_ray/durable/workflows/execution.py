@@ -16,8 +16,13 @@ from paxos_ray.durable.effects import Outgoing
 from paxos_ray.durable.protocol import BATCH_BYTES
 from paxos_ray.durable.values import MESSAGE_BYTES
 from paxos_ray.durable.workflows import journal
+from paxos_ray.durable.workflows.argument_check import ArgumentCheck
 from paxos_ray.durable.workflows.history import History
-from paxos_ray.durable.workflows.identity_hints import new_fields_hint, warn_if_confusable
+from paxos_ray.durable.workflows.identity_hints import (
+    new_fields_hint,
+    other_arguments_hint,
+    warn_if_confusable,
+)
 from paxos_ray.durable.workflows.inbox import Inbox
 from paxos_ray.durable.workflows.journal import EMITTED, Entry, OutputRow, name_in
 from paxos_ray.durable.workflows.loop import RunLoop
@@ -35,6 +40,7 @@ from paxos_ray.durable.workflows.steps import (
     tag_of_step,
 )
 from paxos_ray.durable.workflows.undo_steps import UndoSteps
+from paxos_ray.handles.sending import Call
 from paxos_ray.machines.actors.holders import STEP
 from paxos_ray.machines.actors.items import ITEM_BYTES
 from paxos_ray.machines.actors.keys import decode_key
@@ -122,8 +128,9 @@ class Execution:
     """The run whose journal begins with `start`. Call `replay` once, then `activate` for each
     activation, and `unwind` in the end. The method runs in a copy of the caller's context."""
 
-    def __init__(self, workflow: Workflow, start: Entry) -> None:
+    def __init__(self, workflow: Workflow, start: Entry, arguments: ArgumentCheck) -> None:
         self._workflow = workflow
+        self.arguments = arguments
         self._start = start
         self.seed = start.name
         version, random_hex = journal.parse_seed(self.seed)
@@ -162,6 +169,7 @@ class Execution:
         self._with_checkpoint: set[str] = set()  # those that have saved one in a host
         self._ever_detached: set[str] = set()  # see `History`
         self._had_ended = False  # when it was unwound
+        self._entries: Sequence[Entry] = ()  # during a replay
         self._effects = Effects()
         self._kind = ""  # of the present entry
         # what the method has done in response to the present entry
@@ -199,8 +207,8 @@ class Execution:
 
     # -- for the host ---------------------------------------------------------------------------
 
-    def replay(self, history: History, now_ms: int) -> None:
-        """Bring the method to the end of its journal. Raises `Misfit`."""
+    def rehearse(self, history: History) -> None:
+        """The first part of `replay`, which only gives the method its entries."""
         self._patches = dict.fromkeys(history.patches, True)
         self._with_output = history.with_output
         self._with_checkpoint = history.with_checkpoint
@@ -212,11 +220,24 @@ class Execution:
         self._taken_back = history.taken_back
         self._redone = history.redone
         self.undone_starts = history.undone_starts
+        self._entries = history.entries
+        self.arguments.begin_replay(history.contents, history.changing)
         self.is_replaying = True
         self._replay_entries(history)
         self._undos.take_ready()
+
+    def replay(
+        self, history: History, now_ms: int, again: Callable[[], ArgumentCheck] | None = None
+    ) -> None:
+        """Bring the method to the end of its journal. If the content of an argument differs,
+        `again` has to `rehearse` a copy of the run. Raises `Misfit`."""
+        self.rehearse(history)
+        if again and self.arguments.differences and (why := self.arguments.misfit(again())):
+            raise self._misfit(why)
         self._check_unfinished_steps(history)
         self._check_new_steps(history)
+        self._entries = ()
+        self.arguments.end_replay()
         self.is_replaying = False
         if self.main is None:
             return
@@ -287,9 +308,16 @@ class Execution:
     # -- for the method -------------------------------------------------------------------------
 
     async def step(
-        self, identity: str, call: Callable[[], Any], target: Target, options: StepOptions
+        self,
+        identity: str,
+        call: Callable[[], Any],
+        target: Target,
+        options: StepOptions,
+        checksums: bytes = b"",
+        with_contents: Call | None = None,
     ) -> Any:
-        """Wait for the outcome of a step. Raises `TooLarge`."""
+        """Wait for the outcome of a step. `with_contents` is its call if `arguments` can read that.
+        Raises `TooLarge`."""
         self.check_loop()
         if len(self._steps) >= MAX_OPEN_STEPS:
             raise TooLarge(f"a run can wait for {MAX_OPEN_STEPS:,} steps at once: use a semaphore")
@@ -303,6 +331,8 @@ class Execution:
         step.seed = self.seed
         step.holds = self.version >= 2
         step.is_cleanup = self.is_cancelled
+        step.checksums = checksums
+        contents = with_contents and self.arguments.add_step(key, target.name, with_contents)
         if self._attempts:
             step.begun = self._attempts.pop(key, 0)
             step.redone = self._redone[key]
@@ -325,6 +355,8 @@ class Execution:
             cancelled_step = self._steps.pop(key, None)
             if options.undo:
                 self._undos.waiting.pop(key, None)
+            if with_contents and contents and not self.is_replaying:
+                self.arguments.end_step(with_contents, contents)
             if cancelled_step is not None and not self.is_replaying:
                 self._stopped.append(key)
                 if options.limit:
@@ -503,6 +535,10 @@ class Execution:
                 effects.passing_bytes += content.size
         if entry.number:  # the journal has this result already
             entry = entry._replace(payload=b"")
+        checksums = []
+        for attempt in began:
+            if attempt.step.checksums:
+                checksums += [(attempt.step.key, attempt.step.checksums)]
         packed = entry._replace(
             time_ms=now_ms,
             began=tuple([attempt.step.key for attempt in began]),
@@ -512,7 +548,10 @@ class Execution:
             sent=tuple([recipient for recipient, _ in self._sent]),
             patches=tuple(self._new_patches),
             taken=self.inbox.newly_taken(),
+            checksums=tuple(checksums),
+            contents=tuple(self.arguments.unrecorded),
         ).pack()
+        self.arguments.unrecorded = []
         self._stopped = []
         self._sent = []
         self._new_patches = []
@@ -715,6 +754,11 @@ class Execution:
         other = ", with other arguments" if alike and not self.has_ended else ""
         if other and self.version == 1:
             other += new_fields_hint(alike)
+        elif other and self.version >= 3:
+            begun = {each for entry in self._entries for each in entry.began}
+            recorded = dict(each for entry in self._entries for each in entry.checksums)
+            new = [step for step in alike if step.key not in begun]
+            other += other_arguments_hint(new, recorded.get(key, b""))
         return self._misfit(f"the journal has the step {name}, but {self._position()}{other}")
 
     def _misfit(self, why: str) -> Misfit:

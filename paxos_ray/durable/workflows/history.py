@@ -52,6 +52,10 @@ class History:
         """The starts of runs, as in `Entry.sent`, that this retry has the method send again."""
         self.undone_starts: set[str] = set()
         """Likewise, for all retries with new keys. These starts get other ids."""
+        self.contents: dict[str, bytes] = {}
+        """See `Entry.contents`."""
+        self.changing = b""
+        """All that those have under the key `CHANGING`."""
         self._void: dict[str, int] = {}  # by step, the last attempt whose result is not to be used
         self._last_errors: set[str] = set()  # the steps after whose failure nothing new was done
         self._after_loss: set[str] = set()  # the steps whose last attempt has followed a lost one
@@ -105,6 +109,15 @@ class History:
             self._drop_last_errors()
             if entry.name:
                 self._note_resumed(has_new_keys=entry.is_restart)
+            self._drop_contents()
+        elif entry.kind == journal.HANDOVER:
+            for key in entry.stopped:
+                self.contents.pop(key, None)
+        for key, contents in entry.contents:
+            if key == journal.CHANGING:
+                self.changing += contents
+            else:
+                self.contents[key] = contents
         # Once the method has gone on after an error, a retry must not drop that error.
         has_sent_message = any(entry.sent)  # output does not count, as `EMITTED` is empty
         has_ended_wait = entry.since_ms != 0
@@ -149,6 +162,13 @@ class History:
         self.unfinished = {}
         self.queued = {}
         self._last_errors = set()
+
+    def _drop_contents(self) -> None:
+        """Mended code may give other content to all that a retry does again."""
+        kept = {entry.name for entry in self.entries if entry.kind in (RESULT, ERROR)}
+        kept.update(self.late)
+        kept.update(f"{to}:{n + 1}" for to, count in self.sent.items() for n in range(count))
+        self.contents = {key: each for key, each in self.contents.items() if key in kept}
 
     def _go_back(self, key: str) -> None:
         """Drop the end of the step with this key, and all that follows it. The steps beside it keep

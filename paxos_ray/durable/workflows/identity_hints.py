@@ -7,11 +7,19 @@ import logging
 from collections.abc import Iterable, Iterator
 from contextlib import suppress
 from functools import lru_cache, partial
+from types import BuiltinFunctionType, FunctionType
 from typing import Any
 
 from paxos_ray.durable.workflows.contents import fields_of
-from paxos_ray.durable.workflows.step_identity import counts_by_type, is_default, objects_in
+from paxos_ray.durable.workflows.step_identity import (
+    Seen,
+    arguments_of,
+    digest_of,
+    is_default,
+    objects_in,
+)
 from paxos_ray.durable.workflows.steps import Step
+from paxos_ray.handles.sending import Call
 
 log = logging.getLogger("paxos_ray")
 
@@ -29,7 +37,9 @@ def warn_if_confusable(earlier: Step, step: Step, version: int) -> None:
 
 
 def _uncompared(step: Step, version: int) -> list[Any]:
-    return [each for each in objects_in(step.call, version) if counts_by_type(each, version)]
+    seen = Seen()
+    digest_of(step.call, version, seen)
+    return list(seen.by_type)
 
 
 @lru_cache(maxsize=1024)  # once in each host, not in each run
@@ -41,6 +51,46 @@ def _warn(step: str, kind: str) -> None:
         step,
         kind,
     )
+
+
+def other_arguments_hint(steps: Iterable[Step], recorded: bytes) -> str:
+    """Names the arguments in which the nearest of these steps differs from one in the journal,
+    which has the `recorded` checksums."""
+    nearest = min((_differing_arguments(step, recorded) for step in steps), key=len, default=[])
+    return f": it differs in {' and '.join(nearest)}" if nearest else ""
+
+
+def _differing_arguments(step: Step, recorded: bytes) -> list[str]:
+    if step.options.key or not isinstance(step.call, partial):
+        return []
+    call = step.call.func, step.call.args, step.call.keywords
+    function, *arguments = arguments_of(call)
+    if len(recorded) != len(step.checksums):
+        return ["the number of its arguments"]
+    if recorded:
+        places = range(0, len(recorded), 2)
+        differing = [at for at in places if recorded[at : at + 2] != step.checksums[at : at + 2]]
+        return [describe_argument(call, at // 2) for at in differing]
+    if len(arguments) != 1:
+        return [] if arguments else [describe_argument(call, 0)]
+    is_plain = isinstance(function, FunctionType | BuiltinFunctionType)
+    holds_nothing = is_plain and "<" not in function.__qualname__
+    return [describe_argument(call, 1) + ("" if holds_nothing else ", or in its function")]
+
+
+def describe_argument(call: Call, number: int) -> str:
+    """Names one of the `arguments_of` a call."""
+    function, args, kwargs = call
+    if number == 0:
+        return "the variables or constants of its function"
+    if number > len(args):
+        return f"the argument `{sorted(kwargs)[number - len(args) - 1]}`"
+    with suppress(TypeError, ValueError):  # it has no signature, or that does not fit
+        signature = inspect.signature(function)
+        for name, value in signature.bind_partial(*range(1, number + 1)).arguments.items():
+            if value == number:
+                return f"the argument `{name}`"
+    return f"argument {number}"
 
 
 def new_fields_hint(steps: Iterable[Step]) -> str:
@@ -59,7 +109,7 @@ def _fields_with_defaults(step: Step) -> Iterator[str]:
     for place, value in _arguments(step.call):
         for record in objects_in(value, 1):
             for field in fields_of(record) or ():
-                if is_default(field, {}):
+                if is_default(field, Seen()):
                     yield f"{type(record).__name__}.{field.name} in {place}"
 
 

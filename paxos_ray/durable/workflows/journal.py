@@ -49,6 +49,9 @@ EMITTED: Final = ""
 KEEP: Final = "keep"
 """An emitted value is pickled as the argument of a call. This keyword has `RunOutput.keep`."""
 
+CHANGING: Final = ""
+"""Among the keys in `Entry.contents`, for a field that replays do not compare."""
+
 
 class Entry(NamedTuple):
     """Something has happened to a run at `time_ms` of the wall clock.
@@ -73,6 +76,10 @@ class Entry(NamedTuple):
     - `detached`: those of the steps in `began` that run in processes of their own.
     - `is_lost`: the attempt has not failed, but its process has died.
     - `labels`: one for each step in `began`, unless none of them has a label.
+    - `checksums`: for the steps in `began` that have several arguments, their keys and the
+      `checksums_of` their calls.
+    - `contents`: the keys of steps and messages with objects among their arguments, and what
+      `ArgumentCheck` has read of these.
     """
 
     kind: str
@@ -95,20 +102,29 @@ class Entry(NamedTuple):
     detached: tuple[str, ...] = ()
     is_lost: bool = False
     labels: tuple[str, ...] = ()
+    checksums: tuple[tuple[str, bytes], ...] = ()
+    contents: tuple[tuple[str, bytes], ...] = ()
 
     def plain(self) -> tuple[object, ...]:
-        """Its fields as a tuple, without `labels` if there are none."""
-        return tuple(self) if self.labels else self[:-1]
+        """Its fields as a tuple, without the empty ones at its end from `labels` on."""
+        end = len(self)
+        while end > _LABELS and not self[end - 1]:
+            end -= 1
+        return self[:end]
 
     def pack(self) -> bytes:
         """As it is stored."""
-        has_later_fields = self.detached or self.is_lost or self.labels
-        return pickle.dumps(self.plain() if has_later_fields else self[:-3], 5)
+        has_later_fields = any(self[_DETACHED:])
+        return pickle.dumps(self.plain() if has_later_fields else self[:_DETACHED], 5)
 
     @classmethod
     def unpack(cls, packed: bytes) -> Self:
         """The inverse of `pack`. It ignores the fields that later releases append."""
         return cls(*pickle.loads(packed)[: len(cls._fields)])
+
+
+_DETACHED: Final = Entry._fields.index("detached")
+_LABELS: Final = Entry._fields.index("labels")
 
 
 class OutputRow(NamedTuple):

@@ -5,6 +5,7 @@ from __future__ import annotations
 
 import dataclasses
 import dis
+from binascii import crc_hqx
 from collections.abc import Callable, Iterator
 from datetime import date, time, timedelta
 from decimal import Decimal
@@ -24,14 +25,21 @@ from paxos_ray.durable.workflows.run import Run, RunFollower
 from paxos_ray.durable.workflows.steps import Target
 from paxos_ray.handles.identified import Identified
 from paxos_ray.handles.methods import Method
+from paxos_ray.handles.sending import Call
 from paxos_ray.machines.pickling.structural_digest import cell_content
 from paxos_ray.machines.values.checks import native
 
 _UNORDERED: Final = (dict, set, frozenset)
+_MAX_CHECKSUMS: Final = 32
 _COLLECTIONS: Final = (list, tuple, set, frozenset)
 _BY_TEXT: Final = (date, time, timedelta, Decimal, UUID, PurePath, range, complex)
 
-_Seen = dict[int, tuple[bytes, Any]]  # the encoding of each object, and the object, by its id
+
+class Seen(dict[int, tuple[bytes, Any]]):
+    """The encoding of each object that a digest has read, and the object, by its id."""
+
+    by_type: list[Any] | tuple[()] = ()
+    """Those of the objects whose content it has ignored."""
 
 
 def target_of(function: Callable[..., Any]) -> Target:
@@ -54,25 +62,35 @@ def target_of(function: Callable[..., Any]) -> Target:
     return Target(name, is_remote=is_run, is_repeatable=is_wait, blocks=blocks)
 
 
-def digest_of(value: Any, version: int = 1) -> str:
+def digest_of(value: Any, version: int = 1, seen: Seen | None = None) -> str:
     """A digest of the plain values within a value, for a journal of this `version`. Of any other,
     only the type counts."""
-    return blake2b(_encode(value, {}, version), digest_size=8).hexdigest()
+    encoded = _encode(value, Seen() if seen is None else seen, version)
+    return blake2b(encoded, digest_size=8).hexdigest()
+
+
+def arguments_of(call: Call) -> list[Any]:
+    """The function, the positional arguments, and the others in the order of their keywords."""
+    function, args, kwargs = call
+    return [function, *args, *map(kwargs.get, sorted(kwargs))]
+
+
+def checksums_of(call: Call, version: int, seen: Seen) -> bytes:
+    """Two bytes for each of the `arguments_of` a call, by which an error can name one."""
+    checksums = b""
+    for argument in arguments_of(call)[:_MAX_CHECKSUMS]:
+        checksums += crc_hqx(_encode(argument, seen, version), 0).to_bytes(2)
+    return checksums
 
 
 def objects_in(value: Any, version: int) -> list[Any]:
     """All that the digest of a value looks at, apart from strings, bytes and numbers."""
-    seen: _Seen = {}
+    seen = Seen()
     _encode(value, seen, version)
     return [each for _, each in seen.values()]
 
 
-def counts_by_type(value: Any, version: int) -> bool:
-    """Whether a digest ignores the content of one of the `objects_in` a value."""
-    return _parts(value, {}, version) is None
-
-
-def is_default(field: Field, seen: _Seen) -> bool:
+def is_default(field: Field, seen: Seen) -> bool:
     """Whether a field has its default. Factories are not called, since they may have effects."""
     kind = type(field.value)
     if kind is field.factory:
@@ -81,10 +99,10 @@ def is_default(field: Field, seen: _Seen) -> bool:
         return kind in (tuple, list, dict, set, frozenset) and not field.value
     if kind.__name__ != type(field.default).__name__:
         return False
-    return _encode(field.value, seen, 2) == _encode(field.default, {}, 2)
+    return _encode(field.value, seen, 2) == _encode(field.default, Seen(), 2)
 
 
-def _encode(value: Any, seen: _Seen, version: int) -> bytes:
+def _encode(value: Any, seen: Seen, version: int) -> bytes:
     kind = type(value)
     if kind is str:
         return b"s%d:%b" % (len(value), value.encode("utf-8", "surrogatepass"))
@@ -96,9 +114,11 @@ def _encode(value: Any, seen: _Seen, version: int) -> bytes:
         return b"r%a;" % value
     if id(value) not in seen:  # the value is kept, or its id would be used again
         seen[id(value)] = b"^", value  # for a part that refers back to the value
-        parts = _parts(value, seen, version)
+        parts = parts_of(value, seen, version)
         if parts is None:
             parts = [kind.__name__]
+            seen.by_type = seen.by_type or []
+            seen.by_type.append(value)
         encoded_parts = [_encode(part, seen, version) for part in parts]
         if isinstance(value, _UNORDERED):
             encoded_parts.sort()
@@ -108,7 +128,7 @@ def _encode(value: Any, seen: _Seen, version: int) -> bytes:
     return encoded
 
 
-def _parts(value: Any, seen: _Seen, version: int) -> Any:
+def parts_of(value: Any, seen: Seen, version: int) -> Any:
     """None if only the type counts. All that can be in a set by its value counts by that, since
     sets are in any order."""
     kind: Any = type(value)
@@ -145,7 +165,7 @@ def _parts(value: Any, seen: _Seen, version: int) -> Any:
     return array_content(value)
 
 
-def _parts_by_name(record: Any, fields: list[Field], seen: _Seen) -> Iterator[Any]:
+def _parts_by_name(record: Any, fields: list[Field], seen: Seen) -> Iterator[Any]:
     """A record can gain a field, since defaults are left out. Its class counts instead, since
     another one may have other defaults."""
     yield type(record).__name__

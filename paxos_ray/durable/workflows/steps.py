@@ -94,6 +94,7 @@ class Step:
     resuming: int = -1  # the number of the attempt that `is_resumed`: see `PermitRow`
     seed: str = ""  # of its run
     holds: bool = False  # whether its run holds keys and children
+    checksums: bytes = b""  # see `Entry.checksums`
     is_cleanup: bool = False  # the method asked for it after it had got a cancellation
     task: Any = None  # the `RunTask` that waits for it
     is_before_undo: bool = False  # an undo waits for it, or for one of its attempts

@@ -81,6 +81,7 @@ def _polars_items(series: Any) -> list[Any]:
     series = series.drop_nulls()
     if kind == "Array":
         series = series.arr.to_list()
+    items: list[Any]
     if kind == "Struct":
         items = [_polars_items(series.struct.field(name)) for name in series.struct.fields]
     elif kind in ("Array", "List"):

@@ -61,6 +61,7 @@ class _Class:
     """The `WorkflowClass` of a `SimulatedActor`. Each argument and signal is a number."""
 
     name = SimulatedActor.__name__
+    version = ""
     workflows = frozenset([WORKFLOW])
 
     def __init__(self) -> None:

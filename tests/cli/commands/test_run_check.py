@@ -59,6 +59,7 @@ def test_a_class_that_fits_passes(check: Any) -> None:
 def test_runs_that_would_pause_are_listed(check: Any) -> None:
     words = "new_refunds:Refund", "--migrate", "new_refunds:round_up"
     why = "the journal has the step abs, but the code waits for the step abs, with other arguments"
+    why += ": it differs in the argument `x`"
     ran = check(*words)
     assert ran[:2] == (1, f"7\tsecond\trequest\twould pause\t{why}\n")
     assert ran.err.endswith("2 open runs: 1 would pause.\n")

@@ -1,0 +1,160 @@
+"""Compares the objects among the arguments of steps and messages with those in the journal: the
+rule "same content"."""
+
+from __future__ import annotations
+
+import struct
+from collections import Counter
+from collections.abc import Callable, Iterable, Mapping
+from typing import Any, Final, NamedTuple
+from zlib import crc32
+
+from paxos_ray.durable.workflows.field_digests import ARRAYS, FieldName, FieldReader
+from paxos_ray.durable.workflows.identity_hints import describe_argument
+from paxos_ray.durable.workflows.journal import CHANGING
+from paxos_ray.durable.workflows.step_identity import arguments_of
+from paxos_ray.handles.sending import Call
+
+_CHECKSUM: Final = struct.Struct(">I")
+_ROW: Final = struct.Struct(">HI6s")  # a `_Place`, and its digest
+
+_REMEDY: Final = (
+    ". If that field does not matter, declare it with field(compare=False), or in a model with "
+    "Field(exclude=True)"
+)
+_GOES_ON: Final = (
+    "goes on with the recorded outcome, although {}. If that value matters, get it from a step, or "
+    "pass it as a plain argument"
+)
+
+
+class _Place(NamedTuple):
+    """A field in an argument. The function is argument 0, and `field` is a checksum of the name."""
+
+    argument: int
+    field: int
+
+
+_Digests = dict[_Place, bytes]
+
+
+class Contents(NamedTuple):
+    """The digests of a call, and the names of its fields."""
+
+    digests: _Digests
+    names: dict[_Place, FieldName]
+
+
+class Difference(NamedTuple):
+    """A replay has another `digest` than the journal. `key` is that of a step or a message."""
+
+    key: str
+    place: _Place
+    digest: bytes
+
+
+class ArgumentCheck:
+    """For a run of this `actor`. `code` is the version of its class."""
+
+    def __init__(self, actor: object, code: str, warn: Callable[[str, str], None]) -> None:
+        self._warn = warn
+        self._reader = FieldReader(actor)
+        self._code = _CHECKSUM.pack(crc32(code.encode()))
+        self._recorded: Mapping[str, bytes] = {}
+        self._changing: set[int] = set()  # the fields that a replay cannot reproduce
+        self._messages: Counter[str] = Counter()
+        self._differing: dict[str, _Digests] = {}  # by key, all digests of a call that differs
+        self.differences: dict[Difference, tuple[FieldName, str]] = {}
+        """Those of a replay, each with its field, and a description of its argument."""
+        self.unrecorded: list[tuple[str, bytes]] = []
+        """For `Entry.contents`."""
+
+    def begin_replay(self, recorded: Mapping[str, bytes], changing: bytes) -> None:
+        """Compare the following calls with these parts of a `History`."""
+        self._recorded = recorded
+        self._changing = {field for (field,) in _CHECKSUM.iter_unpack(changing)}
+
+    def end_replay(self) -> None:
+        """Record the following calls."""
+        self._recorded = {}
+        self._differing = {}
+        self.differences = {}
+
+    def can_read(self, objects: Iterable[Any]) -> bool:
+        """Whether any of the objects that count by their type has content."""
+        return any(map(self._reader.can_read, objects))
+
+    def add_step(self, key: str, name: str, call: Call) -> Contents:
+        """The method asks for a step."""
+        return self._add(key, f"the step {name}", call)
+
+    def add_message(self, recipient: str, call: Call) -> None:
+        """The method sends a message: see `Entry.sent`."""
+        self._messages[recipient] += 1
+        name, _, _ = recipient.rpartition(":")
+        self._add(f"{recipient}:{self._messages[recipient]}", f"a message to {name}", call)
+
+    def end_step(self, call: Call, before: Contents) -> None:
+        """A replay does not run the step, so it lacks what the step has done to its arguments."""
+        if before.digests:
+            after = self._read(call)
+            for place, _ in sorted(before.digests.items() ^ after.digests.items()):
+                self._ignore(place.field)
+
+    def misfit(self, second: ArgumentCheck) -> str:
+        """Says why the run cannot go on, given a `second` replay; empty if it can. Whatever differs
+        between the two replays, such as a new id, says nothing about the code."""
+        recorded = {frozenset(_unpack(self._recorded[key]).items()) for key in self._differing}
+        lasting = [each for each in self.differences if each in second.differences]
+        for each in lasting:
+            field, description = self.differences[each]
+            is_new_code = not self._recorded[each.key].startswith(self._code)
+            is_swapped = frozenset(self._differing[each.key].items()) in recorded
+            if is_swapped or (is_new_code and field.is_data):
+                return description + ("" if field == ARRAYS or is_swapped else _REMEDY)
+        for each in lasting:
+            _, description = self.differences[each]
+            self._warn(_GOES_ON, description)
+            self._ignore(each.place.field)
+        return ""
+
+    def _add(self, key: str, subject: str, call: Call) -> Contents:
+        contents = self._read(call)
+        if key in self._recorded:
+            self._compare(key, subject, call, contents)
+        elif contents.digests:
+            rows = (_ROW.pack(*place, digest) for place, digest in contents.digests.items())
+            self.unrecorded.append((key, self._code + b"".join(rows)))
+        return contents
+
+    def _compare(self, key: str, subject: str, call: Call, contents: Contents) -> None:
+        recorded = _unpack(self._recorded[key])
+        for place, digest in contents.digests.items():
+            if recorded.get(place, digest) != digest:
+                field = contents.names[place]
+                what = describe_argument(call, place.argument)
+                if field != ARRAYS:
+                    what = f"{field.text} in {what}"
+                description = f"the journal has {subject} with other arguments: {what} differs"
+                self.differences[Difference(key, place, digest)] = field, description
+                self._differing[key] = contents.digests
+
+    def _read(self, call: Call) -> Contents:
+        contents = Contents({}, {})
+        for number, argument in enumerate(arguments_of(call)[: 1 << 16]):
+            for field, digest in self._reader.read(argument).items():
+                place = _Place(number, crc32(field.text.encode("utf-8", "surrogatepass")))
+                if digest is not None and place.field not in self._changing:
+                    contents.digests[place] = bytes.fromhex(digest)[:6]
+                    contents.names[place] = field
+        return contents
+
+    def _ignore(self, field: int) -> None:
+        if field not in self._changing:
+            self._changing.add(field)
+            self.unrecorded.append((CHANGING, _CHECKSUM.pack(field)))
+
+
+def _unpack(packed: bytes) -> _Digests:
+    rows = _ROW.iter_unpack(packed[_CHECKSUM.size :])
+    return {_Place(argument, field): digest for argument, field, digest in rows}

@@ -1,0 +1,225 @@
+"""A replay compares the objects among the arguments of steps, and names one that differs."""
+
+from __future__ import annotations
+
+import sys
+
+import pytest
+
+import paxos_ray
+from paxos_ray import testing
+from paxos_ray.durable.workflows import field_digests, journal
+from tests.durable import outside
+from tests.durable.test_workflows import SOURCE, deploy, reaches  # noqa: F401 - a fixture
+from tests.support.soon import SOON_S, until
+
+# ruff: noqa: F811 - the fixture
+
+pytestmark = pytest.mark.filterwarnings("ignore::paxos_ray.testing.UnheardError")
+
+PROGRAM = """
+import attrs, datetime, pydantic, time, types, uuid
+from tests.durable import outside
+{cart}
+def charge(amount, cart): return note("charged")
+{body}
+return await context().receive("go")
+"""
+
+DATACLASS = "@dataclasses.dataclass\nclass Cart:\n    id: object\n    more: object = None"
+PLAIN = "class Cart:\n    def __init__(self, id): self.id = id"
+CARTS = {
+    "dataclass": DATACLASS,
+    "attrs": "@attrs.define\nclass Cart:\n    id: int",
+    "pydantic": "class Cart(pydantic.BaseModel):\n    id: int",
+    "namespace": "Cart = types.SimpleNamespace",
+}
+FIRST = "for id in (1, 2)[{}:][:1]: "
+
+
+@pytest.fixture
+def island():
+    """As a real one, it lets a method read the clock."""
+    with testing.island(replay=False) as made:
+        yield made
+    outside.end_test()
+
+
+@pytest.fixture
+def code(deploy):
+    return lambda body, cart=DATACLASS: deploy(PROGRAM.format(cart=cart, body=body))
+
+
+@pytest.fixture
+def begin(code):
+    def begin(*program):
+        run = code(*program)["a"].place.start()
+        until(lambda: run.status().waits_for == "the signal 'go'")
+        return run
+
+    return begin
+
+
+def error_of(run):
+    run.signal("go", "done")
+    return reaches(run, "paused").error
+
+
+def goes_on(run):
+    run.signal("go", "done")
+    until(lambda: run.status().state in ("paused", "failed", "completed"))
+    return run.status().error is None
+
+
+@pytest.mark.parametrize("kind", CARTS)
+def test_new_code_that_skips_a_record_pauses_the_run(island, code, begin, kind):
+    body = FIRST + "await step(charge, 5, Cart(id=id))"
+    run = begin(body.format(0), CARTS[kind])
+    orders = code(body.format(1), CARTS[kind])
+    (problem,) = paxos_ray.check_runs(orders, sys.modules["orders"].Order).problems
+    assert problem.error == error_of(run)
+    assert ".id in the argument `cart` differs" in problem.error
+    code(body.format(0) + "; 'mended'.upper()", CARTS[kind])
+    assert (run.result(SOON_S), outside.notes) == ("done", ["charged"])
+
+
+@pytest.mark.parametrize(
+    "call",
+    [
+        "await step(charge, 5, cart={'a': [Cart(0, Cart(id))]})",
+        "cart = Cart(id); await step(lambda: charge(5, cart))",
+        "await step(charge, 5, Item(Cart(id)))",
+        "await step(charge, 5, Cart(id, uuid.uuid4()))",
+        "await step(charge, 5, Cart(id, datetime.date.today()))",
+        "context().actors['b'].add.send(Cart(id))",
+    ],
+)
+def test_a_record_counts_wherever_it_is_and_beside_any_field(code, begin, call):
+    run = begin(FIRST.format(0) + call)
+    code(FIRST.format(1) + call)
+    assert "Cart.id in " in error_of(run)
+
+
+def test_a_record_that_the_method_uses_again_counts_each_time(code, begin):
+    body = "cart = Cart(0)\nfor cart.id in (1, {}): await step(charge, 5, cart)"
+    run = begin(body.format(2))
+    code(body.format(3))
+    assert "Cart.id" in error_of(run)
+
+
+@pytest.mark.parametrize(
+    "more", ["uuid.uuid4()", "[{'at': time.monotonic_ns()}]", "object()", "threading.Lock()"]
+)
+def test_a_field_can_differ_in_each_replay(code, begin, caplog, more):
+    body = f"await step(charge, 5, Cart(1, {more}))"
+    run = begin(body)
+    code(body + "; 'new'.upper()")
+    assert goes_on(run)
+    assert "other arguments" not in caplog.text
+
+
+@pytest.mark.parametrize(
+    "clock", ["int(time.time()) + {}", "datetime.date.today() - datetime.timedelta({})"]
+)
+def test_a_field_can_hold_a_clock_that_stands_still_for_two_replays(code, begin, clock):
+    body = f"await step(charge, 5, Cart(1, {clock}))"
+    run = begin(body.format(1))
+    code(body.format(0))
+    assert goes_on(run)
+
+
+def test_a_step_can_change_its_argument(code, begin):
+    body = """
+def add(cart): cart.more.append(1)
+cart = Cart(1, [{}])
+for _ in range(3): await step(add, cart)"""
+    run = begin(body.format(0))
+    code(body.format(7))  # as if it were a global variable, which other runs have changed
+    assert goes_on(run)
+
+
+def test_a_record_can_gain_a_field_or_stop_comparing_one(code, begin):
+    body = "await step(charge, 5, Cart(1, {}))"
+    run = begin(body.format(1))
+    code(body.format(2))
+    assert "compare=False" in error_of(run)
+    cart = DATACLASS.replace("None", "dataclasses.field(compare=False)") + "\n    new: int = 1"
+    code(body.format(2), cart)
+    assert run.result(SOON_S) == "done"
+
+
+def test_a_model_can_stop_comparing_a_field(code, begin):
+    run = begin("await step(charge, 5, Cart(id=1))", CARTS["pydantic"])
+    code("await step(charge, 5, Cart(id=2))", CARTS["pydantic"] + " = pydantic.Field(exclude=True)")
+    assert goes_on(run)
+
+
+def test_the_same_code_goes_on_with_a_warning(island, begin, caplog):
+    run = begin("await step(charge, 5, Cart(len(outside.faults)))")
+    outside.faults.add("as if the name of the node had changed")
+    island.kill_hosts()
+    assert goes_on(run)
+    assert "Cart.id in the argument `cart` differs. If that value matters" in caplog.text
+
+
+def test_a_client_can_get_other_settings(code, begin, caplog):
+    run = begin("await step(charge, 5, Cart('old'))", PLAIN)
+    code("await step(charge, 5, Cart('new'))", PLAIN)
+    assert goes_on(run)
+    assert "Cart.id in the argument `cart` differs. If that value matters" in caplog.text
+
+
+def test_steps_that_change_places_pause_the_run_even_with_the_same_code(island, begin):
+    run = begin(
+        "for id in (1, 2, 3)[len(outside.faults):][:2]: await step(charge, 5, Cart(id))", PLAIN
+    )
+    outside.faults.add("skip one")
+    island.kill_hosts()
+    assert "Cart.id" in error_of(run)
+
+
+def test_a_retry_can_pass_mended_content(code):
+    body = "await step(charge, 5, Cart(0)); await step(lambda cart: 1 / cart.id, Cart({}))"
+    run = code(body.format(0))["a"].place.start()
+    reaches(run, "failed")
+    code(body.format(1))
+    run.retry()
+    assert goes_on(run)
+
+
+def test_a_run_of_an_earlier_release_compares_no_content(code, begin, monkeypatch):
+    monkeypatch.setattr(journal, "VERSION", 2)
+    run = begin("await step(charge, 5, Cart(1))")
+    monkeypatch.setattr(journal, "VERSION", 3)
+    code("await step(charge, 5, Cart(2))")
+    assert goes_on(run)
+
+
+def test_a_large_record_is_read_once_and_a_cycle_ends():
+    class Catalog:
+        pass
+
+    catalog = Catalog()
+    catalog.items = [catalog, *range(2_000)]
+    reader = field_digests.FieldReader(actor=None)
+    digests = reader.read(catalog)
+    catalog.items.clear()
+    assert reader.read(catalog) == digests != field_digests.FieldReader(None).read(catalog)
+
+
+@pytest.mark.parametrize(
+    ("old", "new", "named"),
+    [
+        ("charge, 5, 'a'", "charge, 6, 'a'", "the argument `amount`"),
+        ("charge, 5, cart=['a']", "charge, 5, cart=['b']", "the argument `cart`"),
+        ("charge, 5, 'a'", "charge, 6, 'b'", "the argument `amount` and the argument `cart`"),
+        ("note, 5", "note, 6", "the argument `value`"),
+        ("max, 5, 1", "max, 5, 2", "argument 2"),
+        ("max, 5, 1", "max, 5, 1, 2", "the number of its arguments"),
+        ("lambda: note(1)", "lambda: note(2)", "the variables or constants of its function"),
+    ],
+)
+def test_a_misfit_names_the_argument(code, begin, old, new, named):
+    run = begin(f"await step({old})")
+    code(f"await step({new})")
+    assert error_of(run).endswith(f"with other arguments: it differs in {named}")
