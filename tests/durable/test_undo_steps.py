@@ -206,3 +206,12 @@ def test_an_undo_behind_a_hanging_thread_is_reported_and_can_be_let_go(island, g
     outside.release("hotel")
     until(lambda: warnings_in(caplog))
     assert outside.notes == ["unbook", "hotel"]
+
+
+def test_a_paused_run_names_the_undo_that_its_new_code_asks_for(deploy):
+    body = "await {}; await context().receive('go')"
+    run = deploy(body.format("step(note, 1)"))["a"].place.start()
+    reaches(run, "waiting")
+    deploy(body.format("step.options(undo=True)(len, '')"))
+    run.signal("go")
+    assert "the code waits for the step len" in reaches(run, "paused").error

@@ -134,7 +134,8 @@ class StoppedAttempts:
         for earlier in list(run.undos[undo]):
             earlier.overtaker = undo.method
             self._stop_awaiting(run, earlier)
-            self._end_grace(run, earlier)
+            if earlier.is_abandoned:
+                earlier.actor.slot.steps.pop(earlier, None)
 
     def waiting_undos(self) -> Iterator[tuple[Attempt, Attempt]]:
         """Each undo that waits, with the first attempt that it waits for."""

@@ -224,7 +224,6 @@ class Execution:
         self.arguments.begin_replay(history.contents, history.changing)
         self.is_replaying = True
         self._replay_entries(history)
-        self._undos.take_ready()
 
     def replay(
         self, history: History, now_ms: int, again: Callable[[], ArgumentCheck] | None = None
@@ -522,9 +521,6 @@ class Execution:
         effects = self._effects
         now_ms = max(now_ms, self.loop.now_ms)
         self._apply(entry, now_ms)
-        if self._undos.waiting:
-            for undo in self._undos.take_ready():
-                self._due.add(undo)
         began = [] if self.has_ended else list(map(self._begin, self._due.take(now_ms)))
         for _, content in self._sent:
             if isinstance(content, bytes):
@@ -587,6 +583,9 @@ class Execution:
             self.is_cancelled = self.main.cancel()
         loop.run()
         self.inbox.deliver(self.main)
+        for undo in self._undos.take_ready() if self._undos.waiting else ():
+            if not self.is_replaying:
+                self._due.add(undo)
 
     def _apply_outcome(self, entry: Entry) -> None:
         step = self._steps.get(entry.name)

@@ -67,7 +67,7 @@ class RunTask(asyncio.Task[Any]):
 
     def orphan(self) -> RunTask | None:
         """The nearest orphan among this task and those that have created it."""
-        task = self
+        task: object = self
         while isinstance(task, RunTask):
             if task.is_orphan:
                 return task
