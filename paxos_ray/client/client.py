@@ -31,9 +31,10 @@ from paxos_ray.client.reads.replica_reads import ReadAccess, ReplicaReads
 from paxos_ray.client.response import Response
 from paxos_ray.client.retries import Retries
 from paxos_ray.client.session import ClientSession
-from paxos_ray.client.steps import current_step, repeater_for
+from paxos_ray.client.steps import current_step, repeater_for, task_of_step, waiting_writes
 from paxos_ray.client.streams.event_reader import EventReader
 from paxos_ray.client.tracing import trace
+from paxos_ray.client.waiting_writes import target_of
 from paxos_ray.core.log import NOTHING
 from paxos_ray.core.position import Position
 from paxos_ray.core.retirement import EPOCH
@@ -166,12 +167,19 @@ class Client:
         response: Response[Any] = Response(weight)
         response.may_repeat = repeater_for(operation)
         trace(self.island, operation, response)
-        if self._closed is None:
+        if self._closed is not None:
+            self._fail_closed(response)
+        elif (current_step.get() or task_of_step.get()) and (writes := waiting_writes()):
+            send = partial(self._queue_write, operation, response)
+            writes.add((self.island, target_of(operation)), response, send, self.flow_control)
+        else:
             self._calls.waiting.append((operation, response))
             self._wake()
-        else:
-            self._fail_closed(response)
         return response
+
+    def _queue_write(self, operation: Operation, response: Response[Any]) -> None:
+        self._calls.waiting.append((operation, response))
+        self._wake()  # a closed client fails it then
 
     def read(
         self,

@@ -49,6 +49,7 @@ class Response(Generic[T], metaclass=_WithAdvice):
         "_if_unknown",
         "_interruption",
         "_value",
+        "intercept",
         "may_repeat",
         "step",
         "weight",
@@ -59,6 +60,8 @@ class Response(Generic[T], metaclass=_WithAdvice):
         # Asked if the session ends before the answer: whether to send the call again.
         self.may_repeat: Callable[[], bool] | None = None
         self.step: Any = None  # the context of the step whose call of an actor this answers
+        # Told of the answer first, with its error. If it returns True, the call is sent again.
+        self.intercept: Callable[[Exception | None], bool] | None = None
         self._done = False
         self._value: Any = None
         self._error: Exception | None = None
@@ -205,6 +208,8 @@ class Response(Generic[T], metaclass=_WithAdvice):
 
     def set_result(self, value: T) -> None:
         """For the client: the call succeeded."""
+        if self.intercept is not None and self.intercept(None):
+            return
         self._value = value
         self._done = True
         if self._callbacks:
@@ -212,6 +217,8 @@ class Response(Generic[T], metaclass=_WithAdvice):
 
     def set_error(self, error: Exception) -> None:
         """For the client: the call failed."""
+        if self.intercept is not None and self.intercept(error):
+            return
         self._error = error
         self._done = True
         self._call_all()

@@ -15,6 +15,9 @@ current_step: ContextVar[Any] = ContextVar("paxos_ray step", default=None)
 task_of_step: ContextVar[Callable[[], bool] | None] = ContextVar("paxos_ray task", default=None)
 """Says whether the Ray task that has last got a handle from a step is still running."""
 
+writes_of_task: ContextVar[Any] = ContextVar("paxos_ray task's writes", default=None)
+"""The `WaitingWrites` of that task."""
+
 
 class DefaultLimit(float):
     """A time limit in seconds that the program has not chosen. It does not hold in a step."""
@@ -34,6 +37,15 @@ def is_in_step() -> bool:
     """Whether the present thread or task works for a step. Unlike `waits_through_outage`, it never
     makes an attempt count as cancelled."""
     return current_step.get() is not None or waits_through_outage()
+
+
+def waiting_writes() -> Any:
+    """The `WaitingWrites` of the step for which the present thread or task works, or None."""
+    step = current_step.get()
+    if step is not None:
+        return step.waiting_writes()
+    is_running = task_of_step.get()
+    return writes_of_task.get() if is_running is not None and is_running() else None
 
 
 def repeater_for(operation: Operation) -> Callable[[], bool] | None:

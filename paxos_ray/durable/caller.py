@@ -8,6 +8,7 @@ import pickle
 import secrets
 from collections import deque
 from collections.abc import Iterator
+from dataclasses import replace
 from functools import partial
 from typing import Any
 
@@ -16,6 +17,7 @@ from paxos_ray.client.event_loop import Waker, in_thread, shared_loop
 from paxos_ray.client.home import AtHome
 from paxos_ray.client.response import Response
 from paxos_ray.client.session import deliver
+from paxos_ray.client.steps import current_step, task_of_step, waiting_writes
 from paxos_ray.durable.deployment_fields import About
 from paxos_ray.durable.large_values import RunName, content_of, expand
 from paxos_ray.durable.pending_calls import Call, PendingCalls
@@ -23,6 +25,7 @@ from paxos_ray.durable.port import ClientPort, ask_island
 from paxos_ray.durable.protocol import (
     NO_RESULT,
     RUN_STARTED,
+    STOPPING,
     Done,
     HostResponse,
     Request,
@@ -74,11 +77,22 @@ class ActorCaller:
     def add(self, call: Call) -> None:
         """Make a call that flow control has admitted. For any thread."""
         error = self._client.closed_by
-        if error is None:
+        if error is not None:
+            call.response.set_error(error)
+        elif (current_step.get() or task_of_step.get()) and (writes := _writes_for(call)):
+            client = self._client
+            target = client.island, self._name, call.key
+            methods = self.about["methods"] if self.about else {}
+            is_query = methods.get(call.method) is True
+            send = partial(self._add_copy, call)
+            writes.add(target, call.response, send, client.flow_control, is_query)
+        else:
             self._queued.append(call)
             self._wake()
-        else:
-            call.response.set_error(error)
+
+    def _add_copy(self, call: Call) -> None:
+        self._queued.append(replace(call))  # an answer clears its payload
+        self._wake()  # a closed client fails it then
 
     @property
     def busy(self) -> bool:
@@ -154,6 +168,8 @@ class ActorCaller:
             else:
                 response.set_result(result)
         elif reply.startswith(RUN_STARTED):
+            if response.intercept is not None:  # the run's own errors are no refusals of this call
+                response.intercept(None)
             key, id = pickle.loads(reply.removeprefix(RUN_STARTED))
             spawn(self._await_run(response, key, id))
         else:
@@ -187,3 +203,8 @@ class ActorCaller:
     def _read_large(self, reply: bytes) -> Any:
         with AtHome(self._client):
             return value_of(decode_reply(expand(self._client, reply)))
+
+
+def _writes_for(call: Call) -> Any:
+    """See `waiting_writes`. None for a call that keeps no order with the others."""
+    return None if call.is_concurrent or call.method in STOPPING else waiting_writes()

@@ -19,6 +19,7 @@ from uuid import UUID
 
 from paxos_ray.client.home import AtHome
 from paxos_ray.client.response import Response
+from paxos_ray.client.waiting_writes import WaitingWrites
 from paxos_ray.durable.context import ActorContext, ActorGroup
 from paxos_ray.durable.context_base import with_run_id
 from paxos_ray.durable.effects import Outgoing
@@ -40,6 +41,7 @@ from paxos_ray.durable.workflows.journal import (
 )
 from paxos_ray.durable.workflows.run import noting_runs
 from paxos_ray.durable.workflows.step_identity import Seen, digest_of
+from paxos_ray.durable.workflows.step_output import WaitingOutput
 from paxos_ray.durable.workflows.steps import Attempt
 from paxos_ray.handles.idempotency import DEFAULT_TTL_MS, IdempotencyKey
 from paxos_ray.handles.sending import Call, Message
@@ -57,7 +59,6 @@ from paxos_ray.machines.errors import (
     TooLarge,
     TurnCancelled,
     format_error,
-    island_full,
 )
 from paxos_ray.machines.level import Feature
 from paxos_ray.machines.operations import unqualified, without_key
@@ -78,6 +79,8 @@ MAX_CHECKPOINT_CALLS: Final = 2 * MAX_KEYS
 _KEY_TTL_MS: Final = 24 * DEFAULT_TTL_MS
 _CHECK_INTERVAL_S: Final = 0.05
 
+_first_use = threading.RLock()
+
 
 class _Checkpoint(NamedTuple):
     """It is stored as a plain tuple. It counts the step's equal `calls`, and its `outputs`."""
@@ -92,6 +95,31 @@ class StepGroup(ActorGroup, Protocol):
     """What the context of a step needs from its host or its process."""
 
     code: ActorClass
+
+
+class _Room(NamedTuple):
+    """What the output and the writes of an attempt need to wait for room. Methods of its context
+    would form a cycle, which keeps the step's large values in memory."""
+
+    group: StepGroup
+    attempt: Attempt
+    report: Callable[[Attempt, Entry], None]
+
+    def add_output(self, payload: bytes) -> None:
+        self.report(self.attempt, Entry(OUTPUT, payload=payload))
+
+    def is_full(self) -> bool:
+        return OVER_QUOTA in self.group.full()
+
+    def is_over(self) -> bool:
+        return self.attempt.is_over or self.group.island._client.closed  # noqa: SLF001
+
+    def gives_up(self) -> bool:
+        """As `is_over`. Without its writes, the attempt counts as cancelled, whatever it
+        returns."""
+        if self.is_over():
+            self.attempt.has_noticed = True
+        return self.attempt.has_noticed
 
 
 class _ContextOfRun(ActorContext):
@@ -277,8 +305,8 @@ class StepContext(_ContextOfRun):
     no timers, and its messages leave at once."""
 
     __slots__ = (
-        *("_attempt", "_checkpoint", "_is_rewound", "_outputs"),
-        *("_pid", "_queries", "_report", "_saving"),
+        *("_attempt", "_checkpoint", "_is_rewound", "_loop", "_outputs"),
+        *("_pid", "_queries", "_report", "_saving", "_unsent", "_writes"),
     )
 
     _group: StepGroup
@@ -299,6 +327,9 @@ class StepContext(_ContextOfRun):
         self._is_rewound = False  # it goes on from a checkpoint, and has emitted nothing since
         self._saving = threading.Lock()
         self._pid = os.getpid()
+        self._loop: asyncio.AbstractEventLoop | None = None  # that of a coroutine step
+        self._unsent: WaitingOutput | None = None  # both are made at their first use
+        self._writes: WaitingWrites | None = None
         self._queries: set[Response[Any]] = set()  # those among its unanswered calls
         self._holds = attempt.step.holds
         self.closed = "a step is not part of a turn. Do that in the workflow's method"
@@ -344,11 +375,12 @@ class StepContext(_ContextOfRun):
     def emit(self, value: Any) -> None:
         """Add a copy of a value to the run's output. If the step runs again, followers are told
         that this is void, unless a checkpoint has followed it. Raises `TurnCancelled` if the step
-        `is_cancelled`; `InvalidArguments`, `TooLarge`, `IslandFull`, `ProcessForked`."""
+        `is_cancelled`; `InvalidArguments`, `TooLarge`, `ProcessForked`.
+
+        On a full island, it waits for room. A coroutine must not block, so it goes on, and its
+        values and its outcome wait in its process."""
         self._check_process()
         self._check_wanted()
-        if OVER_QUOTA in self._group.full():
-            raise island_full()
         payload = self._group.pack_arguments("emit", (value,))
         self._bytes += ITEM_BYTES + len(payload)
         if self._bytes > MAX_RUN_BYTES:
@@ -364,9 +396,35 @@ class StepContext(_ContextOfRun):
             self._add_output(payload)
         if self._outputs is not None:
             self._outputs += 1
+        if self._unsent is not None:
+            is_kept = self._unsent.pass_on(self._loop)
+            if not is_kept:
+                self._attempt.has_noticed = True
+                raise self._cancellation()
 
     def _add_output(self, payload: bytes) -> None:
-        self._report(self._attempt, Entry(OUTPUT, payload=payload))
+        if self._unsent is None and OVER_QUOTA not in self._group.full():
+            self._report(self._attempt, Entry(OUTPUT, payload=payload))
+            return
+        with _first_use:
+            if self._unsent is None:
+                room = _Room(self._group, self._attempt, self._report)
+                self._unsent = WaitingOutput(room.add_output, room.is_full, room.is_over)
+        self._unsent.add(payload)
+
+    def waiting_writes(self) -> WaitingWrites:
+        """For clients: the step's unanswered writes."""
+        with _first_use:
+            if self._writes is None:
+                room = _Room(self._group, self._attempt, self._report)
+                self._writes = WaitingWrites(room.is_full, room.gives_up)
+        return self._writes
+
+    def _waits_for_room(self) -> bool:
+        """Whether its outcome must wait, or some of its output or of its writes would be lost."""
+        if self._writes is not None and self._writes.may_be_waiting:
+            return not _Room(self._group, self._attempt, self._report).gives_up()
+        return self._unsent is not None and self._unsent.is_waiting()
 
     @property
     def last_checkpoint(self) -> Any:
@@ -443,6 +501,8 @@ class StepContext(_ContextOfRun):
     def _save(self, packed: bytes) -> None:
         is_saved = threading.Event()
         with self._saving:
+            if self._unsent is not None:
+                self._unsent.wait()
             self._check_wanted()
             self._attempt.on_saved = is_saved.set
             self._report(self._attempt, Entry(CHECKPOINT, payload=packed))
@@ -510,7 +570,10 @@ class StepContext(_ContextOfRun):
 
     def _check_wanted(self) -> None:
         if self.is_cancelled:
-            raise TurnCancelled(f"the step {self._attempt.method} has ended or was cancelled")
+            raise self._cancellation()
+
+    def _cancellation(self) -> TurnCancelled:
+        return TurnCancelled(f"the step {self._attempt.method} has ended or was cancelled")
 
     def keeps_waiting(self) -> bool:
         """For responses: whether to wait through an outage. A stopped attempt does so for its

@@ -14,7 +14,8 @@ import ray
 from ray.exceptions import RayError
 
 from paxos_ray.client.interfaces import ProcessEnded
-from paxos_ray.client.steps import task_of_step
+from paxos_ray.client.steps import task_of_step, writes_of_task
+from paxos_ray.client.waiting_writes import WaitingWrites
 from paxos_ray.transport import object_refs
 from paxos_ray.transport.citizens import CitizenPeer, CitizenPeers
 from paxos_ray.transport.failover import Failover
@@ -239,4 +240,5 @@ def _reopen_for_step(
     task = current_task()
     if task is not None:
         task_of_step.set(lambda: current_task() == task)
+        writes_of_task.set(WaitingWrites())
     return reopen(island, credentials)

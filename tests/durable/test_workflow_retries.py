@@ -130,16 +130,6 @@ def test_a_run_says_that_it_waits_for_room_and_then_goes_on(island, start):
     assert run.status().state == "completed"
 
 
-def test_a_step_cannot_emit_into_a_full_island(island, start):
-    run = start("await step(lambda: (hold('work'), context().emit(1)))")
-    outside.wait("work")
-    island.map("ballast").put("a", bytes(3 << 20))
-    island.set_quota(1 << 20)
-    outside.release("work")
-    with pytest.raises(paxos_ray.IslandFull):
-        run.result(SOON_S)
-
-
 @pytest.mark.parametrize(
     "new", ["await step(lambda: str('pay'))", "await step(lambda: note('other'))", "{0}; {0}"]
 )

@@ -4,16 +4,18 @@ from __future__ import annotations
 
 import os
 import signal
+import time
 from pathlib import Path
 from typing import Any
 
 import pytest
+import ray
 
 import paxos_ray
 from paxos_ray import IslandFull, testing
 from tests.machines.replica.test_quota import Notes
 from tests.support.crash import crash
-from tests.support.soon import await_status, is_whole
+from tests.support.soon import SOON_S, await_status, is_whole, until
 
 pytestmark = pytest.mark.filterwarnings(
     "ignore::paxos_ray.SharedDisk", "ignore::paxos_ray.FewCitizens"
@@ -99,3 +101,43 @@ def test_actors_can_shrink_and_their_messages_wait_for_room() -> None:
         chats["ann"].say(10_000)
         island.advance(60_000)
         assert chats["bob"].count() == 1
+
+
+def write_when_full(writes: Any) -> None:
+    """Returns when it has written, having tried that while the island was full."""
+    writes.append("waiting")
+    while writes.items()[0] != "full":
+        time.sleep(0.01)
+    writes.append("written")
+
+
+class Writer:
+    @paxos_ray.workflow
+    async def write(self, kind: str) -> None:
+        def work(writes: Any) -> None:
+            write_when_full(writes)
+            paxos_ray.context().emit("done")
+
+        writes = paxos_ray.context().island.list(kind)
+        function = ray.remote(num_cpus=0)(write_when_full).remote if kind == "task" else work
+        await paxos_ray.step.options(detached=kind == "detached")(function, writes)
+
+
+@pytest.mark.slow
+def test_steps_and_their_tasks_wait_for_room(name: str) -> None:
+    island = paxos_ray.launch(name, 1)
+    writers = island.actors("writers", Writer, hosts=1)
+    runs = {kind: writers[kind].write.start(kind) for kind in ("thread", "detached", "task")}
+    until(lambda: all(island.list(kind).items() for kind in runs))
+    island.map("ballast").put("a", bytes(2 * QUOTA))
+    island.set_quota(QUOTA)
+    await_status(island, lambda status: status.full)
+    for kind in runs:
+        island.list(kind).set(0, "full")
+    time.sleep(2)  # for their writes to be refused
+    assert [run.status().state for run in runs.values()] == 3 * ["running"]
+    island.set_quota(None)
+    for kind, run in runs.items():
+        run.result(SOON_S)
+        assert island.list(kind).items() == ["full", "written"]
+        assert run.status().outputs == (kind != "task")

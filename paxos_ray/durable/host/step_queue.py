@@ -221,6 +221,8 @@ class StepQueue:
         """End the attempts whose time is up, and release those that need not wait any more."""
         self.now = now
         for attempt in list(self._limited):
+            if self.is_island_full:  # it may be silent because it waits for room
+                attempt.last_progress = now
             if attempt in self._limited and (limit := _exceeded_limit(attempt, now)):
                 why = f"the step {attempt.method} was cancelled after {limit}"
                 error = TimedOut(why + _RAY_TASK_ADVICE if attempt.is_ray_task else why)

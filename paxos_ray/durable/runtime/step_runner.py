@@ -7,6 +7,7 @@ import asyncio
 import decimal
 import inspect
 import threading
+import time
 import traceback
 from collections.abc import Callable
 from concurrent.futures import Future, ThreadPoolExecutor
@@ -19,6 +20,7 @@ from paxos_ray.client.client import Client
 from paxos_ray.client.event_loop import shared_loop
 from paxos_ray.client.home import AtHome
 from paxos_ray.client.response import Response
+from paxos_ray.client.waiting_writes import CHECK_INTERVAL_S
 from paxos_ray.durable.code.task_errors import TASK_MARK, as_task_error, cause_of
 from paxos_ray.durable.collections.owner import current_collections
 from paxos_ray.durable.handles import ActorMethod
@@ -104,6 +106,8 @@ class StepRunner:
     def run(self, attempt: Attempt) -> Entry | None:
         """Begin an attempt. Returns its outcome, or None if that will be reported."""
         entry = attempt.step.variables.copy().run(self._run, attempt)
+        while entry is not None and attempt.context._waits_for_room():  # noqa: SLF001
+            time.sleep(CHECK_INTERVAL_S)
         if entry is not None and attempt.failed_children is not None:
             is_futile = self._settle_children(attempt, entry).result()
             entry = self._after_children(attempt, entry, is_futile)
@@ -178,6 +182,8 @@ class StepRunner:
         awaiting = _Awaiting(attempt, task, awaitable, set(), set())
         _awaiting.set(awaiting)
         attempt.task = awaiting
+        context = attempt.context
+        context._loop = task.get_loop()  # noqa: SLF001 - not for users
         attempt.is_ray_task = self._client.link.hosts.is_task(awaitable)
         stored = None
         try:
@@ -198,6 +204,8 @@ class StepRunner:
             if awaiting.ray_tasks:
                 await self._end_ray_tasks(awaiting)
             attempt.task = None
+        while context._waits_for_room():  # noqa: ASYNC110, SLF001 - no event tells of room
+            await asyncio.sleep(CHECK_INTERVAL_S)
         if stored is None and self._values.must_store(attempt, entry):
             entry = await asyncio.to_thread(self._store, attempt, entry)
         if attempt.failed_children is not None:

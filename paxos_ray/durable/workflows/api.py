@@ -159,6 +159,9 @@ class StepCaller:
         `timeout_s` that you pass limits the wait, and a call may still be applied after that. A Ray
         task waits in the same way if it has a handle among its arguments.
 
+        Nor does a full island fail a step: its calls wait for room instead of raising `IslandFull`,
+        and so does its outcome. A Ray task's calls do so only while the task waits for them.
+
         To wait for another run, prefer `step(child.method)`, which needs no thread. A step that
         calls `child.start().result()` keeps one of its host's 1,000 threads. The child's steps then
         begin beyond that limit, but unrelated steps wait. If a chain of such steps needs more than
