@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import asyncio
+import logging
 from collections.abc import Callable, Iterator
 from contextlib import AbstractContextManager, contextmanager, suppress
 from functools import partial
@@ -13,9 +14,13 @@ from paxos_ray.durable.large_values import RunName
 from paxos_ray.durable.port import ask_island
 from paxos_ray.durable.protocol import encode_error
 from paxos_ray.handles.watch import Watch
+from paxos_ray.machines.actors.keys import decode_key
 from paxos_ray.machines.actors.run_rows import (
     CANCELLED,
     ENDED,
+    HELD_NOTE,
+    PAUSED,
+    QUEUED,
     RUN_ENDED,
     OutputPage,
     RunPage,
@@ -23,12 +28,21 @@ from paxos_ray.machines.actors.run_rows import (
     topic,
 )
 from paxos_ray.machines.errors import OperationFailed, RunCancelled, UnknownMethod
-from paxos_ray.retry import spawn
+from paxos_ray.machines.values.reprs import escaped, last_exception
+from paxos_ray.retry import Backoff, spawn
 from paxos_ray.wire.errors import TimedOut
 
 _CHECK_INTERVAL_S: Final = 10.0  # a group that is retired publishes no event
 _RETRY_DELAY_S: Final = 0.1
 _LINGER_S: Final = 2.0  # a follower comes back soon
+_POLL_BACKOFF_S: Final = (1.0, 30.0)  # no event says that a run has paused
+
+_PAUSE_WARNING: Final = (
+    "the run %r of %s[%r] cannot go on, so this process keeps waiting for it. %s. Deploy code that "
+    "fits the paused run, or cancel that one by force"
+)
+
+log = logging.getLogger("paxos_ray")
 
 
 class _Listeners:
@@ -116,6 +130,47 @@ async def _ask(client: Client, group: str, method: str, *arguments: Any) -> Any:
     return await ask_island(client, (group, f"actors.{method}", arguments), is_query=True)
 
 
+class _PauseNotice:
+    """Tells a reader of a run in this `group` that a paused run holds it up. It does so once, when
+    a second answer confirms it: a run stays paused for a moment after code that fits has come."""
+
+    __slots__ = ("_backoff", "_group", "_has_warned", "_is_suspected")
+
+    def __init__(self, group: str) -> None:
+        self._group = group
+        self._backoff: Backoff | None = None
+        self._is_suspected = False
+        self._has_warned = False
+
+    async def wait(self, changed: asyncio.Event, run: RunRecord, polls: bool) -> None:
+        """Wait until the run should be read again. Unless it `polls`, it notices only a pause that
+        exists already."""
+        is_behind_paused = run.state == QUEUED and run.note not in ("", HELD_NOTE)
+        is_held_up = run.state == PAUSED or is_behind_paused
+        if is_held_up and self._is_suspected and not self._has_warned:
+            self._has_warned = True
+            why = escaped(describe_wait(run))
+            log.warning(_PAUSE_WARNING, run.id, self._group, decode_key(run.key), why)
+        if self._has_warned or not (polls or is_held_up):
+            await changed.wait()
+        else:
+            if self._backoff is None or is_held_up:
+                self._backoff = Backoff(*_POLL_BACKOFF_S)
+            with suppress(TimeoutError):
+                async with asyncio.timeout(self._backoff.next_s()):
+                    await changed.wait()
+        self._is_suspected = is_held_up and not changed.is_set()
+        changed.clear()
+
+
+def describe_wait(run: RunRecord) -> str:
+    """Why a run has not ended, as a sentence without its full stop."""
+    if run.state == PAUSED:
+        why, _, _ = last_exception(run.note).partition("\n")
+        return f"It is paused: {why.rstrip('.')}"
+    return f"It is {run.state}: it waits for {run.note.rstrip('.') or 'its actor'}"
+
+
 async def output_of(
     client: Client, name: RunName, start: int, is_enough: Callable[[OutputPage], bool]
 ) -> OutputPage:
@@ -130,10 +185,10 @@ async def output_of(
         return OutputPage(record, 0, page.rows)
 
     ask = partial(_ask, client, group)
+    notice = _PauseNotice(group)
     with _listening(client, group, topic(key, id), topic(key, id)) as changed:
         while not is_enough(page := await read()):
-            await changed.wait()
-            changed.clear()
+            await notice.wait(changed, RunRecord._make(page.record), polls=True)
     return page
 
 
@@ -144,13 +199,13 @@ async def reply_of(client: Client, group: str, key: str, id: str) -> bytes:
 
 async def ended_run(client: Client, group: str, key: str, id: str) -> RunRecord:
     """The record of a run with its reply, when it has ended."""
+    notice = _PauseNotice(group)
     with _listening(client, group, RUN_ENDED, topic(key, id)) as changed:
         while True:
             run = RunRecord._make(await _ask(client, group, "run", key, id, True))
             if run.state in ENDED:
                 return run
-            await changed.wait()
-            changed.clear()
+            await notice.wait(changed, run, polls=False)  # a batch job waits for very many runs
 
 
 def reply_in(run: RunRecord) -> bytes:

@@ -22,7 +22,7 @@ from paxos_ray.client.response import Response
 from paxos_ray.durable.context_base import CallingContext
 from paxos_ray.durable.large_values import RunName, content_of, expand
 from paxos_ray.durable.protocol import ActorName, decode_reply
-from paxos_ray.durable.run_waiting import output_of, reply_of
+from paxos_ray.durable.run_waiting import describe_wait, output_of, reply_of
 from paxos_ray.durable.waiters import Blocking, awaiting, finish
 from paxos_ray.durable.workflows.journal import KEEP, OutputRow
 from paxos_ray.durable.workflows.relatives import Family, Relative
@@ -199,7 +199,8 @@ class Run(Identified, Generic[R]):
         after the offset `after`, and raises `TimedOut` if nothing comes for `timeout_s` seconds.
 
         If the run has dropped the next output, it logs a warning, and goes on with the oldest that
-        is left: see `RunOutput.dropped`."""
+        is left: see `RunOutput.dropped`. It also logs a warning with the reason if the run is
+        paused, or is queued behind a paused one."""
         return RunFollower(self._client, self, integer("after", after, 0), limit_of(timeout_s))
 
     def signal(self, name: str, value: Any = None, *, idempotency_key: str | None = None) -> None:
@@ -426,15 +427,22 @@ class RunFollower:
         limit_s = self._limit_s
         began = loop.time()
 
+        run: RunRecord | None = None
+
         def is_enough(page: OutputPage) -> bool:
+            nonlocal run
+            run = RunRecord._make(page.record)
             limit.reschedule(None if limit_s is None else began + limit_s)
-            return bool(page.rows) or RunRecord._make(page.record).state in ENDED
+            return bool(page.rows) or run.state in ENDED
 
         name = RunName(self._run.group, encode_key(self._run.key), self._run.id)
         with suppress(TimeoutError):
             async with asyncio.timeout(_answer_s(limit_s)) as limit:
                 return await output_of(self._client, name, self.offset, is_enough)
-        raise TimedOut(f"{self._run!r} has emitted nothing for {limit_s:g} s; you can wait again")
+        detail = "" if run is None else f". {describe_wait(run)}"
+        raise TimedOut(
+            f"{self._run!r} has emitted nothing for {limit_s:g} s; you can wait again{detail}"
+        )
 
     def _add(self, page: OutputPage) -> None:
         self._rows += page.rows

@@ -17,6 +17,7 @@ from paxos_ray.machines.actors.holders import (
 from paxos_ray.machines.actors.hosts import ActorHosts
 from paxos_ray.machines.actors.island_services import IslandServices
 from paxos_ray.machines.actors.items import are_pairs
+from paxos_ray.machines.actors.keys import decode_key
 from paxos_ray.machines.actors.rows import NO_TIMER, Delivery, ResultRow
 from paxos_ray.machines.actors.run_rows import (
     CANCEL_RUN,
@@ -25,6 +26,7 @@ from paxos_ray.machines.actors.run_rows import (
     ENDED,
     FAILED,
     HELD,
+    HELD_NOTE,
     PAUSED,
     QUEUED,
     RESUME_RUN,
@@ -57,6 +59,7 @@ from paxos_ray.machines.values.argument_kinds import (
     list_of,
 )
 from paxos_ray.machines.values.paged_snapshot import Fields
+from paxos_ray.machines.values.reprs import last_exception
 
 STARTS: Final = "actors.start_run", "actors.start_child"
 
@@ -344,6 +347,8 @@ class RunMethods(Standard):
 
     def _for_programs(self, run: RunRecord, payload: bytes) -> Fields:
         run = _as_known_to_programs(run)
+        if run.state == QUEUED and (paused := self._runs.paused_ahead(run)) is not None:
+            run = run._replace(note=_describe_paused(paused, is_of_actor=paused.key == run.key))
         steps = self._runs.steps
         if steps.attempt_count and run.state in (RUNNING, WAITING):
             attempts = list(whereabouts_of(steps.attempts(run.key, run.id)))
@@ -383,6 +388,15 @@ class RunMethods(Standard):
         """Raises `TooManyMessages`, `IslandFull`."""
         self._backlog.check_room(self._hosts.deployment["max_waiting"], f"the actors {self.name!r}")
         check_quota(context)
+
+
+def _describe_paused(run: RunRecord, is_of_actor: bool) -> str:
+    """What a run waits for that is queued behind this one."""
+    why, _, _ = last_exception(run.note).partition("\n")
+    if is_of_actor:
+        return f"its actor, whose run {run.id!r} is paused: {why:.500}"
+    name = f"{run.id!r} of the actor {decode_key(run.key)!r}"
+    return f"{HELD_NOTE}, which paused runs fill, such as {name}: {why:.500}"
 
 
 def _as_known_to_programs(run: RunRecord) -> RunRecord:

@@ -23,6 +23,9 @@ HELD: Final = "held"
 """The state of a run that occupies its actor, but waits for `max_runs` before its method is called.
 Only the store and hosts know it. Programs see such a run as queued."""
 
+HELD_NOTE: Final = "the limit max_runs"
+"""The note of such a run. It is part of the state."""
+
 NOTE: Final = "note"
 CONTINUED: Final = "continued"
 """In place of the state in a `RunRow`. The entries of a note are added to the journal, and nothing

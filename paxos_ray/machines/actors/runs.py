@@ -55,6 +55,7 @@ from paxos_ray.machines.actors.run_rows import (
     FAILED,
     FOR_RUNS,
     HELD,
+    HELD_NOTE,
     NOTE,
     OFFER,
     PAUSED,
@@ -165,6 +166,16 @@ class ActorRuns:
         """The actor's run, if that waits for `max_runs`."""
         run = self.get(key, self.active(key))
         return run if run is not None and run.state == HELD else None
+
+    def paused_ahead(self, queued: RunRecord) -> RunRecord | None:
+        """A paused run without which this one cannot begin: that of its actor, or the latest of
+        those that fill `max_runs`."""
+        ahead = self.get(queued.key, self.active(queued.key))
+        if ahead is None or ahead.state != HELD:
+            return ahead if ahead is not None and ahead.state == PAUSED else None
+        if self._by_state.count((PAUSED, 0), (PAUSED, maxsize)) < self.max_runs:
+            return None
+        return next(self.listed([PAUSED], before=maxsize), None)
 
     def unread(self, run: RunRecord) -> int:
         """The number of signals that a run has accepted, and that its method has not taken. Those
@@ -297,7 +308,7 @@ class ActorRuns:
             run = self._new(context, row.key, row.id, row.method, digest=b"")
         is_start = run.state == QUEUED and row.state == RUNNING
         if is_start and self.max_runs and self._must_wait(run):
-            row = row._replace(state=HELD, note="the limit max_runs")
+            row = row._replace(state=HELD, note=HELD_NOTE)
         journal, output = collections_of(run)
         for order in map(StepOrder._make, row.orders):
             resets = self.steps.apply(run.key, run.id, order, wall_ms(context))
