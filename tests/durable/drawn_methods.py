@@ -15,12 +15,18 @@ from tests.durable.effect_ledger import Site
 
 DAY_S = 86_400
 SIGNALS = ("a", "b")
+RECORDS = ("Order", "Model", "Stamped")
+"""The classes of arguments that are not frozen, so only their order tells such steps apart."""
 
 _PRELUDE = """
 import asyncio
 import sys
+import uuid
 from array import array
 from contextlib import suppress
+from dataclasses import dataclass
+
+import pydantic
 
 import paxos_ray
 from paxos_ray import context, step
@@ -30,8 +36,21 @@ def work(label): return ledger().work(label)
 async def work_async(label): return await ledger().work_async(label)
 def work_on(data): return work(data.tobytes().decode())
 async def score(label): return check(label, await step(work_on, array("b", label.encode())))
+def work_for(order): return work(order.label)
+async def same(value): return value
 def check(label, result): ledger().check_result(label, result)
 def other(key): return context().island.actors("others")[key]
+
+@dataclass
+class Order:
+    label: str
+
+class Model(pydantic.BaseModel):
+    label: str
+
+class Stamped(pydantic.BaseModel):  # it differs in each replay
+    label: str
+    id: uuid.UUID = pydantic.Field(default_factory=uuid.uuid4)
 
 class Job:
     def __init__(self):
@@ -99,14 +118,14 @@ class DrawnMethod:
 
     def _block(self, scope: Scope) -> str:
         if not scope.depth:
-            leaves = [self._step] * 8 + [self._sleep, self._message, self._scores]
+            leaves = [self._step] * 8 + [self._sleep, self._message, self._scores, self._finished]
             if not scope.is_child:
                 leaves += [self._receive, self._receive, self._poll, self._child]
             return self._random.choice(leaves)(scope)
         kinds = (
             *(self._block, self._sequence, self._sequence, self._saga, self._saga, self._catch),
             *(self._gather, self._group, self._group, self._wait, self._as_completed),
-            *(self._timeout, self._shield),
+            *(self._timeout, self._shield, self._timed_saga),
         )
         return self._random.choice(kinds)(scope._replace(depth=scope.depth - 1))
 
@@ -117,15 +136,24 @@ class DrawnMethod:
         self.sites[label] = Site(scope.part, **traits)
         return label
 
-    def _step(self, scope: Scope, undoes: tuple[str, ...] = ()) -> str:
+    def _step(
+        self,
+        scope: Scope,
+        undoes: tuple[str, ...] = (),
+        is_undo: bool = False,
+        times_out: bool = False,
+    ) -> str:
         random = self._random
-        kind = random.choice(("thread",) * 4 + ("lambda", "coroutine", "to_thread", "call"))
+        others = "lambda", "coroutine", "to_thread", "call", *RECORDS
+        kind = random.choice(("thread",) * 4 + others)
         if kind == "call":
             label = self._site(scope, kind=kind, pays="only")
             return _checked(label, f"step.options(key={label!r})(other('bank').pay, {label!r})")
-        is_slow = random.random() < 0.5
+        is_slow = times_out or random.random() < 0.5
         options = {"attempts": random.choice((1, 1, 3))}
-        if is_slow and random.random() < 0.15:
+        if is_undo:
+            options["undo"] = True
+        if times_out or (is_slow and random.random() < 0.15):
             options["timeout_s"] = 20
         options["grace_s"] = random.choice((30, 30, 1000 * DAY_S))
         label = self._site(
@@ -138,6 +166,7 @@ class DrawnMethod:
             has_timeout="timeout_s" in options,
             grace_s=options["grace_s"],
             undoes=undoes,
+            is_undo=is_undo,
         )
         if is_slow or random.random() < 0.2:  # `advance` knows a hanging step by its name
             options["key"] = label
@@ -149,13 +178,25 @@ class DrawnMethod:
             "lambda": f"lambda: work({label!r})",
             "coroutine": f"work_async, {label!r}",
             "to_thread": f"asyncio.to_thread, work, {label!r}",
+            **{record: f"work_for, {record}(label={label!r})" for record in RECORDS},
         }[kind]
         listed = ", ".join(f"{name}={value!r}" for name, value in options.items())
-        return _checked(label, f"step.options({listed})({call})")
+        return f"ledger().ask({label!r})\n" + _checked(label, f"step.options({listed})({call})")
 
     def _scores(self, scope: Scope) -> str:
         labels = [self._site(scope, kind="thread") for _ in range(3)]
         return f"for each in asyncio.as_completed(map(score, {labels})): await each\n"
+
+    def _finished(self, scope: Scope) -> str:
+        """The order of futures that have finished decides that of some steps."""
+        labels = [self._site(scope, kind="thread") for _ in range(3)]
+        gathers, label = self._name("gathers"), self._name("label")
+        source = f"{gathers} = [asyncio.gather(same(each)) for each in {labels}]\n"
+        source += f"await asyncio.wait({gathers})\n"
+        body = f"({label},) = await each\n"
+        call = f"step(work_for, {self._random.choice(RECORDS)}(label={label}))"
+        body += f"check({label}, await {call})\n"
+        return source + _suite(f"for each in asyncio.as_completed({gathers})", body)
 
     def _message(self, scope: Scope) -> str:
         return f"other('bank').pay.send({self._site(scope, kind='message', pays='only')!r})\n"
@@ -186,7 +227,7 @@ class DrawnMethod:
     def _child(self, scope: Scope) -> str:
         part = self._part(is_child=True)
         label = self._site(scope, kind="child")
-        caller = f"step.options(key={label!r})"
+        caller = f"step.options(key={label!r}, attempts={self._random.choice((1, 1, 3))})"
         if self._random.random() < 0.5:
             return _checked(part, f"{caller}(other({part!r}).run, {part!r})")
         start = f"{label} = other({part!r}).run.start({part!r})\n"
@@ -211,10 +252,19 @@ class DrawnMethod:
         undone = scope.undone if scope.is_raced else (*scope.undone, labels)
         work = self._random.choice((self._block, self._group))
         body = _suite("try", work(scope._replace(undone=undone)))
-        cleanup = self._step(scope, undoes=tuple(labels))
+        cleanup = self._step(scope, undoes=tuple(labels), is_undo=self._random.random() < 0.3)
         if self._random.random() < 0.3:
             return body + _suite("finally", cleanup)
         return body + _suite("except (Exception, asyncio.CancelledError)", cleanup + "raise\n")
+
+    def _timed_saga(self, scope: Scope) -> str:
+        """Only an undo waits for the steps that these leave running."""
+        way = self._random.choice(("timeout_s", "timeout", "gather"))
+        if way == "timeout_s":
+            work = self._step(scope, times_out=True)
+        else:
+            work = self._timeout(scope) if way == "timeout" else self._gather(scope)
+        return _suite("try", work) + _suite("finally", self._step(scope, is_undo=True))
 
     def _catch(self, scope: Scope) -> str:
         caught = self._random.choice(("Exception", "(Exception, asyncio.CancelledError)"))
@@ -249,6 +299,8 @@ class DrawnMethod:
 
     def _as_completed(self, scope: Scope) -> str:
         functions, calls = self._branches(scope._replace(undone=()))
+        if self._random.random() < 0.3:
+            calls = [f"asyncio.gather({call})" for call in calls]
         return f"{functions}for each in asyncio.as_completed([{', '.join(calls)}]): await each\n"
 
     def _timeout(self, scope: Scope) -> str:

@@ -64,6 +64,7 @@ class Trial:
             self._redeploy: 1,
             self._outage: 1,
             self._restart: 0.5,
+            self._retry_child: 1,
             self._cancel: 1.5,
         }
         for _ in range(ACTIONS):
@@ -167,13 +168,20 @@ class Trial:
 
     def _retry(self) -> None:
         steps = self._run.steps()
-        from_step = None
+        from_step = new_keys = None
         if steps and self._random.random() < 0.3:
             from_step = self._random.choice(steps).id
+            new_keys = self._random.choice((None, False, True))
             self.ledger.rewinds += 1
-        self.log.append(f"retry, from_step={from_step}")
+        self.log.append(f"retry, from_step={from_step}, new_keys={new_keys}")
         self.ledger.taken_at_end = None
-        self._run.retry(from_step=from_step)
+        self._run.retry(from_step=from_step, new_keys=new_keys)
+
+    def _retry_child(self) -> None:
+        for child in self._others.runs("failed")[:1]:
+            self.log.append(f"retry {child.key}")
+            with suppress(paxos_ray.WrongRunState):  # its parent has retried it meanwhile
+                self._others.run(child.key, child.id).retry()
 
     def _advance(self, seconds: int) -> None:
         if seconds:

@@ -10,7 +10,8 @@ from concurrent.futures import Future
 from contextlib import contextmanager
 from dataclasses import dataclass
 from enum import Enum
-from itertools import combinations
+from itertools import combinations, count
+from math import inf
 from typing import Any, NamedTuple
 
 import paxos_ray
@@ -24,7 +25,8 @@ ledgers: dict[str, Ledger] = {}
 class Site(NamedTuple):
     """A step in the source of this `part`. Its first calls are `failures`. One that `is_slow` waits
     until it is released, and `pays` the bank "before" or "after" that, or does "only" pay. One that
-    `asks` stops if it is cancelled. It must not overtake the steps that it `undoes`."""
+    `asks` stops if it is cancelled. It must not overtake the steps that it `undoes`. One that
+    `is_undo` must not overtake any other that the method has asked for before it."""
 
     part: str
     kind: str
@@ -35,6 +37,7 @@ class Site(NamedTuple):
     has_timeout: bool = False
     grace_s: int = 30
     undoes: tuple[str, ...] = ()
+    is_undo: bool = False
 
 
 class State(Enum):
@@ -76,6 +79,8 @@ class Ledger:
         self.taken_at_end: list[int] | None = None
         """The signals that the method had taken when it ended."""
         self._now_ms = now_ms
+        self._asked: dict[str, int] = {}  # the order in which the method has last asked for steps
+        self._numbers = count()
         self._mistakes: list[str] = []
         self._lock = threading.Lock()
 
@@ -106,7 +111,7 @@ class Ledger:
         step: Any = context()
         run, step_id, *_ = step._invocation.id.split()
         with self._lock:
-            overtaken = [each for each in self.unended() if each.label in self.sites[label].undoes]
+            overtaken = [each for each in self.unended() if self._must_wait(label, each.label)]
             token = f"{label} #{len(self.effects)}."
             ids = step.call_id, step.run_id, run, step_id
             effect = Effect(label, token, *ids, self._now_ms(), overtaken)
@@ -117,6 +122,15 @@ class Ledger:
             effect.ended_ms = self._now_ms()
             if effect.state is State.RUNNING:
                 effect.state = State.INTERRUPTED
+
+    def _must_wait(self, label: str, other: str) -> bool:
+        site, other_site = self.sites[label], self.sites[other]
+        if self._is_undo_of(label, other) and site.part == other_site.part:
+            return self._asked.get(other, inf) < self._asked[label]
+        return other in site.undoes
+
+    def _is_undo_of(self, label: str, other: str) -> bool:
+        return self.sites[label].is_undo and not self.sites[other].is_undo
 
     def _result(self, effect: Effect) -> str:
         if self._of(effect.label).index(effect) < self.sites[effect.label].failures:
@@ -141,6 +155,10 @@ class Ledger:
         finally:
             if is_parent and not _is_dropped():
                 self.taken_at_end = taken
+
+    def ask(self, label: str) -> None:
+        if not _is_dropped():
+            self._asked[label] = next(self._numbers)
 
     def take(self, taken: list[int], signals: Iterable[int]) -> None:
         if not _is_dropped():
@@ -223,19 +241,22 @@ class Ledger:
             for other in effect.overtaken:
                 is_excused = other.may_be_lost or other.label in self.restarted
                 is_abandoned = effect.began_ms - other.began_ms >= self._grace_ms(other)
+                if self._is_undo_of(effect.label, other.label):  # no grace ends its wait
+                    is_excused = other.may_be_lost or effect.label in self.restarted
+                    is_abandoned = False
                 assert is_excused or is_abandoned, f"{effect.token} has overtaken {other.token}"
         for first, second in combinations(self.effects, 2):
             if first.call_id == second.call_id and self._is_final(first):
                 raise AssertionError(f"{second.token} has repeated {first.token}")
         if not self.rewinds:
             runs = {(self._part(each), each.run) for each in self.effects}
-            for part, count in Counter(part for part, _ in runs).items():
-                assert count == 1, f"{part} has run {count} times"
+            for part, times in Counter(part for part, _ in runs).items():
+                assert times == 1, f"{part} has run {times} times"
 
     def check_payments(self, payments: list[str], steps: Iterable[RunStep]) -> None:
         """Assert that the bank has each payment once."""
-        for label, count in Counter(payments).items():
-            assert count <= 1 + self.rewinds, f"{label} was paid {count} times"
+        for label, times in Counter(payments).items():
+            assert times <= 1 + self.rewinds, f"{label} was paid {times} times"
         made = {each.label for each in self.effects if each.state is State.COMPLETED}
         made |= {step.name for step in steps if step.state == "completed"}
         for label, site in self.sites.items():

@@ -7,12 +7,17 @@ import pytest
 from paxos_ray.durable.host import stopped_attempts
 from paxos_ray.durable.workflows.inbox import Inbox
 from paxos_ray.durable.workflows.journal import LEFT, Entry
+from paxos_ray.durable.workflows.undo_steps import UndoSteps
 from tests.durable import drawn_workflows
 
 
-@pytest.mark.parametrize("seed", [3, 7, 8])
+@pytest.mark.parametrize("seed", [8, 55, 190])
 def test_the_effects_of_a_drawn_workflow_agree_with_its_steps(seed):
     drawn_workflows.check(seed)
+
+
+def take_all(undos):
+    return [undos.waiting.pop(key) for key in list(undos.waiting)]
 
 
 def failure_of(seed):
@@ -26,11 +31,17 @@ def failure_of(seed):
 @pytest.mark.parametrize(
     ("owner", "name", "fault", "finding", "first_seed"),
     [
-        (Inbox, "count_unread", lambda _: 0, "0 unread", 7),
-        (stopped_attempts, "late_entry", lambda _: Entry(LEFT), "a result is missing", 8),
-        (stopped_attempts.StoppedAttempts, "hold", lambda *_: False, "has overtaken", 3),
+        (Inbox, "count_unread", lambda _: 0, "0 unread", 5),
+        (stopped_attempts, "late_entry", lambda _: Entry(LEFT), "a result is missing", 27),
+        (stopped_attempts.StoppedAttempts, "hold", lambda *_: False, "has overtaken", 4032),
+        (UndoSteps, "take_ready", take_all, "has overtaken", 190),
     ],
-    ids=["a signal vanishes", "a late outcome is lost", "a cleanup does not wait"],
+    ids=[
+        "a signal vanishes",
+        "a late outcome is lost",
+        "a cleanup does not wait",
+        "an undo does not wait",
+    ],
 )
 def test_a_planted_fault_is_found(monkeypatch, owner, name, fault, finding, first_seed):
     """The first seed finds it, unless the threads take an unusual order."""
