@@ -112,7 +112,7 @@ def _name_of(code: CodeType) -> str | None:
 
 def _warm_up(lockstep: Lockstep, case: Case) -> None:
     """Load the actors, fill the caches, and let `calls_of` see the coroutines that stay."""
-    for _ in range(2):
+    for _ in range(6):
         calls_of(lockstep, partial(case.work, case.size))
 
 

@@ -3,9 +3,13 @@
 # ruff: noqa: F811 - fixtures
 
 import gc
+import re
+from math import inf
 
 import pytest
 
+from paxos_ray import testing
+from paxos_ray.durable.runtime import step_changes
 from tests.durable import outside
 from tests.durable.test_signals import send_during_step
 from tests.durable.test_workflows import deploy, reaches, start  # noqa: F401
@@ -105,3 +109,39 @@ def test_the_generator_of_a_dropped_run_neither_sends_nor_warns(island, start, c
     until(lambda: gc.collect() >= 0 and outside.notes)
     assert island.counter("sent").value() == 0
     assert "contextlib.aclosing" not in caplog.text
+
+
+class TestOnAHostThatDoesNotReplay:
+    @pytest.fixture
+    def island(self):
+        with testing.island(replay=False) as made:
+            yield made
+        outside.end_test()
+
+    @pytest.mark.parametrize(
+        ("change", "changed"),
+        [
+            ("setattr(self, 'paid', True)", "self.paid"),
+            ("given.append(1)", "an argument of work"),
+            ("found.append(1)", "the variable `found`"),
+            ("[*given, *found]", None),
+        ],
+    )
+    def test_a_step_that_changes_a_value_of_its_method_warns(
+        self, start, caplog, monkeypatch, change, changed
+    ):
+        monkeypatch.setattr(step_changes, "_SLOW_S", inf)
+        run = start(f"""
+            found = []
+            def work(given): {change}
+            async def branch():
+                await step(len, "")
+                self.count = 1
+                found.append(0)
+            await asyncio.gather(branch(), step(lambda: len(found)))
+            await step(work, [])
+        """)
+        run.result(SOON_S)
+        assert re.findall("deterministic: (.*) was changed", caplog.text) == [changed] * bool(
+            changed
+        )

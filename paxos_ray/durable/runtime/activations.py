@@ -101,6 +101,8 @@ class LoadedRun:
     def __init__(self, runner: WorkflowRunner, turn: Turn, start: Entry) -> None:
         self.instance = Instance(runner.states.new_collections())
         self.size = 0
+        self.contents: dict[tuple[str, str], str] = {}
+        """For `step_changes`: what its steps could reach after its last activation."""
         self._runner = runner
         with self._reading(turn):
             runner.load(turn, self.instance)

@@ -30,6 +30,7 @@ from paxos_ray.durable.runtime.detached import DetachedSteps
 from paxos_ray.durable.runtime.hints import Hints
 from paxos_ray.durable.runtime.monitor import activity_of
 from paxos_ray.durable.runtime.runner import Runner
+from paxos_ray.durable.runtime.step_changes import WatchedActivations
 from paxos_ray.durable.runtime.step_runner import StepRunner
 from paxos_ray.durable.runtime.workers import Lane, Workers
 from paxos_ray.durable.step_processes import StepProcesses
@@ -80,7 +81,7 @@ class HostService:
         id: str,
         deployment: Deployed,
         processes: StepProcesses,
-        activations: Callable[[Runner, int], Activations] = Activations,
+        activations: Callable[[Runner, int], Activations] = WatchedActivations,
     ) -> None:
         self._client = client
         self._name = name

@@ -6,9 +6,8 @@ from __future__ import annotations
 
 from collections.abc import Iterator
 from contextlib import suppress
-from dataclasses import is_dataclass
 from functools import partial
-from itertools import islice, zip_longest
+from itertools import zip_longest
 from typing import Any, Final
 
 from typing_extensions import override
@@ -17,20 +16,21 @@ from paxos_ray.durable.effects import Outgoing
 from paxos_ray.durable.host.slots import Outcome, Turn
 from paxos_ray.durable.runtime.activations import Activations, LoadedRun
 from paxos_ray.durable.runtime.runner import Runner
-from paxos_ray.durable.states.state_pickling import attributes_of
+from paxos_ray.durable.runtime.step_changes import (
+    WatchedActivations,
+    change_since,
+    shared_contents,
+    stored_attributes,
+)
 from paxos_ray.durable.workflows.execution import Effects, Misfit
 from paxos_ray.durable.workflows.history import History
 from paxos_ray.durable.workflows.journal import Entry, ends_with_retry
-from paxos_ray.durable.workflows.step_identity import digest_of
 from paxos_ray.machines.actors.run_rows import WAITING
 from paxos_ray.machines.errors import InvalidArguments
-from paxos_ray.machines.pickling.user_modules import is_user_module
 from paxos_ray.testing.determinism.diff import difference, digest, view
 from paxos_ray.testing.local.clock_watch import ClockWatch
 from paxos_ray.testing.local.plan import Plan
 from paxos_ray.wire.errors import NotDeterministic
-
-_WATCHED_STEPS: Final = 16  # of those that a run waits for at once; each activation reads them
 
 _ADVICE: Final = (
     "Between its steps, a method may only use its arguments, its actor, its context and the "
@@ -39,8 +39,7 @@ _ADVICE: Final = (
 
 
 class _TracedRun(LoadedRun):
-    """A run that keeps its journal in `rows`, and all that its method has `sent`. `contents` is
-    what `shared_contents` returned after its last activation."""
+    """A run that keeps its journal in `rows`, and all that its method has `sent`."""
 
     _runner: Runner
 
@@ -48,7 +47,6 @@ class _TracedRun(LoadedRun):
         super().__init__(runner, turn, start)
         self.rows = list(turn.journal.rows) if turn.journal else []
         self.sent: list[tuple[str, Outgoing | bytes]] = []
-        self.contents: dict[tuple[str, str], str] = {}
         self.mistake = ""
         self.watch, self.harmless_findings = ClockWatch(runner.package), 0
         send, sent = self.execution.send, self.sent
@@ -62,18 +60,6 @@ class _TracedRun(LoadedRun):
 
         self.execution.send = traced  # type: ignore[method-assign]
 
-    def shared_contents(self) -> dict[tuple[str, str], str]:
-        """Digests of the values that steps can reach, by a step's key and a description."""
-        steps = list(islice(self.execution._steps.values(), _WATCHED_STEPS))
-        values = {("", name): value for name, value in self._attributes()} if steps else {}
-        for step in steps:
-            if isinstance(call := step.call, partial):
-                values[step.key, f"an argument of {step.target.name}"] = call.args, call.keywords
-        with suppress(RuntimeError):  # it is nested too deeply, or is changing right now
-            actor = id(self.instance.object)
-            return {name: digest_of(_data(value, {actor})) for name, value in values.items()}
-        return {}
-
     def ending(self) -> dict[str, Any]:
         """Copies of what the method leaves behind, by their descriptions."""
         main, code = self.execution.main, self._runner.code
@@ -84,7 +70,8 @@ class _TracedRun(LoadedRun):
         if (error := main.exception()) is not None:
             return {"the run": f"failed with {type(error).__name__}"}
         ending = {"the run": "completed", "the actor's timers": self.context.timers}
-        for name, value in (("the result", main.result()), *self._attributes()):
+        attributes = stored_attributes(self, code.transients)
+        for name, value in (("the result", main.result()), *attributes):
             with suppress(Exception):  # storing it will say why it cannot be pickled
                 ending[name] = code.load_value(code.pack_value(value), code.generation)
         return ending
@@ -100,16 +87,9 @@ class _TracedRun(LoadedRun):
             return digest(load(first)) == digest(load(second)) != b""
         return False
 
-    def _attributes(self) -> Iterator[tuple[str, Any]]:
-        for name, value in attributes_of(self.instance.object).copy().items():
-            if name not in self._runner.code.transients:
-                yield f"self.{name}", value
 
-
-class LocalActivations(Activations):
+class LocalActivations(WatchedActivations):
     """Those of a test island with this `plan`, for this `version` of a deployment."""
-
-    _runner: Runner
 
     def __init__(self, plan: Plan, version: int, runner: Runner, cache_bytes: int) -> None:
         super().__init__(runner, cache_bytes)
@@ -148,16 +128,11 @@ class LocalActivations(Activations):
                 return self._failed(turn, loaded, _error(turn, f"in a replay, {misfit}. {_ADVICE}"))
             _run_of(turn).watch = watch
         run = _run_of(turn)
-        before, after = run.contents, run.shared_contents()
-        for key, what in before | after if before and after else ():
-            if before.get((key, what)) != after.get((key, what)):
-                run.mistake = (
-                    f"{what} was changed during {run.execution._open_steps()}, which a replay "
-                    "does not run. Let the step return the value, and store it in the method"
-                )
+        transients = self._runner.code.transients
+        run.mistake = change_since(run, shared_contents(run, transients)) or run.mistake
         with run.watch.watching():
-            outcome = super()._activate(turn)
-        run.contents = run.shared_contents()
+            outcome = Activations._activate(self, turn)  # without the warning
+        run.contents = shared_contents(run, transients)
         return outcome
 
     @override
@@ -212,19 +187,3 @@ def _differences(run: _TracedRun, ending: dict[str, Any], replay: _TracedRun) ->
         if digest(first) != digest(second):
             path, before, after = difference(partial(view, first), partial(view, second))
             yield f"{name}{path} is {after} instead of {before}"
-
-
-def _data(value: Any, seen: set[int]) -> Any:
-    """For `digest_of`, with the fields of the user's dataclasses. Other objects, such as clients,
-    may change."""
-    is_record = is_dataclass(type(value)) and is_user_module(type(value).__module__)
-    if not (is_record or isinstance(value, list | tuple | dict)):
-        return None if callable(value) else value
-    if id(value) in seen:
-        return None
-    seen.add(id(value))
-    if is_record:
-        return [_data(getattr(value, name, None), seen) for name in value.__dataclass_fields__]
-    if isinstance(value, dict):
-        return {key: _data(part, seen) for key, part in value.items()}
-    return [_data(part, seen) for part in value]

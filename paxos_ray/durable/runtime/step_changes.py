@@ -1,0 +1,129 @@
+"""Finds steps that change values of their workflow, which a replay would miss. A method stands
+still between two activations, so any change in that time is a step's."""
+
+# ruff: noqa: SLF001 - it examines an `Execution`
+
+from __future__ import annotations
+
+import time
+from collections import Counter
+from collections.abc import Callable, Container, Iterator
+from contextlib import suppress
+from dataclasses import is_dataclass
+from functools import partial
+from itertools import islice
+from types import FunctionType
+from typing import Any, Final
+
+from typing_extensions import override
+
+from paxos_ray.durable.host.slots import Outcome, Turn
+from paxos_ray.durable.runtime.activations import Activations, LoadedRun
+from paxos_ray.durable.runtime.runner import Runner
+from paxos_ray.durable.states.state_pickling import attributes_of
+from paxos_ray.durable.workflows.step_identity import digest_of
+from paxos_ray.machines.pickling.user_modules import is_user_module
+
+_WATCHED_STEPS: Final = 16  # of those that a run waits for at once; each activation reads them
+_SAMPLES: Final = 20  # the activations of each workflow after which a host looks
+_SLOW_S: Final = 0.02  # after a look that takes this long, it makes no further one
+
+Contents = dict[tuple[str, str], str]
+"""Digests of the values that steps can reach, by a step's key and a description."""
+
+
+class WatchedActivations(Activations):
+    """Warns of such changes in the first steps of each workflow."""
+
+    _runner: Runner
+
+    def __init__(self, runner: Runner, cache_bytes: int) -> None:
+        super().__init__(runner, cache_bytes)
+        self._samples = Counter[str]()
+
+    @override
+    def _activate(self, turn: Turn) -> Outcome:
+        if turn.instance is not None and turn.instance.loaded.contents:
+            loaded: LoadedRun = turn.instance.loaded
+            if change := change_since(loaded, self._read(turn, loaded)):
+                text = "is not deterministic: {}"
+                self._runner.report_mistake(turn.actor.key, turn.run_id, text, change)
+            loaded.contents = {}
+        outcome = super()._activate(turn)
+        if self._samples[turn.method] < _SAMPLES and turn.instance is not None:
+            loaded = turn.instance.loaded
+            if loaded.execution.under_way:
+                self._samples[turn.method] += 1
+                loaded.contents = self._read(turn, loaded)
+        return outcome
+
+    def _read(self, turn: Turn, loaded: LoadedRun) -> Contents:
+        began = time.monotonic()
+        contents = {}
+        with suppress(Exception):  # a warning must not pause a run
+            contents = shared_contents(loaded, self._runner.code.transients, with_closures=True)
+        if time.monotonic() - began > _SLOW_S:
+            self._samples[turn.method] = _SAMPLES
+        return contents
+
+
+def shared_contents(
+    run: LoadedRun, transients: Container[str], with_closures: bool = False
+) -> Contents:
+    """Those of a run between two activations; empty if they cannot be read."""
+    steps = list(islice(run.execution._steps.values(), _WATCHED_STEPS))
+    attributes = stored_attributes(run, transients) if steps else ()
+    values = {("", name): value for name, value in attributes}
+    for step in steps:
+        if isinstance(call := step.call, partial):
+            values[step.key, f"an argument of {step.target.name}"] = call.args, call.keywords
+            for name, value in _closure_of(call.func) if with_closures else ():
+                values[step.key, f"the variable `{name}`"] = value
+    with suppress(RuntimeError):  # it is nested too deeply, or is changing right now
+        actor = id(run.instance.object)
+        return {name: digest_of(_data(value, {actor})) for name, value in values.items()}
+    return {}
+
+
+def change_since(run: LoadedRun, after: Contents) -> str:
+    """Describes how the `contents` of a run differ from these; empty if they do not."""
+    before = run.contents
+    for key, what in before | after if before and after else ():
+        if before.get((key, what)) != after.get((key, what)):
+            return (
+                f"{what} was changed during {run.execution._open_steps()}, which a replay "
+                "does not run. Let the step return the value, and store it in the method"
+            )
+    return ""
+
+
+def stored_attributes(run: LoadedRun, transients: Container[str]) -> Iterator[tuple[str, Any]]:
+    """Those of a run's actor, with descriptions."""
+    for name, value in attributes_of(run.instance.object).copy().items():
+        if name not in transients:
+            yield f"self.{name}", value
+
+
+def _closure_of(function: Callable[..., Any]) -> Iterator[tuple[str, Any]]:
+    """The variables of an inner function. Those of a decorator, such as its cache, may change."""
+    if isinstance(function, FunctionType) and "<locals>" in function.__qualname__:
+        cells = function.__closure__ or ()
+        for name, cell in zip(function.__code__.co_freevars, cells, strict=True):
+            with suppress(ValueError):  # it has no value yet
+                yield name, cell.cell_contents
+
+
+def _data(value: Any, seen: set[int]) -> Any:
+    """For `digest_of`, with the fields of the user's dataclasses. Other objects, such as clients,
+    may change."""
+    is_record = is_dataclass(type(value)) and is_user_module(type(value).__module__)
+    if not (is_record or isinstance(value, list | tuple | dict)):
+        return None if callable(value) else value
+    if id(value) in seen:
+        return None
+    seen.add(id(value))
+    if is_record:
+        return [_data(getattr(value, name, None), seen) for name in value.__dataclass_fields__]
+    if isinstance(value, dict):
+        return {key: _data(part, seen) for key, part in value.items()}
+    return [_data(part, seen) for part in value]
