@@ -10,7 +10,7 @@ from contextlib import contextmanager
 from contextvars import copy_context
 from datetime import UTC, datetime, timedelta
 from functools import wraps
-from typing import Any
+from typing import Any, ClassVar
 
 import pytest
 
@@ -18,7 +18,8 @@ import paxos_ray
 from paxos_ray import InvalidArgument, InvalidArguments, NoContext, OperationFailed, context
 from paxos_ray.durable.deploy import deploying
 from paxos_ray.testing import LocalIsland
-from tests.support.soon import until
+from tests.durable import outside
+from tests.support.soon import SOON_S, until
 
 # -- threads --------------------------------------------------------------------------------------
 
@@ -468,6 +469,62 @@ def test_a_task_that_is_left_behind_warns(
 ) -> None:
     island.actors("parents", Parent)[1].start()
     assert "start has returned before one of its asyncio tasks" in caplog.text
+
+
+class Poller:
+    @paxos_ray.transient
+    def connection(self) -> Any:
+        return asyncio.create_task(asyncio.sleep(60))
+
+    async def connect(self) -> None:
+        assert self.connection
+
+    async def start(self) -> None:
+        asyncio.create_task(self._poll())  # noqa: RUF006 - this mistake is the subject
+
+    async def _poll(self) -> None:
+        await asyncio.sleep(60)
+
+
+def test_a_task_of_the_actor_warns_even_beside_those_of_transient_values(
+    island: LocalIsland, caplog: pytest.LogCaptureFixture
+) -> None:
+    poller = island.actors("pollers", Poller)[1]
+    poller.connect()
+    assert "asyncio tasks" not in caplog.text
+    poller.start()
+    assert "start has returned before one of its asyncio tasks" in caplog.text
+
+
+class Sharer:
+    lock: ClassVar[asyncio.Lock] = asyncio.Lock()
+
+    async def hold(self) -> None:
+        from tests.durable import outside
+
+        async with self.lock:
+            outside.hold("lock")
+
+    async def wait(self) -> None:
+        from tests.durable import outside
+
+        asyncio.get_running_loop().call_soon(outside.event("waits").set)
+        async with self.lock:
+            pass
+
+
+def test_actors_that_share_an_asyncio_lock_get_an_error_and_do_not_hang(
+    island: LocalIsland,
+) -> None:
+    sharers = island.actors("sharers", Sharer, hosts=1)
+    sharers[1].hold.remote()
+    outside.wait("lock")
+    waiting = sharers[2].wait.remote()
+    outside.wait("waits")
+    with pytest.raises(RuntimeError, match="cannot share the locks"):
+        sharers[3].wait()
+    outside.release("lock")
+    waiting.result(SOON_S)
 
 
 class Tagged:

@@ -53,6 +53,13 @@ def has_tasks(loop: asyncio.AbstractEventLoop) -> bool:
     return any(not task.cancelling() for task in asyncio.all_tasks(loop))
 
 
+def has_tasks_with(loop: asyncio.AbstractEventLoop, actor: object) -> bool:
+    """As `has_tasks`, but only those count whose coroutines have this actor in a variable."""
+    tasks = (task for task in asyncio.all_tasks(loop) if not task.cancelling())
+    frames = (frame for task in tasks for frame in task.get_stack(limit=1))
+    return any(value is actor for frame in frames for value in frame.f_locals.values())
+
+
 def discard(loop: asyncio.AbstractEventLoop) -> None:
     """End the tasks of a loop, and close it. For any thread: it does not wait for users' code."""
 

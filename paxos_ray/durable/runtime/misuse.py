@@ -32,6 +32,10 @@ _ATTRIBUTE_NOTE = (
     "If earlier code has created this actor, it only has the attributes of that code. To add "
     "others, pass a function as migrate= to island.actors."
 )
+_LOOP_NOTE = (
+    "Each durable actor has its own event loop, so actors cannot share the locks, events and "
+    "queues of asyncio. Use those of threading, or a transient attribute for each actor."
+)
 
 
 def exit_actor() -> None:
@@ -88,6 +92,8 @@ def for_user(error: BaseException, actor: Any, exit_advice: str = _EXIT_ADVICE) 
         error.add_note(_GLOBALS_NOTE)
     if type(error) is AttributeError and actor is not None and error.obj is actor:
         error.add_note(_ATTRIBUTE_NOTE)
+    if type(error) is RuntimeError and str(error).endswith("bound to a different event loop"):
+        error.add_note(_LOOP_NOTE)
     return explain_exit(error, exit_advice).with_traceback(trace)
 
 

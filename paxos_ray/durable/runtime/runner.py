@@ -24,7 +24,7 @@ from paxos_ray.durable.deployment_fields import Deployed, Migration
 from paxos_ray.durable.host.slots import CALLS, STARTS, Actor, Outcome, Turn, TurnKind
 from paxos_ray.durable.island_actors import HostIsland
 from paxos_ray.durable.protocol import NO_RESULT, encode_error
-from paxos_ray.durable.runtime.loops import Loops, discard, has_tasks
+from paxos_ray.durable.runtime.loops import Loops, discard, has_tasks, has_tasks_with
 from paxos_ray.durable.runtime.misuse import (
     check_arguments,
     encode_raised,
@@ -70,7 +70,7 @@ _OBJECT_REF_WARNING = (
     "into a large_map and return its key"
 )
 _TASK_WARNING = (
-    "has returned before one of its asyncio tasks, which is cancelled. Await the task, or do the "
+    "has returned before one of its asyncio tasks, which stops running. Await the task, or do the "
     "work in a message or a timer"
 )
 
@@ -181,8 +181,8 @@ class Runner:
             self._report_mistakes()
             if instance.loop is not None:
                 context._detach()  # noqa: SLF001 - not for users
-                if instance.is_stored and not self.code.transients and has_tasks(instance.loop):
-                    self.warn(f"{turn.method} {_TASK_WARNING}")  # transients may have their own
+                if instance.is_stored and self._has_left_tasks(instance, instance.loop):
+                    self.warn(f"{turn.method} {_TASK_WARNING}")
                 self._leave_loop(instance, instance.loop)
 
     def interrupt(self, turn: Turn) -> None:
@@ -378,6 +378,10 @@ class Runner:
     def _has_transients(self, instance: Instance) -> bool:
         attributes = attributes_of(instance.object)
         return any(name in attributes for name in self.code.transients)
+
+    def _has_left_tasks(self, instance: Instance, loop: asyncio.AbstractEventLoop) -> bool:
+        """Transient values may have tasks of their own, such as the reader of a connection."""
+        return has_tasks_with(loop, instance.object) if self.code.transients else has_tasks(loop)
 
     def _complete(self, turn: Turn, instance: Instance, coroutine: Any) -> Any:
         """Run a coroutine in the actor's event loop."""

@@ -59,6 +59,14 @@ class _TurnLoop(_Loop):  # type: ignore[misc]
         self._woken = threading.Event()
         super().__init__(_Selector(self._woken, super()._make_self_pipe))
 
+    def call_soon(self, callback: Any, *args: Any, context: Any = None) -> Any:
+        """Another actor's thread gets here if it releases an `asyncio.Lock` that this one waits
+        for. asyncio would not wake the loop."""
+        handle = super().call_soon(callback, *args, context=context)
+        if self._thread_id not in (None, threading.get_ident()):
+            self._write_to_self()
+        return handle
+
     def _make_self_pipe(self) -> None:
         """The selector asks for it when it is needed."""
 
