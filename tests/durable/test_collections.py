@@ -365,6 +365,15 @@ def test_silent_differences_from_a_list_get_warnings(deploy, chat, caplog):
     assert "`self.lines` was replaced by a plain list" in caplog.text
 
 
+def test_an_object_that_is_stored_as_two_items_warns(chat, caplog):
+    chat.do("self.lines.extend([None, None, 'a', 'a', len, len, Line('a'), Line('b')])")
+    chat.do("self.lines.reverse(); self.lines.insert(0, []); self.users[1] = self.lines.pop(0)")
+    chat.do("self.users[2] = self.users.pop(1)")
+    assert "several items" not in caplog.text
+    chat.do("self.lines.append(self.users[2])")
+    assert "the same list is stored as several items" in caplog.text
+
+
 def test_text_and_equal_keys_are_as_for_plain_values():
     assert f"{DurableList(range(200))}" == f"{list(range(200))}"
     assert list(map(DurableDict({1: "a"}).get, (1.0, True, 1.5, "1"))) == ["a", "a", None, None]

@@ -12,6 +12,7 @@ from datetime import UTC, datetime, timedelta
 from functools import wraps
 from typing import Any, ClassVar
 
+import numpy
 import pytest
 
 import paxos_ray
@@ -525,6 +526,26 @@ def test_actors_that_share_an_asyncio_lock_get_an_error_and_do_not_hang(
         sharers[3].wait()
     outside.release("lock")
     waiting.result(SOON_S)
+
+
+class Table:
+    def split(self) -> None:
+        rows = numpy.arange(6).reshape(3, 2)
+        self.inputs = self.same = rows[:, 0]
+        self.labels = rows[:, 1]
+
+    def keep_view(self) -> None:
+        self.first = self.labels[:1]
+
+
+def test_an_array_that_is_stored_beside_its_view_warns(
+    island: LocalIsland, caplog: pytest.LogCaptureFixture
+) -> None:
+    table = island.actors("tables", Table)[1]
+    table.split()
+    assert "share their memory" not in caplog.text
+    table.keep_view()
+    assert "`self.labels` and `self.first` share their memory" in caplog.text
 
 
 class Tagged:

@@ -26,7 +26,8 @@ class DurableList(DurableCollection, MutableSequence[T]):
     dataclass, but inside an item of another collection it raises `CannotSnapshot`. In a pydantic
     model, annotate the field with the collection's class. If a turn replaces a collection by a
     plain value, the host warns, unless the collection was inside another value. An item that is
-    also an attribute, even a transient one, is a separate copy from the next turn on.
+    also an attribute, even a transient one, is a separate copy from the next turn on, and so is one
+    that is stored twice. The host warns of both, but not of shared parts of items.
 
     An actor's collection works only during that actor's turns, when the threads that the method
     starts can use it, too. At other times, and in `__getstate__` or `__setstate__`, it raises

@@ -152,9 +152,9 @@ class ActorCollections:
         """Whether this turn has used an item whose class has had other fields."""
         return any(each._table.has_outdated for each in self._collections())
 
-    def touched_ids(self) -> set[int]:
-        """The ids of the items that this turn has used."""
-        return {id(item) for each in self._collections() for item in each._table.touched.values()}
+    def touched(self) -> list[Any]:
+        """The items that this turn has used."""
+        return [item for each in self._collections() for item in each._table.touched.values()]
 
     def close(self) -> None:
         """Their actor leaves the memory. This frees their items without the garbage collector."""

@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import asyncio
+from collections import Counter
 from collections.abc import Callable, Mapping
 from contextlib import suppress
 from typing import Any, Final
@@ -188,11 +189,20 @@ class StateWriter:
         instance.note_collections(instance.object)
 
     def _warn_of_aliases(self, instance: Instance) -> None:
-        items = instance.collections.touched_ids()
+        items = instance.collections.touched()
+        ids = set(map(id, items))
+        if len(ids) < len(items):
+            counts = Counter(map(id, items))
+            for kind in {
+                type(each) for each in items if counts[id(each)] > 1 and _is_mutable(each)
+            }:
+                self._warn(
+                    f"the same {kind.__name__} is stored as several items of collections. From the "
+                    "next turn on they are separate copies, so store it once, and refer to it by "
+                    "its index or key. If you want copies, make them yourself"
+                )
         for name, value in attributes_of(instance.object).items():
-            kind: Any = type(value)
-            is_mutable = value is not None and kind.__hash__ in (None, object.__hash__)
-            if id(value) in items and is_mutable:
+            if id(value) in ids and _is_mutable(value):
                 self._warn(
                     f"`self.{name}` is also an item of a collection. From the next turn on they "
                     "are two copies, so keep the item's index or key instead"
@@ -201,3 +211,8 @@ class StateWriter:
     def _is_same(self, instance: Instance, state: bytes) -> bool:
         old = instance.state
         return state == old or self._class.is_same(old, instance.version, state)
+
+
+def _is_mutable(value: Any) -> bool:
+    kind: Any = type(value)
+    return value is not None and not callable(value) and kind.__hash__ in (None, object.__hash__)

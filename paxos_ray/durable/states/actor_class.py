@@ -187,6 +187,7 @@ class ActorClass:
             state = plain_pickle(attributes) if self._is_simple else None
             if state is None:
                 state = _as_state(self._checked_pickle, instance)
+                self.reducer.check_views(attributes)
         except BaseException as error:  # noqa: BLE001 - pickling can raise anything
             why = f"the state of {self.name} cannot be stored: {format_error(error)}"
             raise CannotSnapshot(why + self._advice(attributes)) from None

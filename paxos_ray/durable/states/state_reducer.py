@@ -5,10 +5,12 @@ from __future__ import annotations
 
 import gc
 import os
+import sys
 import weakref
 from collections import Counter, OrderedDict, deque
 from collections.abc import Callable
 from contextlib import suppress
+from itertools import combinations
 from types import FunctionType, MappingProxyType, ModuleType
 from typing import Any, Final
 
@@ -44,6 +46,11 @@ _VIEWS: Final[dict[type, Callable[[Any], Any]]] = {
 """The functions that make views of a mapping, by their type. Cloudpickle would store a view of a
 copy."""
 
+_VIEW_WARNING: Final = (
+    "the arrays `self.{}` and `self.{}` share their memory, but are separate copies after the "
+    "actor was loaded again. Take the view when you need it, or store its copy()"
+)
+
 
 class StateReducer:
     """Is asked about each value in a state of `cls` that is not plain: see `by_value.Reduce`."""
@@ -56,7 +63,7 @@ class StateReducer:
         self._catalogue = catalogue
         self._warn = warn
         self._ordinary: set[type] = set()
-        self._stored = Counter[type]()  # the users' collections that were stored, by class
+        self._stored = Counter[type]()  # how often each sampled class was stored
         self.needs_loader = False
         """Whether any state has had a value that only a `StateLoader` may load."""
 
@@ -93,6 +100,22 @@ class StateReducer:
         else:
             self._ordinary.add(cls)
         return None
+
+    def check_views(self, attributes: dict[str, Any]) -> None:
+        """Warn if two attributes of an actor are writable arrays with the same memory."""
+        numpy = sys.modules.get("numpy")
+        if numpy is None or numpy.ndarray not in self._ordinary:
+            return
+        self._stored[numpy.ndarray] += 1
+        if not is_sampled(self._stored[numpy.ndarray]):
+            return
+        arrays = [name for name, value in attributes.items() if type(value) is numpy.ndarray]
+        for names in combinations(arrays, 2):
+            first, second = (attributes[name] for name in names)
+            if first is not second and (first.flags.writeable or second.flags.writeable):
+                with suppress(RuntimeError):  # the question is too hard
+                    if numpy.shares_memory(first, second, max_work=1_000):
+                        self._warn(_VIEW_WARNING.format(*names))
 
     def _examine(self, cls: type) -> None:
         """Warn of a class whose instances will change their meaning, and set `needs_loader`."""
