@@ -233,7 +233,8 @@ class RunContext(_ContextOfRun):
         signals into a queue, pass the rest of that queue as an argument. The host warns if
         `asyncio.wait` has returned a signal among other tasks, and the method has overlooked it.
 
-        A method that continues without ever waiting can only be cancelled by force."""
+        A cancellation is raised where the method next waits. If the method continues 100 times
+        without waiting, the run ends as cancelled."""
         self._execution.check_loop()
         if self.deletes:
             raise NoContext("a run that deletes its actor cannot continue as new")

@@ -145,3 +145,20 @@ class TestOnAHostThatDoesNotReplay:
         assert re.findall("deterministic: (.*) was changed", caplog.text) == [changed] * bool(
             changed
         )
+
+
+def test_a_method_that_continues_without_ever_waiting_can_be_cancelled(start):
+    run = start("context().continue_as_new()")
+    reaches(run, "running")
+    run.cancel()
+    reaches(run, "cancelled")
+
+
+def test_a_signal_lets_new_code_shorten_a_sleep(island, start, deploy):
+    run = start("await asyncio.sleep(3600)")
+    reaches(run, "waiting")
+    deploy("await asyncio.sleep(60)")
+    island.advance(120_000)
+    assert run.status().state == "waiting"
+    run.signal("wake")
+    run.result(SOON_S)

@@ -445,6 +445,7 @@ def _again(message: Turn) -> Turn:
         suspicious=message.suspicious,
         message_id=message.message_id,
         entry=message.entry,
+        continuations=message.continuations,
     )
 
 

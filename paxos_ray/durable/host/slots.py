@@ -352,6 +352,7 @@ class Turn:
     task: Any = None  # that of its coroutine
     run: ActiveRun | None = None  # of an activation
     entry: Entry | None = None  # that its message brings to that run
+    continuations: int = 0  # how often that run has continued as new without taking the entry
     signals: tuple[Turn, ...] = ()  # the further messages that it brings to that run
     journal: RunPage | None = None  # of the run that it starts or replays
     early_mail: tuple[Turn, ...] = ()  # the signals for the run that it starts

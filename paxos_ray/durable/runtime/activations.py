@@ -53,6 +53,10 @@ from paxos_ray.wire.errors import UpgradeNeeded
 RUN_BYTES: Final = 12_000
 """The memory of a run that waits, without its journal and its large values."""
 
+MAX_CONTINUATIONS: Final = 100
+"""A cancellation waits through this many continuations of a method that never waits. Then the run
+ends, as if it had been cancelled before its first line."""
+
 _MAX_NOTE_LENGTH: Final = 8_192
 
 
@@ -309,6 +313,8 @@ class Activations:
         execution = loaded.execution
         if execution.main is not None and execution.main.done():
             if (order := _continuation(execution.main)) is not None:
+                if turn.continuations >= MAX_CONTINUATIONS:
+                    return Outcome(NO_RESULT, run=RunUpdate(CANCELLED, "it was cancelled"))
                 return self._continued(turn, loaded, order)
             result = self._runner.pack_result(execution.main.result(), LARGE_BYTES)
             update = RunUpdate(COMPLETED, reply=self._payload_for(turn, result, is_call=False))
@@ -361,6 +367,7 @@ class Activations:
         is_cancellation = turn.entry is not None and turn.entry.kind == journal.CANCEL
         if execution.is_cancelled or not is_cancellation:
             turn.entry = None
+        turn.continuations += 1
         return outcome._replace(
             run=RunUpdate(CONTINUED, entries=entries, children=sorted(children))
         )

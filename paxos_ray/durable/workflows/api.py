@@ -46,7 +46,8 @@ def workflow(method: F) -> F:
     when it goes on waiting in a cancelled scope of anyio.
 
     Sleeps follow the wall clock, so they also count the time in which the island is down. New code
-    can lengthen a sleep that has already begun, but cannot shorten it.
+    can lengthen a sleep that has already begun. A deployment wakes no run, so a shorter sleep takes
+    effect only when something else does, such as a signal of any name.
 
     A run that a plain call starts begins when the actor is free, and only from then on outlives its
     caller.
