@@ -53,6 +53,7 @@ if TYPE_CHECKING:  # the names that `_WHERE` lists, for type checkers
     from paxos_ray.durable.activity import MethodStats as MethodStats
     from paxos_ray.durable.activity import RunningTurn as RunningTurn
     from paxos_ray.durable.actors import Actors as Actors
+    from paxos_ray.durable.checking.api import CallProblem as CallProblem
     from paxos_ray.durable.checking.api import RunCheck as RunCheck
     from paxos_ray.durable.checking.api import check_runs as check_runs
     from paxos_ray.durable.collections.dict import DurableDict as DurableDict
@@ -236,7 +237,7 @@ _WHERE = {
     "core.position": "Position Promise",
     "durable.activity": "HostActivity MethodStats RunningTurn",
     "durable.actors": "Actors",
-    "durable.checking.api": "RunCheck check_runs",
+    "durable.checking.api": "CallProblem RunCheck check_runs",
     "durable.collections.dict": "DurableDict",
     "durable.collections.list": "DurableList",
     "durable.context": "ActorContext",

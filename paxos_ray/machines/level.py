@@ -23,7 +23,7 @@ that needs the new level is refused at its caller, with `UpgradeNeeded`.
 | 14 | 0.10.0 | runs have journals of version 2; they keep late outcomes and unread signals, can continue as new, and can be retried from a step |
 | 15 | 0.11.0 | steps can be detached, and have checkpoints; runs have large values |
 | 16 | 0.12.0 | runs and steps can be limited; timers can follow a cron expression; runs know their parents and their latest output; a retry keeps the order of signals |
-| 17 | 0.13.0 | steps retry failed children; a changed `keep_runs_s` applies to all runs; a retry can give steps new keys; runs have journals of version 3; calls with tables are compared by their content; only a changed checkpoint is progress between two deaths of a detached step; the drain of its node is no death; a child can begin in its parent's place under `max_runs`; a run that continues as new drops its oldest output |
+| 17 | 0.13.0 | steps retry failed children; a changed `keep_runs_s` applies to all runs; a retry can give steps new keys; runs have journals of version 3; all timers can be read; calls with tables are compared by their content; only a changed checkpoint is progress between two deaths of a detached step; the drain of its node is no death; a child can begin in its parent's place under `max_runs`; a run that continues as new drops its oldest output |
 """  # noqa: E501 - a table
 
 from __future__ import annotations
@@ -176,6 +176,8 @@ class Feature:
     """Hosts begin journals of version 3."""
     TABLE_DIGESTS: Final = 17
     """The digest of a call with a value of pyarrow or polars has a second half, for its content."""
+    STORED_CALLS: Final = 17
+    """The store has a query for all timers with their arguments."""
     STEP_DEATHS: Final = 17
     """The store counts the deaths of a detached step that find the same checkpoint, and has the
     order `END`."""

@@ -448,7 +448,8 @@ def test_all_runs_are_found_with_few_reads(
     monkeypatch.setattr(jobs, "_read", lambda *a, **k: reads.append(a) or read(jobs, *a, **k))
     check = check_runs(jobs, program(source.replace("1)", "context().key % 2)")).Job)
     assert [run.key for run in check.problems] == list(range(48, -1, -2))
-    assert (check.checked, len(reads)) == (50, 7)  # the summary, and two beside each listing
+    # The summary, the timers of two clocks, the messages, and two beside each listing.
+    assert (check.checked, len(reads)) == (50, 10)
 
 
 CHANGING = """

@@ -5,6 +5,7 @@ from __future__ import annotations
 import os
 import sys
 from collections import Counter
+from dataclasses import asdict
 from pkgutil import resolve_name
 from typing import TYPE_CHECKING, Annotated, Any
 
@@ -12,7 +13,7 @@ import typer
 
 import paxos_ray
 from paxos_ray.cli import cluster
-from paxos_ray.cli.commands.actor_lookup import Group, find_actors
+from paxos_ray.cli.commands.actor_lookup import Group, find_actors, key_json
 from paxos_ray.cli.commands.data import Exact, parse_argument
 from paxos_ray.cli.commands.run_output import status_json
 from paxos_ray.cli.exit_codes import CommandError, Exit
@@ -60,12 +61,13 @@ def check(
     ] = None,
     as_json: Json = False,
 ) -> None:
-    """List the open runs that a new class would pause, without deploying it.
+    """List the runs, timers and messages that a new class would stop, without deploying it.
 
     The module is imported from the working directory or from Python's path, and the runs are
     replayed in this process. No step runs, and the island is not changed.
 
-    A line has the run's key, id and method, what would become of it, and why.
+    A line has the run's key, id and method, what would become of it, and why. In place of an
+    id, a timer or a schedule has its name, and a message has the word `message`.
     """
     args = [parse_argument(argument, exact) for argument in arguments or ()]
     with cluster.running(address):  # first, since the module may import Ray, or print
@@ -113,6 +115,7 @@ def _result_json(result: RunCheck) -> dict[str, Any]:
         "checked": result.checked,
         "problems": list(map(status_json, result.problems)),
         "unchecked": list(map(status_json, result.unchecked)),
+        "calls": [{**asdict(call), **key_json(call.key)} for call in result.calls],
     }
 
 
@@ -123,7 +126,12 @@ def _print_result(result: RunCheck) -> None:
         print_row(
             texts.key_text(run.key), run.id, run.method, fate, last_exception(run.error or "")
         )
+    for call in result.calls:
+        name = call.timer or "message"
+        print_row(texts.key_text(call.key), name, call.method, _FATES["failed"], call.error)
     counts = Counter(fate for _, fate in rows)
     found = ", ".join(f"{count:,} {fate}" for fate, count in counts.items())
     total = texts.count(result.checked + len(result.unchecked), "open run")
     say(f"{total}: {found or 'none would pause'}.")
+    if result.calls:
+        say(f"{texts.count(len(result.calls), 'stored call')} would fail.")

@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import logging
 from collections.abc import Iterator, Mapping, Sequence
 from contextlib import closing
 from dataclasses import dataclass, field, replace
@@ -11,16 +12,22 @@ from typing import Any, Final, cast
 from paxos_ray.client.progress import display
 from paxos_ray.durable.actors import Actors
 from paxos_ray.durable.checking.dry_runs import DryRuns
+from paxos_ray.durable.checking.stored_calls import StoredCall, stored_calls
 from paxos_ray.durable.checking.stored_runs import StoredRun, StoredRuns
 from paxos_ray.durable.code.migrations import Given
 from paxos_ray.durable.deploy.deploying import Wanted, planned
 from paxos_ray.durable.host.runs import not_a_workflow
 from paxos_ray.durable.host.slots import RunUpdate
 from paxos_ray.durable.island_actors import Migrations
+from paxos_ray.durable.workflows.journal import Entry
 from paxos_ray.durable.workflows.reports import RunStatus
+from paxos_ray.machines.actors.keys import ActorKey, decode_key
 from paxos_ray.machines.actors.run_rows import ENDED, FAILED, STATES, RunState
+from paxos_ray.machines.level import Feature
 from paxos_ray.machines.values.checks import Duration, flag, seconds
 from paxos_ray.wire.errors import InvalidArgument
+
+log = logging.getLogger("paxos_ray")
 
 REPLAY_TIMEOUT_S: Final = 60.0
 """How long one replay may take, by default."""
@@ -38,9 +45,20 @@ _HAS_CALLS: Final = (
 _KEEPS_CHANGING: Final = "it continues as new faster than it can be read. Check again"
 
 
+@dataclass(frozen=True, slots=True)
+class CallProblem:
+    """A stored call of this `method` of the actor `key` would fail with this `error`. It is a
+    message, unless it has the name of a `timer` or a schedule."""
+
+    key: ActorKey
+    method: str
+    timer: str | None
+    error: str
+
+
 @dataclass(slots=True)
 class RunCheck:
-    """The result of `check_runs`. Both lists have the latest run first."""
+    """The result of `check_runs`. The lists of runs have the latest one first."""
 
     checked: int = 0
     """The number of runs that were checked."""
@@ -48,16 +66,19 @@ class RunCheck:
     problems: list[RunStatus] = field(default_factory=list)
     """Those of them that could not go on, each with the `state` and the `error` that it would get.
     A run is `"paused"` if the code does not fit its journal, or its migration raises. It has
-    `"failed"` if the method raises where the run now stands, and is `"cancelled"` if a migration
-    deletes its actor."""
+    `"failed"` if the method raises where the run now stands, or does not take the arguments of a
+    queued run. It is `"cancelled"` if a migration deletes its actor."""
 
     unchecked: list[RunStatus] = field(default_factory=list)
     """The runs that could not be checked, each with the reason as its `error`."""
 
+    calls: list[CallProblem] = field(default_factory=list)
+    """The timers, schedules and messages whose method is gone, or does not take their arguments."""
+
     @property
     def has_passed(self) -> bool:
-        """Whether all runs were checked, and none has a problem."""
-        return not (self.problems or self.unchecked)
+        """Whether all runs were checked, and neither a run nor a call has a problem."""
+        return not (self.problems or self.unchecked or self.calls)
 
 
 def check_runs(
@@ -83,13 +104,15 @@ def check_runs(
     `unchecked`.
 
     Each run is checked as it stands when it is read, and the old code may take it further before
-    you deploy. Paused runs are checked, too. Of a run that waits for its actor, only the method is
-    looked up. One that waits for `max_runs` is taken up to its first wait, and `is_replaying` is
-    false meanwhile. Failed runs are left out: they never pause, and a retry that does not fit the
-    code fails at once, and can be repeated.
+    you deploy. So check right before you deploy, and use `patched` even if no run has reached the
+    changed part yet. Paused runs are checked, too. One that waits for `max_runs` is taken up to its
+    first wait, and `is_replaying` is false meanwhile. Failed runs are left out: they never pause,
+    and a retry that does not fit the code fails at once, and can be repeated.
 
-    So check right before you deploy, and use `patched` even if no run has reached the changed part
-    yet. The methods of timers and schedules are not checked.
+    The arguments of all timers, schedules and waiting messages, and of the runs that wait for their
+    actors, are loaded and compared with the new signatures. A timer may have a call that does not
+    fit if a migration cancels or replaces it. Below feature level 17, timers and delayed messages
+    cannot be read, and a warning says so.
 
     If one replay takes more than `timeout_s` seconds, this raises `TimedOut` with the run and the
     line. That thread cannot be stopped, and runs on. The default is a minute, or the group's
@@ -125,9 +148,11 @@ class _Checker:
         self._ask = actors._read  # noqa: SLF001 - of this package
         self._stored = StoredRuns(self._ask)
         self._result = RunCheck()
+        self._failing: dict[tuple[str, str], CallProblem] = {}  # messages, by key and id
 
     def check_all(self, progress: bool | None) -> RunCheck:
         result = self._result
+        self._check_calls()  # first, since a message can become a run meanwhile
         counts = self._ask("summary").get("runs", {})
         total = sum(counts.get(state, 0) for state in _OPEN)
         with display(f"runs of {self._actors.name!r}", progress) as show:
@@ -136,7 +161,31 @@ class _Checker:
                     self._check(run)
                     found = len(result.problems)
                     show(f"{result.checked:,} of {total:,} checked, {found:,} could not go on")
+        result.calls += self._failing.values()  # those that are not the start of a run
         return result
+
+    def _check_calls(self) -> None:
+        has_timers = self._dry_runs.client.level >= Feature.STORED_CALLS
+        if not has_timers:
+            log.warning("timers, schedules and delayed messages are not checked: renew the island")
+        timers = set()
+        for call in stored_calls(self._ask, has_timers):
+            error = self._dry_runs.error_of(call)
+            if not error or (call.key, call.timer) in timers:
+                continue
+            if call.timer:
+                timers.add((call.key, call.timer))  # it may have a message, too
+                if self._is_withdrawn(call):
+                    continue
+            problem = CallProblem(decode_key(call.key), call.method, call.timer or None, error)
+            if call.id:
+                self._failing[call.key, call.id] = problem
+            else:
+                self._result.calls.append(problem)
+
+    def _is_withdrawn(self, call: StoredCall) -> bool:
+        read_items = partial(self._stored.items_of, call.key)
+        return self._dry_runs.withdraws_timer(call, self._stored.actor(call.key), read_items)
 
     def _pages(self) -> Iterator[list[RunStatus]]:
         """A run keeps its number, so none is missed that changes its state meanwhile."""
@@ -148,11 +197,12 @@ class _Checker:
     def _check(self, run: StoredRun) -> None:
         result = self._result
         status = run.status
+        start = self._failing.pop((run.key, status.id), None)
         for _ in range(MAX_READS):
             if run.has_ended:  # since it was listed
                 return
             refusals = self._dry_runs.client.refusals
-            problem = self._problem_of(run)
+            problem = self._problem_of(run, start)
             if (changed := self._stored.changed(run)) is not None:
                 run = changed
             elif self._dry_runs.client.refusals > refusals:
@@ -169,10 +219,14 @@ class _Checker:
                 return
         result.unchecked.append(replace(status, error=_KEEPS_CHANGING))
 
-    def _problem_of(self, run: StoredRun) -> RunUpdate | None:
+    def _problem_of(self, run: StoredRun, start: CallProblem | None) -> RunUpdate | None:
         if run.occupies_actor:
             self._stored.complete(run)
             return self._dry_runs.problem_of(run, partial(self._stored.items, run))
         if run.status.method not in self._dry_runs.workflows:
             return RunUpdate(FAILED, not_a_workflow(run.status.method))
-        return None
+        error = start.error if start else ""
+        if run.journal.rows:  # it is retried, and its message has options in place of arguments
+            arguments = Entry.unpack(run.journal.rows[0]).payload
+            error = self._dry_runs.error_of(StoredCall(run.key, run.status.method, arguments, ""))
+        return RunUpdate(FAILED, error) if error else None

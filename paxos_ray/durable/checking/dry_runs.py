@@ -20,19 +20,23 @@ from typing_extensions import override
 
 from paxos_ray.client.client import Client
 from paxos_ray.durable.checking.read_only_client import ReadOnlyClient
+from paxos_ray.durable.checking.stored_calls import StoredCall
 from paxos_ray.durable.checking.stored_runs import StoredRun
 from paxos_ray.durable.collections.table import ItemChanges
 from paxos_ray.durable.deployment_fields import Deployed
 from paxos_ray.durable.host.outcomes import unpack_timers
 from paxos_ray.durable.host.slots import ActiveRun, Actor, Outcome, RunUpdate, Slot, Turn
 from paxos_ray.durable.runtime.activations import Activations, LoadedRun
+from paxos_ray.durable.runtime.misuse import check_arguments
 from paxos_ray.durable.runtime.monitor import line_of
 from paxos_ray.durable.runtime.notices import Notices
 from paxos_ray.durable.runtime.runner import Runner
+from paxos_ray.machines.actors.answers import LoadedActor
 from paxos_ray.machines.actors.items import ItemsPage, PageRequest, StoredItem
-from paxos_ray.machines.actors.keys import slot_of
+from paxos_ray.machines.actors.keys import decode_key, slot_of
 from paxos_ray.machines.actors.run_rows import CANCELLED, FAILED, PAUSED
 from paxos_ray.machines.classes.running_method import outside_workflow
+from paxos_ray.machines.errors import InvalidArguments
 from paxos_ray.wire.errors import PaxosError, TimedOut
 
 
@@ -126,17 +130,40 @@ class DryRuns:
     ) -> RunUpdate | None:
         """What would become of a run, unless it could go on. Raises `TimedOut`, and the errors of
         `read_items`."""
-        stored = run.actor
-        slot = Slot(slot_of(run.key), epoch=0, needed=0, suspicious_until=0, starts={})
-        actor = Actor(run.key, slot, stored.state, stored.version, unpack_timers(stored.timers))
         self._items = _Items(read_items)
-        update = self._activate(run, actor)
-        if self._items.error is not None:
-            raise self._items.error
-        return update
+        return self._activate(run, _actor_of(run.key, run.actor))
+
+    def error_of(self, call: StoredCall) -> str:
+        """Why the method could not be called with these arguments; empty if it could."""
+        code = self._runner.code
+        if call.method not in code.functions:
+            return f"{code.name} has no method {call.method} any more"
+        try:
+            check_arguments(code.functions[call.method], *code.arguments(call.payload))
+        except InvalidArguments as error:
+            return str(error)
+        return ""
+
+    def withdraws_timer(
+        self, call: StoredCall, stored: LoadedActor, read_items: Callable[[PageRequest], ItemsPage]
+    ) -> bool:
+        """Whether the migration of its actor cancels or replaces the timer of a call. Raises as
+        `problem_of` does."""
+        actor = _actor_of(call.key, stored)
+        if not (stored.state and self._runner.needs_migration(actor)):
+            return False
+        self._items = _Items(read_items)
+        turn = Turn.resumption(actor)
+        turn.make_activation(ActiveRun(""))  # it only migrates its actor
+        outcome = self._take_turn(turn, "the migration")
+        return outcome.state == b"" or any(order.name == call.timer for order in outcome.timers)
 
     def _activate(self, run: StoredRun, actor: Actor) -> RunUpdate | None:
-        outcome = self._take_turn(run, actor)
+        turn = Turn.resumption(actor)
+        turn.make_activation(ActiveRun(run.status.id))
+        turn.method = run.journal.method
+        turn.journal = run.journal
+        outcome = self._take_turn(turn, f"the replay of the run {run.status.id!r}")
         assert outcome.run is not None
         if outcome.run.is_put_off:  # it was only migrated
             actor.state = outcome.state
@@ -147,24 +174,22 @@ class DryRuns:
         was_deleted = outcome.run.state == CANCELLED and outcome.state == b""  # by a migration
         return outcome.run if was_deleted or outcome.run.state in (PAUSED, FAILED) else None
 
-    def _take_turn(self, run: StoredRun, actor: Actor) -> Outcome:
+    def _take_turn(self, turn: Turn, subject: str) -> Outcome:
         """The turn gets a thread, since it may hang, and the caller may have an event loop."""
-        turn = Turn.resumption(actor)
-        turn.make_activation(ActiveRun(run.status.id))
-        turn.method = run.journal.method
-        turn.journal = run.journal
         outcome = Future[Outcome]()
         work = partial(Context().run, self._run_turn, turn, outcome)
         Thread(target=work, name="paxos_ray check", daemon=True).start()
         if wait([outcome], min(self._limit_s, TIMEOUT_MAX)).done:
+            if self._items.error is not None:
+                raise self._items.error
             return outcome.result()
         frame = sys._current_frames().get(turn.thread)  # noqa: SLF001 - it is documented
         line = line_of(turn, frame, self._runner.package)
         turn.is_cancelled = True
         self._runner.interrupt(turn)
         raise TimedOut(
-            f"the check has stopped: the replay of the run {run.status.id!r} of "
-            f"{self._runner.name}[{run.status.key!r}] has not ended within {self._limit_s:g} s"
+            f"the check has stopped: {subject} of {self._runner.name}"
+            f"[{decode_key(turn.actor.key)!r}] has not ended within {self._limit_s:g} s"
             f"{line and f', and is at {line}'}. Move whatever blocks into a step, or allow more "
             "time"
         )
@@ -176,6 +201,11 @@ class DryRuns:
                 turn.instance.loaded.execution.unwind()
         turn.instance = None
         result.set_result(outcome)
+
+
+def _actor_of(key: str, stored: LoadedActor) -> Actor:
+    slot = Slot(slot_of(key), epoch=0, needed=0, suspicious_until=0, starts={})
+    return Actor(key, slot, stored.state, stored.version, unpack_timers(stored.timers))
 
 
 def _between(keys: Sequence[str], start: str, end: str) -> slice:

@@ -80,10 +80,19 @@ class StoredRuns:
             rows += page.rows
         run.journal = run.journal._replace(rows=rows)
 
+    def actor(self, key: str) -> LoadedActor:
+        """The actor with this encoded key."""
+        (actor,) = self._ask("fetch", [("state", key)])
+        return LoadedActor(*actor or ())
+
+    def items_of(self, key: str, request: PageRequest) -> ItemsPage:
+        """A page of a collection of that actor."""
+        return ItemsPage.parse(self._ask("items", key, tuple(request)))
+
     def items(self, run: StoredRun, request: PageRequest) -> ItemsPage:
         """A page of a collection of a run's actor."""
         run.is_atomic = False
-        return ItemsPage.parse(self._ask("items", run.key, tuple(request)))
+        return self.items_of(run.key, request)
 
     def changed(self, run: StoredRun) -> StoredRun | None:
         """The run as it is now, if what was read of it may not fit together."""

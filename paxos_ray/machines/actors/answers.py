@@ -156,6 +156,16 @@ class ListedTimer(NamedTuple):
     every_ms: int | None
 
 
+class TimerCall(NamedTuple):
+    """The call of a timer of the actor `key`, or a delayed message if it has no `name`."""
+
+    key: str
+    id: int
+    name: str
+    method: str
+    payload: bytes
+
+
 class ListedMessage(NamedTuple):
     """A message that waits, after this many failed `attempts`."""
 

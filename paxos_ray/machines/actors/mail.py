@@ -10,7 +10,7 @@ from __future__ import annotations
 from collections.abc import Iterator
 from typing import Any, Final, NamedTuple
 
-from paxos_ray.machines.actors.answers import ListedTimer, MailEvent
+from paxos_ray.machines.actors.answers import ListedTimer, MailEvent, TimerCall
 from paxos_ray.machines.actors.cron_timers import PARKED_MS, CronTimers, TimerName, mark_for
 from paxos_ray.machines.actors.hosts import ActorHosts
 from paxos_ray.machines.actors.keys import slot_of
@@ -272,6 +272,13 @@ class ActorMail:
                     yield listed, None
                 elif is_wall_time:  # else it is the question for its next time
                     yield listed._replace(due_ms=timer.due % PARKED_MS, every_ms=None), cron
+
+    def timer_calls(self, is_wall_time: bool, start: TimerName) -> Iterator[TimerCall]:
+        """Those of all actors that follow one of the two clocks, from `start` on."""
+        timers = self._wall_timers if is_wall_time else self._timers
+        for (key, id), timer in timers.rows(start):
+            call = Delivery._make(timer.call)
+            yield TimerCall(key, id, call.name, call.method, call.payload)
 
     # -- snapshots ----------------------------------------------------------------------------
 

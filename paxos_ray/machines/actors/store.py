@@ -83,6 +83,8 @@ from paxos_ray.machines.standard.method_spec import since as since_level
 from paxos_ray.machines.values.argument_kinds import (
     BYTES,
     DELAY,
+    FLAG,
+    INTEGER,
     NATURAL,
     POSITIVE,
     TEXT,
@@ -518,6 +520,14 @@ class ActorStore(HostMethods):
     def items(self, key: str, request: Fields) -> Fields:
         """The plain `ItemsPage` for a `PageRequest` to a collection of an actor."""
         return self._items.page(key, PageRequest._make(request), LOAD_BYTES).plain()
+
+    @since_level(Feature.STORED_CALLS)
+    @query(is_wall_time=FLAG, key=TEXT, id=INTEGER)
+    def timer_calls(self, is_wall_time: bool, key: str, id: int) -> list[Fields]:
+        """The first `TimerCall`s of a clock, from this timer of this actor on."""
+        every_call = self._mail.timer_calls(is_wall_time, (key, id))
+        calls, _, _ = _take(every_call, lambda call: len(call.payload), LOAD_BYTES)
+        return plain(calls)
 
     @query()
     def summary(self) -> Summary:

@@ -68,7 +68,18 @@ def test_runs_that_would_pause_are_listed(check: Any) -> None:
     (run,) = result.pop("problems")
     assert (ran.code, run["key"], run["state"], run["error"]) == (1, 7, "paused", why)
     names = {"island": "shop", "group": "refunds"}
-    assert result == {**names, "has_passed": False, "checked": 2, "unchecked": []}
+    assert result == {**names, "has_passed": False, "checked": 2, "unchecked": [], "calls": []}
+
+
+def test_calls_that_would_fail_are_listed(check: Any, shop: Any) -> None:
+    shop.actors("refunds")[7].request.options(delay_ms=60_000).send(1)
+    Path("stricter.py").write_text(SOURCE.replace("self, amount", "self, amount, *, why"))
+    ran = check("stricter:Refund")
+    assert "7\tmessage\trequest\twould fail\trequest: missing a required" in ran.out
+    assert ran.err.endswith("1 stored call would fail.\n")
+    (call,) = json.loads(check("stricter:Refund", "--json").out)["calls"]
+    assert (call["key"], call["timer"]) == (7, None)
+    del sys.modules["stricter"]
 
 
 def test_runs_that_cannot_be_checked_do_not_pass(check: Any) -> None:

@@ -1,0 +1,50 @@
+"""Reads the calls that wait in the store of a group: timers, and messages, of which some start
+runs."""
+
+from __future__ import annotations
+
+from collections.abc import Callable, Iterator
+from typing import Any, NamedTuple
+
+from paxos_ray.machines.actors.answers import MailPage, TimerCall
+from paxos_ray.machines.actors.keys import SLOTS
+from paxos_ray.machines.actors.run_rows import FOR_RUNS
+
+
+class StoredCall(NamedTuple):
+    """A call of the actor with this encoded `key`. It has the name of its `timer`, if any, and the
+    `id` of its message or its run, unless it is not due yet."""
+
+    key: str
+    method: str
+    payload: bytes
+    timer: str
+    id: str = ""
+
+
+def stored_calls(ask: Callable[..., Any], with_timers: bool) -> Iterator[StoredCall]:
+    """`ask` sends a query to the store. A timer becomes a message, so the timers come first."""
+    for calls in (_timers(ask) if with_timers else (), _messages(ask)):
+        # The others are the store's own, and call no method.
+        yield from (call for call in calls if call.method and call.method not in FOR_RUNS)
+
+
+def _timers(ask: Callable[..., Any]) -> Iterator[StoredCall]:
+    for is_wall_time in (False, True):
+        start = "", 0
+        while page := ask("timer_calls", is_wall_time, *start):
+            for timer in map(TimerCall._make, page):
+                yield StoredCall(timer.key, timer.method, timer.payload, timer.name)
+                start = timer.key, timer.id + 1
+
+
+def _messages(ask: Callable[..., Any]) -> Iterator[StoredCall]:
+    unread = dict.fromkeys(range(SLOTS), 0)  # by slot, the last number that was read
+    while unread:
+        answers = ask("fetch", [("mail", slot, after) for slot, after in unread.items()])
+        for slot, page in zip(list(unread), map(MailPage.parse, answers), strict=False):
+            for number, mail in page.messages.items():
+                yield StoredCall(mail.key, mail.method, mail.payload, mail.timer_name, mail.id)
+                unread[slot] = number
+            if page.last_message is not None:
+                del unread[slot]
