@@ -74,10 +74,8 @@ def test_a_new_required_argument_fails_every_stored_call(
     (run,) = check.problems
     assert (run.id, run.state, check.checked, check.has_passed) == ("queued", "failed", 2, False)
     assert all("'language'" in each.error for each in (run, *check.calls))
-    island.actors("shops", new)
+    island.actors("shops", new, attempts=1)
     shops.run("busy", shops.runs("waiting")[0].id).signal("go", None)
-    for _ in range(10):  # for the attempts at its message
-        island.advance(600_000)
     assert run.error in reaches(shops.run("busy", "queued"), "failed").error
 
 

@@ -13,6 +13,7 @@ import pytest
 
 import paxos_ray
 from paxos_ray.durable.workflows import journal
+from paxos_ray.durable.workflows.field_digests import ARRAYS, FieldReader
 from paxos_ray.machines.classes.call_digest import call_digest, content_digest
 from paxos_ray.machines.level import LEVEL, Feature
 from paxos_ray.machines.pickling.result_size import result_size
@@ -207,6 +208,12 @@ def test_the_key_of_an_earlier_release_still_matches(call_once, monkeypatch, old
         monkeypatch.setattr(Feature, "TABLE_DIGESTS", level)
         results.append(call_once(LAYOUTS["arrow"](1)))
     assert results[0] == results[1]
+
+
+def test_digests_are_the_same_in_every_release():
+    values = [make(0) for make in LAYOUTS.values()]
+    assert digest(values).hex() == "e6cbb03157b3470fe2b2c1d8bd46cb28"
+    assert FieldReader(actor=None).read(values) == {ARRAYS: "7a15f309c05a95b2"}
 
 
 def test_an_older_island_gets_the_digest_that_it_has_stored():

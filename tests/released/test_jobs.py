@@ -22,6 +22,7 @@ STORED = sorted(HERE.glob("*/jobs"))
 PINNED = [
     (1, HERE / "0.9.0", HERE / "0.9.0" / "jobs.json"),
     (2, HERE / "0.9.0", HERE / "journal-2" / "jobs.json"),
+    (3, HERE / "0.9.0", HERE / "journal-2" / "jobs.json"),
 ]
 """A version of journals, the release with the workflows, and the ids of their steps."""
 
@@ -39,7 +40,7 @@ def stored_ids(stored: Path) -> dict[str, list[str]]:
 @pytest.mark.parametrize(
     ("version", "release", "kind", "ids"),
     [
-        pytest.param(version, release, kind, ids, id=f"{file.parent.name}-{kind}")
+        pytest.param(version, release, kind, ids, id=f"{version}-{kind}")
         for version, release, file in PINNED
         for kind, ids in stored_ids(file).items()
         if kind not in ONLY_WHEN_STORED

@@ -4,13 +4,14 @@ run that waits for its signal. `journals.py` wrote `journal-2`."""
 from __future__ import annotations
 
 import pickle
+import sys
 from datetime import timedelta
 
 import pytest
 
-from paxos_ray import Limit, testing
+from paxos_ray import Limit, check_runs, testing
 from paxos_ray.machines.classes.deployed_class import PYTHON
-from tests.released import batches, trainings
+from tests.released import batches, contents, trainings
 from tests.released.groups import adopt
 from tests.released.journals import FOLDER, RESULTS
 from tests.released.shop import HERE
@@ -41,6 +42,28 @@ def test_runs_of_version_2_are_replayed_without_repeating_anything():
             assert run.steps() == steps
         island.advance(0)  # for any messages
         assert island.counter("sales").value() == 0
+
+
+@pytest.mark.parametrize(
+    ("old", "new", "error"),
+    [
+        ("visits: int = 0", "visits: int = 7", ""),
+        ('"tar", 2', '"tar", 3', "Cart.articles in the argument `cart`"),
+        ("1.5", "2.5", "SimpleNamespace.tags in"),
+        ("arange(3)", "arange(4)", "Cart.weights in"),
+        ('"sent"', '"kept"', "a message to"),
+        ("price=5", "price=4", "it differs in the argument `price`"),
+    ],
+)
+def test_runs_of_version_3_have_the_contents_that_they_had(monkeypatch, old, new, error):
+    monkeypatch.setitem(sys.modules, "orders", None)
+    with testing.island(replay=False) as island:
+        orders = adopt(island, "orders", pickle.loads(contents.FILE.read_bytes()))
+        check = check_runs(orders, contents.module_with(old, new).Order)
+        assert [error in run.error for run in check.problems] == ([True] if error else [])
+        run = orders.run("a", "first")
+        run.signal("go", None)
+        assert run.result(SOON_S) == 11
 
 
 @pytest.mark.parametrize("file", trainings.FILES, ids=lambda file: file.parent.name)
