@@ -168,7 +168,7 @@ def replay_forgets_failed_attempts(patch: pytest.MonkeyPatch) -> None:
 @mutant(OUTPUT, run=workflows)
 def output_of_a_lost_attempt_stays(patch: pytest.MonkeyPatch) -> None:
     """Followers are not told that a step runs again on another host."""
-    plant(patch, Execution, "replay", "history.with_output", "set()")
+    plant(patch, Execution, "rehearse", "history.with_output", "set()")
 
 
 @mutant(HANDOVER, run=workflows)
