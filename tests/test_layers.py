@@ -57,7 +57,7 @@ DURABLE = (
         "limits",
         "later_fields",
     ),
-    *("activity", "status", "shapes", "inspection", "stored_items"),
+    *("activity", "status", "shapes", "summaries", "inspection", "stored_items"),
     # the caller's side of the protocol
     *("port", "run_waiting", "pending_calls", "caller", "context_base", "step_processes"),
     *("waiters", "collections", "code", "states", "workflows", "host"),

@@ -20,6 +20,7 @@ from paxos_ray.durable.cron import Cron
 from paxos_ray.durable.deployment_fields import Layouts, layouts_of
 from paxos_ray.durable.later_fields import gains_fields
 from paxos_ray.durable.shapes import frame_shape, is_frame
+from paxos_ray.durable.summaries import summary_of
 from paxos_ray.machines.actors.answers import Inspection, ListedMessage, ListedTimer
 from paxos_ray.machines.actors.keys import ActorKey, decode_key
 from paxos_ray.machines.pickling.by_value import Key
@@ -41,7 +42,9 @@ _LOADED = {
 
 class StoredObject:
     """Stands for an instance in a stored state whose class was not loaded, and prints like
-    `Line(article='rope', count=2)`. A frame or a series of pandas has only the field `shape`."""
+    `Line(article='rope', count=2)`. A frame or a series of pandas has only the field `shape`.
+    Likewise, values of torch, arrow and polars have their `shape`, or the `value` of their only
+    item, in place of their data."""
 
     class_name: str
     fields: dict[str, Any]
@@ -292,7 +295,9 @@ class _StandIn(StoredObject, metaclass=_Name):
         is_sequence = type(state) in (tuple, list)
         if self.module.startswith("paxos_ray") and self.class_name in ("Credentials", "Authority"):
             return  # the key in a handle of another island; pickles have the released name
-        if is_frame(state):
+        if summary := summary_of(self.module, self.class_name, state if is_sequence else (state,)):
+            self.class_name, self.fields = summary
+        elif is_frame(state):
             self.fields = {"shape": frame_shape(state)}
         elif type(state) is dict and "__pydantic_fields_set__" in state:
             for part in ("__dict__", "__pydantic_extra__", "__pydantic_private__"):

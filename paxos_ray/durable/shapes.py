@@ -35,8 +35,8 @@ def _length(index: Any) -> int:
         part = left.popleft()
         if type(part).__name__ == "ndarray":
             return len(part)
-        if getattr(part, "class_name", "") == "_restore_array":  # of pyarrow
-            _, length, *_ = part.values[0]
+        if getattr(part, "class_name", "") in ("Array", "ChunkedArray"):  # of pyarrow
+            (length,) = part.fields["shape"]
             return int(length)
         left.extend(_parts(part))
     raise LookupError

@@ -1,0 +1,192 @@
+"""Sums up values of torch, arrow and polars from their pickles, which are mostly raw bytes. The
+libraries need not be installed: this reads the stand-ins that `inspection` makes."""
+
+from __future__ import annotations
+
+import pickletools
+import struct
+from collections.abc import Iterator
+from contextlib import suppress
+from io import BytesIO
+from math import prod
+from typing import Any, Final, NamedTuple
+
+_STORAGES: Final = {
+    "BoolStorage": ("bool", "?"),
+    "ByteStorage": ("uint8", "B"),
+    "CharStorage": ("int8", "b"),
+    "ShortStorage": ("int16", "h"),
+    "IntStorage": ("int32", "i"),
+    "LongStorage": ("int64", "q"),
+    "HalfStorage": ("float16", "e"),
+    "BFloat16Storage": ("bfloat16", "H"),
+    "FloatStorage": ("float32", "f"),
+    "DoubleStorage": ("float64", "d"),
+    "ComplexFloatStorage": ("complex64", ""),
+    "ComplexDoubleStorage": ("complex128", ""),
+}
+"""The dtype of each storage of torch, and the format of an item for `struct`."""
+
+_STORAGE_PICKLES: Final = 5  # they precede the number of a storage's items, and then the items
+_FLOAT32_DIGITS: Final = 7
+_UNKNOWN_FORM: Final = AttributeError, LookupError, TypeError, ValueError, struct.error
+
+# In Arrow's IPC format, the positions of fields in their tables, and the types of messages.
+_HEADER_TYPE, _HEADER, _BODY_LENGTH = 1, 2, 3
+_SCHEMA_FIELDS, _BATCH_LENGTH = 1, 0
+_SCHEMA, _BATCH = 1, 3
+
+
+class Summary(NamedTuple):
+    """All that is shown of a value."""
+
+    class_name: str
+    fields: dict[str, Any]
+
+
+def summary_of(module: str, name: str, args: tuple[Any, ...]) -> Summary | None:
+    """That of the value which the function or class of this name makes from its arguments or its
+    state. None for other libraries, and if this version of one pickles it in an unknown way."""
+    with suppress(*_UNKNOWN_FORM):
+        match module.partition(".")[0]:
+            case "torch":
+                return _of_torch(name, args)
+            case "pyarrow":
+                return _of_arrow(name, args)
+            case "polars":
+                return _of_polars(name, args)
+    return None
+
+
+def _of_torch(name: str, args: tuple[Any, ...]) -> Summary | None:
+    match name, args:
+        case "_rebuild_tensor_v2", (storage, offset, shape, _, _, _, *flags):
+            (packed,) = storage.values
+            kind, start = _read_storage(packed)
+            dtype, item_format = _STORAGES[kind]
+            if prod(shape) != 1 or not item_format or any(flags):  # a flag may negate the items
+                return Summary("Tensor", {"shape": shape, "dtype": dtype})
+            position = start + offset * struct.calcsize(item_format)
+            (item,) = struct.unpack_from(f"<{item_format}", packed, position)
+            value = _as_shown(item, dtype)
+            for _ in shape:
+                value = [value]
+            return Summary("Tensor", {"value": value, "dtype": dtype})
+        case "_rebuild_tensor_v3", (_, _, shape, _, _, _, dtype, *_):
+            return Summary("Tensor", {"shape": shape, "dtype": repr(dtype)})
+        case "_rebuild_meta_tensor_no_storage", (dtype, shape, *_):
+            return Summary("Tensor", {"shape": shape, "dtype": repr(dtype)})
+        case "_rebuild_qtensor", (_, _, shape, *_):
+            return Summary("Tensor", {"shape": shape})
+        case "_rebuild_sparse_tensor", (layout, parts):
+            (size,) = (each for each in parts if getattr(each, "class_name", "") == "Size")
+            return Summary("Tensor", {"shape": size.values[0], "layout": layout.values[0]})
+        case "_rebuild_parameter" | "_rebuild_parameter_with_state", (tensor, *_):
+            return Summary("Parameter", tensor.fields)
+        case "_rebuild_from_type_v2", (rebuild, cls, arguments, _):
+            return Summary(repr(cls), rebuild(*arguments).fields)
+    return None
+
+
+def _read_storage(packed: bytes) -> tuple[str, int]:
+    """The name of the class in the pickle of a storage, and the position of its first item."""
+    file = BytesIO(packed)
+    (name,) = [
+        str(argument).removeprefix("torch ")
+        for _ in range(_STORAGE_PICKLES)
+        for opcode, argument, _ in pickletools.genops(file)
+        if opcode.name == "GLOBAL"
+    ]
+    return name, file.tell() + struct.calcsize("<q")
+
+
+def _as_shown(item: Any, dtype: str) -> Any:
+    """A number without the digits that its dtype does not have."""
+    if dtype == "bfloat16":  # the upper half of a float32
+        (item,) = struct.unpack("<f", struct.pack("<I", item << 16))
+    is_short = type(item) is float and dtype != "float64"
+    return float(f"{item:.{_FLOAT32_DIGITS}g}") if is_short else item
+
+
+def _of_arrow(name: str, args: tuple[Any, ...]) -> Summary | None:
+    match name, args:
+        case "_restore_array", ((kind, length, *_),):
+            return Summary("Array", {"shape": (length,), "type": _arrow_type(kind)})
+        case "chunked_array", (chunks, kind):
+            length = sum(chunk.fields["shape"][0] for chunk in chunks)
+            return Summary("ChunkedArray", {"shape": (length,), "type": _arrow_type(kind)})
+        case "scalar", (value, kind):
+            return Summary("Scalar", {"value": value, "type": _arrow_type(kind)})
+        case "_reconstruct_table" | "_reconstruct_record_batch", (columns, _):
+            rows = columns[0].fields["shape"][0] if columns else 0
+            class_name = "Table" if name == "_reconstruct_table" else "RecordBatch"
+            return Summary(class_name, {"shape": (rows, len(columns))})
+    return None
+
+
+def _arrow_type(kind: Any) -> str:
+    return str(kind.values[0] if kind.class_name == "type_for_alias" else kind.class_name)
+
+
+def _of_polars(name: str, args: tuple[Any, ...]) -> Summary | None:
+    match name, args:
+        case "DataFrame" | "Series", (bytes(stream),):
+            rows, columns = _shape_of_stream(stream)
+            return Summary(name, {"shape": (rows, columns) if name == "DataFrame" else (rows,)})
+        case "LazyFrame" | "Expr", (bytes(),):
+            return Summary(name, {})
+    return None
+
+
+class _Table(NamedTuple):
+    """A table of FlatBuffers, which begins at `start` in the `data`."""
+
+    data: bytes
+    start: int
+
+    def number(self, field: int, item_format: str) -> int:
+        position = self._position(field)
+        return _read(item_format, self.data, position) if position else 0
+
+    def target(self, field: int) -> int:
+        """The position of the table or vector that a field refers to."""
+        return self._position(field) + self.number(field, "<I")
+
+    def _position(self, field: int) -> int:
+        """0 if the field has its default."""
+        offsets = self.start - _read("<i", self.data, self.start)
+        entry = 4 + 2 * field  # after the sizes of the offsets and of the table
+        is_listed = entry < _read("<H", self.data, offsets)
+        offset = _read("<H", self.data, offsets + entry) if is_listed else 0
+        return offset and self.start + offset
+
+
+def _shape_of_stream(stream: bytes) -> tuple[int, int]:
+    """The numbers of rows and columns in Arrow's IPC format."""
+    rows = columns = 0
+    for message in _messages_in(stream):
+        header = _Table(stream, message.target(_HEADER))
+        if message.number(_HEADER_TYPE, "B") == _SCHEMA:
+            columns = _read("<I", stream, header.target(_SCHEMA_FIELDS))
+        elif message.number(_HEADER_TYPE, "B") == _BATCH:
+            rows += header.number(_BATCH_LENGTH, "<q")
+    return rows, columns
+
+
+def _messages_in(stream: bytes) -> Iterator[_Table]:
+    """Each has a marker, the size of its metadata, the metadata and a body."""
+    position = 0
+    while stream.startswith(b"\xff\xff\xff\xff", position):
+        size = _read("<I", stream, position + 4)
+        if not size:
+            return
+        start = position + 8
+        message = _Table(stream, start + _read("<I", stream, start))
+        yield message
+        position = start + size + message.number(_BODY_LENGTH, "<Q")
+    raise ValueError("this is no stream of Arrow")
+
+
+def _read(item_format: str, data: bytes, position: int) -> int:
+    number: int = struct.unpack_from(item_format, data, position)[0]
+    return number
