@@ -33,6 +33,7 @@ from paxos_ray import NestedCall
 from paxos_ray.durable.inspection import load_without_code
 from paxos_ray.durable.runtime.awaited_references import report_cancelled_waits
 from paxos_ray.durable.runtime.turn_loop import _TurnLoop
+from paxos_ray.durable.states import pickled_names
 from paxos_ray.durable.states.class_table import ClassTable
 from paxos_ray.durable.states.state_pickling import StateLoader, named_functions, reduce_slotted
 from paxos_ray.durable.values import plain_pickle
@@ -460,6 +461,12 @@ def test_the_unpickler_in_python_has_new_keys_on_its_stack(collect: Any) -> None
         load_changed(collect([*points, Point(0, 1)]), Point, NarrowPoint)
 
 
+def test_the_memo_of_an_unpickler_has_all_functions_that_it_has_made() -> None:
+    unpickler: Any = pickle.Unpickler(BytesIO(cloudpickle.dumps([lambda: 1])))
+    (function,) = unpickler.load()
+    assert function in unpickler.memo.copy().values()
+
+
 def test_reconstructor_makes_an_instance_without_the_new_of_its_class() -> None:
     packed = pack(Cents(3), reduce=reduce_converted)
     assert by_value.unpack(packed) == 300
@@ -685,6 +692,17 @@ def test_only_what_is_found_by_its_name_is_pickled_by_name(
     hide(shop)
     copy = pickle.loads(pickling.dumps(shop.get_price))
     assert type(copy) is FunctionType and copy is not shop.get_price
+
+
+def test_only_the_standard_pickle_finds_a_member_that_was_lent_its_name(
+    shop: Any, pickling: Any
+) -> None:
+    original = shop.get_price
+    deployed = FunctionType(original.__code__, {"__name__": shop.__name__, "price": 2})
+    pickled_names._Names({"get_price": deployed}, is_file_in_use=False).adapt(shop)
+    assert pickle.loads(pickle.dumps(deployed)) is deployed
+    assert b"_make_function" in pickling.dumps(deployed)
+    assert all(shop.get_price is original for _ in range(100))  # Python specializes the loop
 
 
 def test_a_class_that_returns_through_rays_cloudpickle_is_the_same_class() -> None:

@@ -87,7 +87,7 @@ class DetachedStep:
         asyncio.run_coroutine_threadsafe(
             _watch_node(node, self._actor, process.drain), shared_loop()
         )
-        process.run(str(ray.util.get_node_ip_address()), os.getpid())
+        process.run(str(ray.util.get_node_ip_address()), os.getpid(), owns_process=True)
 
     def _end(self, is_crash: bool = False) -> None:
         with suppress(Exception):  # a step may have closed them, and Ray may be away

@@ -138,8 +138,9 @@ class AttemptProcess:
         self._reports = AttemptReports(job.group, self._attempt, self._claimant, self._interrupt)
         client.is_in_host = True
 
-    def run(self, node: str, pid: int) -> None:
-        """Claim the attempt, and call its function in this thread. Returns after `end`."""
+    def run(self, node: str, pid: int, owns_process: bool = False) -> None:
+        """Claim the attempt, and call its function in this thread. Returns after `end`. On a test
+        island, the attempt does not own its process."""
         operation = claim(self._job.group, self._job.name, self._claimant, node, pid)
         claiming = asyncio.run_coroutine_threadsafe(ask_island(self._client, operation), self._loop)
         view = None
@@ -149,7 +150,7 @@ class AttemptProcess:
             self._end(False)
             return
         asyncio.run_coroutine_threadsafe(self._send_reports(), self._loop)
-        if (entry := self._call()) is not None:
+        if (entry := self._call(owns_process)) is not None:
             self._report(self._attempt, entry)
         elif self._steps is not None:
             self._steps.serve(self._attempt)  # only the main thread can install signal handlers
@@ -159,7 +160,7 @@ class AttemptProcess:
         """See `AttemptReports.drain`."""
         self._reports.drain(deadline_ms, has_room_elsewhere)
 
-    def _call(self) -> Entry | None:
+    def _call(self, owns_process: bool) -> Entry | None:
         job = self._job
         step = self._attempt.step
         try:
@@ -167,6 +168,8 @@ class AttemptProcess:
             step.call, step.target, step.options = runner.code.load_value(
                 job.call, runner.code.generation
             )
+            if owns_process:
+                runner.code.lend_names()
         except BaseException as error:  # noqa: BLE001 - unpickling can raise anything
             why = (
                 f"the process of the step {step.target.name} cannot load it: {format_error(error)}"

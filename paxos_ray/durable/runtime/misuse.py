@@ -4,7 +4,7 @@ from __future__ import annotations
 
 import inspect
 from collections.abc import Callable
-from contextlib import AbstractAsyncContextManager, AbstractContextManager
+from contextlib import AbstractAsyncContextManager, AbstractContextManager, suppress
 from traceback import walk_tb
 from types import AsyncGeneratorType, GeneratorType
 from typing import Any, Final
@@ -36,6 +36,22 @@ _LOOP_NOTE = (
     "Each durable actor has its own event loop, so actors cannot share the locks, events and "
     "queues of asyncio. Use those of threading, or a transient attribute for each actor."
 )
+_PICKLING_NOTE = (
+    "A step runs a copy of your code, which pickle may not find by its name. Keep the code in a "
+    "module that Ray's workers can import, not in the main program, and call the step with "
+    "step.options(detached=True). If that is not enough, as on a test island or for a loop of Ray "
+    "Train, import the function inside the step, so that it runs from its file: "
+    "`from training import train`."
+)
+
+
+def explain_pickling(error: BaseException) -> None:
+    """Add advice to the error of a step if pickle has refused something. Of an error in their
+    workers, libraries such as Ray Train keep only the text."""
+    if "PicklingError" in format_error(error):
+        with suppress(Exception):  # a user's class may refuse notes
+            if _PICKLING_NOTE not in getattr(error, "__notes__", ()):
+                error.add_note(_PICKLING_NOTE)
 
 
 def exit_actor() -> None:

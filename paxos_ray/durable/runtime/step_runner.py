@@ -28,7 +28,7 @@ from paxos_ray.durable.host.step_threads import MAX_STEP_THREADS
 from paxos_ray.durable.invocation import DetachedInvocation
 from paxos_ray.durable.runtime.awaited_references import report_cancelled_waits
 from paxos_ray.durable.runtime.loops import discard
-from paxos_ray.durable.runtime.misuse import STEP_EXIT_ADVICE, for_user
+from paxos_ray.durable.runtime.misuse import STEP_EXIT_ADVICE, explain_pickling, for_user
 from paxos_ray.durable.runtime.runner import Runner
 from paxos_ray.durable.runtime.step_values import StepValues
 from paxos_ray.durable.runtime.turn_loop import new_loop
@@ -290,6 +290,7 @@ class StepRunner:
         with AtHome(self._client):
             error = for_user(error, actor=None, exit_advice=STEP_EXIT_ADVICE)
             cause = cause_of(error)
+            explain_pickling(error if cause is None else cause)
             text = failure_of(raised(error))
             error = error if cause is None else cause
             is_final = BaseExceptionGroup("", [error]).subgroup((DoNotRetry, TooLarge)) is not None

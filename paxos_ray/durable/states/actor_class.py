@@ -26,11 +26,13 @@ from paxos_ray.durable.collections.owner import current_collections, touched_ite
 from paxos_ray.durable.deployment_fields import Deployment, Migration, layouts_of
 from paxos_ray.durable.large_values import expand
 from paxos_ray.durable.states.class_table import ClassTable
+from paxos_ray.durable.states.pickled_names import lend_names
 from paxos_ray.durable.states.state_pickling import (
     StateLoader,
     attributes_of,
     has_finalizer,
     named_functions,
+    reduce_named,
     state_digest,
     without_finalizer,
 )
@@ -149,6 +151,10 @@ class ActorClass:
                     table.load(packed)
         return own
 
+    def lend_names(self) -> None:
+        """Let the standard pickle find this code. Only for a process that has no other."""
+        lend_names(self._table.functions | self._table.classes, self._table.imports)
+
     def arguments(self, payload: bytes) -> tuple[tuple[Any, ...], dict[str, Any]]:
         """The arguments of a call. Raises `InvalidArguments`."""
         try:
@@ -236,6 +242,9 @@ class ActorClass:
                 if is_result and not self._client.link.hosts.is_detached(part):
                     self._warn(RESULT_WARNING)
                 return None
+            if not is_result:  # the process of a detached step has the same deployment
+                if reduced := reduce_named(part, self._named_functions):
+                    return reduced
             return None if isinstance(part, DurableCollection) else self.reducer.reduce(part)
 
         return plain_pickle(value) or self._checked_pickle(value, reduce)

@@ -4,9 +4,9 @@ from __future__ import annotations
 
 import builtins
 import sys
-from collections.abc import Callable, Collection
+from collections.abc import Callable, Collection, Iterable
 from contextlib import suppress
-from functools import reduce
+from functools import cache, reduce
 from importlib import import_module
 from types import CodeType, FunctionType, ModuleType
 from typing import Any, NamedTuple
@@ -21,6 +21,7 @@ from paxos_ray.machines.pickling.structural_digest import examine_class
 from paxos_ray.machines.pickling.user_modules import is_user_module
 
 _READ_IN_FULL = (type, FunctionType, dict, list, tuple, set, frozenset)
+_FUNCTIONS = (FunctionType, type(cache(len)))
 _MAX_COMPARED = 32  # pickles of one class: each program has its own
 
 
@@ -38,12 +39,14 @@ class ClassTable:
 
     def __init__(self, imports: Collection[str], warn: Callable[[str], None]) -> None:
         self.classes: dict[Key, type] = {}
+        self.functions: dict[Key, Any] = {}
+        """The first that was loaded of each name, with its decorators."""
         self.builtins = {**vars(builtins), "__import__": self._import}
         """Those of the functions that import a module of the user."""
         self.constants: dict[int, UnequalConstant] = {}
         """By their `id`."""
         self._arrived: dict[Key, dict[int, str]] = {}  # a digest of code, by the hash of a pickle
-        self._imports = imports
+        self.imports = imports
         self._warn = warn
         self._checked: set[Key] = set()
         self._views: dict[ModuleType, Any] = {}
@@ -60,12 +63,20 @@ class ClassTable:
                 loader.load()
         for scope in loader.importing:  # cloudpickle has reset them, and inner functions read them
             scope["__builtins__"] = self.builtins
+        self._add_functions(loader.memo.copy().values())
         return value
+
+    def _add_functions(self, values: Iterable[Any]) -> None:
+        functions: list[Any] = [each for each in values if type(each) in _FUNCTIONS]
+        wrapped = {id(vars(each).get("__wrapped__")) for each in functions}
+        for function in functions:
+            if id(function) not in wrapped and hasattr(function, "__qualname__"):
+                self.functions.setdefault(key_of(function), function)
 
     def find(self, key: Key) -> type | None:
         """The class of this name. One that a method may import later is imported now."""
         module, name = key
-        if key not in self.classes and module in self._imports:
+        if key not in self.classes and module in self.imports:
             with suppress(Exception):  # the method gets the error, when it imports the module
                 cls: Any = reduce(getattr, name.split("."), import_module(module))
                 if isinstance(cls, type) and key_of(cls) == key:

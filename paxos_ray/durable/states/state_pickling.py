@@ -11,8 +11,10 @@ from collections import Counter
 from collections.abc import Callable, Iterable, Mapping
 from enum import Enum
 from functools import lru_cache, partial
-from types import CodeType, FunctionType
+from types import CellType, CodeType, FunctionType
 from typing import Any
+
+from cloudpickle.cloudpickle import _make_function
 
 from paxos_ray.durable.code.ray_handles import (
     HANDLE_LOADER,
@@ -20,7 +22,7 @@ from paxos_ray.durable.code.ray_handles import (
     load_handle,
 )
 from paxos_ray.durable.collections.base import DurableCollection
-from paxos_ray.machines.pickling.by_value import Catalogue, Key
+from paxos_ray.machines.pickling.by_value import Catalogue, Key, reduce_cached
 from paxos_ray.machines.pickling.changed_classes import FieldMatcher
 from paxos_ray.machines.pickling.class_loader import ClassLoader, was_sent
 from paxos_ray.machines.pickling.layouts import Layout
@@ -134,6 +136,18 @@ def named_functions(functions: Iterable[FunctionType]) -> dict[Key, FunctionType
         for (module, name), function in keyed
         if counts[module, name] == 1 and "<" not in name
     }
+
+
+def reduce_named(value: Any, functions: Mapping[Key, FunctionType]) -> tuple[Any, ...] | None:
+    """The reduction of one of the `named_functions` without its global variables, for a
+    `StateLoader` of the same deployment; or of a cache around one. None for other values."""
+    if (cached := reduce_cached(value)) and reduce_named(value.__wrapped__, functions):
+        return cached
+    if type(value) is not FunctionType or functions.get(_function_key(value)) is not value:
+        return None
+    module, _ = _function_key(value)
+    cells = tuple(CellType() for _ in value.__code__.co_freevars)
+    return _make_function, (value.__code__, {"__name__": module}, value.__name__, None, cells)
 
 
 def _function_key(function: FunctionType) -> Key:

@@ -400,15 +400,20 @@ def _class_packer_of(pickling: Any) -> Any:
                     return make, tuple(
                         value.co_filename if arg == _NO_FILE else arg for arg in args
                     )
-            if isinstance(value, _LRU_WRAPPER) and is_user_module(value.__module__):
-                args = value.cache_parameters()
-                information: Any = functools._CacheInfo  # noqa: SLF001
-                cache_args = (value.__wrapped__, args["maxsize"], args["typed"], information)
-                attributes = {**vars(value), "cache_parameters": functools.partial(dict, args)}
-                return _LRU_WRAPPER, cache_args, attributes
-            return _reduce_annotated(super().reducer_override, value)
+            return reduce_cached(value) or _reduce_annotated(super().reducer_override, value)
 
     return ClassPacker
+
+
+def reduce_cached(value: Any) -> tuple[Any, ...] | None:
+    """The reduction of a user's function with `functools.cache`, by its code; else None."""
+    if isinstance(value, _LRU_WRAPPER) and is_user_module(value.__module__):
+        args = value.cache_parameters()
+        information: Any = functools._CacheInfo  # noqa: SLF001
+        cache_args = (value.__wrapped__, args["maxsize"], args["typed"], information)
+        attributes = {**vars(value), "cache_parameters": functools.partial(dict, args)}
+        return _LRU_WRAPPER, cache_args, attributes
+    return None
 
 
 def count_arguments(count: itertools.count[Any]) -> tuple[Any, ...]:

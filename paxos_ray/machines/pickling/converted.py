@@ -18,7 +18,7 @@ _HOOKS = frozenset(("__reduce__", "__reduce_ex__", "__getnewargs__", "__getnewar
 def reduce_converted(value: Any) -> tuple[Any, ...] | None:
     """The reduction of such an instance, without its `__new__`; None for other values."""
     cls: type = type(value)
-    if not isinstance(value, _BASES) or not _converts(cls):
+    if not isinstance(value, _BASES) or not converts(cls):
         return None
     base: Any = next(each for each in _BASES if issubclass(cls, each))
     make = copyreg._reconstructor  # type: ignore[attr-defined]  # noqa: SLF001 - part of pickle's format
@@ -26,7 +26,7 @@ def reduce_converted(value: Any) -> tuple[Any, ...] | None:
 
 
 @lru_cache(maxsize=1024)
-def _converts(cls: type) -> bool:
+def converts(cls: type) -> bool:
     """Whether the user has given the class a `__new__`, and has not seen to its pickling."""
     own = (base for base in cls.__mro__[:-1] if base not in _BASES)
     return (
