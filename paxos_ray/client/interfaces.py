@@ -6,6 +6,7 @@ for islands of Ray actors.
 
 from __future__ import annotations
 
+import asyncio
 from collections.abc import Callable, Iterable, Mapping, Sequence
 from concurrent.futures import Future
 from threading import Event
@@ -172,6 +173,10 @@ class Hosts(Protocol):
     def cancel_task(self, reference: Any, force: bool) -> None:
         """Cancel the task of an ObjectRef. Ray cannot interrupt a system call, so only `force` is
         sure to end it."""
+
+    def watch_task(self, function: Any, reference: Any) -> asyncio.Task[Exception] | None:
+        """If `function` has begun this Ray task in a placement group, cancel it when that is
+        removed. The result is then done, and has the error for its step."""
 
     def now_ms(self) -> int:
         """The wall clock of hosts, in milliseconds since 1970."""

@@ -25,7 +25,7 @@ from ray.util.scheduling_strategies import NodeAffinitySchedulingStrategy
 from paxos_ray import system
 from paxos_ray.client.event_loop import in_thread, shared_loop
 from paxos_ray.retry import Deadline
-from paxos_ray.transport import ray_shutdown
+from paxos_ray.transport import placement_groups, ray_shutdown
 from paxos_ray.transport.killed_actors import await_exit
 from paxos_ray.transport.ray_calls import call_ray, find_named, names
 from paxos_ray.transport.ray_internals import (
@@ -164,6 +164,7 @@ class _RayProcess:
         self._actor: Any = None
         self._waiting: asyncio.Future[str] | None = None
         self._submission: Deadline | None = None
+        self._record: ActorRecord | None = None
 
     async def start(self, options: Mapping[str, Any], job: StepJob) -> None:
         processes = self._processes
@@ -175,6 +176,12 @@ class _RayProcess:
             "lifetime": "detached",
             "get_if_exists": True,
         }
+        group = placement_groups.group_in(options)
+        if group and await placement_groups.is_removed(group):
+            raise InvalidArgument(
+                f"the step's placement group {group.id.hex()} was removed: create another. A group "
+                'also ends with the process that has created it, unless it has lifetime="detached"'
+            )
         strategy = options.get("scheduling_strategy")
         if isinstance(strategy, NodeAffinitySchedulingStrategy) and not strategy.soft:
             # Ray's record of the actor lacks the strategy, but `_has_room_for` must know of it.
@@ -202,6 +209,11 @@ class _RayProcess:
             call = await in_thread(lambda: self._actor.wait.remote())
             self._waiting = asyncio.ensure_future(_reason_of_end(call))
         await asyncio.wait([self._waiting], timeout=POLL_S)
+        if await self._has_lost_group(is_gone=self._waiting.done()):
+            await self.kill()
+            self._waiting.cancel()  # nobody will read its error
+            self._waiting = self._actor = None
+            return "its placement group was removed"
         if not self._waiting.done():
             return ""
         reason = self._waiting.result()
@@ -219,6 +231,16 @@ class _RayProcess:
     async def request(self) -> ActorRecord | None:
         """What it asks of Ray; None if it does not exist."""
         return await actor_record(self._actor) if await self.exists() else None
+
+    async def _has_lost_group(self, is_gone: bool) -> bool:
+        """The attempt then counts as lost, so its outcome is kept if it has one. The next fails."""
+        if self._record is None:
+            try:
+                self._record = await actor_record(self._actor)
+            except Exception:  # noqa: BLE001 - Ray's control service is away, or has forgotten it
+                return False
+        is_removed = placement_groups.is_removed if is_gone else placement_groups.poll_removed
+        return self._record.group is not None and await is_removed(self._record.group)
 
     async def _is_stillborn(self) -> bool:
         """If a host dies while it creates an actor, Ray may keep the name, but never start it."""

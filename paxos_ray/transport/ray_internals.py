@@ -21,6 +21,7 @@ from ray._common.ray_option_utils import actor_options
 from ray._private.accelerators import get_all_accelerator_resource_names
 from ray._private.state import actors, state
 from ray.util import client, client_connect
+from ray.util.placement_group import PlacementGroup
 from ray.util.scheduling_strategies import NodeAffinitySchedulingStrategy
 
 from paxos_ray.retry import Deadline
@@ -194,13 +195,14 @@ def free_resources() -> dict[str, Resources]:
 class ActorRecord(NamedTuple):
     """The `resources` that an actor asks for, its `node`, and the `address` of its process's gRPC
     port, once it has a process. It `is_unsubmitted` until its creator has asked for that.
-    `labels` is its label selector."""
+    `labels` is its label selector, and `group` its placement group."""
 
     resources: Resources
     node: str
     address: RayAddress | None
     is_unsubmitted: bool = False
     labels: Mapping[str, str] = {}
+    group: PlacementGroup | None = None
 
 
 class Demand(NamedTuple):
@@ -234,7 +236,22 @@ async def actor_record(handle: Any) -> ActorRecord:
     resources = dict(found[id].required_resources)
     is_unsubmitted = found[id].state == found[id].DEPENDENCIES_UNREADY
     labels = dict(found[id].label_selector)
-    return ActorRecord(resources, place.node_id.hex(), address, is_unsubmitted, labels)
+    group_id = ray.PlacementGroupID(
+        found[id].placement_group_id or ray.PlacementGroupID.nil().binary()
+    )
+    group = None if group_id.is_nil() else PlacementGroup(group_id)
+    return ActorRecord(resources, place.node_id.hex(), address, is_unsubmitted, labels, group)
+
+
+def task_options(remote: Any) -> Mapping[str, Any]:
+    """The options of the Ray task of which this is the `remote`; empty for anything else."""
+    code = getattr(remote, "__code__", None)
+    if code is None or getattr(remote, "__globals__", {}).get("__name__") != "ray.remote_function":
+        return {}
+    cells = dict(zip(code.co_freevars, remote.__closure__ or (), strict=True))
+    if "updated_options" in cells:  # it comes from `options`
+        return cast(Mapping[str, Any], cells["updated_options"].cell_contents)
+    return getattr(cells["self"].cell_contents, "_default_options", {}) if "self" in cells else {}
 
 
 def resource_usage() -> ResourceUsage:

@@ -185,6 +185,7 @@ class StepRunner:
         context = attempt.context
         context._loop = task.get_loop()  # noqa: SLF001 - not for users
         attempt.is_ray_task = self._client.link.hosts.is_task(awaitable)
+        watch = self._watch(attempt, awaitable) if attempt.is_ray_task else None
         stored = None
         try:
             # If it was stopped before it had a task, `interrupt` has found nothing to cancel.
@@ -199,8 +200,11 @@ class StepRunner:
         except BaseException as error:  # noqa: BLE001 - the method gets it, whatever it is
             if attempt.is_over and attempt.is_ray_task:
                 attempt.has_noticed = True
-            entry = Entry(CANCEL) if attempt.has_noticed else self._failure(attempt, error)
+            reason = watch.result() if watch and watch.done() else error
+            entry = Entry(CANCEL) if attempt.has_noticed else self._failure(attempt, reason)
         finally:
+            if watch:
+                watch.cancel()
             if awaiting.ray_tasks:
                 await self._end_ray_tasks(awaiting)
             attempt.task = None
@@ -229,6 +233,10 @@ class StepRunner:
             return entry
         final = self._failure(attempt, attempt.failed_children.error, is_last=True)
         return final._replace(error=final.error + _FUTILE)
+
+    def _watch(self, attempt: Attempt, reference: Any) -> asyncio.Task[Exception] | None:
+        call = attempt.step.call
+        return self._client.link.hosts.watch_task(getattr(call, "func", call), reference)
 
     def _cancel(self, attempt: Attempt) -> None:
         """Cancel the work of an attempt if that is possible, and else wait for it. In the loop."""

@@ -87,6 +87,9 @@ class LocalHosts:
     def cancel_task(self, reference: Any, force: bool) -> None:
         """See `is_task`."""
 
+    def watch_task(self, function: Any, reference: Any) -> None:
+        """See `is_task`."""
+
     def now_ms(self) -> int:
         """See `Hosts.now_ms`. It moves with log time."""
         return self._server.now_ms

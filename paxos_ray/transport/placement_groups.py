@@ -1,0 +1,55 @@
+"""Notices that the placement group of a step was removed. Ray fails only the work that is queued in
+it at that moment. All that comes later, or had not been placed, waits for ever."""
+
+from __future__ import annotations
+
+import asyncio
+from contextlib import suppress
+from typing import Any, Final
+
+from ray.util import placement_group_table
+from ray.util.placement_group import PlacementGroup
+
+from paxos_ray.client.event_loop import in_thread
+from paxos_ray.retry import Deadline
+from paxos_ray.transport.ray_calls import call_ray
+
+POLL_S: Final = 1.0
+
+_next_polls: dict[PlacementGroup, Deadline] = {}
+
+
+def group_in(options: Any) -> PlacementGroup | None:
+    """The group that these options of a Ray task or actor name."""
+    strategy = options.get("scheduling_strategy")
+    group = getattr(strategy, "placement_group", options.get("placement_group"))
+    return group if isinstance(group, PlacementGroup) and not group.is_empty else None
+
+
+async def is_removed(group: PlacementGroup) -> bool:
+    """Ask Ray. A group that it does not know counts as removed: it may be of an earlier cluster."""
+    with suppress(Exception):  # Ray's control service is away
+        record = await in_thread(call_ray, placement_group_table, group)
+        return not record or record["state"] == "REMOVED"
+    return False
+
+
+async def poll_removed(group: PlacementGroup) -> bool:
+    """As `is_removed`, for thousands of steps that wait in one group. While it exists, Ray is asked
+    only every `POLL_S`."""
+    for known, deadline in _next_polls.copy().items():
+        if deadline.expired:
+            _next_polls.pop(known, None)
+    if group in _next_polls:
+        return False
+    _next_polls[group] = Deadline(POLL_S)
+    if not await is_removed(group):
+        return False
+    _next_polls.pop(group, None)
+    return True
+
+
+async def await_removal(group: PlacementGroup) -> None:
+    """Wait until the group is removed."""
+    while not await poll_removed(group):  # noqa: ASYNC110 - Ray has no event for that
+        await asyncio.sleep(POLL_S)
