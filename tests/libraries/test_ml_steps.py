@@ -7,7 +7,7 @@ import pytest
 import ray
 
 import paxos_ray
-from paxos_ray import step, workflow
+from paxos_ray import step, testing, workflow
 
 pytest.importorskip("torch")
 pytest.importorskip("joblib")
@@ -69,3 +69,9 @@ def test_the_advice_helps_a_ray_task_that_a_step_begins(island):
     with pytest.raises(PicklingError, match="import the function inside the step"):
         nested.run(False, timeout_s=LIMIT_S)
     assert all(nested.run(True, timeout_s=LIMIT_S))
+
+
+def test_a_program_that_has_imported_torch_can_give_its_hosts_variables():
+    options = {"runtime_env": {"env_vars": {"OMP_NUM_THREADS": "1"}}}
+    with testing.island() as local:
+        assert local.actors("jobs", work.Jobs, hosts=1, ray_options=options).status().hosts

@@ -24,7 +24,7 @@ def early_variable_warnings(survey: Survey, variables: Collection[str]) -> Itera
     all_code = (code for function in survey.functions for code in nested_code(function.__code__))
     used = {name for code in all_code for name in code.co_names}
     for module in filter(is_user_module, list(sys.modules)):
-        with suppress(OSError, TypeError, SyntaxError, KeyError):  # it has no source
+        with suppress(Exception):  # it has no source; `torch.classes` raises `RuntimeError`
             source = inspect.getsource(sys.modules[module])
             if not any(variable in source for variable in variables):
                 continue
