@@ -218,7 +218,7 @@ def call_during_a_run(patch: pytest.MonkeyPatch) -> None:
 @mutant(LEFT, run=workflows)
 def output_outlives_its_run(patch: pytest.MonkeyPatch) -> None:
     """The output of a deleted run stays in the store."""
-    plant(patch, ActorRuns, "delete", "_collections(run)", "_collections(run)[:1]")
+    plant(patch, ActorRuns, "delete", "collections_of(run)", "collections_of(run)[:1]")
 
 
 @mutant(LIFETIMES, run=workflows)
