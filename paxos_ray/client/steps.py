@@ -5,7 +5,7 @@ from __future__ import annotations
 
 from collections.abc import Callable
 from contextvars import ContextVar
-from typing import Any
+from typing import Any, NamedTuple
 
 from paxos_ray.machines.operations import KEYED, REGISTRY, Operation
 
@@ -17,6 +17,25 @@ task_of_step: ContextVar[Callable[[], bool] | None] = ContextVar("paxos_ray task
 
 writes_of_task: ContextVar[Any] = ContextVar("paxos_ray task's writes", default=None)
 """The `WaitingWrites` of that task."""
+
+
+class TaskOrigin(NamedTuple):
+    """The `step` that has passed a handle to a Ray task. If the step is nothing but that task, its
+    `actor` has its group and its encoded key. It `is_repeat` if an earlier attempt has run."""
+
+    step: str
+    actor: tuple[str, str] | None
+    is_repeat: bool
+
+
+task_origin: ContextVar[TaskOrigin | None] = ContextVar("paxos_ray task origin", default=None)
+"""That of the task in `task_of_step`, if it matters."""
+
+
+def origin_of_task() -> TaskOrigin | None:
+    """That of the Ray task that is running, if any."""
+    is_running = task_of_step.get()
+    return task_origin.get() if is_running is not None and is_running() else None
 
 
 class DefaultLimit(float):

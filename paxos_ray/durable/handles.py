@@ -14,8 +14,9 @@ from paxos_ray.client.flow_control import CALL_BYTES
 from paxos_ray.client.home import AtHome
 from paxos_ray.client.interfaces import ArgumentFailed
 from paxos_ray.client.reads.read_batches import Consistency, check_consistency
+from paxos_ray.client.repeats import warn_of_repeat
 from paxos_ray.client.response import Response
-from paxos_ray.client.steps import repeater_for
+from paxos_ray.client.steps import origin_of_task, repeater_for, task_origin
 from paxos_ray.client.tracing import trace
 from paxos_ray.durable.caller import ActorCaller
 from paxos_ray.durable.context_base import CallingContext, with_run_id
@@ -50,6 +51,7 @@ from paxos_ray.machines.classes.running_method import (
 )
 from paxos_ray.machines.context import current_context
 from paxos_ray.machines.errors import (
+    CircularCall,
     InvalidArguments,
     NoContext,
     UnknownMethod,
@@ -202,6 +204,8 @@ class ActorMethod(ObjectMethod):
             id = context.id_for_run((self, args, kwargs), self._object)
             if client.level >= Feature.NEW_KEYS:
                 holder = context.step_holder_on(client.island) or holder
+        elif self._run_id is None and task_origin.get():
+            warn_of_repeat(client, self._callee().name, option="run_id")
         loan = None
         if len(payload) > MESSAGE_BYTES:
             loan = await waiter.lend(self._method, payload)
@@ -305,6 +309,15 @@ class ActorMethod(ObjectMethod):
         methods = self._description_field("methods")
         is_built_in = self._method[0] == "<"  # such as `protocol.DELETE`
         return methods.get(self._method, is_built_in) is True
+
+    def _refuse_own_actor(self) -> None:
+        origin = origin_of_task()
+        is_own = origin is not None and origin.actor == (self._object, self._actor)
+        if origin is not None and is_own and not self._is_query:
+            raise CircularCall(
+                f"the step {origin.step} calls its own actor, which waits for the run. Return the "
+                "value to the workflow, or send a message"
+            )
 
     @property
     def _is_workflow(self) -> bool:

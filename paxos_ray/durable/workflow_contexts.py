@@ -19,6 +19,7 @@ from uuid import UUID
 
 from paxos_ray.client.home import AtHome
 from paxos_ray.client.response import Response
+from paxos_ray.client.steps import TaskOrigin
 from paxos_ray.client.waiting_writes import WaitingWrites
 from paxos_ray.durable.context import ActorContext, ActorGroup
 from paxos_ray.durable.context_base import with_run_id
@@ -660,6 +661,20 @@ class StepContext(_ContextOfRun):
             return None
         origin = origin._replace(turn_id=self.run_id)  # its actor's other calls wait for the run
         return origin.cleaning_up() if self._is_cleanup and self.parent_on(island) else origin
+
+    @property
+    def _is_repeat(self) -> bool:
+        """Whether an earlier attempt may have made calls, which should not be applied again."""
+        step = self._attempt.step
+        return self._attempt.number > 1 and not step.is_new and step.options.idempotency_keys
+
+    def _task_origin(self, island: str) -> TaskOrigin | None:
+        """For a Ray task that gets a handle of this island; None if there is nothing to check."""
+        is_task = self._attempt.step.target.is_remote and island == self._group.island.name
+        if self._group.level() < Feature.TASK_ORIGINS or not (is_task or self._is_repeat):
+            return None
+        actor = (self._group.name, self._invocation.actor_key) if is_task else None
+        return TaskOrigin(self._attempt.method, actor, self._is_repeat)
 
     def _note_query(self, response: Response[Any]) -> None:
         """Before `note_call`: the call is a query, which never waits for a run."""

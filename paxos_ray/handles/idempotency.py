@@ -151,6 +151,12 @@ def suits_a_step_key(method: str, arguments: Sequence[Any]) -> bool:
     return (is_data or method.startswith("queue.offer")) and not needs_session(method, arguments)
 
 
+def can_be_doubled(method: str) -> bool:
+    """Whether a change that `suits_a_step_key` may do harm if it is repeated."""
+    is_setter = kind_in_name(method) in ("map", "set", "sequence")  # a sequence may have gaps
+    return not is_setter or method in ("map.increment", "map.transaction")
+
+
 class MethodWithKey(partial[R], Generic[P, R]):
     """A method that waits, and can be given an idempotency key with `options`."""
 

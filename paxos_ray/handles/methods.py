@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import time
+from contextlib import suppress
 from copy import copy
 from functools import partial
 from typing import TYPE_CHECKING, Any, Generic, Literal, NamedTuple, Self, TypeVar
@@ -13,9 +14,12 @@ from paxos_ray.client.flow_control import weigh
 from paxos_ray.client.interfaces import ArgumentFailed, References
 from paxos_ray.client.live_iterator import limit_of
 from paxos_ray.client.reads.read_batches import Consistency, check_consistency
+from paxos_ray.client.repeats import is_repeating, repeats, warn_of_repeat
 from paxos_ray.client.response import Response
+from paxos_ray.client.steps import task_origin
 from paxos_ray.handles.idempotency import (
     IdempotencyKey,
+    can_be_doubled,
     current_step,
     needs_session,
     suits_a_step_key,
@@ -28,7 +32,7 @@ from paxos_ray.machines.level import Feature
 from paxos_ray.machines.operations import REGISTRY, unqualified
 from paxos_ray.machines.pickling.result_size import result_size
 from paxos_ray.machines.values.checks import Duration, milliseconds, seconds
-from paxos_ray.wire.errors import InvalidArgument, IslandError, Overloaded, TimedOut
+from paxos_ray.wire.errors import InvalidArgument, IslandError, Overloaded, PaxosError, TimedOut
 
 if TYPE_CHECKING:
     from paxos_ray.handles.local_answer import LocalAnswer
@@ -234,6 +238,18 @@ class Method(Identified, Generic[T]):
         is_keyed = not self._is_query and suits_a_step_key(*operation[1:])
         return step.key_for((self, args, kwargs)) if is_keyed else None
 
+    def _warn_of_repeat(self, operation: Operation) -> None:
+        """For a call without an idempotency key."""
+        _, method, arguments = operation
+        is_doubled = suits_a_step_key(method, arguments) and can_be_doubled(method)
+        if is_doubled and is_repeating(self._client):
+            with suppress(PaxosError):  # from reading the class; the call gets that error, too
+                if not self._is_query:
+                    warn_of_repeat(self._client, self._callee().name)
+
+    def _refuse_own_actor(self) -> None:
+        """Raises `CircularCall` if a step's Ray task would wait for ever for this method."""
+
     @property
     def _is_query(self) -> bool:
         return self._reads
@@ -268,6 +284,8 @@ class Method(Identified, Generic[T]):
         # The pickle of a replicated method's arguments may differ between citizens.
         size = result_size((args, kwargs)) if type(context) is Context else weigh(operation)
         if context is None:
+            if self._key is None and task_origin.get():
+                self._warn_of_repeat(operation)
             feature_level.require(
                 self._client, Feature.DURABLE_ACTORS, self.patience_s, is_brief=True
             )
@@ -319,6 +337,8 @@ class Method(Identified, Generic[T]):
         operation, level = self._operation(args, kwargs)
         if (key := self._key_for(operation, args, kwargs)) is not None:
             level = max(level, Feature.IDEMPOTENCY_KEYS)
+        elif repeats or task_origin.get():
+            self._warn_of_repeat(operation)
         if level > FIRST:
             patience_s = self.patience_s if limit_s is None else limit_s
             feature_level.require(self._client, level, patience_s, is_brief=True)
@@ -342,6 +362,8 @@ class Method(Identified, Generic[T]):
         if (key := self._key_for(operation, args, kwargs)) is not None:
             operation = self._with_key(key, operation, args, kwargs)
             level = max(level, Feature.IDEMPOTENCY_KEYS)
+        elif repeats or task_origin.get():
+            self._warn_of_repeat(operation)
         if level > FIRST:
             await feature_level.require_async(self._client, level)
         return await self._send_async(operation)
@@ -353,6 +375,8 @@ class Method(Identified, Generic[T]):
         errors of the call, those of `remote`, and `TimedOut`."""
         limit_s = limit_of(timeout_s)
         if limit_s is None:
+            if task_origin.get():
+                self._refuse_own_actor()
             return self._remote(args, kwargs).result()
         began = time.monotonic()
         try:

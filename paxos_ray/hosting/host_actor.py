@@ -96,8 +96,13 @@ class Host:
         return await response
 
     async def waits_for(self, key: str) -> Any:
-        """See `HostService.waits_for`."""
-        return self._service.waits_for(key).plain()
+        """See `HostService.present_waits`."""
+        waits = self._service.present_waits(key)
+        return await asyncio.wrap_future(asyncio.run_coroutine_threadsafe(waits, shared_loop()))
+
+    async def note_waits(self, name: Any, targets: list[Any]) -> bool:
+        """See `HostService.note_waits`."""
+        return self._service.note_waits(name, targets)
 
     async def hurry(self, depths: dict[str, int]) -> None:
         """See `HostService.hurry`."""

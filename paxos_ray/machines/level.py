@@ -190,6 +190,10 @@ class Feature:
     the starts that it has made."""
     DRAINED_STEPS: Final = 17
     """The store knows the attempts whose nodes are drained."""
+    TASK_ORIGINS: Final = 17
+    """The handles that a step passes to a Ray task can name that step."""
+    REPEATED_MESSAGES: Final = 17
+    """A host learns which messages of a slot were waiting when its last owner died."""
     SHARED_PLACES: Final = 17
     """A run can be started in its parent's place under `max_runs`."""
     DROPPED_OUTPUT: Final = 17

@@ -14,7 +14,14 @@ import ray
 from ray.exceptions import RayError
 
 from paxos_ray.client.interfaces import ProcessEnded
-from paxos_ray.client.steps import task_of_step, writes_of_task
+from paxos_ray.client.steps import (
+    TaskOrigin,
+    current_step,
+    origin_of_task,
+    task_of_step,
+    task_origin,
+    writes_of_task,
+)
 from paxos_ray.client.waiting_writes import WaitingWrites
 from paxos_ray.transport import object_refs
 from paxos_ray.transport.citizens import CitizenPeer, CitizenPeers
@@ -31,7 +38,7 @@ from paxos_ray.transport.lookup import (
 )
 from paxos_ray.transport.peer import Peer
 from paxos_ray.transport.ray_calls import RayConnection, call_ray, named, names
-from paxos_ray.transport.ray_internals import NO_ACTOR
+from paxos_ray.transport.ray_internals import NO_ACTOR, is_serializing_value
 from paxos_ray.transport.relay_lines import RelayLines
 from paxos_ray.transport.worker_process import current_task, is_idle
 from paxos_ray.wire.errors import (
@@ -113,7 +120,12 @@ class RayLink(RayConnection):
         """The pickle of a client: another process reopens the island with the credentials."""
         assert self._reopen is not None
         if is_for_step:
-            return _reopen_for_step, (self._reopen, self.island, self.credentials)
+            arguments = self._reopen, self.island, self.credentials
+            origin = current_step.get()._task_origin(self.island)  # noqa: SLF001 - not for users
+            # Any other pickle may be used for other steps, or be compared with an earlier one.
+            if origin is not None and is_serializing_value():
+                return _reopen_for_step, (*arguments, tuple(origin))
+            return _reopen_for_step, arguments
         return self._reopen, (self.island, self.credentials)
 
     # -- identity of the island ---------------------------------------------------------------
@@ -234,11 +246,16 @@ class RayLink(RayConnection):
 
 
 def _reopen_for_step(
-    reopen: Callable[[str, Credentials], Any], island: str, credentials: Credentials
+    reopen: Callable[[str, Credentials], Any],
+    island: str,
+    credentials: Credentials,
+    origin: tuple[Any, ...] | None = None,
 ) -> Any:
     """The client in a handle that a step has passed on. Pickles call this function by its name."""
     task = current_task()
     if task is not None:
+        if origin is not None or origin_of_task() is None:  # another of its handles may have one
+            task_origin.set(None if origin is None else TaskOrigin._make(origin))
         task_of_step.set(lambda: current_task() == task)
         writes_of_task.set(WaitingWrites())
     return reopen(island, credentials)

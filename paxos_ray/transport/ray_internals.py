@@ -14,6 +14,7 @@ import threading
 import time
 from collections.abc import Callable, Mapping
 from functools import cache, update_wrapper
+from traceback import walk_stack
 from typing import Any, NamedTuple, TypeVar, cast
 
 import ray
@@ -309,3 +310,9 @@ function of Ray's, as pickles encode it."""
 
 RAY_CLIENT_MARK = b"ray.util.client.common"
 """The module of Ray Client's object references and actor handles, as pickles name it."""
+
+
+def is_serializing_value() -> bool:
+    """Whether Ray is pickling an argument or an object in this thread, and not a function."""
+    modules = (frame.f_globals.get("__name__") for frame, _ in walk_stack(None))
+    return "ray._private.serialization" in modules

@@ -61,6 +61,7 @@ from paxos_ray.machines.actors.answers import (
 )
 from paxos_ray.machines.actors.rows import NO_CALLER, Mail, named
 from paxos_ray.machines.actors.run_rows import FOR_RUNS
+from paxos_ray.machines.level import Feature
 from paxos_ray.machines.standard.backlog import OVER_QUOTA
 from paxos_ray.machines.values.paged_snapshot import Fields
 
@@ -300,6 +301,7 @@ class Host:
                 continue
             actor = turns.cache.get(slot, key, turns.now)
             turn = Turn(TurnKind.CALL, actor, number, method, payload, stream, keyed, origin)
+            turn.has_lost_host = lost_hosts > 0
             if lost_hosts >= SUSPICIOUS_AFTER or (caller.id, number) in slot.starts:
                 turn.suspicious = True
                 turn.suspected_losses = lost_hosts - SUSPICIOUS_AFTER
@@ -421,6 +423,7 @@ class Host:
             mail.method,
             mail.payload,
             suspicious=number <= slot.suspicious_until or (NO_CALLER, number) in slot.starts,
+            has_lost_host=number <= slot.last_at_crash,
             message_id=mail.id,
             attempts=mail.attempts,
             timer=FiredTimer(mail.timer_id, mail.timer_name) if mail.timer_id else None,
@@ -459,13 +462,14 @@ class Host:
 
     def _change_slots(self) -> None:
         """Release or claim slots that are not in memory."""
-        method: Literal["claim", "release"]
+        method: Literal["claim", "claim_with_crashes", "release"]
         if self._to_release:  # first, since another host waits for these
             method = "release"
             indices = self._to_release
             self._to_release = []
         else:
-            method = "claim"
+            knows_crashes = self.turns.runs.level >= Feature.REPEATED_MESSAGES
+            method = "claim_with_crashes" if knows_crashes else "claim"
             indices = self._to_claim
             self._to_claim = []
         self._changing = True
@@ -485,6 +489,7 @@ class Host:
                 needed=0,
                 suspicious_until=claim.suspicious_until,
                 starts=dict(claim.starts),
+                last_at_crash=claim.last_at_crash,
             )
             self.slots[slot.index] = slot
             self._need_mail(slot, claim.last_message)

@@ -149,7 +149,7 @@ class Slot:
     """A slot in one epoch. Another claim makes another instance.
 
     The host has seen its messages up to the number `cursor`, and admits no call before that has
-    reached `needed`. `suspicious_until` and `starts` are from the store: see
+    reached `needed`. `suspicious_until`, `starts` and `last_at_crash` are from the store: see
     `actors.hosts.Slot`."""
 
     index: int
@@ -157,6 +157,7 @@ class Slot:
     needed: int
     suspicious_until: int
     starts: dict[TurnName, int]
+    last_at_crash: int = 0
     cursor: int = 0
     fetching: bool = False
     forgotten: bool = False
@@ -333,6 +334,7 @@ class Turn:
     keyed: Keyed | None = None
     origin: Origin | None = None
     suspicious: bool = False
+    has_lost_host: bool = False  # that may have run it
     message_id: str = ""
     timer: FiredTimer | None = None
     attempts: int = 0

@@ -28,7 +28,6 @@ from paxos_ray.machines.actors.rows import (
     Commit,
     RepliesRow,
     SlotCommit,
-    named,
     plain,
 )
 from paxos_ray.machines.actors.run_rows import RunPage, RunRow
@@ -189,7 +188,7 @@ class StoreClient:
 
     def change_slots(
         self,
-        method: Literal["claim", "release"],
+        method: Literal["claim", "claim_with_crashes", "release"],
         slots: list[int],
         then: Callable[[list[ClaimedSlot] | None], None],
     ) -> None:
@@ -200,7 +199,7 @@ class StoreClient:
             if _is_fatal(error):
                 self._on_error(error)
             else:
-                then(None if rows is None else named(ClaimedSlot, rows))
+                then(None if rows is None else [ClaimedSlot(*row) for row in rows])
 
         self._island.write((self.name, f"actors.{method}", (self._host, slots)), 0, done)
 

@@ -9,16 +9,16 @@ from __future__ import annotations
 
 import asyncio
 from collections import deque
-from collections.abc import Iterable
+from collections.abc import AsyncGenerator, Iterable
+from contextlib import aclosing
 from functools import partial
-from typing import Final
+from typing import Any, Final
 
 from paxos_ray.client.client import Client
 from paxos_ray.client.event_loop import set_outcome
 from paxos_ray.durable.protocol import ActorName, Awaited, Origin
 from paxos_ray.machines.actors.keys import decode_key, slot_of
 from paxos_ray.machines.errors import CircularCall
-from paxos_ray.machines.values.paged_snapshot import Fields
 
 SUSPECT_AFTER_S: Final = 0.2
 """A method that has waited for another actor for this time is checked, and again at doubling
@@ -55,27 +55,47 @@ def circle_error(circle: list[Origin]) -> CircularCall:
     )
 
 
-async def _search(client: Client, start: ActorName, origins: frozenset[Origin]) -> list[Origin]:
-    """Search breadth first along the waits. `paths` has the turns that lead to each actor."""
-    routes: dict[str, list[str]] = {}
-    paths: dict[ActorName, list[Origin]] = {start: []}
-    queue = deque([start])
+class HostFinder:
+    """Calls the hosts of actors. It reads the routes of each group only once."""
+
+    def __init__(self, client: Client) -> None:
+        self._client = client
+        self._routes: dict[str, list[str]] = {}
+
+    async def ask(self, actor: ActorName, method: str, *arguments: Any) -> Any:
+        """Call a method of the actor's host."""
+        group, key = actor
+        if group not in self._routes:
+            response = await self._client.read_async((group, "actors.routes", ()))
+            self._routes[group] = await response
+        host = self._routes[group][slot_of(key)]
+        answer: asyncio.Future[Any] = asyncio.Future()
+        self._client.link.hosts.ask(host, method, arguments, partial(set_outcome, answer))
+        return await answer
+
+
+async def follow_waits(
+    client: Client, starts: Iterable[ActorName]
+) -> AsyncGenerator[tuple[list[Origin], list[ActorName]], None]:
+    """Search breadth first along the waits. For each actor, it yields the turns that lead to it,
+    with its own as the last, and the actors for which that waits."""
+    hosts = HostFinder(client)
+    paths: dict[ActorName, list[Origin]] = {start: [] for start in starts}
+    queue = deque(paths)
     while queue and len(paths) <= MAX_ACTORS:
         actor = queue.popleft()
-        group, key = actor
-        if group not in routes:
-            response = await client.read_async((group, "actors.routes", ()))
-            routes[group] = await response
-        host = routes[group][slot_of(key)]
-        answer: asyncio.Future[Fields] = asyncio.Future()
-        client.link.hosts.ask(host, "waits_for", (key,), partial(set_outcome, answer))
-        turn_id, targets = Awaited.parse(await answer)
-        turn = Origin(group, key, turn_id)
-        path = [*paths[actor], turn]
-        if start in targets and turn in origins:
-            return path
+        turn_id, targets = Awaited.parse(await hosts.ask(actor, "waits_for", actor.key))
+        path = [*paths[actor], Origin(*actor, turn_id)]
+        yield path, targets
         for target in targets:
             if target not in paths:
                 paths[target] = path
                 queue.append(target)
+
+
+async def _search(client: Client, start: ActorName, origins: frozenset[Origin]) -> list[Origin]:
+    async with aclosing(follow_waits(client, [start])) as waits:
+        async for path, targets in waits:
+            if start in targets and path[-1] in origins:
+                return path
     return []

@@ -18,6 +18,7 @@ from paxos_ray.durable.host.permits import START_S
 from paxos_ray.durable.port import ask_island
 from paxos_ray.durable.runtime.attempt_reports import AttemptReports, claim, is_claimed_by
 from paxos_ray.durable.runtime.attempt_watch import AttemptWatch, name_of
+from paxos_ray.durable.runtime.process_waits import report_waits
 from paxos_ray.durable.runtime.runner import Runner
 from paxos_ray.durable.runtime.step_runner import StepRunner
 from paxos_ray.durable.step_processes import StepJob, StepProcesses
@@ -194,6 +195,7 @@ class AttemptProcess:
 
     async def _send_reports(self) -> None:
         reports = self._reports
+        waits = spawn(report_waits(self._client, self._job.group, self._attempt))
         try:
             while not reports.must_end:
                 self._has_entries.clear()
@@ -203,6 +205,7 @@ class AttemptProcess:
                 answer = await ask_island(self._client, *reports.next(self._client.level))
                 reports.answer(answer, self._client.link.hosts.now_ms())
         finally:
+            waits.cancel()
             # A function that took its move for a cancellation might delete what it has saved.
             if not reports.is_moving:
                 self._abandon()

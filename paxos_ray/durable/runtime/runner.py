@@ -17,6 +17,7 @@ from typing import Any
 
 from paxos_ray.client.client import Client
 from paxos_ray.client.home import AtHome
+from paxos_ray.client.repeats import Repeat, repeats
 from paxos_ray.durable.collections.owner import current_collections
 from paxos_ray.durable.context import ActorContext
 from paxos_ray.durable.cron import Cron
@@ -150,6 +151,9 @@ class Runner:
         turn.thread = get_ident()
         context = ActorContext(self, turn)
         self.running[turn] = context
+        is_repeat = turn.attempts or turn.has_lost_host or turn.suspicious
+        if is_repeat:
+            repeats[context] = Repeat(turn.method, False, self._client.core, self.warn)
         collections = instance.collections
         collections.reader = partial(self.read_items, turn)
         context_token = current_context.set(context)
@@ -178,6 +182,8 @@ class Runner:
             collections.reader = None
             turn.item_bytes = 0 if turn.instance is None else instance.collections.size
             del self.running[turn]
+            if is_repeat:
+                del repeats[context]
             self._report_mistakes()
             if instance.loop is not None:
                 context._detach()  # noqa: SLF001 - not for users

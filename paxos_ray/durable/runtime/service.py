@@ -24,11 +24,13 @@ from paxos_ray.durable.host.slots import ActiveRun, Actor, HostedCode, Outcome, 
 from paxos_ray.durable.port import ClientPort, ask_island
 from paxos_ray.durable.protocol import ActorName, Awaited, HostResponse, Request
 from paxos_ray.durable.runtime.activations import Activations
+from paxos_ray.durable.runtime.attempt_watch import name_of
 from paxos_ray.durable.runtime.awaited_runs import admit_awaited
 from paxos_ray.durable.runtime.circles import SUSPECT_AFTER_S, circle_error, find_circle
 from paxos_ray.durable.runtime.detached import DetachedSteps
 from paxos_ray.durable.runtime.hints import Hints
 from paxos_ray.durable.runtime.monitor import activity_of
+from paxos_ray.durable.runtime.process_waits import note_waits, refresh, targets_of
 from paxos_ray.durable.runtime.runner import Runner
 from paxos_ray.durable.runtime.step_changes import WatchedActivations
 from paxos_ray.durable.runtime.step_runner import StepRunner
@@ -39,6 +41,8 @@ from paxos_ray.durable.workflows.steps import Attempt
 from paxos_ray.handles.watch import Watch
 from paxos_ray.machines.actors.items import ItemsPage, PageRequest
 from paxos_ray.machines.actors.keys import slot_of
+from paxos_ray.machines.actors.rows import named
+from paxos_ray.machines.actors.step_rows import AttemptName
 from paxos_ray.machines.classes.decorators import is_concurrent, is_query
 from paxos_ray.machines.errors import NoContext, TurnCancelled
 from paxos_ray.machines.level import Feature
@@ -169,18 +173,29 @@ class HostService:
 
     def waits_for(self, key: str) -> Awaited:
         """See `ActorContext.waits_for`. Empty if no method of that actor runs."""
-        slot = self.host.slots.get(slot_of(key))
-        actor = None if slot is None else slot.actors.get(key)
+        actor = self._actor(key)
         if actor is None:
             return Awaited("", [])
         # The lock is not held, so each attribute is read once, and the attempts are copied.
         run = actor.run
         if run is not None:
-            steps = filter(None, (attempt.context for attempt in run.attempts.copy()))
-            return Awaited(run.id, [each for step in steps for each in step.waits_for().targets])
+            attempts = run.attempts.copy()
+            return Awaited(run.id, [each for step in attempts for each in targets_of(step)])
         turn = actor.turn
         context = None if turn is None else self._runner.running.get(turn)
         return Awaited("", []) if context is None else context.waits_for()
+
+    async def present_waits(self, key: str) -> Fields:
+        """The plain `waits_for`, without outdated reports of detached steps."""
+        await refresh(self._attempts_of(key))
+        return self.waits_for(key).plain()
+
+    def note_waits(self, name: Fields, targets: list[Fields]) -> bool:
+        """Take the report of the process with this `AttemptName`: see `process_waits`."""
+        for attempt in self._attempts_of(AttemptName._make(name).key):
+            if name_of(attempt) == name:
+                return note_waits(attempt, named(ActorName, targets))
+        return False
 
     def awaited_actors(self) -> dict[ActorName, int]:
         """The actors that the urgent work of this host waits for, with their depths."""
@@ -214,6 +229,15 @@ class HostService:
         """The plain `HostActivity`; with the turns of only one actor, if a `key` is given."""
         with self._lock:
             return activity_of(self.host, self._runner.package, key).plain()
+
+    def _actor(self, key: str) -> Actor | None:
+        slot = self.host.slots.get(slot_of(key))
+        return None if slot is None else slot.actors.get(key)
+
+    def _attempts_of(self, key: str) -> list[Attempt]:
+        actor = self._actor(key)
+        run = None if actor is None else actor.run
+        return [] if run is None else list(run.attempts.copy())
 
     def _hosted_code(self) -> HostedCode:
         functions = self._runner.functions

@@ -19,6 +19,7 @@ from typing import Any, Final, NamedTuple
 from paxos_ray.client.client import Client
 from paxos_ray.client.event_loop import shared_loop
 from paxos_ray.client.home import AtHome
+from paxos_ray.client.repeats import Repeat, repeats
 from paxos_ray.client.response import Response
 from paxos_ray.client.waiting_writes import CHECK_INTERVAL_S
 from paxos_ray.durable.code.task_errors import TASK_MARK, as_task_error, cause_of
@@ -111,7 +112,7 @@ class StepRunner:
         if entry is not None and attempt.failed_children is not None:
             is_futile = self._settle_children(attempt, entry).result()
             entry = self._after_children(attempt, entry, is_futile)
-        return entry and self._timed(attempt, entry)
+        return entry and self._ended(attempt, entry)
 
     def serve(self, attempt: Attempt) -> None:
         """Run the event loop of the only `attempt` in this thread, until `close`."""
@@ -157,6 +158,9 @@ class StepRunner:
         attempt.context = StepContext(self._runner, invocation, outer.run_id, attempt, self._report)
         current_context.set(attempt.context)
         current_step.set(attempt.context)
+        if attempt.number > 1 and attempt.context._is_repeat:  # noqa: SLF001 - not for users
+            name = f"the step {attempt.method}"
+            repeats[attempt.context] = Repeat(name, True, self._client.core, self._runner.warn)
         current_execution.set(None)
         current_collections.set(self._no_collections)
         # Programs change this one in place, and a replay would miss such a change by a step.
@@ -218,7 +222,7 @@ class StepRunner:
         if attempt.is_over and (threads := awaiting.threads.copy()):
             await asyncio.gather(*map(asyncio.wrap_future, threads), return_exceptions=True)
             attempt.has_late_thread = any(not (t.cancelled() or t.exception()) for t in threads)
-        self._report(attempt, self._timed(attempt, entry))
+        self._report(attempt, self._ended(attempt, entry))
 
     def _settle_children(self, attempt: Attempt, entry: Entry) -> Future[bool]:
         """See `FailedChildren.settle`."""
@@ -272,8 +276,10 @@ class StepRunner:
         for reference in references:
             self._client.link.hosts.cancel_task(reference, force=True)
 
-    def _timed(self, attempt: Attempt, entry: Entry) -> Entry:
-        """No activation gives a late outcome its time."""
+    def _ended(self, attempt: Attempt, entry: Entry) -> Entry:
+        """End an attempt with this outcome. No activation gives a late one its time."""
+        if repeats:
+            repeats.pop(attempt.context, None)
         return entry._replace(time_ms=self._runner.now_ms()) if attempt.is_over else entry
 
     def _success(self, attempt: Attempt, result: Any) -> Entry:

@@ -117,8 +117,9 @@ class StepCaller:
 
     A step's calls and messages to the island get idempotency keys. If it makes them again with the
     same arguments, they are applied only once, even weeks later. Locks and taking from a queue get
-    no keys, and neither do the calls of a Ray task, or of a thread that lacks the step's
-    context.
+    no keys, and neither do the calls of a Ray task, or of a thread that lacks the step's context.
+    If a step runs again, such a call causes a warning, unless you give it a key. A step that is a
+    Ray task raises `CircularCall` if it calls its own actor, and waits without a time limit.
 
     The calls of one step can get 10,000 idempotency keys, which count towards the island's room for
     keys. They stay while the step can run again: until its result is recorded, or its run
@@ -275,8 +276,8 @@ class StepCaller:
           the step runs again at once, without using up an attempt. Further deaths that leave an
           equal checkpoint, or none, are followed by pauses, which begin at `pause_s` or 1 s,
           whichever is more, and double up to `max_pause_s`. From the fifth such death on, each
-          fails its attempt with `HostCrashed`. A cycle of calls through such a step is not found,
-          and waits for ever. The function runs in the main thread, also if it is `async`, so it can
+          fails its attempt with `HostCrashed`.
+          The function runs in the main thread, also if it is `async`, so it can
           install signal handlers. Without one, SIGTERM is a death. Other threads have no
           `context()`, so hand it to them. A method of `self` works on a copy of the actor.
           `sys.exit` fails the attempt, even with code 0. All processes that the function has

@@ -11,7 +11,9 @@ from typing import Any, Final
 
 from paxos_ray.client.flow_control import CALL_BYTES
 from paxos_ray.client.live_iterator import limit_of
+from paxos_ray.client.repeats import warn_of_repeat
 from paxos_ray.client.response import Response
+from paxos_ray.client.steps import task_origin
 from paxos_ray.durable.caller import ActorCaller
 from paxos_ray.durable.large_values import RunName, placeholder
 from paxos_ray.durable.pending_calls import Call
@@ -106,6 +108,8 @@ class RunRequests:
         step = current_step.get()
         if key is None and step is not None:  # the step may run again
             key = step.key_for((self._handle, (name, value), {}))
+        elif key is None and task_origin.get():
+            warn_of_repeat(self._client, "signal")
         if key is not None:  # a key counts only for this run
             _, actor, id = self._name
             key = key.within(topic(actor, f"{len(id)}:{id}"))

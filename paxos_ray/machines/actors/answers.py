@@ -53,6 +53,7 @@ class ClaimedSlot(NamedTuple):
     last_message: int
     suspicious_until: int
     starts: dict[TurnName, int]
+    last_at_crash: int = 0
 
 
 class LoadedActor(NamedTuple):

@@ -104,6 +104,12 @@ class HostMethods(LimitMethods):
 
     @change(host=TEXT, slots=list_of(SLOT))
     def claim(self, context: Context, host: str, slots: list[int]) -> list[Fields]:
+        """As `claim_with_crashes`, without the field that earlier releases lack."""
+        return [row[:-1] for row in self.claim_with_crashes(context, host, slots)]
+
+    @since_level(Feature.REPEATED_MESSAGES)
+    @change(host=TEXT, slots=list_of(SLOT))
+    def claim_with_crashes(self, context: Context, host: str, slots: list[int]) -> list[Fields]:
         """A host takes slots. Returns a `ClaimedSlot` for each that it gets."""
         claimed = self._hosts.claim(host, slots)
         self._items.drop_drafts([each.slot for each in claimed])

@@ -318,9 +318,8 @@ class ActorHosts:
                 slot.commits = 0
                 slot.version = self._hosts[host].version
                 starts = slot.starts.copy()
-                claimed.append(
-                    ClaimedSlot(index, slot.epoch, slot.last_message, slot.suspicious_until, starts)
-                )
+                numbers = index, slot.epoch, slot.last_message, slot.suspicious_until
+                claimed.append(ClaimedSlot(*numbers, starts, slot.last_at_crash))
         return claimed
 
     def release(self, context: Context, host: str, indices: list[int]) -> None:

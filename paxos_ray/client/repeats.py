@@ -1,0 +1,65 @@
+"""Warns of the changes without an idempotency key that a method or a step makes when it runs
+again. Whether its earlier run has got as far as that call, nobody knows."""
+
+from __future__ import annotations
+
+import logging
+from collections.abc import Callable
+from functools import lru_cache
+from typing import Any, NamedTuple
+
+from paxos_ray.client.steps import TaskOrigin, origin_of_task
+from paxos_ray.machines.context import THREAD_ADVICE, current_context
+
+
+class Repeat(NamedTuple):
+    """The method or step of this `name` runs again, in the host that has this `client`."""
+
+    name: str
+    is_step: bool
+    client: object
+    warn: Callable[[str], None]
+
+
+repeats: dict[object, Repeat] = {}
+"""Those under way in this process, by their contexts. It is usually empty."""
+
+
+def is_repeating(client: Any) -> bool:
+    """Whether the calls of this thread may have been made before."""
+    return _repeat_here(client) is not None
+
+
+def warn_of_repeat(client: Any, callee: str, option: str = "idempotency_key") -> None:
+    """This thread is about to call `callee` without this option."""
+    repeat = _repeat_here(client)
+    risk = f"calls {callee} without {option}, so that may be applied twice"
+    if isinstance(repeat, TaskOrigin):
+        _log_once(
+            f"the step {repeat.step} runs again, and its Ray task {risk}. Pass the task an id to "
+            f"use as {option}, or make the call in the step itself"
+        )
+    elif repeat is not None and current_context.get() is None:
+        repeat.warn(
+            f"while {repeat.name} runs again, a thread without a context {risk}. {THREAD_ADVICE}"
+        )
+    elif repeat is not None:
+        repeat.warn(
+            f"{repeat.name} may be running again, and {risk}. Use send, or "
+            "options(idempotency_key=…) with a key that is made from context().call_id"
+        )
+
+
+def _repeat_here(client: Any) -> Repeat | TaskOrigin | None:
+    """A thread without a context may belong to any method or step of its host."""
+    if (context := current_context.get()) is not None:
+        repeat = repeats.get(context)
+        return None if repeat is None or repeat.is_step else repeat  # a step's calls get keys
+    if (origin := origin_of_task()) is not None:
+        return origin if origin.is_repeat else None
+    return next((each for each in repeats.copy().values() if each.client is client.core), None)
+
+
+@lru_cache(maxsize=1_000)
+def _log_once(text: str) -> None:
+    logging.getLogger("paxos_ray").warning("%s", text)
