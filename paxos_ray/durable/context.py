@@ -7,6 +7,7 @@ from collections.abc import Callable, Mapping
 from concurrent.futures import Future
 from datetime import UTC, datetime, timedelta
 from hashlib import blake2b
+from itertools import islice
 from math import ceil
 from types import MethodType
 from typing import TYPE_CHECKING, Any, Final, Protocol
@@ -20,6 +21,8 @@ from paxos_ray.durable.invocation import DetachedInvocation, Invocation
 from paxos_ray.durable.protocol import ActorName, Awaited, Origin
 from paxos_ray.durable.values import MESSAGE_BYTES, too_large
 from paxos_ray.durable.workflows.step_identity import digest_of
+from paxos_ray.handles.acquisition import GrantingHandle
+from paxos_ray.handles.background import call_until_answered, in_background
 from paxos_ray.handles.recipients import GENERATOR_ADVICE
 from paxos_ray.handles.sending import Call, Message, too_many_messages
 from paxos_ray.machines.actors.cron_timers import scheduled_ms
@@ -54,6 +57,7 @@ SPARE_MESSAGE_BYTES: Final = 8_192
 methods may fill their own group with this many messages of up to this size."""
 
 _ORDER_BYTES: Final = 100  # of a message or timer, besides its arguments
+_CHECKED_GRANTS: Final = 100
 _EPOCH: Final = datetime(1970, 1, 1, tzinfo=UTC)
 
 
@@ -99,7 +103,7 @@ class ActorContext(CallingContext):
 
     __slots__ = (
         *("_bytes", "_calls", "_full_store", "_group", "_ids", "_invocation", "_lock", "_now"),
-        *("_waits", "closed", "deletes", "messages", "timers"),
+        *("_grants", "_waits", "closed", "deletes", "messages", "timers"),
     )
 
     def __init__(self, group: ActorGroup, invocation: Invocation) -> None:
@@ -112,6 +116,7 @@ class ActorContext(CallingContext):
         self._now: datetime | None = None
         self._calls: dict[Response[Any], ActorName | None] = {}
         self._waits: dict[Future[Any], ActorName] = {}
+        self._grants: dict[str, tuple[GrantingHandle, int]] = {}  # the last token, by name
         self.timers: dict[str, TimerOrder] = {}
         self.messages: list[Outgoing] = []
         self.deletes = False
@@ -421,6 +426,26 @@ class ActorContext(CallingContext):
         if island == self._group.island.name and not self.is_of(island, target):
             self._waits[wait] = target
             wait.add_done_callback(self._waits.pop)
+
+    def _note_grant(self, handle: GrantingHandle, token: int) -> None:
+        """It has acquired a lock or permits, without a lease or a `with` block."""
+        self._grants[handle.name] = handle, token
+
+    def _warn_of_grants(self, name: str) -> None:
+        """The method or step of this name has failed. Its grants are not released, since a thread
+        of it may still rely on them."""
+
+        async def check(handle: GrantingHandle, token: int) -> None:
+            state, _ = await call_until_answered(handle.state, token)
+            if state == "granted":
+                self._group.warn(
+                    f"{name} has failed without releasing a {type(handle).__name__}. Its host "
+                    "keeps that, so further attempts may wait for ever. Free it with revoke, and "
+                    "use a `with` block or lease_ms"
+                )
+
+        for handle, token in islice(reversed(self._grants.copy().values()), _CHECKED_GRANTS):
+            in_background(check(handle, token))
 
     def _awaited_actors(self) -> list[ActorName]:
         """The actors that its unanswered calls and its waits for runs need. For any thread."""

@@ -36,8 +36,9 @@ class Limit:
     That minute begins when an attempt has ended, or has run for a second. A detached step counts as
     running while it waits for resources, and a Ray task even counts as begun.
 
-    An attempt after an error joins the end of the queue. A step must not wait for a run that needs
-    the step's own limit.
+    An attempt after an error joins the end of the queue. A step keeps its place while it waits
+    for another run, so wait in a step without a limit. If such a run has been queued for the step's
+    own limit for 30 s, an alarm names both.
 
     A new `Limit` replaces both bounds of the old one, so `Limit()` lifts a limit. A lower limit
     stops nothing that has begun."""

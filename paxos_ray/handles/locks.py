@@ -9,7 +9,8 @@ from paxos_ray.client.client import Client
 from paxos_ray.handles.acquisition import GrantingHandle, RequestSpec, acquire
 from paxos_ray.handles.holding import Holding
 from paxos_ray.handles.standard import ChangeMethod, QueryMethod
-from paxos_ray.handles.steps import wait, wait_async
+from paxos_ray.handles.steps import Steps, wait, wait_async
+from paxos_ray.machines.context import current_context
 from paxos_ray.machines.standard.lock import Lock as LockMachine
 from paxos_ray.machines.standard.semaphore import Semaphore as SemaphoreMachine
 from paxos_ray.machines.values.checks import Duration, flag
@@ -94,7 +95,7 @@ class Lock(EnterableHandle):
         `TimedOut`, `NoQuorum`, `InvalidArguments`; and `NotHeld` if the lock was granted but lost
         at once, or the object was retired.
         """
-        return wait(acquire(self._request_spec(shared, lease_ms, label)), timeout_s)
+        return wait(_acquire(self._request_spec(shared, lease_ms, label), lease_ms), timeout_s)
 
     async def acquire_async(
         self,
@@ -105,7 +106,9 @@ class Lock(EnterableHandle):
         label: Any = None,
     ) -> int:
         """Async version of `acquire`."""
-        return await wait_async(acquire(self._request_spec(shared, lease_ms, label)), timeout_s)
+        return await wait_async(
+            _acquire(self._request_spec(shared, lease_ms, label), lease_ms), timeout_s
+        )
 
     def held(
         self,
@@ -164,7 +167,7 @@ class Semaphore(EnterableHandle):
         """Wait for `permits` permits, all at once, and return the token that releases them.
         Otherwise like `Lock.acquire`. Raises `InvalidArguments` if the semaphore has fewer
         permits."""
-        return wait(acquire(self._request_spec(permits, lease_ms, label)), timeout_s)
+        return wait(_acquire(self._request_spec(permits, lease_ms, label), lease_ms), timeout_s)
 
     async def acquire_async(
         self,
@@ -175,7 +178,9 @@ class Semaphore(EnterableHandle):
         label: Any = None,
     ) -> int:
         """Async version of `acquire`."""
-        return await wait_async(acquire(self._request_spec(permits, lease_ms, label)), timeout_s)
+        return await wait_async(
+            _acquire(self._request_spec(permits, lease_ms, label), lease_ms), timeout_s
+        )
 
     def held(
         self,
@@ -195,6 +200,15 @@ class Semaphore(EnterableHandle):
         return RequestSpec(
             self, self.ask, lambda wait: (permits, lease_ms, wait, label), self.release
         )
+
+
+def _acquire(spec: RequestSpec[int], lease_ms: Duration | None) -> Steps[int]:
+    """A method of a durable actor or a step notes the grants that would outlast its failure."""
+    note = getattr(current_context.get(), "_note_grant", None)
+    token = yield from acquire(spec)
+    if note is not None and lease_ms is None:
+        note(spec.handle, token)
+    return token
 
 
 keep_names(__name__)

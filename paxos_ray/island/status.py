@@ -190,6 +190,7 @@ class IslandStatus:
       blocks its actor, and continues by itself when code that fits is deployed.
     - Parents fill `max_runs`, and each has a descendant that has waited 30 s for that limit. The
       island cannot see whether they wait for these, so start a mere successor last.
+    - A step waits for a run that has been queued for 30 s for that step's own limit.
     - A step has shown no progress for 30 s, and has run ten times as long as it has ever needed in
       its host. Until it has succeeded there ten times, it must also have run for an hour. A step
       with a time limit raises no such alarm, nor does one that waits for an actor or another run.

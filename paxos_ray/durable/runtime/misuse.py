@@ -24,6 +24,11 @@ _EXIT_ADVICE: Final = (
 STEP_EXIT_ADVICE: Final = (
     "A step must return or raise. If it calls the main function of a script, catch SystemExit"
 )
+SAME_ANSWERS_NOTE: Final = (
+    "This step has run before. A call that had succeeded then was not made again, but got its "
+    "earlier answer. To wait for a change, call a query, or use "
+    "step.options(idempotency_keys=False)."
+)
 _GLOBALS_NOTE = (
     "A durable actor only has the global variables that existed when its class was deployed. Its "
     "own group is paxos_ray.context().actors, and its island paxos_ray.context().island."

@@ -19,9 +19,9 @@ from paxos_ray.machines.actors.keys import decode_key
 from paxos_ray.machines.pickling.user_modules import is_user_module
 
 
-def activity_of(host: Host, package: str, key: str | None) -> HostActivity:
+def activity_of(host: Host, package: str, key: str | None, stall: str = "") -> HostActivity:
     """The activity of a host whose class is in this package; with the turns of only one actor, if
-    its encoded `key` is given."""
+    its encoded `key` is given. `stall` is one that the host cannot see by itself."""
     turns = host.turns
     scheduler = host.turns.scheduler
     chosen = (t for t in scheduler.running if key in (None, t.actor.key))
@@ -52,7 +52,7 @@ def activity_of(host: Host, package: str, key: str | None) -> HostActivity:
             for name, each in turns.totals.items()
             if each.turns
         },
-        stall=_stall_of(host),
+        stall=stall or _stall_of(host),
         is_leaving=host.is_leaving,
     ).with_steps(len(steps), sum(step.is_detached for step in steps))
 

@@ -205,6 +205,7 @@ class Runner:
             end()
 
     def _failed(self, turn: Turn, error: BaseException, reply: bytes, text: str) -> Outcome:
+        self.running[turn]._warn_of_grants(turn.method)  # noqa: SLF001 - not for users
         retry = None  # up to the last of its attempts
         if BaseExceptionGroup("", [error]).subgroup((DoNotRetry, TooLarge)):  # also in a TaskGroup
             retry = False

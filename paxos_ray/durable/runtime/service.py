@@ -30,6 +30,7 @@ from paxos_ray.durable.runtime.circles import SUSPECT_AFTER_S, circle_error, fin
 from paxos_ray.durable.runtime.detached import DetachedSteps
 from paxos_ray.durable.runtime.hints import Hints
 from paxos_ray.durable.runtime.monitor import activity_of
+from paxos_ray.durable.runtime.own_limits import OwnLimits
 from paxos_ray.durable.runtime.process_waits import note_waits, refresh, targets_of
 from paxos_ray.durable.runtime.runner import Runner
 from paxos_ray.durable.runtime.step_changes import WatchedActivations
@@ -119,6 +120,7 @@ class HostService:
         turns = self.host.turns
         lanes = Lane(turns, self._run_turn), Lane(turns.runs.steps, self._run_step)
         self._workers = Workers(*lanes, self._lock, self._wake)
+        self._own_limits = OwnLimits(client, name, self._running_steps)
         self._admitting: asyncio.Task[None] | None = None
         self._has_joined = False
 
@@ -130,6 +132,7 @@ class HostService:
         try:
             self._has_joined = await ask_island(self._client, join)
             tasks.append(spawn(self._follow_events()))
+            tasks.append(spawn(self._own_limits.watch()))
             while self._has_joined and self.host.ended is None and not self._client.closed:
                 with self._lock:
                     self.host.turns.scheduler.note_blocked(self._is_blocked)
@@ -228,7 +231,11 @@ class HostService:
     def activity(self, key: str | None = None) -> Fields:
         """The plain `HostActivity`; with the turns of only one actor, if a `key` is given."""
         with self._lock:
-            return activity_of(self.host, self._runner.package, key).plain()
+            return activity_of(self.host, self._runner.package, key, self._own_limits.stall).plain()
+
+    def _running_steps(self) -> list[Attempt]:
+        with self._lock:
+            return list(self.host.turns.runs.steps.running)
 
     def _actor(self, key: str) -> Actor | None:
         slot = self.host.slots.get(slot_of(key))

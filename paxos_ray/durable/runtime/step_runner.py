@@ -12,8 +12,9 @@ import traceback
 from collections.abc import Callable
 from concurrent.futures import Future, ThreadPoolExecutor
 from contextlib import suppress
-from contextvars import ContextVar
+from contextvars import Context, ContextVar
 from functools import partial
+from itertools import islice
 from typing import Any, Final, NamedTuple
 
 from paxos_ray.client.client import Client
@@ -29,7 +30,12 @@ from paxos_ray.durable.host.step_threads import MAX_STEP_THREADS
 from paxos_ray.durable.invocation import DetachedInvocation
 from paxos_ray.durable.runtime.awaited_references import report_cancelled_waits
 from paxos_ray.durable.runtime.loops import discard
-from paxos_ray.durable.runtime.misuse import STEP_EXIT_ADVICE, explain_pickling, for_user
+from paxos_ray.durable.runtime.misuse import (
+    SAME_ANSWERS_NOTE,
+    STEP_EXIT_ADVICE,
+    explain_pickling,
+    for_user,
+)
 from paxos_ray.durable.runtime.runner import Runner
 from paxos_ray.durable.runtime.step_values import StepValues
 from paxos_ray.durable.runtime.turn_loop import new_loop
@@ -54,6 +60,7 @@ from paxos_ray.machines.errors import DoNotRetry, OperationFailed, TooLarge, for
 from paxos_ray.machines.level import Feature
 from paxos_ray.wire.errors import UpgradeNeeded
 
+_THREADS_STUCK_S: Final = 10.0
 _KILL_S: Final = 5.0  # how long Ray may take to kill a task
 _FUTILE: Final = "\nThere is no further attempt, because a retry of the child would run no step."
 
@@ -73,14 +80,42 @@ _awaiting: ContextVar[_Awaiting | None] = ContextVar("paxos_ray awaiting", defau
 
 
 class _Threads(ThreadPoolExecutor):
-    """For `asyncio.to_thread` in steps. Such a thread goes on when its step is cancelled."""
+    """For `asyncio.to_thread` in the steps of a `loop`. Such a thread goes on when its step is
+    cancelled."""
+
+    def __init__(self, loop: asyncio.AbstractEventLoop, warn: Callable[[str], None]) -> None:
+        super().__init__(MAX_STEP_THREADS, "asyncio")
+        self._loop = loop
+        self._warn = warn
+        self._unfinished: dict[Future[Any], Attempt] = {}
+        self._is_watching = False
 
     def submit(self, function: Any, /, *args: Any, **kwargs: Any) -> Future[Any]:
         future = super().submit(function, *args, **kwargs)
         if (awaiting := _awaiting.get()) is not None:
             awaiting.threads.add(future)
             future.add_done_callback(awaiting.threads.discard)
+            self._unfinished[future] = awaiting.attempt
+            future.add_done_callback(self._unfinished.pop)
+            if len(self._unfinished) > MAX_STEP_THREADS and not self._is_watching:
+                self._watch([])
         return future
+
+    def _watch(self, earlier: list[Future[Any]]) -> None:
+        """While work is queued, warn if the same threads stay taken by steps that wait for runs."""
+        unfinished = self._unfinished.copy()
+        taken = list(islice(unfinished, MAX_STEP_THREADS))
+        self._is_watching = len(unfinished) > MAX_STEP_THREADS
+        if not self._is_watching:
+            return
+        self._loop.call_later(_THREADS_STUCK_S, self._watch, taken, context=Context())
+        steps = {unfinished[future] for future in taken}
+        if taken == earlier and all(step.context._awaited_actors() for step in steps):  # noqa: SLF001
+            self._warn(
+                f"all {MAX_STEP_THREADS:,} threads for asyncio.to_thread in a host belong to steps "
+                f"that wait for other actors or runs, such as {unfinished[taken[0]].method}. If "
+                "those need such a thread, too, none can end. Write `await run`, which needs none"
+            )
 
 
 class StepRunner:
@@ -301,10 +336,14 @@ class StepRunner:
     def _failure(self, attempt: Attempt, error: BaseException, is_last: bool = False) -> Entry:
         if attempt.failed_children is not None:
             attempt.failed_children.note_end(error, is_stopped=attempt.is_over)
+        attempt.context._warn_of_grants(f"the step {attempt.method}")  # noqa: SLF001
         with AtHome(self._client):
             error = for_user(error, actor=None, exit_advice=STEP_EXIT_ADVICE)
             cause = cause_of(error)
             explain_pickling(error if cause is None else cause)
+            if attempt.keys and attempt.step.failures and not attempt.step.target.is_repeatable:
+                with suppress(Exception):  # it may be frozen
+                    error.add_note(SAME_ANSWERS_NOTE)
             text = failure_of(raised(error))
             error = error if cause is None else cause
             is_final = BaseExceptionGroup("", [error]).subgroup((DoNotRetry, TooLarge)) is not None
@@ -323,7 +362,7 @@ class StepRunner:
         if self._loop is None:
             # A loop for turns lacks the socket that signal handlers need.
             self._loop = new_loop() if self._has_own_thread else asyncio.new_event_loop()
-            self._loop.set_default_executor(_Threads(MAX_STEP_THREADS, "asyncio"))
+            self._loop.set_default_executor(_Threads(self._loop, self._runner.warn))
             report_cancelled_waits(self._loop, self._cancel_ray_task)
             if self._has_own_thread:
                 name = "paxos_ray steps"

@@ -168,8 +168,8 @@ class StepCaller:
         calls `child.start().result()` keeps one of its host's 1,000 threads. The child's steps then
         begin beyond that limit, but unrelated steps wait. If a chain of such steps needs more than
         2,000 threads, its last step fails with `TurnCancelled`. The coroutine steps of a host share
-        another 1,000 threads for `asyncio.to_thread`. That limit does not rise, so do not wait for
-        runs there."""
+        another 1,000 threads for `asyncio.to_thread`. That limit does not rise, so write
+        `await run`. If steps that wait for runs keep all these threads, the host logs a warning."""
         execution = current_execution.get()
         if execution is None:
             raise NoContext(

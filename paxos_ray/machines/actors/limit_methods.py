@@ -113,6 +113,12 @@ class LimitMethods(StepMethods):
             return None
         return [key for key in keys if self._runs.held_run(key) is not None]
 
+    @since(Feature.QUEUED_ACTORS)
+    @query(limit=TEXT, keys=list_of(TEXT))
+    def queued_actors(self, limit: str, keys: list[str]) -> list[str]:
+        """Those of these actors that a limit `blocks`."""
+        return [key for key in keys if self._runs.limits.blocks(limit, key)]
+
     @_for_limits
     @change(keys=list_of(TEXT))
     def admit_runs(self, context: Context, keys: list[str]) -> None:

@@ -84,6 +84,14 @@ class ActorLimits:
         last_minute = self._counted_starts(limit) if per_minute else 0
         return LimitUse(at_once, per_minute, self._running[limit], last_minute, waiting)
 
+    def blocks(self, limit: str, key: str) -> bool:
+        """Whether a step of this actor is queued for a limit whose permits are all taken."""
+        at_once = self._bounds_of(limit).at_once
+        if not at_once or self._running[limit] < at_once:
+            return False
+        rows = self._requests.items((key, "", ""), (key + "\0", "", ""))
+        return any(_Request._make(fields).limit == limit for _, fields in rows)
+
     def remove(self, limit: str) -> None:
         """Remove a limit. Its steps get offers, and so find out that it is unknown."""
         self.bounds.pop(limit, None)

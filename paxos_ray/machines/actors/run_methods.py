@@ -162,6 +162,8 @@ class RunMethods(Standard):
                     f"the run {id!r} is paused, so its method cannot be told to stop. Deploy code "
                     "that fits it, or cancel it by force"
                 )
+        elif order == SIGNAL_RUN and context.level >= Feature.LOST_SIGNALS:
+            self._known(key, id)
         run = self._runs.get(key, id)
         if run is None or run.state in ENDED:
             if run is not None and order == SIGNAL_RUN and context.level >= Feature.JOURNALS_2:

@@ -16,7 +16,7 @@ from paxos_ray.machines.actors.run_values import RunValues
 from paxos_ray.machines.actors.store import ActorStore
 from paxos_ray.machines.classes.results import failure_of
 from paxos_ray.machines.context import ClockSetting, Context
-from paxos_ray.machines.errors import IdempotencyConflict, describe
+from paxos_ray.machines.errors import IdempotencyConflict, UnknownRun, describe
 from paxos_ray.machines.level import Feature
 from paxos_ray.machines.operations import Operation, runs_code, without_key
 from paxos_ray.machines.replica.idempotency import IdempotencyKeys, result_gone
@@ -29,6 +29,10 @@ from paxos_ray.machines.standard.messages import ObjectMessages
 MAX_STEPS: Final = 1_000
 """The most methods of users' classes and waiting messages in one entry. The rest wait for the next
 one, so objects that keep sending each other messages do not stop the island."""
+
+MAX_DEAD_SIGNALS: Final = 1_000
+"""From this many dead messages on, a signal for an unknown run is dropped. Its sender gets no
+error, and may go on for ever. It is part of `Feature.LOST_SIGNALS`."""
 
 Message = tuple[Operation, int, int]
 """An operation, its delay in ms, and the size of its arguments."""
@@ -157,23 +161,25 @@ class MessageRouter:
                     waiting.add(stamp, operation, delay_ms, size)
                     continue
                 steps += is_method
-                error, final = _failure(apply(operation))
+                error, final = self._failure(apply(operation))
                 if error is not None:
                     waiting.add(stamp, operation, 0, size)
                     waiting.finish(stamp, operation[0], error, final)
             elif steps < MAX_STEPS and (due := waiting.due()) is not None and due <= stamp:
                 steps += 1
                 if (message := waiting.take(stamp)) is not None:
-                    waiting.finish(stamp, message[0], *_failure(apply(message)))
+                    waiting.finish(stamp, message[0], *self._failure(apply(message)))
             else:
                 return
 
-
-def _failure(reply: Reply) -> tuple[str | None, bool]:
-    """The error in a reply, or None; and whether another attempt would be in vain."""
-    if reply.status in (OK, RESULT):
-        return None, False
-    if reply.status is ERROR and reply.value == describe(result_gone()):
-        return None, False  # it was delivered before
-    final = reply.status is ERROR and reply.value[0] == IdempotencyConflict.__name__
-    return failure_of(reply), final
+    def _failure(self, reply: Reply) -> tuple[str | None, bool]:
+        """The error in a reply, or None; and whether another attempt would be in vain."""
+        if reply.status in (OK, RESULT):
+            return None, False
+        if reply.status is ERROR and reply.value == describe(result_gone()):
+            return None, False  # it was delivered before
+        if reply.status is ERROR and reply.value[0] == UnknownRun.__name__:
+            has_room = self.waiting.backlog()["dead"] < MAX_DEAD_SIGNALS
+            return (failure_of(reply) if has_room else None), True
+        final = reply.status is ERROR and reply.value[0] == IdempotencyConflict.__name__
+        return failure_of(reply), final

@@ -62,7 +62,9 @@ class LocalHosts:
             loop.call_soon(service.exchange, arguments[0], partial(self._respond, done))
         elif method == "waits_for":
             waits = spawn(service.present_waits(*arguments))
-            waits.add_done_callback(lambda _: waits.cancelled() or done(waits.result(), None))
+            waits.add_done_callback(
+                lambda _: None if waits.cancelled() else done(waits.result(), None)
+            )
         elif method == "ping":
             loop.call_soon(done, service.activity(*arguments[1:]), None)
         else:
