@@ -175,7 +175,7 @@ class Feature:
     JOURNALS_3: Final = 17
     """Hosts begin journals of version 3."""
     TABLE_DIGESTS: Final = 17
-    """The digest of a call with a value of pyarrow or polars has a second half, for its content."""
+    """The digest of a call with a table of pyarrow, polars or pandas has a half for its content."""
     STORED_CALLS: Final = 17
     """The store has a query for all timers with their arguments."""
     STEP_DEATHS: Final = 17

@@ -1,4 +1,4 @@
-"""Equal values of torch, pyarrow and polars have equal digests, and unequal ones have not."""
+"""Equal values of torch, pyarrow, polars and pandas have equal digests, and others have not."""
 
 from __future__ import annotations
 
@@ -28,6 +28,7 @@ from tests.support.soon import SOON_S, until
 torch = pytest.importorskip("torch")
 arrow = pytest.importorskip("pyarrow")
 polars = pytest.importorskip("polars")
+pandas = pytest.importorskip("pandas")
 
 pytestmark = [
     pytest.mark.slow,
@@ -103,6 +104,17 @@ ROWS = [
     ([{"a": 1}, None], [{"a": 1}, {"a": None}], [{"b": 1}, None], [{"a": ["x"]}], [{"a": ["y"]}]),
     ([Decimal("1.5")], [Decimal("2.5")]),
 ]
+
+
+def test_the_blocks_and_slices_of_a_frame_of_pandas_do_not_count():
+    columns = {"a": [1, 2], "b": [3, 4], "c": ["x", None]}
+    whole, grown = pandas.DataFrame(columns), pandas.DataFrame({"a": [1, 2]})
+    grown["b"], grown["c"] = columns["b"], whole["c"]
+    part = pandas.concat([whole, whole], ignore_index=True).iloc[[0, 1]]
+    others = [whole.assign(b=[3, 5]), whole.astype({"a": float}), whole.set_axis([1, 2])]
+    others += [whole.rename(columns={"a": "d"}), whole["b"], whole["a"].rename("d")]
+    columns = [whole["a"], grown["a"], part["a"]]
+    assert_told_apart([[whole, grown, part], columns, *([each] for each in others)])
 
 
 def arrow_layouts(rows, kind=None):

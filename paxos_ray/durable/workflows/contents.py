@@ -7,7 +7,7 @@ import dataclasses
 from array import array
 from typing import Any, Final, NamedTuple
 
-from paxos_ray.machines.pickling.array_contents import is_instance
+from paxos_ray.machines.pickling.array_contents import cells_of, is_instance
 
 _PACKED_KINDS: Final = "biufcSUmM"  # numpy's codes for numbers, strings and times
 
@@ -83,11 +83,11 @@ def array_content(value: Any) -> list[Any] | None:
     if is_instance(value, "numpy", "ndarray") or is_instance(value, "numpy", "generic"):
         return _numpy_content(value)
     if is_instance(value, "pandas", "DataFrame"):
-        return [value.columns, value.index, *(_cells(column) for _, column in value.items())]
+        return [value.columns, value.index, *(cells_of(column) for _, column in value.items())]
     if is_instance(value, "pandas", "Series"):
-        return [value.name, value.index, _cells(value)]
+        return [value.name, value.index, cells_of(value)]
     if is_instance(value, "pandas", "Index"):
-        return [_cells(value)]
+        return [cells_of(value)]
     return None
 
 
@@ -101,9 +101,3 @@ def _numpy_content(value: Any) -> list[Any]:
     else:
         code = dtype.newbyteorder("<").str
     return [value.shape, code, value.astype(code, copy=False).tobytes()]
-
-
-def _cells(column: Any) -> Any:
-    """Versions of pandas differ in the types that they choose for strings and times."""
-    is_numeric = is_instance(column.dtype, "numpy", "dtype") and column.dtype.kind in "biufc"
-    return column.to_numpy() if is_numeric else column.tolist()

@@ -2,9 +2,9 @@
 
 Islands store these digests with idempotency keys, so every release must compute the same ones.
 
-Up to release 0.12, a value of pyarrow or polars counted by its pickle, which differs between equal
-values. The digest of a call that has one therefore has two halves: the one that those releases have
-stored, and one of the content. Two calls are the same if they agree in either: see
+Up to release 0.12, a value of pyarrow, polars or pandas counted by its pickle, which differs
+between equal values. The digest of a call that has one therefore has two halves: the one that those
+releases have stored, and one of the content. Two calls are the same if they agree in either: see
 `is_same_call`.
 """
 
@@ -18,7 +18,12 @@ from typing import Any
 from paxos_ray.machines.classes.decorators import methods_of
 from paxos_ray.machines.level import FIRST, Feature
 from paxos_ray.machines.pickling.annotations import signature_of
-from paxos_ray.machines.pickling.array_contents import is_table, table_content
+from paxos_ray.machines.pickling.array_contents import (
+    frame_content,
+    is_frame,
+    is_table,
+    table_content,
+)
 from paxos_ray.machines.pickling.structural_digest import DIGEST_BYTES, StructureReader, read_with
 from paxos_ray.machines.values.scalar_types import ATOMS
 
@@ -99,7 +104,7 @@ class _UnorderedReader(StructureReader):
     has_tables = False
 
     def _object(self, value: Any) -> bytes:
-        self.has_tables = self.has_tables or is_table(value)
+        self.has_tables = self.has_tables or is_table(value) or is_frame(value)
         return super()._object(value)
 
     def _parts(self, value: Any) -> bytes:
@@ -120,6 +125,8 @@ class _UnorderedReader(StructureReader):
 
 class _ContentReader(_UnorderedReader):
     def _object(self, value: Any) -> bytes:
+        if is_frame(value):
+            return b"A" + self.of(type(value)) + self.of(frame_content(value))
         if not is_table(value):
             return super()._object(value)
         return b"A" + self.of(type(value)) + self.of(table_content(value))

@@ -1,4 +1,4 @@
-"""Reads the values of torch, pyarrow and polars for digests, without importing these libraries.
+"""Reads the values of torch, pyarrow, polars and pandas for digests, without importing them.
 
 Their pickles cannot be compared: those of torch contain an address, and the others show how a value
 is sliced and chunked. Stored digests depend on what these functions return.
@@ -71,6 +71,26 @@ def table_content(value: Any) -> list[Any]:
     if is_instance(value, "pyarrow", "Table") or is_instance(value, "pyarrow", "RecordBatch"):
         return [value.num_rows, value.schema.names, *map(_arrow_items, value.columns)]
     return _arrow_items(value)
+
+
+def is_frame(value: Any) -> bool:
+    """Whether a value is a plain frame or series of pandas."""
+    pandas = sys.modules.get("pandas")
+    return type(value) in (getattr(pandas, "DataFrame", None), getattr(pandas, "Series", None))
+
+
+def frame_content(value: Any) -> list[Any]:
+    """The labels, types and items of a value that `is_frame`."""
+    columns = [(value.name, value)] if value.ndim == 1 else value.items()
+    items = [[name, column.dtype.kind, cells_of(column)] for name, column in columns]
+    return [list(value.index.names), cells_of(value.index), items]
+
+
+def cells_of(column: Any) -> Any:
+    """The items of a series or an index of pandas, whose versions differ in the types that they
+    choose for strings and times."""
+    is_numeric = is_instance(column.dtype, "numpy", "dtype") and column.dtype.kind in "biufc"
+    return column.to_numpy() if is_numeric else column.tolist()
 
 
 def _polars_items(series: Any) -> list[Any]:
