@@ -181,8 +181,9 @@ async def inform(router: Router, deputy: Peer, placement: RelayPlacement) -> boo
         try:
             async with asyncio.timeout(INFORM_INTERVAL_S):
                 answer = await deputy.know.remote(tuple((m.id, m.handle) for m in alive))
-                # The deputy of an earlier release answers None.
-                if await placement.on_deputy(deputy, *(answer or ())):
+                # The deputy of an earlier release answers only its node, or None.
+                node, clients = answer if isinstance(answer, tuple) else (answer, ())
+                if await placement.on_deputy(deputy, node, clients):
                     await asyncio.to_thread(ray.kill, deputy.actor)
                     return True
         except (RayError, NotAdmitted, TimeoutError) as error:  # if it lives, it is told again

@@ -91,9 +91,10 @@ def test_a_citizen_that_hangs_is_called_once() -> None:
     asyncio.run(play())
 
 
+@pytest.mark.parametrize("answer", [("here", set()), "here"], ids=["present", "0.12"])
 @pytest.mark.parametrize(("others", "ended"), [(["there"], True), ([], False)])
 def test_a_deputy_on_the_coordinators_node_is_replaced_if_there_is_another_node(
-    others: list[str], ended: bool, monkeypatch: pytest.MonkeyPatch
+    others: list[str], ended: bool, answer: object, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     killed: list[Any] = []
     monkeypatch.setattr("ray.kill", killed.append)
@@ -101,11 +102,11 @@ def test_a_deputy_on_the_coordinators_node_is_replaced_if_there_is_another_node(
     async def play() -> None:
         router, informed = Router("shop", Settings()), asyncio.Event()
 
-        async def know(_: object) -> tuple[str, set[str]]:
+        async def know(_: object) -> object:
             if killed:
                 raise ActorDiedError
             informed.set()
-            return "here", set()
+            return answer
 
         deputy: Any = SimpleNamespace(know=SimpleNamespace(remote=know), actor="the deputy")
         membership = Membership(router, TargetSize(1, 3))
