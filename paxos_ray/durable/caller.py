@@ -92,6 +92,7 @@ class ActorCaller:
 
     def _add_copy(self, call: Call) -> None:
         self._queued.append(replace(call))  # an answer clears its payload
+        call.lost_hosts = 1  # its method may run before a refusal, so further copies are repeats
         self._wake()  # a closed client fails it then
 
     @property

@@ -128,6 +128,19 @@ def test_the_start_of_a_run_waits_for_room(island, start, waits, how):
     assert finish(island, run) == 1
 
 
+class Till:
+    def sell(self):
+        paxos_ray.context().island.counter("paid").increment()
+        self.is_sold = True
+
+
+def test_a_method_that_runs_again_for_room_warns_of_a_call_without_a_key(island, blocked, caplog):
+    island.counter("paid").increment()
+    island.actors("tills", Till, hosts=1)
+    finish(island, blocked("island.actors('tills')['a'].sell()"))
+    assert "sell may be running again" in caplog.text
+
+
 def test_the_error_of_a_called_run_is_no_refusal(start):
     run = start("""
         if x: raise paxos_ray.IslandFull("of another island")
