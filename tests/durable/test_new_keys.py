@@ -4,9 +4,12 @@
 
 from __future__ import annotations
 
+import pickle
+
 import pytest
 
 import paxos_ray
+from paxos_ray.machines.actors.runs import ActorRuns
 from paxos_ray.machines.level import LEVEL, Feature
 from tests.durable import outside
 from tests.durable.test_lifetimes import SHOP, restore, shops  # noqa: F401
@@ -148,6 +151,22 @@ def test_an_earlier_level_warns_and_refuses_new_keys(start, caplog, monkeypatch)
         run.retry(from_step="reserve", new_keys=True)
     run.retry(from_step="reserve")
     assert "1 call of 'reserved' by the step reserve" in caplog.text
+
+
+def test_a_host_of_an_earlier_release_does_not_go_back_with_the_same_keys(
+    island, start, monkeypatch
+):
+    retry = ActorRuns.retry
+
+    def as_read_by_such_a_host(runs, context, run, options):
+        known = {"from_step": pickle.loads(options)[1].get("from_step", "")}
+        retry(runs, context, run, pickle.dumps(((), known)))
+
+    run = fail(start, ORDER.format(options=""))
+    monkeypatch.setattr(ActorRuns, "retry", as_read_by_such_a_host)
+    run.retry(from_step="reserve", new_keys=True)
+    island.advance(0)
+    assert run.status().state == "failed"
 
 
 def test_new_keys_need_a_step(start):

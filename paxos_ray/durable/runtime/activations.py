@@ -209,8 +209,8 @@ class Activations:
             return outcome
         if turn.is_retry:
             _, options = pickle.loads(turn.payload)
-            has_new_keys = options.get("new_keys", False)
-            entry = Entry(journal.RETRY, options.get("from_step", ""), is_restart=has_new_keys)
+            from_step = options.get("new_keys_from") or options.get("from_step", "")
+            entry = Entry(journal.RETRY, from_step, is_restart="new_keys_from" in options)
         else:
             entry = self._start_entry(turn.payload)
         content = large_values.content_of(entry.payload)

@@ -159,7 +159,9 @@ class RunRequests:
         if new_keys is None:
             _, actor, id = self._name
             kept_calls = await describe_kept_calls(self._ask, actor, id, ids[0], self._client.level)
-        options = pickle.dumps(((), {"from_step": ids[0], "new_keys": has_new_keys}), 5)
+        # A host of release 0.12 or earlier reads only `from_step`, and would keep the keys.
+        option = "new_keys_from" if has_new_keys else "from_step"
+        options = pickle.dumps(((), {option: ids[0]}), 5)
         await self._write(self._operation("retry_run_with", options))
         if kept_calls:
             log.warning(
