@@ -10,6 +10,7 @@ from paxos_ray.durable import activity
 from paxos_ray.durable.runtime import own_limits, step_runner
 from paxos_ray.machines.level import LEVEL, Feature
 from paxos_ray.machines.replica import message_router
+from paxos_ray.machines.standard import backlog
 from tests.durable import outside
 from tests.support.soon import SOON_S, until
 
@@ -117,6 +118,14 @@ def test_such_signals_do_not_fill_the_room_for_messages(island, monkeypatch):
     monkeypatch.setattr(message_router, "MAX_DEAD_SIGNALS", 2)
     deploy(island)["a"].notify(*"uvwxyz")
     assert len(island.messages.dead()) == 2
+
+
+def test_large_such_signals_do_not_fill_it_either(island, monkeypatch):
+    monkeypatch.setattr(backlog, "MAX_WAITING_BYTES", 2_000)
+    monkeypatch.setattr(message_router, "MAX_DEAD_SIGNAL_BYTES", 250)
+    deploy(island)["a"].notify(*(200 * letter for letter in "mnopqrstuvwxyz"))
+    assert island.messages.dead()
+    island.counter("others").increment.send()
 
 
 def test_such_a_signal_is_dropped_below_its_level(island, monkeypatch):

@@ -70,7 +70,8 @@ class Run(Identified, Generic[R]):
     is no such run. In a method of a durable actor, `signal` and `cancel` are messages: they leave
     with the commit, and do not raise these errors. A signal for an unknown run becomes a dead
     message, which raises an alarm and can be revived. Once there are 1,000 dead messages to
-    objects, further such signals are dropped. Cancelling an unknown run does nothing.
+    objects, or 32 MiB of messages to them, further such signals are dropped. Cancelling an unknown
+    run does nothing.
 
     A completed or cancelled run is kept for the group's `keep_runs_s`, even if its actor is
     deleted. A child stays beyond this time while its parent can ask for it: until the parent

@@ -31,8 +31,10 @@ MAX_STEPS: Final = 1_000
 one, so objects that keep sending each other messages do not stop the island."""
 
 MAX_DEAD_SIGNALS: Final = 1_000
-"""From this many dead messages on, a signal for an unknown run is dropped. Its sender gets no
-error, and may go on for ever. It is part of `Feature.LOST_SIGNALS`."""
+MAX_DEAD_SIGNAL_BYTES: Final = 32 << 20
+"""From this many dead messages on, or bytes of all messages, a signal for an unknown run is
+dropped. Its sender gets no error, and may go on for ever. They are part of `Feature.LOST_SIGNALS`.
+"""
 
 Message = tuple[Operation, int, int]
 """An operation, its delay in ms, and the size of its arguments."""
@@ -179,7 +181,8 @@ class MessageRouter:
         if reply.status is ERROR and reply.value == describe(result_gone()):
             return None, False  # it was delivered before
         if reply.status is ERROR and reply.value[0] == UnknownRun.__name__:
-            has_room = self.waiting.backlog()["dead"] < MAX_DEAD_SIGNALS
+            counts = self.waiting.backlog()
+            has_room = counts["dead"] < MAX_DEAD_SIGNALS and counts["bytes"] < MAX_DEAD_SIGNAL_BYTES
             return (failure_of(reply) if has_room else None), True
         final = reply.status is ERROR and reply.value[0] == IdempotencyConflict.__name__
         return failure_of(reply), final
