@@ -157,6 +157,19 @@ await options(order)
     assert outside.notes.count("pay") == 1
 
 
+def test_a_child_stays_failed_if_only_one_of_two_steps_has_handled_its_error(island, start):
+    body = """
+run = child.start("pay")
+def order():
+    try: run.result()
+    except Exception: note("fallback")
+await step(order)
+await options(run.result)
+"""
+    failed(island, start(family(body, attempts=2)))
+    assert outside.notes == ["pay", "fallback"]
+
+
 def test_a_step_that_has_undone_its_work_does_not_retry_the_child(island, start):
     body = """
 def order():

@@ -151,9 +151,11 @@ class FamilyMethods(RunMethods):
     def plan_retry(
         self, context: Context, parent: Fields, key: str, id: str, is_wanted: bool
     ) -> None:
-        """Make the retry of a failed child due at once; or never, unless it `is_wanted`."""
-        if self.is_failed_child(parent, key, id):
-            self._runs.families.plan_retry((key, id), due=0 if is_wanted else _NEVER)
+        """Make the retry of a failed child due at once; or never, unless it `is_wanted`. No other
+        step can take back a "never": the work that has replaced the child stays done."""
+        families = self._runs.families
+        if self.is_failed_child(parent, key, id) and families.retries_of((key, id)).due != _NEVER:
+            families.plan_retry((key, id), due=0 if is_wanted else _NEVER)
 
     @since(Feature.RETRIED_CHILDREN)
     @query(parent=_PARENT, key=TEXT, id=TEXT)
