@@ -10,6 +10,7 @@ import paxos_ray
 from paxos_ray import context, step, workflow
 from paxos_ray.durable import status
 from paxos_ray.durable.values import MESSAGE_BYTES
+from paxos_ray.machines.actors import limit_methods
 from paxos_ray.machines.level import LEVEL, Feature
 from tests.durable import outside
 from tests.support.soon import SOON_S
@@ -210,3 +211,32 @@ def test_an_alarm_names_parents_that_fill_the_limit(island, jobs, alarms, betwee
     assert "`paxos-ray actors limit shop jobs max_runs --at-once N`" in line
     island.actors("jobs", max_runs=3)
     assert alarms() == []
+
+
+@pytest.mark.parametrize("is_retried", [False, True])
+def test_a_failed_child_lets_no_other_run_of_its_actor_pass(island, jobs, is_retried):
+    outside.faults.add("b")
+    chain(island, "a", ("jobs", "b", True))
+    assert states(jobs) == {"a": "waiting", "b": "failed"}
+    other = jobs["b"].child.start()
+    island.advance(0)
+    assert other.status().state == "queued"
+    if is_retried:
+        jobs.run("b", "r").retry()
+        other.result(SOON_S)
+        island.advance(0)
+        assert jobs.run("b", "r").status().state == "waiting"
+
+
+def test_the_search_for_the_alarm_ends_early_while_many_children_are_under_way(
+    island, jobs, alarms, monkeypatch
+):
+    chain(island, "a", *(("jobs", key, True) for key in "bcde"))
+    chain(island, "x")
+    monkeypatch.setattr(limit_methods, "_SEARCHED_GUESTS", 1)
+    searched = []
+    monkeypatch.setattr(
+        limit_methods.LimitMethods, "_held_descendant", lambda _, run: searched.append(run.key)
+    )
+    assert alarms() == []
+    assert searched == ["se", "sd"]

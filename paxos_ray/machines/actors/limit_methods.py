@@ -38,6 +38,7 @@ from paxos_ray.machines.values.paged_snapshot import Fields
 
 _MAX_RUNS: Final = ""  # its name among the declared limits
 _NAMED_PARENTS: Final = 3
+_SEARCHED_GUESTS: Final = 100  # runs beyond the limit that have no queued descendant
 _SEARCHED_CHILDREN: Final = 20  # of one run in one group
 _SEARCHED_DESCENDANTS: Final = 20  # whose children are searched, for each run under the limit
 
@@ -159,7 +160,7 @@ class LimitMethods(StepMethods):
     def _blockage(self) -> Blockage | None:
         """None unless runs with queued descendants fill `max_runs` by themselves."""
         runs = self._runs
-        spare = runs.begun_count - runs.max_runs
+        spare = min(runs.begun_count - runs.max_runs, _SEARCHED_GUESTS)
         if spare < 0 or not runs.held_count:
             return None
         families = []

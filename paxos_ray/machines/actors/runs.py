@@ -279,6 +279,8 @@ class ActorRuns:
         self.send(context, run.key, run.id, run.method, payload)
         for signal in signals:
             self.send(context, run.key, run.id, SIGNAL_RUN, signal)
+        if self.held_run(run.key) is not None and self._has_guest(run.key):
+            self.admit(context, [run.key])
 
     def _take_back_signals(self, context: Context, run: RunRecord) -> list[bytes]:
         """Remove the signals that were on their way when a run failed. If they were sent again only
@@ -338,7 +340,7 @@ class ActorRuns:
         self.old_output.make_room(new)
         self._replace(context, old, new)
         if is_start and self.held_count and new.state == RUNNING:
-            self.admit(context, self._places.actors_of_guests(new.number))
+            self.admit(context, self._actors_of_guests(new))
         timer = TimerRow(row.slot, row.key, _TIMER_ID, CANCEL)
         if row.wake_ms:
             due = b"%d" % row.wake_ms
@@ -404,13 +406,13 @@ class ActorRuns:
                 admitted = run._replace(state=RUNNING, note="", changed_ms=wall_ms(context))
                 self._replace(context, run, admitted)
                 self.send(context, run.key, run.id, RESUME_RUN)
-                waiting += self._places.actors_of_guests(run.number)
+                waiting += self._actors_of_guests(run)
 
     def share_place(self, context: Context, guest: RunRecord, owner: RunRecord) -> None:
         """See `shared_places`."""
         if guest.state not in _FINAL:
             self._places.add((guest.key, guest.id), PlaceOwner(owner.key, owner.id, owner.number))
-            if owner.state in BEGUN:
+            if owner.state in BEGUN and guest.state != FAILED:
                 self.admit(context, [guest.key])
 
     def wake_waiting(self, context: Context) -> None:
@@ -427,11 +429,23 @@ class ActorRuns:
         """For `max_runs`. A run that is ahead of a guest at its actor passes the limit, too."""
         if not self.held_count and self._has_room():
             return False
-        for owner in self._places.owners_for(run.key):
+        return not self._has_guest(run.key)
+
+    def _has_guest(self, key: str) -> bool:
+        """Whether a run of this actor can use the place of an owner now."""
+        for guest, owner in self._places.owners_for(key):
             found = self.get(owner.key, owner.id)
-            if found is not None and found.number == owner.number and found.state in BEGUN:
-                return False
-        return True
+            has_place = found is not None and found.number == owner.number and found.state in BEGUN
+            if has_place and not self._has_failed(guest):
+                return True
+        return False
+
+    def _actors_of_guests(self, owner: RunRecord) -> list[str]:
+        guests = self._places.guests_of(owner.number)
+        return [key for key, id in guests if not self._has_failed((key, id))]
+
+    def _has_failed(self, name: tuple[str, str]) -> bool:
+        return RunRecord._make(self._runs[name]).state == FAILED
 
     def _has_room(self) -> bool:
         return not self.max_runs or self.begun_count < self.max_runs

@@ -40,15 +40,15 @@ class SharedPlaces:
         """About its memory."""
         return _GUEST_BYTES * len(self._owners)
 
-    def owners_for(self, key: str) -> Iterator[PlaceOwner]:
-        """The owners of the guests among an actor's runs."""
+    def owners_for(self, key: str) -> Iterator[tuple[RunKey, PlaceOwner]]:
+        """The guests among an actor's runs, each with its owner."""
         rows = self._owners.items((key, ""), (after(key), ""))
-        return (PlaceOwner._make(fields) for _, fields in rows)
+        return ((guest, PlaceOwner._make(fields)) for guest, fields in rows)
 
-    def actors_of_guests(self, owner: int) -> list[str]:
-        """The keys of the actors that have guests of the run with this number."""
+    def guests_of(self, owner: int) -> list[RunKey]:
+        """The guests of the run with this number."""
         rows = self._by_owner.items((owner, "", ""), (owner + 1, "", ""))
-        return [key for (_, key, _), _ in rows]
+        return [(key, id) for (_, key, id), _ in rows]
 
     def add(self, guest: RunKey, owner: PlaceOwner) -> None:
         """Make a run a guest."""
