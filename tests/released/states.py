@@ -20,7 +20,16 @@ from paxos_ray.machines import LEVEL, STANDARD, Replica, encode_pass, encode_rai
 from paxos_ray.machines.actors.holders import tag_of, with_holder
 from paxos_ray.machines.actors.limit_rows import Bounds, PermitRow
 from paxos_ray.machines.actors.rows import AFTER, AT, CRON, HANDLED, Mail
-from paxos_ray.machines.actors.run_rows import CANCELLED, CONTINUED, RUNNING, WAITING, RunRow
+from paxos_ray.machines.actors.run_rows import (
+    CANCELLED,
+    COMPLETED,
+    CONTINUED,
+    FAILED,
+    RUNNING,
+    SIGNAL_RUN,
+    WAITING,
+    RunRow,
+)
 from paxos_ray.machines.actors.run_values import REFERENCES_MAP
 from paxos_ray.machines.actors.step_rows import ASK, CLAIMED, MISSING, STOP, StepOrder
 from paxos_ray.machines.classes.deployed_class import PYTHON, pack_for_deployment
@@ -278,6 +287,48 @@ def old_output(shop: Shop) -> None:
     assert "old output" in shop.replica._objects.messages.stores[NAME].snapshot()
 
 
+def retries(shop: Shop) -> None:
+    """Retry a run whose step has started a child, which then fails."""
+    actors(shop)
+    store = Store(shop)
+    machine = shop.replica._objects.messages.stores[NAME]
+    deployment = {"class": "Cart", "methods": {"add": ""}, "max_waiting": 1_000}
+    store.change("deploy", "h", 2, {**deployment, "workflows": ["add"]}, 2)
+    store.change("start_run", KEY, "id", "add", b"", b"", True)
+    holder = machine._runs.holder(KEY, "id") + tag_of("step")
+    start = "actors.start_child", (KEY, "child", "add", b"", bytes(32), True, holder)
+    store.change("for_parent", (NAME, KEY, "id", False), *start)
+    _end_run(store, 2, FAILED, "id")
+    store.change("retry_run", KEY, "id")
+    _end_run(store, 3, FAILED, "child")
+    assert "retries" in machine.snapshot()
+    assert store.ask("held_keys", KEY, "id", [tag_of("step")])
+
+
+def sweeps(shop: Shop) -> None:
+    """Lower `keep_runs_s` for a run that has ended. The sweep is yet to come."""
+    actors(shop)
+    store = Store(shop)
+    _end_run(store, 2, COMPLETED, "id")
+    deployment = {"class": "Cart", "methods": {"add": ""}, "max_waiting": 1_000}
+    store.change("deploy", "h", 2, {**deployment, "keep_runs_s": 0.1}, 2)
+    assert "next swept run" in shop.replica._objects.messages.stores[NAME].snapshot()
+
+
+def lost_signals(shop: Shop) -> None:
+    """Let a method signal an unknown run."""
+    actors(shop)
+    signal = NAME, "actors.notify_run", (KEY, "unknown", SIGNAL_RUN, b"signal", True)
+    shop.send((REGISTRY, "messages.post", (*signal, 0, 6)))
+    assert "UnknownRun" in repr(shop.replica.query(REGISTRY, "messages.dead", (10,)))
+
+
+def _end_run(store: Store, commit: int, state: str, id: str) -> None:
+    host, epoch = store.fetch("epoch", SLOT)
+    run = RunRow(SLOT, KEY, id, "add", state, entries=(b"start",))
+    store.change("commit_with_items", (host, [(SLOT, epoch, commit)], *[[]] * 7), [], [run.plain()])
+
+
 def held(shop: Shop) -> None:
     """Hold an island with timers and messages."""
     actors(shop)
@@ -344,6 +395,9 @@ def main() -> None:
         old_output,
         schedules,
         families,
+        retries,
+        sweeps,
+        lost_signals,
     ):
         shop = Shop(ScriptedLog())
         shop.log.append(encode_raise(LEVEL, ()))

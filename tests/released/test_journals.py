@@ -11,7 +11,7 @@ import pytest
 
 from paxos_ray import Limit, check_runs, testing
 from paxos_ray.machines.classes.deployed_class import PYTHON
-from tests.released import batches, contents, trainings
+from tests.released import batches, contents, outputs, trainings
 from tests.released.groups import adopt
 from tests.released.journals import FOLDER, RESULTS
 from tests.released.shop import HERE
@@ -75,6 +75,18 @@ def test_steps_go_on_from_their_checkpoints_and_outcomes(file):
         assert results == trainings.RESULTS
         assert island.counter("starts").value() == 0
         assert [item.value for item in group.run("detached", "detached").follow()] == ["begun"]
+
+
+def test_output_and_checkpoints_say_which_values_still_count():
+    with testing.island() as island:
+        run = adopt(island, "reports", pickle.loads(outputs.FILE.read_bytes())).run("a", "first")
+        assert [(each.value, each.keep) for each in run.follow(timeout_s=SOON_S)] == [
+            ("page 1", None),
+            ("draft", None),
+            ("page 2", 1),
+            ("draft", None),
+            ("page 3", 2),
+        ]
 
 
 def test_runs_go_on_with_their_limits_labels_children_and_schedules():
