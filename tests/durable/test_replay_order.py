@@ -82,3 +82,15 @@ def test_earlier_journals_keep_finished_tasks_in_the_order_of_a_set():
     task = loop.create_task(main())
     loop.run()
     assert task.result() == [0, 1, 2, 3]
+
+
+def test_earlier_journals_keep_that_order_beside_a_coroutine():
+    async def main():
+        tasks = [asyncio.create_task(asyncio.sleep(0, number)) for number in range(4)]
+        await asyncio.gather(*tasks)
+        return [await each for each in asyncio.as_completed([*tasks[::-1], asyncio.sleep(0, 4)])]
+
+    loop = RunLoop(0, print, version=2)
+    task = loop.create_task(main())
+    loop.run()
+    assert task.result() == [0, 1, 2, 3, 4]

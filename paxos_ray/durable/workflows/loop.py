@@ -292,11 +292,13 @@ def _set_for_asyncio(members: Iterable[Any] | None = None) -> Set[Any]:
         return TaskSet()
     if not isinstance(members, Collection):
         members = list(members)
+    futures = (each for each in dict.fromkeys(members) if isinstance(each, asyncio.Future))
+    finished = list(filter(asyncio.Future.done, futures))  # that of a `RunTask` would see it
     # The order of tasks in a set varies only with new code. Earlier journals rely on it.
-    has_only_tasks = all(isinstance(each, RunTask) for each in members)
-    if loop.version >= 3 or not has_only_tasks:
-        futures = (each for each in dict.fromkeys(members) if isinstance(each, asyncio.Future))
-        # The `done` of a `RunTask` would count as having seen it.
-        if len(finished := list(filter(asyncio.Future.done, futures))) > 1:
-            loop.keep_order(finished)
-    return set(members) if has_only_tasks else dict.fromkeys(members).keys()
+    if len(finished) > 1 and (loop.version >= 3 or not _are_tasks(finished)):
+        loop.keep_order(finished)
+    return set(members) if _are_tasks(members) else dict.fromkeys(members).keys()
+
+
+def _are_tasks(members: Iterable[Any]) -> bool:
+    return all(isinstance(each, RunTask) for each in members)
