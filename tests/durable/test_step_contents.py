@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import dataclasses
 import sys
 
 import pytest
@@ -128,6 +129,47 @@ def test_a_field_can_hold_a_clock_that_stands_still_for_two_replays(code, begin,
     assert goes_on(run)
 
 
+@pytest.mark.parametrize(
+    "text",
+    [
+        "f'{{datetime.date.today()}} 0{}:00:00'",
+        "dict(name=time.strftime('report-%Y%m%d-{}'))",
+        "time.ctime() + '{}'",
+    ],
+)
+def test_a_text_can_hold_such_a_clock(code, begin, text):
+    body = f"await step(charge, 5, Cart(1, {text}))"
+    run = begin(body.format(1))
+    code(body.format(2))
+    assert goes_on(run)
+
+
+def test_ids_with_the_date_cannot_change_places(code, begin):
+    body = "for id in (1, 2, 3)[{}:][:2]: await step(charge, 5, Cart(time.strftime(f'%F-{{id}}')))"
+    run = begin(body.format(0))
+    code(body.format(1))
+    assert "Cart.id" in error_of(run)
+
+
+def test_a_large_record_that_the_method_uses_again_counts_each_time(code, begin):
+    body = "cart = Cart(0, [0] * 2_000)\nfor cart.id in (1, {}): await step(charge, 5, cart)"
+    run = begin(body.format(2))
+    code(body.format(3))
+    assert "Cart.id" in error_of(run)
+
+
+@pytest.mark.parametrize("carts", ["carts", "Cart(0, carts)"])
+def test_a_step_can_change_a_part_of_a_large_argument(code, begin, carts):
+    body = f"""
+carts = [Cart(id) for id in range(1_000)]
+def mark(all): getattr(all, "more", all)[0].id = "seen"
+await step(mark, {carts})
+await step(charge, 5, carts[0])"""
+    run = begin(body)
+    code(body + "; 'new'.upper()")
+    assert goes_on(run)
+
+
 def test_a_step_can_change_its_argument(code, begin):
     body = """
 def add(cart): cart.more.append(1)
@@ -195,16 +237,38 @@ def test_a_run_of_an_earlier_release_compares_no_content(code, begin, monkeypatc
     assert goes_on(run)
 
 
-def test_a_large_record_is_read_once_and_a_cycle_ends():
-    class Catalog:
-        pass
+@dataclasses.dataclass(slots=True)
+class Catalog:
+    items: object
 
-    catalog = Catalog()
-    catalog.items = [catalog, *range(2_000)]
+
+@pytest.mark.parametrize(
+    "make",
+    [
+        lambda: [Catalog(number) for number in range(1_000)],
+        lambda: {number: Catalog(number) for number in range(1_000)},
+        lambda: Catalog(list(range(2_000))),
+        lambda: Catalog(bytes(2 << 20)),
+        lambda: {number: [number] for number in range(1_000)},
+    ],
+    ids=["list", "dict", "slots", "bytes", "plain"],
+)
+def test_a_large_argument_is_not_read_for_each_step(monkeypatch, make):
+    value = make()
     reader = field_digests.FieldReader(actor=None)
-    digests = reader.read(catalog)
-    catalog.items.clear()
-    assert reader.read(catalog) == digests != field_digests.FieldReader(None).read(catalog)
+    digests = reader.read(value)
+    read = []
+    monkeypatch.setattr(reader, "_sequence", read.append)
+    assert (reader.read(value), read) == (digests, [])
+
+
+def test_a_cycle_ends_and_few_large_values_are_kept():
+    reader = field_digests.FieldReader(actor=None)
+    for _ in range(20):
+        catalog = Catalog(list(range(2_000)))
+        catalog.items.append(catalog)
+        assert reader.read(catalog)
+    assert len(reader._large) < 20
 
 
 @pytest.mark.parametrize(

@@ -91,9 +91,10 @@ class StepCaller:
     of the content. The run pauses if new code passes other content, or if two steps have changed
     places. A class can gain or lose a field. A field is not compared if it differs in each replay,
     holds about the present time, is changed by a step, or is declared with `compare=False` or
-    `exclude=True`. If the code is the same, or the object is a plain one without `==`, other
-    content causes a warning. Other objects of installed libraries are not compared, and neither is
-    any such content in runs that were begun before feature level 17.
+    `exclude=True`. Other content only causes a warning if the code is the same, the object is a
+    plain one without `==`, or the field has a text with the present date or time. Other objects of
+    installed libraries are not compared, and neither is any such content in runs that were begun
+    before feature level 17.
 
     A named tuple, or a frozen dataclass or model, counts by the name of its class and by the fields
     that differ from their defaults. So it can gain a field with a default, but changing a default

@@ -97,7 +97,7 @@ class ArgumentCheck:
     def end_step(self, call: Call, before: Contents) -> None:
         """A replay does not run the step, so it lacks what the step has done to its arguments."""
         if before.digests:
-            after = self._read(call)
+            after = self._read(call, before)
             for place, _ in sorted(before.digests.items() ^ after.digests.items()):
                 self._ignore(place.field)
 
@@ -132,6 +132,8 @@ class ArgumentCheck:
         for place, digest in contents.digests.items():
             if recorded.get(place, digest) != digest:
                 field = contents.names[place]
+                if field.text in self._reader.with_clocks:
+                    field = field._replace(is_data=False)
                 what = describe_argument(call, place.argument)
                 if field != ARRAYS:
                     what = f"{field.text} in {what}"
@@ -139,10 +141,13 @@ class ArgumentCheck:
                 self.differences[Difference(key, place, digest)] = field, description
                 self._differing[key] = contents.digests
 
-    def _read(self, call: Call) -> Contents:
+    def _read(self, call: Call, before: Contents | None = None) -> Contents:
+        """After a step, it reads only the arguments that had digests `before`."""
         contents = Contents({}, {})
-        for number, argument in enumerate(arguments_of(call)[: 1 << 16]):
-            for field, digest in self._reader.read(argument).items():
+        arguments = arguments_of(call)[: 1 << 16]
+        numbers = {each.argument for each in before.digests} if before else range(len(arguments))
+        for number in sorted(numbers):
+            for field, digest in self._reader.read(arguments[number], bool(before)).items():
                 place = _Place(number, crc32(field.text.encode("utf-8", "surrogatepass")))
                 if digest is not None and place.field not in self._changing:
                     contents.digests[place] = bytes.fromhex(digest)[:6]
