@@ -116,6 +116,13 @@ def test_a_module_that_is_imported_in_a_function_can_be_pickled_too(run_in_proce
     run_in_process("work.beside_the_file()", "trained")
 
 
+def test_a_ray_task_can_get_a_function_that_uses_such_a_module(run_in_process):
+    run_in_process(
+        "import cloudpickle, trained\n"
+        "assert cloudpickle.loads(cloudpickle.dumps(lambda: trained.origin()))() == 'file'"
+    )
+
+
 @functools.cache
 def square(x):
     return x * x

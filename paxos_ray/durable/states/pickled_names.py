@@ -12,6 +12,7 @@ import dis
 import sys
 from collections import defaultdict
 from collections.abc import Collection, Iterable, Mapping
+from importlib import import_module
 from importlib.machinery import ModuleSpec, SourceFileLoader
 from itertools import islice
 from traceback import walk_stack
@@ -65,6 +66,9 @@ class _Names:
                 if name in owners and _is_pickle(sys._getframe().f_back):  # noqa: SLF001
                     return owners[name]
                 return super().__getattribute__(name)
+
+            def __reduce__(self) -> Any:  # cloudpickle knows only the exact class of modules
+                return import_module, (self.__name__,)
 
         if type(module) is ModuleType:
             self._watch([*self._deployed.values(), *map(vars(module).get, self._deployed)])
