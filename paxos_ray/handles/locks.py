@@ -204,10 +204,11 @@ class Semaphore(EnterableHandle):
 
 def _acquire(spec: RequestSpec[int], lease_ms: Duration | None) -> Steps[int]:
     """A method of a durable actor or a step notes the grants that would outlast its failure."""
-    note = getattr(current_context.get(), "_note_grant", None)
+    context = current_context.get()
+    note = getattr(type(context), "_note_grant", None)  # that of a query raises for any name
     token = yield from acquire(spec)
     if note is not None and lease_ms is None:
-        note(spec.handle, token)
+        note(context, spec.handle, token)
     return token
 
 
