@@ -299,6 +299,7 @@ class RunContext(_ContextOfRun):
             if f"{group}.start_run:{digest}" not in execution.undone_starts:
                 break
             id = blake2b(id.encode(), digest_size=16).hexdigest()
+        execution.note_start(id)
         return id
 
 

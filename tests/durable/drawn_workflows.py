@@ -175,7 +175,13 @@ class Trial:
             self.ledger.rewinds += 1
         self.log.append(f"retry, from_step={from_step}, new_keys={new_keys}")
         self.ledger.taken_at_end = None
-        self._run.retry(from_step=from_step, new_keys=new_keys)
+        try:
+            self._run.retry(from_step=from_step, new_keys=new_keys)
+        except paxos_ray.WrongRunState as error:
+            if "its failed children" not in str(error):
+                raise
+            self.log.append("refused, so new_keys=False")
+            self._run.retry(from_step=from_step, new_keys=False)
 
     def _retry_child(self) -> None:
         for child in self._others.runs("failed")[:1]:

@@ -14,7 +14,7 @@ from paxos_ray.machines.level import LEVEL, Feature
 from tests.durable import outside
 from tests.durable.test_lifetimes import SHOP, restore, shops  # noqa: F401
 from tests.durable.test_workflows import deploy, pytestmark, reaches, start  # noqa: F401
-from tests.support.soon import SOON_S
+from tests.support.soon import SOON_S, until
 
 ORDER = """
     reserved = context().island.counter("reserved")
@@ -174,3 +174,100 @@ def test_new_keys_need_a_step(start):
     with pytest.raises(paxos_ray.InvalidArgument, match="from_step"):
         run.retry(new_keys=True)
     assert run.status().state == "failed"
+
+
+# The actor "a" is the parent.
+FAMILY = """
+    reserved = context().island.counter("reserved")
+    if context().key != "a":
+        await step.options(key="reserve")(reserved.increment)
+        return await step(note, "reserve")
+    place = context().actors["b"].place
+    await step.options(key="first")(note, "first")
+    try:
+        {wait}
+    except Declined:
+        await step(reserved.increment, -1)
+        raise
+"""
+WAIT = "await step.options(key='wait')"
+KEPT_CHILDREN = [
+    (f"{WAIT}(place.start().result)", "wait"),
+    (f"child = await step(lambda: place.start()); {WAIT}(lambda: child.result())", "wait"),
+    (f"{WAIT}(place.options(run_id='fixed').start().result)", "first"),
+]
+
+
+@pytest.mark.parametrize(("wait", "from_step"), KEPT_CHILDREN)
+def test_new_keys_are_refused_until_a_kept_child_is_retried(island, start, wait, from_step):
+    run = fail(start, FAMILY.format(wait=wait))
+    (child,) = run.children()
+    with pytest.raises(paxos_ray.WrongRunState, match=f"reserve of the child '{child.id}'"):
+        run.retry(from_step=from_step, new_keys=True)
+    assert run.status().state == child.status().state == "failed"
+    child.retry(from_step="reserve", new_keys=True)
+    run.retry(from_step=from_step, new_keys=True)
+    run.result(SOON_S)
+    assert island.counter("reserved").value() == 1
+
+
+@pytest.mark.parametrize("new_keys", [None, False])
+def test_the_warning_lists_the_steps_of_a_kept_child(start, caplog, new_keys):
+    run = fail(start, FAMILY.format(wait=KEPT_CHILDREN[0][0]))
+    run.retry(from_step="wait", new_keys=new_keys)
+    run.result(SOON_S)
+    assert ("the step reserve of the child" in caplog.text) == (new_keys is None)
+
+
+@pytest.mark.parametrize(
+    ("wait", "from_step"),
+    [
+        (f"{WAIT}(place.start().result)", "first"),
+        (f"{WAIT}(place)", "wait"),
+        (f"{WAIT}(lambda: place.start().result())", "wait"),
+    ],
+)
+def test_children_that_new_keys_replace_are_no_obstacle(island, start, wait, from_step):
+    run = fail(start, FAMILY.format(wait=wait))
+    outside.faults.add("reserve")
+    run.retry(from_step=from_step, new_keys=True)
+    until(lambda: len(run.children()) == 2)
+    reaches(run, "failed")
+    outside.faults.clear()
+    run.retry(from_step=from_step, new_keys=True)
+    run.result(SOON_S)
+    assert island.counter("reserved").value() == 1
+
+
+SAGA = """
+    reserved = context().island.counter("reserved")
+    await step.options(key="reserve")(reserved.increment)
+    try:
+        await step.options(key="charge")(note, "charge")
+    except Declined:
+        await step.options(key="release", undo=True)(reserved.increment, -1)
+        raise
+"""
+
+
+@pytest.mark.parametrize("new_keys", [None, False, True])
+def test_going_back_past_an_undo_warns_of_the_kept_steps(start, caplog, new_keys):
+    run = fail(start, SAGA, "charge")
+    run.retry(from_step="charge", new_keys=new_keys)
+    assert "past the undo release, but keeps the step reserve." in caplog.text
+
+
+def test_going_back_past_an_undo_warns_of_the_kept_starts(shops, start, caplog):
+    run = fail(start, f"\n    {SHOP}.pay.start(){SAGA}", "charge")
+    run.retry(from_step="reserve")
+    assert "past the undo release, but keeps 1 start of a run of 'shops'" in caplog.text
+
+
+@pytest.mark.parametrize(("from_step", "reserved"), [("reserve", 1), ("release", -1)])
+def test_no_undo_is_named_if_no_undone_work_is_relied_on(
+    island, start, caplog, from_step, reserved
+):
+    run = fail(start, SAGA, "charge")
+    run.retry(from_step=from_step)
+    until(lambda: island.counter("reserved").value() == reserved)
+    assert "past the undo" not in caplog.text

@@ -8,6 +8,7 @@ import paxos_ray
 from paxos_ray import Limit, context, step, workflow
 from paxos_ray.durable import activity
 from paxos_ray.durable.runtime import own_limits, step_runner
+from paxos_ray.durable.values import MESSAGE_BYTES
 from paxos_ray.machines.level import LEVEL, Feature
 from paxos_ray.machines.replica import message_router
 from paxos_ray.machines.standard import backlog
@@ -46,6 +47,13 @@ class Job:
     def notify(self, *ids):
         for id in ids:
             context().actors.run("b", id).signal("go", id)
+
+    def notify_at_length(self):
+        context().actors.run("b", "late").signal("go", bytes(MESSAGE_BYTES))
+
+    @workflow
+    async def notify_at_length_in_run(self):
+        self.notify_at_length()
 
     def stop(self, id):
         context().actors.run("b", id).cancel()
@@ -112,6 +120,13 @@ def test_a_signal_for_an_unknown_run_is_a_dead_message_that_can_be_revived(islan
     late = jobs["b"].listen.options(run_id="late").start()
     island.messages.revive()
     assert late.result(SOON_S) == "late"
+
+
+@pytest.mark.parametrize("method", ["notify_at_length", "notify_at_length_in_run"])
+def test_such_a_signal_never_has_a_large_value_that_no_run_would_keep(island, method):
+    with pytest.raises(paxos_ray.TooLarge):
+        getattr(deploy(island)["a"], method)()
+    assert not island.messages.dead()
 
 
 def test_such_signals_do_not_fill_the_room_for_messages(island, monkeypatch):

@@ -303,6 +303,7 @@ def retries(shop: Shop) -> None:
     _end_run(store, 3, FAILED, "child")
     assert "retries" in machine.snapshot()
     assert store.ask("held_keys", KEY, "id", [tag_of("step")])
+    assert store.ask("is_held_by_run", KEY, "child")
 
 
 def sweeps(shop: Shop) -> None:

@@ -177,6 +177,7 @@ class Execution:
         self._sent: list[tuple[str, Outgoing | bytes]] = []
         self._sent_bytes = 0
         self._new_patches: list[str] = []
+        self._started: list[str] = []
 
     @property
     def has_ended(self) -> bool:
@@ -393,6 +394,11 @@ class Execution:
         self._sent_bytes = size
         self._sent.append((recipient, content))
 
+    def note_start(self, id: str) -> None:
+        """See `Entry.started`."""
+        if self.version >= 3 and not self.is_replaying:
+            self._started.append(id)
+
     def patched(self, name: str) -> bool:
         """See `RunContext.patched`."""
         self.check_loop()
@@ -532,9 +538,12 @@ class Execution:
         if entry.number:  # the journal has this result already
             entry = entry._replace(payload=b"")
         checksums = []
+        undos = []
         for attempt in began:
             if attempt.step.checksums:
                 checksums += [(attempt.step.key, attempt.step.checksums)]
+            if attempt.step.options.undo and self.version >= 3:
+                undos.append(attempt.step.key)
         packed = entry._replace(
             time_ms=now_ms,
             began=tuple([attempt.step.key for attempt in began]),
@@ -546,7 +555,10 @@ class Execution:
             taken=self.inbox.newly_taken(),
             checksums=tuple(checksums),
             contents=tuple(self.arguments.unrecorded),
+            undos=tuple(undos),
+            started=tuple(self._started),
         ).pack()
+        self._started = []
         self.arguments.unrecorded = []
         self._stopped = []
         self._sent = []

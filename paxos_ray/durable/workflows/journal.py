@@ -80,6 +80,8 @@ class Entry(NamedTuple):
       `checksums_of` their calls.
     - `contents`: the keys of steps and messages with objects among their arguments, and what
       `ArgumentCheck` has read of these.
+    - `undos`: those of the steps in `began` that have `undo=True`.
+    - `started`: the ids of the runs that the method has started in response, without a `run_id`.
     """
 
     kind: str
@@ -104,6 +106,8 @@ class Entry(NamedTuple):
     labels: tuple[str, ...] = ()
     checksums: tuple[tuple[str, bytes], ...] = ()
     contents: tuple[tuple[str, bytes], ...] = ()
+    undos: tuple[str, ...] = ()
+    started: tuple[str, ...] = ()
 
     def plain(self) -> tuple[object, ...]:
         """Its fields as a tuple, without the empty ones at its end from `labels` on."""

@@ -295,7 +295,14 @@ class Run(Identified, Generic[R]):
           idempotency keys, and has no checkpoint. Each `start` that the method makes again creates
           another run, unless it has a `run_id`.
         - False: they count as made, and a repeated `start` returns the same run.
-        - None: as False, but a warning lists the calls on this island that are not made again."""
+        - None: as False, but a warning lists the calls on this island that are not made again.
+
+        New keys do not replace a child that was started before the step, or with a `run_id`. If it
+        has failed after doing some work, True raises `WrongRunState`, and None lists that work in a
+        warning. Retry that child first, or delete it if the run will not wait for it again.
+
+        A retry that goes back past a completed step with `undo=True` always warns of the steps and
+        the starts of runs that it keeps."""
         finish(self._blocking.retry(from_step, new_keys))
 
     async def retry_async(

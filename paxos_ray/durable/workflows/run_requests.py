@@ -20,7 +20,7 @@ from paxos_ray.durable.pending_calls import Call
 from paxos_ray.durable.protocol import RESTART_STEP
 from paxos_ray.durable.values import MESSAGE_BYTES, pack_arguments
 from paxos_ray.durable.waiters import Waiter
-from paxos_ray.durable.workflows.kept_calls import describe_kept_calls
+from paxos_ray.durable.workflows.kept_calls import find_kept
 from paxos_ray.durable.workflows.relatives import Family, read_family
 from paxos_ray.durable.workflows.reports import (
     RunHistory,
@@ -40,6 +40,7 @@ from paxos_ray.machines.actors.run_rows import (
     RunRecord,
     topic,
 )
+from paxos_ray.machines.errors import WrongRunState
 from paxos_ray.machines.level import Feature
 from paxos_ray.machines.operations import Operation
 from paxos_ray.machines.values.checks import Duration, flag, text
@@ -52,6 +53,10 @@ log = logging.getLogger("paxos_ray")
 
 _KEYS_PER_WRITE: Final = 1_000
 _RESTART_DELAY_S: Final = 0.1
+_CHILD_ADVICE: Final = (
+    "Before the parent, retry each such child: with from_step and new_keys=True if its work was "
+    "undone. Delete a child for which the parent will not wait again"
+)
 
 
 class RunRequests:
@@ -155,22 +160,40 @@ class RunRequests:
                 f"{self._handle!r} has {len(ids):,} steps named {name!r}, so it was not retried. "
                 "Pass the id of one, from run.steps() or `paxos-ray runs show --json`"
             )
-        kept_calls = ""
-        if new_keys is None:
-            _, actor, id = self._name
-            kept_calls = await describe_kept_calls(self._ask, actor, id, ids[0], self._client.level)
+        kept = await find_kept(self._waiter, self._name, ids[0])
+        if has_new_keys and kept.children:
+            raise WrongRunState(
+                f"{self._handle!r} was not retried, because new keys would not repeat the work of "
+                f"its failed children: {escaped(kept.children)}. {_CHILD_ADVICE}"
+            )
         # A host of release 0.12 or earlier reads only `from_step`, and would keep the keys.
         option = "new_keys_from" if has_new_keys else "from_step"
         options = pickle.dumps(((), {option: ids[0]}), 5)
         await self._write(self._operation("retry_run_with", options))
-        if kept_calls:
+        if new_keys is None and kept.calls:
             log.warning(
                 "%r is being retried, but these calls count as made, and will not be made again: "
                 "%s. If the method has undone them, the run goes on without their effects. Pass "
                 "new_keys=True (--new-keys) to have a retry make such calls again, or "
                 "new_keys=False (--same-keys) to keep them without this warning",
                 self._handle,
-                escaped(kept_calls),
+                escaped(kept.calls),
+            )
+        if new_keys is None and kept.children:
+            log.warning(
+                "%r is being retried, but the work of its failed children counts as done: %s. If "
+                "the method has undone it, the run goes on without it. %s",
+                self._handle,
+                escaped(kept.children),
+                _CHILD_ADVICE,
+            )
+        if kept.undos and kept.before_undos:
+            log.warning(
+                "%r goes back past the undo %s, but keeps %s. If any of that was undone, the run "
+                "goes on without it. To have it done again, a retry must go back before it",
+                self._handle,
+                escaped(kept.undos),
+                escaped(kept.before_undos),
             )
 
     async def restart_step(self, name: str, timeout_s: Duration) -> bool:

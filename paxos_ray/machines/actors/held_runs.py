@@ -28,6 +28,11 @@ class HeldRuns:
         """Whether a run has any holder, or `take_freed` has yet to return it."""
         return self._by_run.count((key, id, ""), (key, id + "\0", "")) > 0
 
+    def holders(self, key: str, id: str) -> list[str]:
+        """Those of a run."""
+        rows = self._by_run.items((key, id, ""), (key, id + "\0", ""))
+        return [holder for (_, _, holder), _ in rows]
+
     def add(self, holder: str, key: str, id: str) -> None:
         """Give a run a holder."""
         self._by_run[key, id, holder] = (0,)

@@ -284,6 +284,12 @@ class RunMethods(Standard):
         held = ((tag, *each) for tag in tags for each in self.island.keys_of(holder + tag))
         return list(first(held, _MAX_LISTED_KEYS))
 
+    @since(Feature.NEW_KEYS)
+    @query(key=TEXT, id=TEXT)
+    def is_held_by_run(self, key: str, id: str) -> bool:
+        """Whether a run or its step has made this one with `start`, and can still wait for it."""
+        return self._runs.is_held_by_run(key, id)
+
     @since(Feature.DROPPED_OUTPUT)
     @query(key=TEXT, id=TEXT, start=NATURAL)
     def run_output(self, key: str, id: str, start: int) -> Fields:

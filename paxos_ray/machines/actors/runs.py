@@ -457,6 +457,10 @@ class ActorRuns:
         """Keep a run until this holder lets go."""
         self._held.add(holder, key, id)
 
+    def is_held_by_run(self, key: str, id: str) -> bool:
+        """Whether another run holds it, and not only a step."""
+        return RUN_HOLDER_LENGTH in map(len, self._held.holders(key, id))
+
     def release(self, holder: str, kept: Sequence[str]) -> bool:
         """See `HeldRuns.release`. Returns whether a `tick` is due now."""
         self._held.release(holder, kept)
