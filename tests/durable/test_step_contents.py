@@ -4,6 +4,7 @@ from __future__ import annotations
 
 import dataclasses
 import sys
+import time
 
 import pytest
 
@@ -19,7 +20,7 @@ from tests.support.soon import SOON_S, until
 pytestmark = pytest.mark.filterwarnings("ignore::paxos_ray.testing.UnheardError")
 
 PROGRAM = """
-import attrs, datetime, pydantic, time, types, uuid
+import attrs, collections, datetime, pydantic, time, types, uuid
 from tests.durable import outside
 {cart}
 def charge(amount, cart): return note("charged")
@@ -63,7 +64,9 @@ def begin(code):
 
 def error_of(run):
     run.signal("go", "done")
-    return reaches(run, "paused").error
+    until(lambda: run.status().state in ("paused", "failed", "completed"))
+    assert run.status().state == "paused"
+    return run.status().error
 
 
 def goes_on(run):
@@ -120,7 +123,13 @@ def test_a_field_can_differ_in_each_replay(code, begin, caplog, more):
 
 
 @pytest.mark.parametrize(
-    "clock", ["int(time.time()) + {}", "datetime.date.today() - datetime.timedelta({})"]
+    "clock",
+    [
+        "int(time.time()) + {}",
+        "int(time.monotonic()) - 100 * {}",
+        "datetime.date.today() - datetime.timedelta({})",
+        "{{'on': datetime.date.today() - datetime.timedelta({})}}",
+    ],
 )
 def test_a_field_can_hold_a_clock_that_stands_still_for_two_replays(code, begin, clock):
     body = f"await step(charge, 5, Cart(1, {clock}))"
@@ -149,6 +158,85 @@ def test_ids_with_the_date_cannot_change_places(code, begin):
     run = begin(body.format(0))
     code(body.format(1))
     assert "Cart.id" in error_of(run)
+
+
+@pytest.mark.parametrize(
+    ("cart", "ids"),
+    [
+        (DATACLASS, "datetime.date.today() + datetime.timedelta(n)"),
+        (DATACLASS, "int(time.time()) + n"),
+        (DATACLASS, "time.strftime(f'%F-{n}')"),
+        (PLAIN, "n"),
+    ],
+    ids=["date", "number", "text", "plain"],
+)
+def test_what_the_run_was_given_is_neither_a_clock_nor_a_client(code, begin, cart, ids):
+    body = f"def load(): return [Cart({ids}) for n in (0, 1)]\n"
+    body += "await step(charge, 5, (await step(load))[NUMBER])"
+    run = begin(body.replace("NUMBER", "0"), cart)
+    code(body.replace("NUMBER", "1"), cart)
+    assert "Cart.id in the argument `cart` differs" in error_of(run)
+
+
+@pytest.mark.parametrize("form", ["{}", "datetime.datetime.fromtimestamp({}).isoformat()"])
+def test_an_exact_time_that_two_replays_share_is_no_clock(code, begin, form):
+    exact = form.format(f"{int(time.time())}.123456 + {{}}")
+    body = f"await step(charge, 5, Cart({exact}))"
+    run = begin(body.format(0))
+    code(body.format(1))
+    assert "key=" in error_of(run)
+
+
+@pytest.mark.parametrize(
+    ("cart", "made"),
+    [
+        (DATACLASS, "Cart(datetime.date.today() + datetime.timedelta(id), uuid.uuid4())"),
+        (PLAIN, "Cart({'id': id, 'trace': uuid.uuid4()})"),
+        (PLAIN, "ValueError(id)"),
+    ],
+    ids=["date", "plain", "exception"],
+)
+def test_content_of_another_step_proves_that_they_have_changed_places(code, begin, cart, made):
+    body = f"for id in IDS: await step(charge, 5, {made})"
+    run = begin(body.replace("IDS", "0, 1"), cart)
+    code(body.replace("IDS", "1, 0"), cart)
+    assert "in the argument `cart` differs" in error_of(run)
+
+
+def test_a_clock_can_reach_the_value_that_a_later_step_had(code, begin):
+    body = "for n in ({}, 0): await step(charge, 5, Cart(today - datetime.timedelta(n)))"
+    body = "today = datetime.date.today()\n" + body
+    run = begin(body.format(1))
+    code(body.format(0))
+    assert goes_on(run)
+
+
+@pytest.mark.parametrize(
+    ("made", "named"),
+    [
+        ("Cart({'id': id, 'at': time.time()})", "Cart.id['id']"),
+        ("Cart([{'id': id, 'on': time.ctime(), 'trace': uuid.uuid4()}])", "Cart.id['id']"),
+        ("Cart((id, int(time.time())))", "Cart.id[0]"),
+        ("collections.deque([id])", "deque.items"),
+        ("collections.UserDict(id=id)", "UserDict.data['id']"),
+        ("Private(); cart._id = id", "Private._id"),
+    ],
+)
+def test_content_counts_in_any_container_and_beside_a_timestamp(code, begin, made, named):
+    private = DATACLASS + "\nclass Private(pydantic.BaseModel):\n    _id: int = 0"
+    body = f"cart = {made}; await step(charge, 5, cart)"
+    run = begin(FIRST.format(0) + body, private)
+    code(FIRST.format(1) + body, private)
+    assert f"{named} in the argument `cart` differs" in error_of(run)
+
+
+def test_many_different_keys_share_one_digest():
+    def read(last):
+        values = [Catalog({f"key {n}": last * (n == 99)}) for n in range(100)]
+        return field_digests.FieldReader(actor=None).read(values)
+
+    assert list(read(0)) == ["Catalog.items"]
+    assert read(0) != read(1)
 
 
 def test_a_large_record_that_the_method_uses_again_counts_each_time(code, begin):

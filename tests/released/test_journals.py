@@ -48,8 +48,8 @@ def test_runs_of_version_2_are_replayed_without_repeating_anything():
     ("old", "new", "error"),
     [
         ("visits: int = 0", "visits: int = 7", ""),
-        ('"tar", 2', '"tar", 3', "Cart.articles in the argument `cart`"),
-        ("1.5", "2.5", "SimpleNamespace.tags in"),
+        ('"tar", 2', '"tar", 3', "Cart.articles[1] in the argument `cart`"),
+        ("1.5", "2.5", "SimpleNamespace.tags['b'] in"),
         ("arange(3)", "arange(4)", "Cart.weights in"),
         ('"sent"', '"kept"', "a message to"),
         ("price=5", "price=4", "it differs in the argument `price`"),

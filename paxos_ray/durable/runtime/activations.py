@@ -62,7 +62,7 @@ _MAX_NOTE_LENGTH: Final = 8_192
 
 class _UserWorkflow:
     """The `Workflow` of a method of this object. `turn` is the activation that runs, if any. It
-    has given the method large values of `value_bytes`."""
+    has given the method large values of `value_bytes`. `on_read` is shown each value first."""
 
     def __init__(
         self, code: WorkflowClass, method: str, actor: Any, warn: Callable[..., None]
@@ -73,6 +73,7 @@ class _UserWorkflow:
         self._actor = actor
         self.turn: Turn | None = None
         self.value_bytes = 0
+        self.on_read: Callable[[Any], None] | None = None
 
     def call(self, start: Entry) -> Coroutine[Any, Any, Any]:
         if self._method not in self._class.workflows:
@@ -93,10 +94,14 @@ class _UserWorkflow:
     def _read(self, load: Callable[..., Any], payload: bytes, *arguments: Any) -> Any:
         content = large_values.content_of(payload)
         if content is None or self.turn is None:
-            return load(payload, *arguments)
-        self.value_bytes += content.size
-        with _moving_value(self.turn):
-            return load(payload, *arguments)
+            value = load(payload, *arguments)
+        else:
+            self.value_bytes += content.size
+            with _moving_value(self.turn):
+                value = load(payload, *arguments)
+        if self.on_read:
+            self.on_read(value)
+        return value
 
 
 class LoadedRun:
@@ -127,6 +132,10 @@ class LoadedRun:
     def memory_bytes(self) -> int:
         """About its memory, if the method has kept all that it has got."""
         return RUN_BYTES + self.size + self._workflow.value_bytes
+
+    def note_given(self) -> None:
+        """Show the check of arguments all that the method gets from its journal."""
+        self._workflow.on_read = self.execution.arguments.note_given
 
     @contextmanager
     def active(self, turn: Turn) -> Iterator[None]:
@@ -287,14 +296,16 @@ class Activations:
         loaded.size = turn.journal.size
         loaded.execution.level = self._runner.level()
         with loaded.active(turn):
-            again = partial(self._rehearse, turn, history)
+            again = partial(self._rehearse, turn, history, loaded.execution.arguments)
             loaded.execution.replay(history, self._runner.now_ms(), again)
 
-    def _rehearse(self, turn: Turn, history: History) -> ArgumentCheck:
+    def _rehearse(self, turn: Turn, history: History, first: ArgumentCheck) -> ArgumentCheck:
         """Replay a copy of a run, which has no effects: rule "same content"."""
         turn.timed_from = time.monotonic()  # a run that fitted the time limit must still do so
         copy = LoadedRun(self._runner, turn, history.entries[0])
         copy.execution.level = self._runner.level()
+        if first.is_unsure:
+            copy.note_given()
         with copy.active(turn):
             try:
                 copy.execution.rehearse(history)

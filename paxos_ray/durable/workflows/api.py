@@ -87,14 +87,15 @@ class StepCaller:
     Steps that differ only in other objects are told apart by their order; the host warns if they
     are concurrent. A message is recognized by its recipient and its arguments in the same way.
 
-    For dataclasses, models, tensors, and tables of pyarrow and polars, the journal also has digests
-    of the content. The run pauses if new code passes other content, or if two steps have changed
-    places. A class can gain or lose a field. A field is not compared if it differs in each replay,
-    holds about the present time, is changed by a step, or is declared with `compare=False` or
-    `exclude=True`. Other content only causes a warning if the code is the same, the object is a
-    plain one without `==`, or the field has a text with the present date or time. Other objects of
-    installed libraries are not compared, and neither is any such content in runs that were begun
-    before feature level 17.
+    For dataclasses, models, tensors, tables of pyarrow and polars, exceptions, and the containers
+    of `collections`, the journal also has digests of the content. The run pauses if new code passes
+    other content, or if two steps have changed places. A class can gain or lose a field. A field,
+    or an item of a small dict or tuple in it, is not compared if it differs in each replay, is
+    changed by a step, or is declared with `compare=False` or `exclude=True`. Other content only
+    causes a warning if the code is the same, or if it may be a clock or a client: about the present
+    date or time, or an object without `==`, that is not from the run's arguments, results or
+    signals. Other objects of installed libraries are not compared, and neither is any such content
+    in runs that were begun before feature level 17.
 
     A named tuple, or a frozen dataclass or model, counts by the name of its class and by the fields
     that differ from their defaults. So it can gain a field with a default, but changing a default

@@ -9,7 +9,7 @@ from collections.abc import Callable, Iterable, Mapping
 from typing import Any, Final, NamedTuple
 from zlib import crc32
 
-from paxos_ray.durable.workflows.field_digests import ARRAYS, FieldName, FieldReader
+from paxos_ray.durable.workflows.field_digests import ARRAYS, FieldReader, Unsure
 from paxos_ray.durable.workflows.identity_hints import describe_argument
 from paxos_ray.durable.workflows.journal import CHANGING
 from paxos_ray.durable.workflows.step_identity import arguments_of
@@ -20,7 +20,7 @@ _ROW: Final = struct.Struct(">HI6s")  # a `_Place`, and its digest
 
 _REMEDY: Final = (
     ". If that field does not matter, declare it with field(compare=False), or in a model with "
-    "Field(exclude=True)"
+    "Field(exclude=True). In new runs, a step with step.options(key=...) can have any arguments"
 )
 _GOES_ON: Final = (
     "goes on with the recorded outcome, although {}. If that value matters, get it from a step, or "
@@ -38,11 +38,16 @@ class _Place(NamedTuple):
 _Digests = dict[_Place, bytes]
 
 
+class _Field(NamedTuple):
+    name: str
+    is_unsure: bool
+
+
 class Contents(NamedTuple):
     """The digests of a call, and the names of its fields."""
 
     digests: _Digests
-    names: dict[_Place, FieldName]
+    names: dict[_Place, _Field]
 
 
 class Difference(NamedTuple):
@@ -64,7 +69,7 @@ class ArgumentCheck:
         self._changing: set[int] = set()  # the fields that a replay cannot reproduce
         self._messages: Counter[str] = Counter()
         self._differing: dict[str, _Digests] = {}  # by key, all digests of a call that differs
-        self.differences: dict[Difference, tuple[FieldName, str]] = {}
+        self.differences: dict[Difference, tuple[_Field, str]] = {}
         """Those of a replay, each with its field, and a description of its argument."""
         self.unrecorded: list[tuple[str, bytes]] = []
         """For `Entry.contents`."""
@@ -79,6 +84,15 @@ class ArgumentCheck:
         self._recorded = {}
         self._differing = {}
         self.differences = {}
+
+    @property
+    def is_unsure(self) -> bool:
+        """Whether a second replay has to `note_given` values."""
+        return any(field.is_unsure for field, _ in self.differences.values())
+
+    def note_given(self, value: Any) -> None:
+        """The method gets its arguments, the result of a step, or a signal."""
+        self._reader.note_given(value)
 
     def can_read(self, objects: Iterable[Any]) -> bool:
         """Whether any of the objects that count by their type has content."""
@@ -104,19 +118,34 @@ class ArgumentCheck:
     def misfit(self, second: ArgumentCheck) -> str:
         """Says why the run cannot go on, given a `second` replay; empty if it can. Whatever differs
         between the two replays, such as a new id, says nothing about the code."""
-        recorded = {frozenset(_unpack(self._recorded[key]).items()) for key in self._differing}
-        lasting = [each for each in self.differences if each in second.differences]
-        for each in lasting:
-            field, description = self.differences[each]
+        lasting = {each: it for each, it in second.differences.items() if each in self.differences}
+        moved = self._moved(lasting, second)
+        for each, (field, description) in lasting.items():
             is_new_code = not self._recorded[each.key].startswith(self._code)
-            is_swapped = frozenset(self._differing[each.key].items()) in recorded
-            if is_swapped or (is_new_code and field.is_data):
-                return description + ("" if field == ARRAYS or is_swapped else _REMEDY)
-        for each in lasting:
-            _, description = self.differences[each]
+            if each.key in moved:
+                return description + ", and is that of another step"
+            if is_new_code and not field.is_unsure:
+                return description + ("" if field.name == ARRAYS else _REMEDY)
+        for each, (field, description) in lasting.items():
             self._warn(_GOES_ON, description)
-            self._ignore(each.place.field)
+            if not field.is_unsure:  # or it would pause the run at the next deployment
+                self._ignore(each.place.field)
         return ""
+
+    def _moved(self, lasting: Iterable[Difference], second: ArgumentCheck) -> set[str]:
+        """The keys of the calls that have the recorded content of another one. That one must differ
+        as well, since a clock can reach the value that a later call had."""
+        keys = {each.key for each in lasting}
+        ignored = set(self._changing)
+        ignored.update(each.place.field for each in self.differences.keys() ^ second.differences)
+
+        def content(digests: _Digests) -> frozenset[tuple[_Place, bytes]]:
+            return frozenset(each for each in digests.items() if each[0].field not in ignored)
+
+        recorded = {key: content(_unpack(self._recorded[key])) for key in keys}
+        contents = set(recorded.values())
+        present = {key: content(self._differing[key]) for key in keys}
+        return {key for key, each in present.items() if each in contents and each != recorded[key]}
 
     def _add(self, key: str, subject: str, call: Call) -> Contents:
         contents = self._read(call)
@@ -132,11 +161,9 @@ class ArgumentCheck:
         for place, digest in contents.digests.items():
             if recorded.get(place, digest) != digest:
                 field = contents.names[place]
-                if field.text in self._reader.with_clocks:
-                    field = field._replace(is_data=False)
                 what = describe_argument(call, place.argument)
-                if field != ARRAYS:
-                    what = f"{field.text} in {what}"
+                if field.name != ARRAYS:
+                    what = f"{field.name} in {what}"
                 description = f"the journal has {subject} with other arguments: {what} differs"
                 self.differences[Difference(key, place, digest)] = field, description
                 self._differing[key] = contents.digests
@@ -147,11 +174,11 @@ class ArgumentCheck:
         arguments = arguments_of(call)[: 1 << 16]
         numbers = {each.argument for each in before.digests} if before else range(len(arguments))
         for number in sorted(numbers):
-            for field, digest in self._reader.read(arguments[number], bool(before)).items():
-                place = _Place(number, crc32(field.text.encode("utf-8", "surrogatepass")))
-                if digest is not None and place.field not in self._changing:
+            for name, digest in self._reader.read(arguments[number], bool(before)).items():
+                place = _Place(number, crc32(name.encode("utf-8", "surrogatepass")))
+                if place.field not in self._changing:
                     contents.digests[place] = bytes.fromhex(digest)[:6]
-                    contents.names[place] = field
+                    contents.names[place] = _Field(name, type(digest) is Unsure)
         return contents
 
     def _ignore(self, field: int) -> None:

@@ -2,7 +2,8 @@
 change, tensors and tables. Journals of version 3 have these digests.
 
 There is one digest for each field of each class, however many instances an argument has. So a
-timestamp does not hide the other fields, and a class can gain or lose a field.
+timestamp does not hide the other fields, and a class can gain or lose a field. The items of a small
+dict or tuple in a field count as fields, too.
 """
 
 from __future__ import annotations
@@ -10,11 +11,11 @@ from __future__ import annotations
 import re
 import time
 import weakref
-from collections import defaultdict, deque
+from collections import ChainMap, UserDict, UserList, UserString, defaultdict, deque
 from collections.abc import Iterable
 from contextlib import suppress
 from dataclasses import dataclass
-from datetime import date
+from datetime import date, datetime
 from functools import lru_cache, partial
 from hashlib import blake2b
 from operator import is_
@@ -36,32 +37,33 @@ _ATOMS: Final = frozenset((str, bytes, bytearray, int, float, bool, type(None)))
 _LARGE_PARTS: Final = 1_000  # a value with more is not read for each step
 _PART_BYTES: Final = 1_000  # so many of a text count as a part
 _MAX_KEPT: Final = 8  # large values that allow no weak reference, such as lists
+_MAX_ITEMS: Final = 64  # so many items within a field can have digests of their own
+_WRAPPERS: Final = ChainMap, UserDict, UserList, UserString
 _DAY_S: Final = 86_400
 _DATES: Final = "%Y-%m-%d", "%Y%m%d", "%Y/%m/%d", "%d/%m/%Y", "%m/%d/%Y", "%d.%m.%Y"
+_EXACT_TIME: Final = re.compile(r"[-\d]{10}[T ][:\d]{8}\.\d{3}(?!000)\d{3}[-+:Z\d]*")
 
 
-class FieldName(NamedTuple):
-    """Such as `Order.id`. It `is_data` unless it is in an object without `==`, which may be a
-    client, whose settings can change without harm."""
+class Unsure(str):
+    """The digest of content that can change without harm, though two replays agree on it. It may
+    have the reading of a coarse clock, or be in an object without `==`, such as a client."""
 
-    text: str
-    is_data: bool = True
+    __slots__ = ()
 
 
-ARRAYS: Final = FieldName("")
+ARRAYS: Final = ""
 """Stands for the tensors and tables that are in no record."""
 
-Digests = dict[FieldName, str | None]
-"""A field has None if it holds about the present time. A clock that counts seconds or days would
-give the same value in two replays, and another one than in the journal."""
+Digests = dict[str, str]
+"""By names such as `Order.id` and `Order.notes['at']`."""
 
 
 class _Part(NamedTuple):
-    """The `digest` of a part has only the classes of its records, whose content is in `fields`."""
+    """The `digest` of a part has only the classes of its records, whose content is in `fields`. So
+    are its items, whose names begin with a bracket until a record claims them."""
 
     digest: str
     fields: Digests
-    has_time: bool = False
 
 
 @dataclass(slots=True)
@@ -79,15 +81,14 @@ class FieldReader:
     """Reads the arguments of one run, except for its `actor`."""
 
     def __init__(self, actor: object) -> None:
-        self.with_clocks: set[str] = set()
-        """The fields that have had a text with the present date or time. It may be a timestamp
-        that stands still for two replays, but also an id."""
         self._actor = actor
         self._large: dict[int, _Large] = {}
         self._kept: deque[object] = deque(maxlen=_MAX_KEPT)
         self._seen: dict[int, tuple[_Part, Any]] = {}  # the value is kept, so that its id is, too
         self._parts_read = 0
-        self._clocks_read = 0
+        self._given: dict[int, Any] = {}
+        self._is_noting = False
+        self._began = time.monotonic()
         self._now = 0.0
         self._is_after_step = False
 
@@ -98,13 +99,21 @@ class FieldReader:
             return is_array or self._fields(value) is not None
         return False
 
+    def note_given(self, value: Any) -> None:
+        """The method gets this from its journal, so no part of it is a clock or a client."""
+        self._is_noting = True
+        self.read(value, is_after_step=True)
+        self._is_noting = False
+
     def read(self, argument: Any, is_after_step: bool = False) -> Digests:
         """The digests of one argument; none if it cannot be read. A replay does not read after a
         step, so that must have no effect on later digests."""
         self._now = time.time()
         self._is_after_step = is_after_step
         try:
-            return self._part(argument).fields if is_after_step or self._has_any(argument) else {}
+            if not (is_after_step or self._has_any(argument)):
+                return {}
+            return _limited(self._part(argument).fields)
         except Exception:  # noqa: BLE001 - also if it is too deep, or a step is changing it
             return {}
         finally:
@@ -128,16 +137,23 @@ class FieldReader:
             return self._large[key].part
         self._seen[key] = _Part("^", {}), value  # for a part that refers back to the value
         parts_before = self._parts_read
-        if (content := _array_content(value)) is not None:
+        is_builtin = type(value) in (list, tuple, dict)
+        content = None if is_builtin else _array_content(value)
+        if content is not None:
             digest = digest_of(content, _VERSION)
             part = _Part(digest, {ARRAYS: digest})
-        elif (fields := self._fields(value)) is not None:
+        elif not is_builtin and (fields := self._fields(value)) is not None:
             part = self._record(value, fields)
         elif isinstance(value, dict):
             keys = sorted(value, key=partial(digest_of, version=_VERSION))
-            part = self._sequence([each for key in keys for each in (key, value[key])])
+            if len(keys) <= _MAX_ITEMS and all(type(each) is str for each in keys):
+                part = self._items({each: value[each] for each in keys})
+            else:
+                part = self._sequence([each for key in keys for each in (key, value[key])])
+        elif type(value) is tuple and len(value) <= _MAX_ITEMS:
+            part = self._items(dict(enumerate(value)))
         elif isinstance(value, set | frozenset | date):
-            part = _Part(digest_of(value, _VERSION), {}, self._is_about_now(value))
+            part = self._leaf(value)
         else:
             parts = parts_of(value, Seen(), _VERSION)
             part = self._sequence([type(value).__name__] if parts is None else parts)
@@ -146,42 +162,45 @@ class FieldReader:
         self._seen[key] = part, value
         return part
 
+    def _leaf(self, value: Any) -> _Part:
+        digest = digest_of(value, _VERSION)
+        return _Part(Unsure(digest) if self._may_be_clock(value) else digest, {})
+
+    def _member(self, value: Any) -> _Part:
+        self._parts_read += _size(value)
+        return self._leaf(value) if type(value) in _ATOMS else self._part(value)
+
     def _sequence(self, values: Iterable[Any]) -> _Part:
         items = []
         nested = []
-        has_time = False
+        is_unsure = False
         for value in values:
+            self._parts_read += _size(value)
             if type(value) in _ATOMS:
                 items.append(value)
-                if type(value) is str:
-                    clock = _clock_texts(self._now // 60).search(value, 0, _PART_BYTES)
-                    self._clocks_read += clock is not None
-                if isinstance(value, str | bytes):
-                    self._parts_read += len(value) // _PART_BYTES
-                else:
-                    has_time = has_time or self._is_about_now(value)
+                is_unsure |= self._may_be_clock(value)
             else:
                 part = self._part(value)
-                items.append((part.digest,))
+                items.append((str(part.digest),))
                 nested.append(part.fields)
-                has_time = has_time or part.has_time
-        self._parts_read += len(items)
-        return _Part(digest_of(items, _VERSION), _merged(nested), has_time)
+                is_unsure |= type(part.digest) is Unsure
+        digest = digest_of(items, _VERSION)
+        return _Part(Unsure(digest) if is_unsure else digest, _merged(nested))
+
+    def _items(self, items: dict[Any, Any]) -> _Part:
+        found = [_named(f"[{key!r}]", self._member(value)) for key, value in items.items()]
+        return _Part(digest_of(list(items), _VERSION), _merged(found))
 
     def _record(self, record: Any, fields: dict[str, Any]) -> _Part:
         kind: Any = type(record)
-        found = []
-        for name, value in sorted(fields.items()):
-            clocks_before = self._clocks_read
-            part = self._sequence([value])
-            field = FieldName(f"{kind.__name__}.{name}")
-            if self._clocks_read > clocks_before:
-                self.with_clocks.add(field.text)
-            found.append({field: None if part.has_time else part.digest})
-            found.append({each: digest for each, digest in part.fields.items() if each != ARRAYS})
-        if kind.__eq__ is object.__eq__ and declared_fields(record) is None:
-            found = [{FieldName(name.text, False): each[name] for name in each} for each in found]
-        return _Part(kind.__name__, _merged(found))
+        found = _merged(
+            _named(f"{kind.__name__}.{name}", self._member(fields[name])) for name in sorted(fields)
+        )
+        found.pop(ARRAYS, None)
+        is_plain = kind.__eq__ is object.__eq__ and declared_fields(record) is None
+        if is_plain and not self._is_given(record):
+            found = {name: Unsure(digest) for name, digest in found.items()}
+        return _Part(digest_of(kind.__name__), found)
 
     def _fields(self, value: Any) -> dict[str, Any] | None:
         """Those that count, by name; None if it is no record."""
@@ -191,12 +210,17 @@ class FieldReader:
         if (declared := declared_fields(value)) is not None:
             model = getattr(kind, "model_fields", {})
             excluded = {name for name, each in model.items() if each.exclude}
-            return {each.name: each.value for each in declared if each.name not in excluded}
-        is_own = kind is SimpleNamespace or is_user_module(kind.__module__)
-        if not is_own or parts_of(value, Seen(), _VERSION) is not None:
-            return None
+            fields = {each.name: each.value for each in declared if each.name not in excluded}
+            return fields | (getattr(value, "__pydantic_private__", None) or {})
+        if isinstance(value, deque):
+            return {"items": list(value)}
+        fields = {"args": value.args} if isinstance(value, BaseException) else {}
+        is_open = kind is SimpleNamespace or issubclass(kind, _WRAPPERS)
+        is_open = is_open or is_user_module(kind.__module__)
+        if not is_open or parts_of(value, Seen(), _VERSION) is not None:
+            return fields or None
         attributes = getattr(value, "__dict__", {})
-        return {name: each for name, each in attributes.items() if not name.startswith("_")}
+        return fields | {name: each for name, each in attributes.items() if name[:1] != "_"}
 
     def _remember(self, value: Any, part: _Part, is_array: bool) -> None:
         """A replay would take far longer if it read a large value again for each step."""
@@ -224,18 +248,33 @@ class FieldReader:
     def _members(self, value: Any) -> list[Any]:
         if isinstance(value, dict):
             return [*value, *value.values()]
-        if isinstance(value, list | tuple):
+        if isinstance(value, list | tuple | deque):
             return list(value)
         return list((self._fields(value) or {}).values())
 
+    def _is_given(self, value: Any) -> bool:
+        if self._is_noting:
+            self._given[id(value)] = value
+        return id(value) in self._given
+
+    def _may_be_clock(self, value: Any) -> bool:
+        return self._is_about_now(value) and not self._is_given(value)
+
     def _is_about_now(self, value: Any) -> bool:
+        """Times finer than a millisecond do not count: such a clock differs in each replay."""
+        if type(value) is str:
+            has_clock = _clock_texts(self._now // 60).search(value, 0, _PART_BYTES) is not None
+            return has_clock and not _EXACT_TIME.fullmatch(value)
         if isinstance(value, date):
-            return abs(value.toordinal() - date.fromtimestamp(self._now).toordinal()) <= 1
-        if type(value) is not int and type(value) is not float:
+            is_coarse = not isinstance(value, datetime) or value.microsecond % 1000 == 0
+            days = value.toordinal() - date.fromtimestamp(self._now).toordinal()
+            return is_coarse and abs(days) <= 1
+        if type(value) is not int and (type(value) is not float or round(value, 3) != value):
             return False
         earliest = self._now - _DAY_S
         latest = self._now + _DAY_S
-        return earliest < value < latest or 1000 * earliest < value < 1000 * latest
+        is_epoch = earliest < value < latest or 1000 * earliest < value < 1000 * latest
+        return is_epoch or self._began - 1 < value < time.monotonic() + 1
 
 
 @lru_cache(maxsize=1)
@@ -244,7 +283,8 @@ def _clock_texts(minute: float) -> re.Pattern[str]:
     now = 60 * minute
     days = (time.gmtime(now + shift) for shift in (-_DAY_S, 0, _DAY_S))
     texts = [time.strftime(form, day) for day in days for form in _DATES]
-    texts += (time.strftime("%H:%M", zone(now)) for zone in (time.gmtime, time.localtime))
+    for zone in (time.gmtime, time.localtime):
+        texts += (time.strftime("%H:%M", zone(now + shift)) for shift in (-60, 0))
     return re.compile("|".join(map(re.escape, texts)))
 
 
@@ -260,15 +300,39 @@ def _revision(value: Any) -> int:
     return getattr(value, "_version", 0) if is_counted else 0
 
 
+def _size(value: Any) -> int:
+    return 1 + len(value) // _PART_BYTES if isinstance(value, str | bytes) else 1
+
+
+def _named(name: str, part: _Part) -> Digests:
+    """The digests of a part that is a field or an item."""
+    if not part.fields:
+        return {name: part.digest}
+    nested = {name + each if each[:1] == "[" else each: it for each, it in part.fields.items()}
+    return _merged([{name: part.digest}, nested])
+
+
+def _limited(digests: Digests) -> Digests:
+    """Leaves out the items that are in no record, since the identity of a step has these. A field
+    with too many items gets one digest."""
+    by_field: dict[str, Digests] = defaultdict(dict)
+    for name, digest in digests.items():
+        if name[:1] != "[":
+            by_field[name.partition("[")[0]][name] = digest
+    limited: Digests = {}
+    for field, each in by_field.items():
+        limited |= each if len(each) <= 1 + _MAX_ITEMS else {field: _joined([*each.values()])}
+    return limited
+
+
 def _merged(all_digests: Iterable[Digests]) -> Digests:
-    by_name: dict[FieldName, list[str | None]] = defaultdict(list)
+    by_name: dict[str, list[str]] = defaultdict(list)
     for digests in all_digests:
         for name, digest in digests.items():
             by_name[name].append(digest)
-    return {name: _joined(digests) for name, digests in by_name.items()}
+    return {name: each[0] if len(each) == 1 else _joined(each) for name, each in by_name.items()}
 
 
-def _joined(digests: list[str | None]) -> str | None:
-    if len(digests) == 1:
-        return digests[0]
-    return None if None in digests else blake2b(repr(digests).encode(), digest_size=8).hexdigest()
+def _joined(digests: list[str]) -> str:
+    digest = blake2b(repr(digests).encode(), digest_size=8).hexdigest()
+    return Unsure(digest) if Unsure in map(type, digests) else digest
