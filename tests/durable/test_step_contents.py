@@ -289,14 +289,23 @@ def test_the_same_code_goes_on_with_a_warning(island, begin, caplog):
     outside.faults.add("as if the name of the node had changed")
     island.kill_hosts()
     assert goes_on(run)
-    assert "Cart.id in the argument `cart` differs. If that value matters" in caplog.text
+    assert "Cart.id in the argument `cart` differs. If Cart.id matters" in caplog.text
 
 
 def test_a_client_can_get_other_settings(code, begin, caplog):
     run = begin("await step(charge, 5, Cart('old'))", PLAIN)
     code("await step(charge, 5, Cart('new'))", PLAIN)
     assert goes_on(run)
-    assert "Cart.id in the argument `cart` differs. If that value matters" in caplog.text
+    assert "Cart.id in the argument `cart` differs. If Cart.id matters" in caplog.text
+
+
+def test_the_warnings_about_one_field_do_not_hide_another(code, begin, caplog):
+    body = "for n in range(20): await step(charge, n, Cart(0, int(time.time()) - {0}))\n"
+    body += "await step(charge, 5, ValueError({0}))"
+    run = begin(body.format(100))
+    code(body.format(0))
+    assert goes_on(run)
+    assert "ValueError.args[0] in the argument `cart` differs" in caplog.text
 
 
 def test_steps_that_change_places_pause_the_run_even_with_the_same_code(island, begin):

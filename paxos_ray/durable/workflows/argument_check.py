@@ -3,6 +3,7 @@ rule "same content"."""
 
 from __future__ import annotations
 
+import re
 import struct
 from collections import Counter
 from collections.abc import Callable, Iterable, Mapping
@@ -23,8 +24,8 @@ _REMEDY: Final = (
     "Field(exclude=True). In new runs, a step with step.options(key=...) can have any arguments"
 )
 _GOES_ON: Final = (
-    "goes on with the recorded outcome, although {}. If that value matters, get it from a step, or "
-    "pass it as a plain argument"
+    "goes on with the recorded outcome, although {}. If %s matters, get it from a step, or pass "
+    "it as a plain argument"
 )
 
 
@@ -127,7 +128,9 @@ class ArgumentCheck:
             if is_new_code and not field.is_unsure:
                 return description + ("" if field.name == ARRAYS else _REMEDY)
         for each, (field, description) in lasting.items():
-            self._warn(_GOES_ON, description)
+            # Few warnings with the same text are logged, so each field has its own.
+            name = re.split(r"[^\w.]", field.name)[0] or "that value"
+            self._warn(_GOES_ON % name, description)
             if not field.is_unsure:  # or it would pause the run at the next deployment
                 self._ignore(each.place.field)
         return ""
