@@ -32,6 +32,7 @@ from paxos_ray.durable.pending_calls import Call
 from paxos_ray.durable.protocol import STOPPING, ActorName, Keyed
 from paxos_ray.durable.values import MESSAGE_BYTES, pack_arguments, too_large
 from paxos_ray.durable.waiters import Blocking, Waiter, awaiting, finish
+from paxos_ray.durable.workflows import steps
 from paxos_ray.durable.workflows.run import Run, checked_id
 from paxos_ray.handles.idempotency import IdempotencyKey, current_step
 from paxos_ray.handles.messages import TIMEOUT_S
@@ -427,6 +428,8 @@ class ActorMethod(ObjectMethod):
             target = None  # a query does not wait for a run
         if current_step.get() and caller.about and caller.about["methods"].get(self._method):
             current_step.get()._note_query(call.response)  # noqa: SLF001 - not for users
+        elif (step := current_step.get()) is not None and target is not None:
+            step._note_callee(client.island, steps.Callee(*target), call.response)  # noqa: SLF001
         call.origin = context.note_call(client.island, target, call.response)
 
     @property

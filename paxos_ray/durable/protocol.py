@@ -180,6 +180,9 @@ class Awaited(NamedTuple):
 DELETE: Final = "<delete>"
 """In place of a method, for a call that deletes the actor."""
 
+BARRIER: Final = "<barrier>"
+"""Likewise, for one that only waits for the actor's run and its earlier calls."""
+
 CANCEL_TURN: Final = "<cancel>"
 DROP_MESSAGE: Final = "<drop>"
 FORCE_DELETE: Final = "<force>"

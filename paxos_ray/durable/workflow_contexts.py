@@ -43,7 +43,7 @@ from paxos_ray.durable.workflows.journal import (
 from paxos_ray.durable.workflows.run import noting_runs
 from paxos_ray.durable.workflows.step_identity import Seen, digest_of
 from paxos_ray.durable.workflows.step_output import WaitingOutput
-from paxos_ray.durable.workflows.steps import Attempt
+from paxos_ray.durable.workflows.steps import Attempt, Callee
 from paxos_ray.handles.idempotency import DEFAULT_TTL_MS, IdempotencyKey
 from paxos_ray.handles.sending import Call, Message
 from paxos_ray.machines.actors.family_rows import Parent, without_parent
@@ -237,6 +237,7 @@ class RunContext(_ContextOfRun):
         A cancellation is raised where the method next waits. If the method continues 100 times
         without waiting, the run ends as cancelled."""
         self._execution.check_loop()
+        self._execution.check_cancellation()
         if self.deletes:
             raise NoContext("a run that deletes its actor cannot continue as new")
         method = self._invocation.method
@@ -676,6 +677,15 @@ class StepContext(_ContextOfRun):
             return None
         actor = (self._group.name, self._invocation.actor_key) if is_task else None
         return TaskOrigin(self._attempt.method, actor, self._is_repeat)
+
+    def _note_callee(self, island: str, callee: Callee, call: Response[Any] | None = None) -> None:
+        """If the attempt is given up, an undo has to wait for this run, or for this call."""
+        callees = self._attempt.callees
+        if island == self._group.island.name:
+            callees[callee if call is None else call] = callee
+            if call is not None:
+                call.when_done(partial(callees.pop, call, None))
+        self._attempt.has_had_callees = True
 
     def _note_query(self, response: Response[Any]) -> None:
         """Before `note_call`: the call is a query, which never waits for a run."""

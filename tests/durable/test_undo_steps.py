@@ -4,6 +4,7 @@ begins at once, and the host warns of an attempt that completes afterwards."""
 from __future__ import annotations
 
 import time
+from itertools import product
 
 import pytest
 
@@ -180,13 +181,17 @@ def test_undos_wait_neither_for_each_other_nor_for_later_steps(island, start):
     assert run.status().state == "running"
 
 
-def test_an_undo_that_is_cancelled_while_it_waits_never_begins(island, give_up):
-    run = give_up(GATHER)
+@pytest.mark.parametrize("booking", [TIMEOUT, GATHER], ids=["timeout", "gather"])
+@pytest.mark.parametrize(
+    "then", ["await context().receive('never')", "context().continue_as_new()"]
+)
+def test_a_cancellation_waits_for_the_undos(island, give_up, booking, then):
+    run = give_up(booking, then=f"await step.options(undo=True)(note, 'refund'); {then}")
     run.cancel()
-    reaches(run, "cancelled")
+    island.advance(0, hanging="book")
     outside.release("hotel")
-    until(lambda: attempts(run)[0] == [("completed", True)])
-    assert outside.notes == ["hotel"]
+    reaches(run, "cancelled")
+    assert outside.notes == ["hotel", "unbook", "refund"]
 
 
 def test_a_deployment_waits_for_the_attempt_that_an_undo_waits_for(island, give_up):
@@ -215,3 +220,113 @@ def test_a_paused_run_names_the_undo_that_its_new_code_asks_for(deploy):
     deploy(body.format("step.options(undo=True)(len, '')"))
     run.signal("go")
     assert "the code waits for the step len" in reaches(run, "paused").error
+
+
+class Hotel:
+    def reserve(self):
+        from tests.durable import outside
+
+        outside.hold("hotel")
+        outside.notes.append("hotel")
+
+    @paxos_ray.workflow
+    async def book(self):
+        from tests.durable import outside
+
+        await paxos_ray.context().receive("go")
+        outside.release("hotel")
+        await paxos_ray.step(self.reserve)
+
+    @paxos_ray.workflow
+    async def book_in_thread(self):
+        await paxos_ray.step(self.reserve)
+
+
+CHILDREN = {
+    "timeout_s": "await booking.options(timeout_s=1)(x.book)",
+    "call": "await asyncio.wait_for(booking(x.book), 1)",
+    "result": "await asyncio.wait_for(booking(x.book.start().result), 1)",
+    "coroutine": """async def call(): await x.book.remote()
+            await asyncio.wait_for(booking(call), 1)""",
+}
+
+
+def nothing_happens():
+    time.sleep(0.2)
+    return outside.notes == []
+
+
+@pytest.fixture
+def leave_child(island, start):
+    """Start a saga, and let it give up its child. Returns both runs."""
+
+    def leave_child(way, options="undo=True", is_killed_first=False):
+        hotels = island.actors("hotels", Hotel)
+        run = start(source(CHILDREN[way], options), hotels["h"])
+        (child,) = until(lambda: hotels.runs("waiting"))
+        if is_killed_first:
+            island.kill_hosts()
+        island.advance(2_000, hanging=["book", "note"])
+        until(lambda: len(run.steps()) == 2)
+        return run, hotels.run(child.key, child.id)
+
+    return leave_child
+
+
+@pytest.mark.parametrize(
+    ("way", "kill"),
+    [*product(CHILDREN, ["never", "after"]), *product(["timeout_s", "call", "result"], ["before"])],
+)
+def test_an_undo_waits_for_a_child(island, leave_child, way, kill):
+    run, child = leave_child(way, is_killed_first=kill == "before")
+    if kill == "after":
+        island.kill_hosts()
+    assert nothing_happens()
+    assert "hotels['h']" in run.status().waits_for
+    child.signal("go")
+    reaches(run, "failed")
+    assert outside.notes == ["hotel", "unbook"]
+
+
+def test_a_detached_undo_waits_for_a_child(island, leave_child):
+    run, child = leave_child("call", "undo=True, detached=True")
+    island.kill_hosts()
+    assert nothing_happens()
+    child.signal("go")
+    reaches(run, "failed")
+    assert outside.notes == ["hotel", "unbook"]
+
+
+def test_an_undo_behind_a_child_is_reported_and_can_be_let_go(island, leave_child):
+    run, child = leave_child("result", "undo=True, grace_s=0.01")
+    services = island._hosts._services.values()
+    text = f"waits for the run {child.id!r} of hotels['h']"
+    until(lambda: any(text in str(each.activity()) for each in services))
+    assert run.restart_step("note")
+    reaches(run, "failed")
+
+
+def test_an_undo_waits_for_a_call_from_before_its_host(island, start):
+    hotel = island.actors("hotels", Hotel)["h"]
+    other = hotel.book.start()
+    reaches(other, "waiting")
+    run = start(source("await asyncio.wait_for(booking(x.reserve), 1)"), hotel)
+    island.advance(2_000, hanging=["book", "note"])
+    until(lambda: len(run.steps()) == 2)
+    island.kill_hosts()
+    assert nothing_happens()
+    outside.release("hotel")
+    other.signal("go")
+    reaches(run, "failed")
+    assert outside.notes[-1] == "unbook"
+
+
+def test_a_thread_that_outlasts_a_cancelled_child_causes_a_warning(island, start, caplog):
+    hotel = island.actors("hotels", Hotel)["h"]
+    run = start("await step(x.book_in_thread)", hotel)
+    outside.wait("hotel")
+    (child,) = run.children()
+    child.cancel()
+    reaches(run, "failed")
+    outside.release("hotel")
+    assert f"its parent {run.id!r}" in until(lambda: warnings_in(caplog))[0]

@@ -72,6 +72,8 @@ class StepQueue:
         """Those that were stopped, and still have a thread."""
         self.collecting: dict[Actor, None] = {}
         """The actors whose runs have results that they were not told of: see `MANY_STEPS`."""
+        self.behind_callees: dict[Attempt, float] = {}
+        """The undos that may have an `awaited_callee`, and since when."""
         self.threads = StepThreads()
         self.times = StepTimes()
         # These need a thread only for a moment, or have their place already: see `_note_start`.
@@ -87,6 +89,8 @@ class StepQueue:
     def add(self, attempts: Iterable[Attempt]) -> None:
         """The activation that has asked for these attempts is committed."""
         for attempt in attempts:
+            if attempt.awaited and not attempt.is_over:
+                self.behind_callees.setdefault(attempt, self.now)
             if attempt.refusal is not None:
                 if not attempt.is_over:
                     self.report(attempt, attempt.refusal)
@@ -100,6 +104,8 @@ class StepQueue:
 
     def adopt(self, attempt: Attempt) -> None:
         """A detached attempt may be running already, so nothing holds it back."""
+        if attempt.awaited:
+            self.behind_callees[attempt] = self.now
         self._begin(attempt)
         self._brief.append(attempt)
 
@@ -202,11 +208,16 @@ class StepQueue:
 
     def restart(self, run: ActiveRun, name: str) -> int:
         """Returns the number of running steps with this name or key. If that is 1, the step gets
-        another attempt. An undo that waits for stopped attempts counts, and begins instead."""
+        another attempt. An undo that waits for earlier work counts, and begins instead."""
         undos = dict(self.stopped.waiting_undos())
-        running = (each for each in run.attempts if each in self.running or each in undos)
+        behind = {each for each in self.behind_callees if each.awaited_callee}
+        waiting = undos.keys() | behind
+        running = (each for each in run.attempts if each in self.running or each in waiting)
         chosen = [each for each in running if name in (each.method, each.step.key)]
-        if len(chosen) == 1 and chosen[0] in undos:
+        if len(chosen) == 1 and chosen[0] in behind:
+            for callees in chosen[0].awaited:
+                callees.clear()
+        elif len(chosen) == 1 and chosen[0] in undos:
             self.stopped.let_undo_begin(chosen[0])
         elif len(chosen) == 1:
             (attempt,) = chosen
@@ -300,6 +311,8 @@ class StepQueue:
 
     def _remove(self, attempt: Attempt) -> None:
         attempt.is_over = True
+        if attempt.awaited:
+            self.behind_callees.pop(attempt, None)
         actor = attempt.actor
         if attempt in self.threads.taken and attempt in self.running:
             self.abandoned.add(attempt)  # nothing can end its thread, so that leaves the limit

@@ -91,7 +91,9 @@ class StoppedAttempts:
             self._release([successor])
         run.to_overtake.pop(attempt, None)
         self._stop_awaiting(run, attempt)
-        if attempt.overtaker and (outcome.kind == RESULT or attempt.has_late_thread):
+        has_outlasted_run = attempt.actor.run is None or attempt.actor.run.id != attempt.run_id
+        has_completed = outcome.kind == RESULT or attempt.has_late_thread
+        if has_completed and (attempt.overtaker or has_outlasted_run):
             self._warn(attempt, attempt.overtaker)
         self._end_grace(run, attempt)
 
@@ -184,6 +186,8 @@ class StoppedAttempts:
             if not earlier:
                 del run.undos[undo]
                 undo.has_waited = True
+                if not undo.is_detached and undo.awaited_callee:  # it was called meanwhile
+                    undo.follows_process = True
                 self._release([undo])
 
     def _end_grace(self, run: _Run, attempt: Attempt) -> None:

@@ -39,7 +39,14 @@ from paxos_ray.durable.host.slots import (
 )
 from paxos_ray.durable.host.store_client import StoreClient
 from paxos_ray.durable.host.waits import Wait
-from paxos_ray.durable.protocol import BATCH_BYTES, DELETE, FORCE_DELETE, NO_RESULT, encode_error
+from paxos_ray.durable.protocol import (
+    BARRIER,
+    BATCH_BYTES,
+    DELETE,
+    FORCE_DELETE,
+    NO_RESULT,
+    encode_error,
+)
 from paxos_ray.machines.actors.answers import LoadedActor, MailPage, StoredResult
 from paxos_ray.machines.actors.cron_timers import Question
 from paxos_ray.machines.actors.holders import RESULT_GONE
@@ -275,6 +282,8 @@ class Turns:
         # 6. Deletions run no code of the user, so they need no thread, and cannot kill a host.
         elif turn.method == FORCE_DELETE:
             self._look_up_last_message(turn)
+        elif turn.method == BARRIER:  # nor does this
+            self.record(self._take(actor), Outcome(NO_RESULT))
         elif turn.method == DELETE:
             self.cache.set_instance(actor, None)
             self.record(self._take(actor), Outcome(NO_RESULT, state=b""))

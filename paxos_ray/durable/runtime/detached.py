@@ -18,6 +18,7 @@ from paxos_ray.durable.host.permits import START_S
 from paxos_ray.durable.port import ask_island
 from paxos_ray.durable.runtime.attempt_reports import AttemptReports, claim, is_claimed_by
 from paxos_ray.durable.runtime.attempt_watch import AttemptWatch, name_of
+from paxos_ray.durable.runtime.callee_waits import await_callees
 from paxos_ray.durable.runtime.process_waits import report_waits
 from paxos_ray.durable.runtime.runner import Runner
 from paxos_ray.durable.runtime.step_runner import StepRunner
@@ -69,6 +70,7 @@ class DetachedSteps:
         while not (attempt.is_left or self._client.closed):
             watch = AttemptWatch(self._runner.name, attempt, ask, self._processes, job, observe)
             try:
+                await await_callees(self._client, attempt)
                 if not attempt.is_detached:
                     await watch.await_processes()
                     self._add(attempt)

@@ -110,6 +110,13 @@ def _stall_by_undo(host: Host) -> str:
                 f"{earlier.method}, which has outlasted its grace_s. If that cannot do its work "
                 "any more, let the undo begin with `paxos-ray runs restart-step`"
             )
+    for undo, since in host.turns.runs.steps.behind_callees.items():
+        if host.turns.now - since >= undo.step.options.grace_s and (callee := undo.awaited_callee):
+            return (
+                f"the undo {undo.method} of the run {undo.run_id!r} of "
+                f"{decode_key(undo.actor.key)!r} waits for {callee}, which an earlier step has "
+                "given up. End that, or let the undo begin with `paxos-ray runs restart-step`"
+            )
     return ""
 
 

@@ -5,17 +5,23 @@ from __future__ import annotations
 import logging
 import threading
 from contextlib import suppress
+from contextvars import Context
+from functools import partial
 from itertools import islice
 from typing import Final
 
 from paxos_ray.client import feature_level
 from paxos_ray.client.client import Client
+from paxos_ray.client.event_loop import shared_loop
 from paxos_ray.durable.host.slots import Turn
+from paxos_ray.durable.waiters import awaiting
+from paxos_ray.durable.workflows.relatives import read_family
 from paxos_ray.durable.workflows.steps import Attempt
 from paxos_ray.machines.actors.keys import decode_key
 from paxos_ray.machines.level import Feature
 from paxos_ray.machines.values.reprs import escaped, escaped_lines
-from paxos_ray.retry import Deadline
+from paxos_ray.retry import Deadline, spawn
+from paxos_ray.wire.errors import PaxosError
 
 log = logging.getLogger("paxos_ray")
 
@@ -78,9 +84,13 @@ class Notices:
         self._log_few(text, f"{run} {text.format(*values)}")
 
     def overtaken(self, attempt: Attempt, overtaker: str) -> None:
-        """Report that an attempt has completed after its run had gone on to another step. Of many
-        alike, only a few are logged."""
+        """Report that an attempt has completed after its run had gone on to another step, or
+        without an `overtaker`, had ended. Of many alike, only a few are logged."""
         actor = f"{self._name}[{decode_key(attempt.actor.key)!r}]"
+        if not overtaker:
+            warning = partial(self._warn_of_late_child, attempt, actor)
+            shared_loop().call_soon_threadsafe(lambda: spawn(warning()), context=Context())
+            return
         self._log_few(
             ("overtaken", attempt.method),
             f"an attempt at the step {attempt.method} of the run {attempt.run_id!r} of {actor} has "
@@ -88,6 +98,19 @@ class Notices:
             "undoes it, mark it with step.options(undo=True), so that it waits. To stop the other "
             "branches after an error, use asyncio.TaskGroup instead of gather",
         )
+
+    async def _warn_of_late_child(self, attempt: Attempt, actor: str) -> None:
+        with suppress(PaxosError):  # the run was deleted, or the island knows no parents yet
+            ask = partial(awaiting(self._client).ask, self._name)
+            family = await read_family(ask, attempt.actor.key, attempt.run_id, most=1)
+            if family.parent is not None:
+                self._log_few(
+                    ("outlasted", attempt.method),
+                    f"an attempt at the step {attempt.method} of the run {attempt.run_id!r} of "
+                    f"{actor} has completed, although that run had ended. An undo in its parent "
+                    f"{family.parent.status.id!r} may have come too early. Let the child undo its "
+                    "own work, with step.options(undo=True)",
+                )
 
     def _log_few(self, kind: object, text: str) -> None:
         if self._next_failures.expired:

@@ -265,8 +265,10 @@ class StepCaller:
         - `undo`: whether it undoes earlier work. It then begins only when the run's earlier steps
           have ended, apart from other undos. So cancel an endless background step first. It also
           waits for the attempts that were cancelled or have timed out, even beyond their `grace_s`.
-          If one of those hangs, an alarm says so, and `Run.restart_step` lets the undo begin. The
-          wait does not count towards its `timeout_s`.
+          And it waits for the runs and actors of this island that they were waiting for. If one of
+          those hangs, an alarm says so, and `Run.restart_step` lets the undo begin. The wait does
+          not count towards its `timeout_s`. It can miss a call in a function that was detached, or
+          whose host has died, so call a child directly: `step(hotel.book)`.
         - `grace_s`: how long a cancelled attempt is waited for, by default 30 s. Then it is
           abandoned, and a Ray task or the process of a detached step is killed.
         - `by_reference`: the method gets a `Stored` in place of the result, to pass to other steps.

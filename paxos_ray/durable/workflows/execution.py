@@ -146,6 +146,7 @@ class Execution:
         self.is_replaying = False
         self.is_closed = False
         self.is_cancelled = False
+        self._is_cancellation_due = False  # it waits for the open undos
         self.level = FIRST
         """The island's feature level."""
         self.under_way = 0
@@ -200,7 +201,7 @@ class Execution:
             waits.append(self._open_steps())
         if self._steps:
             waits[-1] += self._queued.describe(len(self._steps) - len(self._undos.waiting))
-            if self._undos.waiting:
+            if self._undos.open:
                 waits[-1] += self._undos.describe()
         if self.loop.next_timer() is not None:
             waits.append("a timer")
@@ -225,6 +226,7 @@ class Execution:
         self.arguments.begin_replay(history.contents, history.changing)
         self.is_replaying = True
         self._replay_entries(history)
+        self._undos.restore(history.callees)
 
     def replay(
         self, history: History, now_ms: int, again: Callable[[], ArgumentCheck] | None = None
@@ -355,6 +357,7 @@ class Execution:
             cancelled_step = self._steps.pop(key, None)
             if options.undo:
                 self._undos.waiting.pop(key, None)
+                del self._undos.open[key]
             if with_contents and contents and not self.is_replaying:
                 self.arguments.end_step(with_contents, contents)
             if cancelled_step is not None and not self.is_replaying:
@@ -364,6 +367,7 @@ class Execution:
                 if step.attempt is not None:
                     step.attempt.is_cleaned_up = self._is_cleaning_up
                     self._effects.stop.append(step.attempt)
+                    self._undos.give_up(step.attempt)
                 self._end_attempt(step)
                 self._forget_deaths(step)
         if error is not None:
@@ -409,6 +413,13 @@ class Execution:
                 self._new_patches.append(name)
         return self._patches[name]
 
+    def check_cancellation(self) -> None:
+        """Raises the `CancelledError` that has waited for undos, if there is one."""
+        if self._is_cancellation_due:
+            self._is_cancellation_due = False
+            self.is_cancelled = True
+            raise asyncio.CancelledError
+
     def check_loop(self) -> None:
         """Raises `NoContext` unless the run's own method is calling."""
         if asyncio._get_running_loop() is not self.loop:  # noqa: SLF001 - it does not raise
@@ -437,6 +448,8 @@ class Execution:
         if entry.kind not in journal.PROGRESS:
             self._effects.recorded.append(attempt)
             self._effects.size += attempt.output_bytes
+        if entry.kind in (journal.ERROR, journal.FAILED_ATTEMPT):
+            self._undos.give_up(attempt)
         if entry.kind == journal.CHECKPOINT:
             self._effects.order(StepOrder(SAVE, step.tag, attempt.number, entry.payload))
             self._effects.saved.append(attempt)
@@ -463,6 +476,7 @@ class Execution:
             if step.is_new:
                 self._effects.spent_keys += attempt.keys
                 self._effects.size += ITEM_BYTES * len(attempt.keys)
+            self._undos.callees.pop(step.key, None)
             self._let_go(step, has_keys=bool(attempt.keys) or not step.is_new)
             self._record(entry, now_ms)
         else:
@@ -557,8 +571,10 @@ class Execution:
             contents=tuple(self.arguments.unrecorded),
             undos=tuple(undos),
             started=tuple(self._started),
+            callees=tuple(self._undos.unrecorded),
         ).pack()
         self._started = []
+        self._undos.unrecorded = []
         self.arguments.unrecorded = []
         self._stopped = []
         self._sent = []
@@ -592,12 +608,23 @@ class Execution:
         elif kind == journal.SIGNAL:
             self.inbox.add(entry)
         elif kind == journal.CANCEL and self.main is not None:
-            self.is_cancelled = self.main.cancel()
+            self._is_cancellation_due = bool(self._undos.open)
+            if not self._is_cancellation_due:
+                self.is_cancelled = self.main.cancel()
         loop.run()
         self.inbox.deliver(self.main)
+        if self._is_cancellation_due and not self._undos.open:
+            self._cancel_after_undos()
         for undo in self._undos.take_ready() if self._undos.waiting else ():
             if not self.is_replaying:
                 self._due.add(undo)
+
+    def _cancel_after_undos(self) -> None:
+        assert self.main is not None
+        self._is_cancellation_due = False
+        self.is_cancelled = self.main.cancel()
+        self.loop.run()
+        self.inbox.deliver(self.main)
 
     def _apply_outcome(self, entry: Entry) -> None:
         step = self._steps.get(entry.name)
@@ -636,7 +663,11 @@ class Execution:
             attempt.is_detached = True
             self._ever_detached.add(step.key)
             self._effects.order(order_to_begin(attempt))
-        elif step.key in self._ever_detached or (step.options.undo and self._may_have_processes):
+        elif (
+            step.key in self._ever_detached
+            or (step.options.undo and self._may_have_processes)
+            or attempt.awaited
+        ):
             attempt.follows_process = True
         return attempt
 
@@ -653,6 +684,8 @@ class Execution:
 
     def _add_attempt(self, step: Step) -> Attempt:
         step.attempt = Attempt(step, step.begun)
+        if step.options.undo:
+            step.attempt.awaited = self._undos.awaited()
         self._effects.begin.append(step.attempt)
         self.under_way += 1
         return step.attempt

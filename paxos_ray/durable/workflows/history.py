@@ -56,6 +56,8 @@ class History:
         """See `Entry.contents`."""
         self.changing = b""
         """All that those have under the key `CHANGING`."""
+        self.callees: dict[str, list[list[str]]] = {}
+        """See `Entry.callees`, by step; only of those that have no result."""
         self._void: dict[str, int] = {}  # by step, the last attempt whose result is not to be used
         self._last_errors: set[str] = set()  # the steps after whose failure nothing new was done
         self._after_loss: set[str] = set()  # the steps whose last attempt has followed a lost one
@@ -87,6 +89,10 @@ class History:
     def _add(self, entry: Entry) -> None:
         if entry.kind in (RESULT, ERROR, FAILED_ATTEMPT):
             self.unfinished.pop(entry.name, None)
+        for key, *callee in entry.callees:
+            self.callees.setdefault(key, []).append(callee)
+        if entry.kind == RESULT:
+            self.callees.pop(entry.name, None)
         if entry.kind == RESULT and entry.number:
             late = self.late.pop(entry.name)
             entry = entry._replace(payload=late.payload, version=late.version)

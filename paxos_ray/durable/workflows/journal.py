@@ -82,6 +82,8 @@ class Entry(NamedTuple):
       `ArgumentCheck` has read of these.
     - `undos`: those of the steps in `began` that have `undo=True`.
     - `started`: the ids of the runs that the method has started in response, without a `run_id`.
+    - `callees`: for the attempts that have ended without a result, the key of the step and the
+      fields of each `Callee`.
     """
 
     kind: str
@@ -108,6 +110,7 @@ class Entry(NamedTuple):
     contents: tuple[tuple[str, bytes], ...] = ()
     undos: tuple[str, ...] = ()
     started: tuple[str, ...] = ()
+    callees: tuple[tuple[str, ...], ...] = ()
 
     def plain(self) -> tuple[object, ...]:
         """Its fields as a tuple, without the empty ones at its end from `labels` on."""

@@ -232,6 +232,9 @@ class Run(Identified, Generic[R]):
         run ends without its method, which is the only way for a paused one. Returns False if it has
         ended already, and does not wait for its end. Raises `WrongRunState`, `UpgradeNeeded`.
 
+        While the method waits for a step with `undo=True`, a cancellation without `force` is put
+        off. It has no effect if the method then ends without waiting for anything else.
+
         Deleting the actor by force also ends the run without its method. However a run ends, its
         unfinished steps are cancelled.
 
@@ -245,9 +248,10 @@ class Run(Identified, Generic[R]):
         Further steps also wait for those that another step's error has cancelled, as in a task
         group. Only an undo waits after a timeout or a lost race, and for the steps that are not
         cancelled: as in any `asyncio` program, those in `wait`, `as_completed` or `shield`, and the
-        others after an error in `gather`. Cancelling the wait for a child run ends it at once.
-        Messages and starts of runs never wait, so undo work in a step. A thread that waits in
-        `child.result()` holds up the cleanup, so wait with `step(child.result)`.
+        others after an error in `gather`. Cancelling the wait for a child run ends it at once,
+        and only an undo waits for the child. Messages and starts of runs never wait, so undo work
+        in a step. A thread that waits in `child.result()` holds up the cleanup, so wait with
+        `step(child.result)`.
 
         With `children`, the island then cancels its children in the same way, and theirs, also
         if this run or one below it has ended. A child whose start is still on its way is cancelled
@@ -259,8 +263,9 @@ class Run(Identified, Generic[R]):
         to those that arrive late. A run that is retried, or that catches its cancellation and
         continues as new, can start children again.
 
-        A parent does not wait for its cancelled children. To clean up after them, wait for each
-        with `step(child.result)`, and catch `RunCancelled`."""
+        A parent does not wait for its cancelled children. To wait for one, use
+        `step(child.result)`, and catch `RunCancelled`. But a child can end while a thread of its
+        steps is still at work, and then its host warns. So let a child undo its own work."""
         return finish(self._blocking.cancel(force, children))
 
     async def cancel_async(self, *, force: bool = False, children: bool = False) -> bool:
@@ -320,7 +325,7 @@ class Run(Identified, Generic[R]):
         thread cannot be interrupted, so it may still finish its work beside the new attempt. A
         Ray task or a detached step begins again when the old attempt has ended, at the latest after
         `grace_s`. This call has no idempotency key, so repeating it restarts the step again.
-        An undo that waits for cancelled attempts begins without them.
+        An undo that waits for cancelled attempts, or for their children, begins without them.
 
         It first reads the run's status. Like any read, that waits while this process has too many
         unanswered calls; then use another process, or `paxos-ray runs restart-step`."""

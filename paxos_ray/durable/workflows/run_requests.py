@@ -29,6 +29,7 @@ from paxos_ray.durable.workflows.reports import (
     read_kept_keys,
     read_status,
 )
+from paxos_ray.durable.workflows.steps import Callee
 from paxos_ray.handles.idempotency import IdempotencyKey, current_step
 from paxos_ray.handles.sending import Message, send_with_turn, sending_context
 from paxos_ray.machines.actors.run_rows import (
@@ -79,6 +80,7 @@ class RunRequests:
 
     async def is_under_way(self, timeout_s: Duration) -> bool:
         """For a step that is about to wait for the run: rule "retried children"."""
+        current_step.get()._note_callee(self._client.island, Callee(*self._name))  # noqa: SLF001
         status = await self.status(timeout_s)
         if status.state != FAILED:
             return not status.has_ended

@@ -5,7 +5,7 @@ from __future__ import annotations
 import asyncio
 import copyreg
 import heapq
-from collections.abc import Callable, Iterator, Mapping
+from collections.abc import Callable, Iterator, Mapping, Sequence
 from contextvars import Context
 from dataclasses import dataclass, field
 from functools import partial
@@ -20,6 +20,7 @@ from paxos_ray.durable.workflows.journal import ERROR, FAILED_ATTEMPT, LATE, RES
 from paxos_ray.durable.workflows.retry_on import refusal_of
 from paxos_ray.handles.idempotency import StepKeys
 from paxos_ray.machines.actors.holders import tag_of
+from paxos_ray.machines.actors.keys import decode_key
 from paxos_ray.machines.errors import HostCrashed, format_error
 from paxos_ray.machines.pickling.exceptions import pack_raised, raised_here
 
@@ -40,6 +41,22 @@ class Target(NamedTuple):
     is_repeatable: bool = False
     blocks: bool = False
     actor: str = ""
+
+
+class Callee(NamedTuple):
+    """A run that a step has waited for; or without a `run_id`, an actor that it has called."""
+
+    group: str
+    key: str
+    run_id: str = ""
+
+    def __str__(self) -> str:
+        work = f"the run {self.run_id!r}" if self.run_id else "a call"
+        return f"{work} of {self.group}[{decode_key(self.key)!r}]"
+
+
+Callees = dict[object, Callee]
+"""Each has the response of its call as its key, if this host has that, and else itself."""
 
 
 class StepOptions(NamedTuple):
@@ -192,6 +209,14 @@ class Attempt:
     result: Any = None  # a `FreshValue`
     failed_children: Any = None  # a `FailedChildren`, once it has met a failed run
     keys: StepKeys = field(default_factory=StepKeys)
+    callees: Callees = field(default_factory=dict)  # their work goes on if it is stopped
+    has_had_callees: bool = False
+    awaited: Sequence[Callees] = ()  # for an undo: those of earlier attempts
+
+    @property
+    def awaited_callee(self) -> Callee | None:
+        """The first for which an undo still waits. For any thread."""
+        return next((each for callees in self.awaited for each in callees.copy().values()), None)
 
     @property
     def method(self) -> str:

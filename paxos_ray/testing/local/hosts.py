@@ -143,7 +143,8 @@ class LocalHosts:
         top = self._server.top
         if (steps := self._steps_if_idle()) is None:
             return False
-        if awaited := [each for each in steps if each.method not in hanging or not _runs(each)]:
+        busy = (each for each in steps if not each.awaited_callee)
+        if awaited := [each for each in busy if each.method not in hanging or not _runs(each)]:
             hosts = [service.client for service in self._services.copy().values()]
             if not wait_for_runs(client, awaited, hosts) or self._has_hints_to_send():
                 return False

@@ -1,0 +1,60 @@
+"""An undo's wait for the runs and calls that earlier steps have given up: rule "undo waits"."""
+
+from __future__ import annotations
+
+import asyncio
+from contextlib import suppress
+from typing import Final
+
+from paxos_ray.client.client import Client
+from paxos_ray.client.flow_control import CALL_BYTES
+from paxos_ray.client.response import Response
+from paxos_ray.durable.caller import ActorCaller
+from paxos_ray.durable.pending_calls import Call
+from paxos_ray.durable.protocol import BARRIER
+from paxos_ray.durable.run_waiting import ended_run
+from paxos_ray.durable.workflows.steps import Attempt, Callee
+from paxos_ray.machines.errors import UnknownMethod, UnknownObject, UnknownRun
+from paxos_ray.retry import spawn
+
+_CHECK_INTERVAL_S: Final = 0.5  # no event says that the undo was stopped, or was let go
+
+
+async def await_callees(client: Client, undo: Attempt) -> None:
+    """Wait until the work of its `awaited` callees has ended, or until it is over."""
+    for callees in undo.awaited:
+        for wait, callee in callees.copy().items():
+            if wait not in callees:  # another undo has seen its end
+                continue
+            ending = spawn(_end_of(client, wait, callee))
+            try:
+                while wait in callees and not ending.done():
+                    if undo.is_over or client.closed:
+                        return
+                    await asyncio.wait([ending], timeout=_CHECK_INTERVAL_S)
+                if ending.done() and (error := ending.result()) is not None:
+                    raise error
+            finally:
+                ending.cancel()
+            callees.pop(wait, None)
+
+
+async def _end_of(client: Client, wait: object, callee: Callee) -> Exception | None:
+    """Returns an error if the end is unknown."""
+    if isinstance(wait, Response):
+        with suppress(Exception):  # the outcome of the call
+            await wait
+        return None
+    try:
+        if callee.run_id:
+            await ended_run(client, *callee)
+        else:  # an earlier host has made the call, so wait behind it in the actor's queue
+            client.flow_control.force(CALL_BYTES)
+            response = Response[None](CALL_BYTES)
+            ActorCaller.of(client, callee.group).add(Call(callee.key, BARRIER, b"", response))
+            await response
+    except (UnknownRun, UnknownObject, UnknownMethod):  # the last is from an earlier release
+        pass
+    except Exception as error:  # noqa: BLE001 - it is raised in the other task
+        return error
+    return None
