@@ -2,15 +2,17 @@
 
 from __future__ import annotations
 
+import os
 import threading
 from pathlib import Path
 from typing import Any
 
 import pytest
 
-from paxos_ray import Position, StorageError
+from paxos_ray import DurableList, Position, StorageError, testing
 from paxos_ray.citizen import persistence, value_service
 from paxos_ray.citizen.endpoints import CitizenEndpoints
+from paxos_ray.core.log import ENTRY_HEFT, Entry, heft
 from paxos_ray.machines import Replica, encode_open
 from paxos_ray.machines.actors.store import ActorStore
 from paxos_ray.storage.disk import PIECE_BYTES
@@ -93,6 +95,35 @@ def test_a_checkpoint_without_a_thread_is_made_later(
         due.checkpoint_if_due()
     due.checkpoint_if_due()
     assert saved.wait(SOON_S)
+
+
+def test_a_checkpoint_waits_until_the_log_has_obsolete_states(
+    due: Any, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    """The log is that of a test island. On a busy Ray, a commit can be in it twice."""
+
+    class Document:
+        def write(self, text):
+            self.text, self.pages = text, DurableList([text])
+
+    def is_checkpointing_after(key: int, text: bytes) -> bool:
+        documents[key].write(text)
+        monkeypatch.setattr(Replica, "actor_bytes", actor_bytes(island._server._replica))
+        due.checkpoint_if_due()
+        return due._is_checkpointing
+
+    def weigh_and_apply(entry: Entry) -> Any:
+        due.disk._log_weight += heft(entry.body) + ENTRY_HEFT
+        return apply(entry)
+
+    monkeypatch.setattr(due, "_try_checkpoint", lambda: None)
+    actor_bytes = Replica.actor_bytes.fget
+    with testing.island() as island:
+        apply = island._server._apply
+        monkeypatch.setattr(island._server, "_apply", weigh_and_apply)
+        documents = island.actors("documents", Document, hosts=1)
+        assert not any(is_checkpointing_after(key, os.urandom(500_000)) for key in range(3))
+        assert is_checkpointing_after(0, b"")
 
 
 def test_a_log_is_not_compared_with_a_state_that_lacks_its_end(

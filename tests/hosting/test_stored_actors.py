@@ -90,7 +90,7 @@ def test_collections_are_like_plain_ones_through_kills_and_restores(name, tmp_pa
     drawn_collections.check(1, drawn_collections.OnRay(name, tmp_path), rounds=1)
 
 
-def test_a_checkpoint_waits_until_the_log_has_obsolete_states(name: str, tmp_path: Path) -> None:
+def test_a_checkpoint_follows_when_the_log_has_obsolete_states(name: str, tmp_path: Path) -> None:
     class Document:
         def write(self, text):
             self.text, self.pages = text, paxos_ray.DurableList([text])
@@ -113,7 +113,6 @@ def test_a_checkpoint_waits_until_the_log_has_obsolete_states(name: str, tmp_pat
         island = paxos_ray.launch(name, 1, parliament_floor=1, storage=tmp_path)
     documents = island.actors("documents")
     assert all(documents[key].read() == (text, text) for key, text in enumerate(texts))
-    assert checkpoints() == [None]
     documents[0].write(b"")
     until(lambda: all(checkpoints()))
     island.shutdown()
