@@ -1,4 +1,4 @@
-"""Writes a group with an open run to `tests/released/journal-3`. See README.md.
+"""Writes groups with open runs to `tests/released/journal-3`. See README.md.
 
 python -m tests.released.contents
 """
@@ -6,6 +6,7 @@ python -m tests.released.contents
 from __future__ import annotations
 
 import sys
+from pathlib import Path
 from types import ModuleType
 
 from paxos_ray import testing
@@ -14,26 +15,41 @@ from tests.released.shop import HERE
 from tests.support.soon import until
 
 FILE = HERE / "journal-3" / "orders.pickle"
+TRIPS = FILE.with_stem("trips")
 
 
-def module_with(old: str = "", new: str = "") -> ModuleType:
-    """The module of the group, with a change in its source."""
-    module = sys.modules["orders"] = ModuleType("orders")
-    source = FILE.with_suffix(".py.txt").read_text().replace(old, new)
-    exec(compile(source, "orders.py", "exec", dont_inherit=True), vars(module))
+def module_with(old: str = "", new: str = "", file: Path = FILE) -> ModuleType:
+    """The module of a group, with a change in its source."""
+    module = sys.modules[file.stem] = ModuleType(file.stem)
+    source = file.with_suffix(".py.txt").read_text().replace(old, new)
+    exec(compile(source, f"{file.stem}.py", "exec", dont_inherit=True), vars(module))
     return module
 
 
+def orders(island: testing.LocalIsland) -> None:
+    """A run whose steps have records as arguments."""
+    group = island.actors("orders", module_with().Order, hosts=1)
+    run = group["a"].contents.options(run_id="first").start()
+    until(lambda: run.status().waits_for == "the signal 'go'")
+    island.advance(0)  # for the message
+
+
+def trips(island: testing.LocalIsland) -> None:
+    """A run whose undo waits for a child."""
+    group = island.actors("trips", module_with(file=TRIPS).Trip, hosts=1)
+    run = group["a"].arrange.options(run_id="first").start()
+    until(run.children)
+    run.signal("give up", None)
+    until(lambda: "the undo" in run.status().waits_for)
+
+
 def main() -> None:
-    """Write the file, unless it exists."""
-    if FILE.exists():
-        sys.exit(f"{FILE} exists: what was released stays as it is")
-    with testing.island(replay=False) as island:
-        orders = island.actors("orders", module_with().Order, hosts=1)
-        run = orders["a"].contents.options(run_id="first").start()
-        until(lambda: run.status().waits_for == "the signal 'go'")
-        island.advance(0)  # for the message
-        FILE.write_bytes(save(island, "orders"))
+    """Write the files that do not exist: what was released stays as it is."""
+    for file, fill in ((FILE, orders), (TRIPS, trips)):
+        if not file.exists():
+            with testing.island(replay=False) as island:
+                fill(island)
+                file.write_bytes(save(island, file.stem))
 
 
 if __name__ == "__main__":

@@ -66,6 +66,16 @@ def test_runs_of_version_3_have_the_contents_that_they_had(monkeypatch, old, new
         assert run.result(SOON_S) == 11
 
 
+def test_an_undo_of_version_3_goes_on_waiting_for_its_child():
+    with testing.island(replay=False) as island:
+        trips = adopt(island, "trips", pickle.loads(contents.TRIPS.read_bytes()))
+        run = trips.run("a", "first")
+        with pytest.raises(TimeoutError):
+            run.result(0.5)
+        trips.run("hotel", "child").signal("go", None)
+        assert run.result(SOON_S) == "completed"
+
+
 @pytest.mark.parametrize("file", trainings.FILES, ids=lambda file: file.parent.name)
 def test_steps_go_on_from_their_checkpoints_and_outcomes(file):
     stored = pickle.loads(file.read_bytes())
