@@ -163,24 +163,25 @@ class MessageRouter:
                     waiting.add(stamp, operation, delay_ms, size)
                     continue
                 steps += is_method
-                error, final = self._failure(apply(operation))
+                error, final = self._failure(operation, apply(operation))
                 if error is not None:
                     waiting.add(stamp, operation, 0, size)
                     waiting.finish(stamp, operation[0], error, final)
             elif steps < MAX_STEPS and (due := waiting.due()) is not None and due <= stamp:
                 steps += 1
                 if (message := waiting.take(stamp)) is not None:
-                    waiting.finish(stamp, message[0], *self._failure(apply(message)))
+                    waiting.finish(stamp, message[0], *self._failure(message, apply(message)))
             else:
                 return
 
-    def _failure(self, reply: Reply) -> tuple[str | None, bool]:
-        """The error in a reply, or None; and whether another attempt would be in vain."""
+    def _failure(self, operation: Operation, reply: Reply) -> tuple[str | None, bool]:
+        """The error in its reply, or None; and whether another attempt would be in vain."""
         if reply.status in (OK, RESULT):
             return None, False
         if reply.status is ERROR and reply.value == describe(result_gone()):
             return None, False  # it was delivered before
-        if reply.status is ERROR and reply.value[0] == UnknownRun.__name__:
+        is_signal = without_key(operation)[1] == "actors.notify_run"
+        if is_signal and reply.status is ERROR and reply.value[0] == UnknownRun.__name__:
             counts = self.waiting.backlog()
             has_room = counts["dead"] < MAX_DEAD_SIGNALS and counts["bytes"] < MAX_DEAD_SIGNAL_BYTES
             return (failure_of(reply) if has_room else None), True
