@@ -4,6 +4,7 @@
 
 import gc
 import re
+import sys
 from math import inf
 
 import pytest
@@ -154,6 +155,21 @@ def test_a_method_that_continues_without_ever_waiting_can_be_cancelled(start):
     reaches(run, "cancelled")
 
 
+def test_a_timeout_after_a_failed_task_group_works_or_says_why_not(island, start):
+    run = start("""
+        try:
+            async with asyncio.TaskGroup() as group:
+                group.create_task(step(int, "no number"))
+        except ExceptionGroup:
+            async with asyncio.timeout(0):
+                await context().receive("go")
+    """)
+    reaches(run, "failed")
+    is_faulty = sys.version_info < (3, 11, 3)
+    assert ("Use Python 3.11.3" if is_faulty else "TimeoutError") in run.status().error
+
+
+@pytest.mark.slow
 def test_a_signal_lets_new_code_shorten_a_sleep(island, start, deploy):
     run = start("await asyncio.sleep(3600)")
     reaches(run, "waiting")

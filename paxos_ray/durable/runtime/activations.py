@@ -5,6 +5,7 @@ from __future__ import annotations
 import asyncio
 import pickle
 import secrets
+import sys
 import threading
 import time
 import weakref
@@ -386,6 +387,12 @@ class Activations:
     def _failed(self, turn: Turn, loaded: LoadedRun, error: BaseException) -> Outcome:
         if isinstance(error, asyncio.CancelledError) and loaded.execution.is_cancelled:
             return Outcome(NO_RESULT, run=RunUpdate(CANCELLED, "it was cancelled"))
+        if isinstance(error, asyncio.CancelledError) and sys.version_info < (3, 11, 3):
+            error.add_note(
+                "Nobody has cancelled the run. In this Python, asyncio.timeout raises this error "
+                "instead of TimeoutError after a task group has failed. Use Python 3.11.3 or "
+                "later, or asyncio.wait_for, and retry the run"
+            )
         if key := loaded.execution.futile_retry:
             error.add_note(
                 "The retry has run no step. The method had gone on after the error of the step "

@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import asyncio
+import sys
 from collections.abc import Sequence
 from typing import Any, Final, NamedTuple
 from zlib import crc32
@@ -139,6 +140,8 @@ class SimulatedActor:
                 for name in ("flight", "hotel"):
                     group.create_task(self._step(name, may_fail=True))
         except ExceptionGroup:
+            if sys.version_info < (3, 11, 3) and (task := asyncio.current_task()):
+                task.uncancel()  # or a later `asyncio.timeout` would raise `CancelledError`
             self._observe("not booked", sends=True)
             await self._step("unbook")
 
