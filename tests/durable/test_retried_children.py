@@ -59,6 +59,29 @@ def test_each_retry_of_the_parent_retries_the_child_once(island, start, wait):
     assert len(run.children()) == 1
 
 
+def test_a_retry_reaches_a_child_whose_error_a_cancelled_step_has_got(island, start):
+    body = """
+async def wait(child):
+    try:
+        return await child.remote("pay")
+    except Exception:
+        context().emit("declined")
+        await asyncio.Event().wait()
+waiting = asyncio.create_task(step(wait, child))
+await context().receive("go")
+await step(note, "stop")
+return await waiting
+"""
+    outside.faults.add("stop")
+    run = start(family(body))
+    next(run.follow(timeout_s=SOON_S))
+    run.signal("go", None)
+    failed(island, run)
+    outside.faults.clear()
+    run.retry()
+    assert run.result(SOON_S) == "pay"
+
+
 @pytest.mark.parametrize("wait", WAITS)
 def test_each_attempt_has_retried_the_child(island, start, wait):
     run = failed(island, start(family(wait, attempts=3)))

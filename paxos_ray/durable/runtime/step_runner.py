@@ -261,6 +261,8 @@ class StepRunner:
 
     def _settle_children(self, attempt: Attempt, entry: Entry) -> Future[bool]:
         """See `FailedChildren.settle`."""
+        if entry.kind == CANCEL:
+            attempt.failed_children.note_interruption()
         version, _ = parse_seed(attempt.step.seed)
         has_next_attempt = entry.kind == FAILED_ATTEMPT and not attempt.is_over and version >= 3
         settling = attempt.failed_children.settle(self._client, has_next_attempt)

@@ -36,7 +36,7 @@ class FailedChildren:
         self._parent = tuple(parent)
         self._count_calls = count_calls
         self._failures: list[_Failure] = []
-        self._unhandled: list[RunName] = []
+        self._calls_at_end: int | None = None  # None: the attempt has handled all errors
         self.error: BaseException | None = None
         """That with which the attempt has ended."""
 
@@ -52,16 +52,19 @@ class FailedChildren:
         """The attempt ends with an error. If it has handled that of a run, or has gone on after it,
         a later attempt must get the same error: it may have undone work, or have done other."""
         self.error = error
-        calls = self._count_calls()
         chain = _ids_in_chain(error)
         raised = [each for each in self._failures if id(each.response.error) in chain]
         if raised or is_stopped:
-            self._unhandled = [each.run for each in self._failures if each.calls == calls]
-        if raised and not self._unhandled:
+            self.note_interruption()
+        if raised and not self._unhandled():
             error.add_note(
                 f"The step made further calls after the run {raised[0].run.id!r} had failed, so "
                 "retrying the step does not retry that run. To go on, retry that run first"
             )
+
+    def note_interruption(self) -> None:
+        """The attempt ends without handling the errors that it has got since its last call."""
+        self._calls_at_end = self._count_calls()
 
     async def settle(self, client: Client, has_next_attempt: bool) -> bool:
         """Tell the store which runs are to be retried, and when. Returns whether the attempt has
@@ -71,19 +74,24 @@ class FailedChildren:
         return False
 
     async def _settle(self, client: Client, has_next_attempt: bool) -> bool:
-        for run in dict.fromkeys(each.run for each in self._failures):
-            if run not in self._unhandled:
+        failed = dict.fromkeys(each.run for each in self._failures.copy())
+        unhandled = self._unhandled()
+        for run in failed:
+            if run not in unhandled:
                 await ask_island(client, self._planning(run, is_wanted=False))
         if not has_next_attempt:
             return False
         futile = 0
-        for run in self._unhandled:
+        for run in unhandled:
             if await _would_run_a_step(client, run):
                 await ask_island(client, self._planning(run, is_wanted=True))
             else:
                 query = run.group, "actors.is_failed_child", (self._parent, run.key, run.id)
                 futile += await ask_island(client, query, is_query=True)
-        return 0 < futile == len(self._unhandled)
+        return 0 < futile == len(unhandled)
+
+    def _unhandled(self) -> list[RunName]:
+        return [each.run for each in self._failures if each.calls == self._calls_at_end]
 
     def _planning(self, run: RunName, is_wanted: bool) -> Operation:
         return run.group, "actors.plan_retry", (self._parent, run.key, run.id, is_wanted)
