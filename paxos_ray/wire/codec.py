@@ -23,7 +23,9 @@ from paxos_ray.wire.errors import WrongVersion
 from paxos_ray.wire.fields import BASELINE_VERSION, reducers
 
 VERSION = 4
-"""The latest version of messages that this release knows. A new field or method raises it."""
+"""The latest version of messages that this release knows. It rises only for what older readers
+could not decode, such as a new tag or another compact form. A new method does not raise it, nor
+does a new field in the general form, which they drop: see `fields`."""
 
 OLDEST = 2
 """The earliest version that can be read."""
