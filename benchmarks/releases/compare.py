@@ -31,10 +31,7 @@ Samples = dict[str, list[float]]
 
 def measure(console: Console, versions: list[str], rounds: int, pipelined_rounds: int) -> Report:
     """Measure these releases and the checkout, in at least two rounds of each kind."""
-    folders = {
-        version: unpacked(ROOT / f"tests/released/{version}/paxos_ray-{version}-py3-none-any.whl")
-        for version in versions
-    } | {"checkout": ROOT}
+    folders = {version: unpacked(version) for version in versions} | {"checkout": ROOT}
     times: dict[str, Samples] = defaultdict(lambda: defaultdict(list))
     per_s: Samples = defaultdict(list)
     hosts_us: Samples = defaultdict(list)

@@ -167,8 +167,7 @@ def test_arguments_outlive_the_program_that_gave_them(island: Island, cluster: s
 
 def test_a_singleton_of_release_0_4_restarts(island: Island, cluster: str) -> None:
     """Its pickled class refers to functions of the package by their names."""
-    (wheel,) = (Path(__file__).parents[1] / "released" / "0.4.0").glob("*.whl")
-    program = f"import sys; sys.path.insert(0, {str(unpacked(wheel))!r})"
+    program = f"import sys; sys.path.insert(0, {str(unpacked('0.4.0'))!r})"
     program += PROGRAM % '[("old", "z")]'
     program += "assert paxos_ray.__version__ == '0.4.0'"
     subprocess.run([sys.executable, "-c", program, cluster], check=True, timeout=SOON_S)

@@ -6,7 +6,6 @@ import json
 import pickle
 import subprocess
 import sys
-from pathlib import Path
 from random import Random
 from typing import Any
 
@@ -29,6 +28,7 @@ from paxos_ray.machines import (
 from paxos_ray.machines.errors import InvalidSnapshot
 from paxos_ray.machines.level import Feature
 from paxos_ray.machines.values.digest import run_steps
+from tests.released.installed import unpacked
 
 OLD_DIGEST = "164f3159f2a87c0367236351f474972f7fe160510457ffe332a8cce5b5ed7fa0"
 """The digest that release 0.1.0 computes after the entries of `Story`."""
@@ -41,8 +41,6 @@ DIGESTS_AT_2 = {
     "sold": "ddfbcfaa96e813d13943b719902ea0b70bfcb7e6d741a59b12f24256002afa54",
 }
 """The digests that release 0.2.0 computes after the entries of `OfAMap` at feature level 2."""
-
-WHEEL = next(Path(__file__).parents[1].glob("released/0.1.0/*.whl"))
 
 FIRST_RELEASE = """
 import json, pickle, sys
@@ -206,7 +204,7 @@ def test_a_snapshot_of_any_level_restores_the_same_state(level: int) -> None:
 def test_the_first_release_loads_a_snapshot_and_makes_the_same_digests() -> None:
     replica = OfAMap(FIRST).replica
     done = subprocess.run(
-        [sys.executable, "-c", FIRST_RELEASE, str(WHEEL)],
+        [sys.executable, "-c", FIRST_RELEASE, str(unpacked("0.1.0"))],
         input=pickle.dumps(replica.snapshot(), protocol=5),
         capture_output=True,
         check=True,

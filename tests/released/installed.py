@@ -8,7 +8,7 @@ processes keep the release that they have loaded, and new ones load the new rele
 from __future__ import annotations
 
 import contextlib
-import hashlib
+import io
 import json
 import os
 import select
@@ -19,11 +19,31 @@ import zipfile
 from collections.abc import Iterator
 from pathlib import Path
 from typing import Any
+from unittest import SkipTest
 
 import paxos_ray
 
+COMMITS = {
+    "0.1.0": "d096d23b7ad87b5f4e98040dd2b5afed688ede86",
+    "0.2.0": "e15554c113487a0c19f0d5ee35274794e5ec0742",
+    "0.3.0": "9502ffa6757cac4c44aa005d33e904de987464a0",
+    "0.4.0": "4e0aebe5f3ce05012db2c7d40dce769e90a10615",
+    "0.5.0": "e8ccbf64f1896a73dc15df7f44c11492cba16ab0",
+    "0.6.0": "f9d5e52e84a632ec1773a9a25305c2d186e0b827",
+    "0.7.0": "c95f28872ff945ef97945079c7059b5aee944534",
+    "0.8.0": "eb2da1753d5342d876c1c8608e9147fbde1f33df",
+    "0.9.0": "29835257b75e2f237b5f958458681a015e31e36a",
+    "0.10.0": "542a247fc7fea0479fe741c373ee2e05d750eecb",
+    "0.11.0": "d5bd34843dc1d025467d434a06deeedd5bed10fa",
+    "0.12.0": "4fd86b5a85bbd63720ba5d1266718969a06a2fa0",
+}
+"""The commit of each release, oldest first."""
+
+NEWEST = [*COMMITS][-1]
+
+ROOT = Path(__file__).parents[2]
 CLIENT = Path(__file__).with_name("client.py")
-UNPACKED = Path(__file__).parents[2] / ".pytest_cache" / "releases"
+UNPACKED = ROOT / ".pytest_cache" / "releases"
 LIMIT_S = 150
 ENDS_S = 20
 FIRST = "-first"
@@ -35,28 +55,46 @@ def version_of(release: Path) -> tuple[int, ...]:
     return tuple(int(number) for number in release.name.split("."))
 
 
-NEWEST_WHEEL = max(Path(__file__).parent.glob("*/*.whl"), key=lambda path: version_of(path.parent))
-
-
-def unpacked(wheel: Path) -> Path:
+def unpacked(version: str) -> Path:
     """A directory to import a release from. All test processes share it, so that Python compiles
     the release once."""
-    folder = UNPACKED / hashlib.sha256(wheel.read_bytes()).hexdigest()[:16]
+    folder = UNPACKED / COMMITS[version]
     if not folder.exists():
         UNPACKED.mkdir(parents=True, exist_ok=True)
-        with tempfile.TemporaryDirectory(dir=UNPACKED) as draft, zipfile.ZipFile(wheel) as packed:
-            packed.extractall(Path(draft, "release"))
+        with tempfile.TemporaryDirectory(dir=UNPACKED) as temporary:
+            draft = Path(temporary, "release")
+            with zipfile.ZipFile(io.BytesIO(_archive(version))) as archive:
+                archive.extractall(draft)
+            # Releases 0.2.0 to 0.4.0 read their version from the metadata.
+            metadata = draft / f"paxos_ray-{version}.dist-info" / "METADATA"
+            metadata.parent.mkdir()
+            metadata.write_text(f"Metadata-Version: 2.1\nName: paxos-ray\nVersion: {version}\n")
             with contextlib.suppress(OSError):  # another process was faster
-                Path(draft, "release").rename(folder)
+                draft.rename(folder)
     return folder
+
+
+def _archive(version: str) -> bytes:
+    """The package of a release, as a zip file. Skips the test if git does not have its commit."""
+    commit = COMMITS[version]
+    command = ["git", f"--git-dir={ROOT / '.git'}", "archive", "--format=zip", commit, "paxos_ray"]
+    try:
+        return subprocess.run(command, capture_output=True, check=True).stdout
+    except FileNotFoundError:
+        cause = "git is not installed"
+    except subprocess.CalledProcessError as error:
+        cause = error.stderr.decode().strip()
+    reason = f"release {version} needs a clone with the whole history ({cause})"
+    assert os.environ.get("PAXOS_RAY_HISTORY") != "must", reason
+    raise SkipTest(reason)  # not `pytest.skip`, since benchmarks use releases, too
 
 
 class Packages:
     """Directories to import the package from: `old`, `new`, and `site`, a link to one of them."""
 
-    def __init__(self, folder: Path, wheel: Path) -> None:
+    def __init__(self, folder: Path, version: str) -> None:
         self.old, self.new, self.site = (folder / name for name in ("old", "new", "site"))
-        self.old.symlink_to(unpacked(wheel))
+        self.old.symlink_to(unpacked(version))
         self.new.mkdir()
         (self.new / "paxos_ray").symlink_to(Path(paxos_ray.__file__).parent)
         self.site.symlink_to(self.old)

@@ -6,7 +6,6 @@ program cannot load that, its calls fail. So the pickle must not name a method t
 from __future__ import annotations
 
 import pickle
-from pathlib import Path
 
 import pytest
 from ray import cloudpickle
@@ -15,16 +14,10 @@ from paxos_ray.citizen.actor import CitizenActor
 from paxos_ray.citizen.endpoints import CONCURRENCY_GROUPS
 from paxos_ray.coordinator.coordinator import CoordinatorActor
 from paxos_ray.transport.ray_calls import as_remote
-from tests.released.installed import unpacked, version_of
+from tests.released.installed import COMMITS, unpacked
 from tests.support.forked_program import run_program
 
 pytestmark = pytest.mark.slow
-
-WHEELS = [
-    path
-    for path in sorted(Path(__file__).parent.glob("*/*.whl"))
-    if version_of(path.parent) >= (0, 3)
-]
 
 LOAD = """
 import pickle, sys, paxos_ray
@@ -34,9 +27,9 @@ for sent in pickle.load(sys.stdin.buffer):
 """
 
 
-@pytest.mark.parametrize("path", WHEELS, ids=lambda path: path.parent.name)
-def test_the_earlier_release_loads_the_classes(path: Path) -> None:
-    release = unpacked(path)
+@pytest.mark.parametrize("version", [each for each in COMMITS if each not in ("0.1.0", "0.2.0")])
+def test_the_earlier_release_loads_the_classes(version: str) -> None:
+    release = unpacked(version)
     actors = as_remote(CitizenActor, CONCURRENCY_GROUPS), as_remote(CoordinatorActor)
     pickles = [cloudpickle.dumps(each.__ray_metadata__.modified_class) for each in actors]
     loaded = run_program(LOAD, str(release), input=pickle.dumps(pickles), package=release)

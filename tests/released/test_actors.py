@@ -5,16 +5,14 @@ exist."""
 from __future__ import annotations
 
 import pickle
-from pathlib import Path
 
 import pytest
 
-from tests.released.installed import unpacked
+from tests.released.installed import COMMITS, unpacked
 from tests.support.forked_program import run_program
 
 pytestmark = pytest.mark.slow
 
-WHEELS = sorted(Path(__file__).parent.glob("*/*.whl"))
 ACTORS = ("coordinator:CoordinatorActor", "deputy:DeputyActor", "doors:CitizenActor")
 
 PICKLE = """
@@ -29,14 +27,14 @@ pickle.dump([pickled(*each.split(":")) for each in sys.argv[1:]], sys.stdout.buf
 """
 
 
-@pytest.mark.parametrize("wheel", WHEELS, ids=lambda path: path.parts[-2])
-def test_pickled_actor_classes_of_earlier_releases_can_be_loaded(wheel: Path) -> None:
-    ran = run_program(PICKLE, *ACTORS, package=unpacked(wheel))
+@pytest.mark.parametrize("version", COMMITS)
+def test_pickled_actor_classes_of_earlier_releases_can_be_loaded(version: str) -> None:
+    ran = run_program(PICKLE, *ACTORS, package=unpacked(version))
     assert ran.returncode == 0, ran.stderr.decode()
     pickles = pickle.loads(ran.stdout)
     for actor, sent in zip(ACTORS, pickles, strict=True):
         name = actor.split(":")[1]
-        if wheel.parent.name in ("0.1.0", "0.2.0"):
+        if version in ("0.1.0", "0.2.0"):
             assert b"paxos_ray.actors" in sent
         # Releases 0.3 to 0.5 call the deputy's class `StandbyActor`.
         assert pickle.loads(sent).__name__.replace("Standby", "Deputy") == name

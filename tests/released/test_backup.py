@@ -10,13 +10,11 @@ from tests.released.installed import Packages, Program
 
 pytestmark = [pytest.mark.slow, pytest.mark.ray]
 
-(WHEEL,) = Path(__file__).parent.glob("0.3.0/*.whl")
-
 PIDS = "sorted(each.pid for each in island.status().citizens)"
 
 
 def test_a_backup_has_the_large_values_and_ends_no_citizen(tmp_path: Path) -> None:
-    packages = Packages(tmp_path, WHEEL)
+    packages = Packages(tmp_path, "0.3.0")
     old = Program(packages.old, "local")
     token = old.ask("{name: text for name, text in os.environ.items() if 'RAY_AUTH' in name}")
     new = Program(packages.new, old.ask("address"), **token)

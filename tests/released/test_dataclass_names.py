@@ -7,7 +7,6 @@ import dataclasses
 import pkgutil
 from collections.abc import Iterator
 from contextlib import contextmanager
-from pathlib import Path
 from types import FunctionType
 from typing import Any
 
@@ -81,7 +80,6 @@ def test_no_function_of_another_package_is_renamed() -> None:
 
 @pytest.mark.slow
 def test_each_fingerprint_that_an_earlier_release_gives_is_known() -> None:
-    (wheel,) = Path(__file__).with_name("0.7.0").glob("*.whl")
     source = f"""{PROGRAM.format(extra=0)}
 import importlib
 from paxos_ray.machines.pickling.fingerprint import fingerprint
@@ -90,7 +88,7 @@ def after(module):
     importlib.import_module("paxos_ray." + module)
     return fingerprint(Till)
 """
-    stored = evaluate(wheel, source, "{fingerprint(Till), *map(after, argument)}", IMPORTS)
+    stored = evaluate("0.7.0", source, "{fingerprint(Till), *map(after, argument)}", IMPORTS)
     assert len(stored) > 3
     assert stored <= set(fingerprint.fingerprints(program()[0]))
 

@@ -7,7 +7,7 @@ from pathlib import Path
 
 import pytest
 
-from tests.released.installed import NEWEST_WHEEL, Packages, Program, old_and_new
+from tests.released.installed import NEWEST, Packages, Program, old_and_new
 from tests.released.payments import ACCOUNTS
 from tests.support.soon import until
 
@@ -19,7 +19,7 @@ ROUNDS_PER_STAGE = 5
 
 
 def test_each_call_message_and_timer_counts_once(tmp_path: Path) -> None:
-    packages = Packages(tmp_path, NEWEST_WHEEL)
+    packages = Packages(tmp_path, NEWEST)
     with old_and_new(packages) as (old, new):
         clients = {"old": old, "new": new}
         for client in clients.values():

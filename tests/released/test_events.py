@@ -44,7 +44,6 @@ def test_events_keep_their_facts_when_an_earlier_release_drops_the_new_fields() 
 
 @pytest.mark.slow
 def test_an_earlier_release_reads_new_messages_and_files() -> None:
-    (wheel,) = (HERE / "0.7.0").glob("*.whl")
     source = """
 from dataclasses import astuple
 from paxos_ray.storage.story_file import StoryFile
@@ -53,7 +52,7 @@ events = [*from_rows(argument[0]), *StoryFile(argument[1]).read()]
 """
     events = stored(VERSION).read()
     argument = to_rows(events), HERE / f"events-{VERSION}" / "shop.citizen"
-    read = evaluate(wheel, source, "[*map(astuple, events)]", argument)
+    read = evaluate("0.7.0", source, "[*map(astuple, events)]", argument)
     assert read == 2 * [astuple(event)[:10] for event in events]
 
 

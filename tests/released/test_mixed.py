@@ -12,8 +12,6 @@ from tests.support.soon import until
 
 pytestmark = [pytest.mark.slow, pytest.mark.ray]
 
-(WHEEL,) = Path(__file__).parent.glob("0.2.0/*.whl")
-
 FILL = (
     "stock.transaction([], [('put', str(key), [key], None, key % 9 == 0) for key in range(4000)])",
     "[each.result(LIMIT_S) for each in [jobs.offer.remote(n, n % 3) for n in range(700)]]",
@@ -28,7 +26,7 @@ REPLACE = "os.kill(island.status().citizens[-1].pid, 9)"
 
 
 def test_citizens_of_both_releases_reach_the_same_state(tmp_path: Path) -> None:
-    packages = Packages(tmp_path, WHEEL)
+    packages = Packages(tmp_path, "0.2.0")
     node = Program(packages.site, "local")
     token = node.ask("{name: text for name, text in os.environ.items() if 'RAY_AUTH' in name}")
     old = Program(packages.old, node.ask("address"), **token)

@@ -19,16 +19,15 @@ from paxos_ray.durable.states import state_pickling
 from paxos_ray.machines.pickling.fingerprint import fingerprint
 from paxos_ray.machines.pickling.structural_digest import structural_digest
 from paxos_ray.released_names import NAMES
-from tests.released.installed import unpacked
+from tests.released.installed import COMMITS, unpacked
 from tests.support.forked_program import run_program
 
 pytestmark = pytest.mark.slow
 
-WHEELS = sorted(Path(__file__).parent.glob("*/*.whl"))
-(BEFORE_THE_MOVE,) = Path(__file__).with_name("0.5.0").glob("*.whl")
-(BEFORE_THE_MOVE_OF_DURABLE,) = Path(__file__).with_name("0.9.0").glob("*.whl")
+BEFORE_THE_MOVE = "0.5.0"
+BEFORE_THE_MOVE_OF_DURABLE = "0.9.0"
 
-each_release = pytest.mark.parametrize("wheel", WHEELS, ids=lambda path: path.parent.name)
+each_release = pytest.mark.parametrize("version", COMMITS)
 
 PUBLIC = """
 from importlib import import_module
@@ -83,10 +82,12 @@ class Job:
         return context(RunContext).run_id, ActorContext, Run
 """
 
-STORED_JOBS = (BEFORE_THE_MOVE_OF_DURABLE.parent / "classes" / "jobs.py").read_text()
+STORED_JOBS = (
+    Path(__file__).parent / BEFORE_THE_MOVE_OF_DURABLE / "classes" / "jobs.py"
+).read_text()
 
 
-def evaluate(wheel: Path, source: str, expression: str, argument: Any = None) -> Any:
+def evaluate(version: str, source: str, expression: str, argument: Any = None) -> Any:
     """The value of an expression in a process of an earlier release, which runs `source` first."""
     program = f"""
 import pickle, sys
@@ -96,7 +97,7 @@ argument = pickle.load(sys.stdin.buffer)
 {source}
 pickle.dump({expression}, sys.stdout.buffer)
 """
-    ran = run_program(program, input=pickle.dumps(argument), package=unpacked(wheel))
+    ran = run_program(program, input=pickle.dumps(argument), package=unpacked(version))
     assert ran.returncode == 0, ran.stderr.decode()
     return pickle.loads(ran.stdout)
 
@@ -108,20 +109,20 @@ def run_here(source: str) -> dict[str, Any]:
 
 
 @each_release
-def test_public_classes_that_an_earlier_release_pickled_are_found(wheel: Path) -> None:
+def test_public_classes_that_an_earlier_release_pickled_are_found(version: str) -> None:
     packages = [f"paxos_ray{name}" for name in ("", ".chaos", ".core", ".machines", ".simulation")]
-    classes = evaluate(wheel, PUBLIC, "public(type, *argument)", packages)
+    classes = evaluate(version, PUBLIC, "public(type, *argument)", packages)
     assert len(classes) > 100
     present = run_here(PUBLIC)["public"](type, *packages)
     assert [name for name, cls in classes.items() if cls is not present[name]] == []
 
 
 @each_release
-def test_an_earlier_release_finds_the_classes_that_it_knows(wheel: Path) -> None:
+def test_an_earlier_release_finds_the_classes_that_it_knows(version: str) -> None:
     classes = run_here(PUBLIC)["public"](type, "paxos_ray")
     pickles = {name: pickle.dumps(cls) for name, cls in classes.items()}
     check = "{n: pickle.loads(argument[n]) is cls for n, cls in public(type, 'paxos_ray').items()}"
-    found = evaluate(wheel, PUBLIC, check, pickles)
+    found = evaluate(version, PUBLIC, check, pickles)
     assert found["paxos_ray", "TimedOut"]
     assert all(found.values())
 

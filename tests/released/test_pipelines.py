@@ -11,7 +11,7 @@ import pytest
 
 import paxos_ray
 from paxos_ray.machines.classes.deployed_class import PYTHON
-from tests.released.installed import NEWEST_WHEEL, Packages, old_and_new
+from tests.released.installed import NEWEST, Packages, old_and_new
 from tests.released.shop import HERE, shop_module
 from tests.support.soon import until
 
@@ -63,8 +63,8 @@ def test_stored_runs_go_on(stored: Path, name: str, tmp_path: Path) -> None:
 
 
 def test_runs_go_on_through_a_live_upgrade(tmp_path: Path) -> None:
-    packages = Packages(tmp_path, NEWEST_WHEEL)
-    program = NEWEST_WHEEL.parent / "classes" / "pipelines.py"
+    packages = Packages(tmp_path, NEWEST)
+    program = HERE / NEWEST / "classes" / "pipelines.py"
     with old_and_new(packages) as (old, new):
         for client in (old, new):
             client.ask(f"globals().update(runpy.run_path({str(program)!r}))")

@@ -12,8 +12,6 @@ from tests.support.soon import until
 
 pytestmark = [pytest.mark.slow, pytest.mark.ray]
 
-(WHEEL,) = Path(__file__).parent.glob("0.1.0/*.whl")
-
 DAY = "stock.put('day', __import__('datetime').date(2026, 1, 2))"
 """A call with a value that needs feature level 2."""
 
@@ -57,7 +55,7 @@ has pickled."""
 
 @pytest.fixture
 def packages(tmp_path: Path) -> Packages:
-    return Packages(tmp_path, WHEEL)
+    return Packages(tmp_path, "0.1.0")
 
 
 @pytest.fixture

@@ -17,9 +17,9 @@ from paxos_ray.machines.pickling.by_value import pack
 from paxos_ray.machines.pickling.fingerprint import fingerprint
 from tests.machines.classes.test_deployed_object import Shop
 from tests.machines.programs import program
+from tests.released.installed import unpacked
 
 ROOT = Path(__file__).parents[3]
-RELEASED = ROOT / "tests/released/0.3.0/paxos_ray-0.3.0-py3-none-any.whl"
 
 LIBRARY = """
 import abc, dataclasses, enum, functools, logging, re, typing
@@ -162,7 +162,7 @@ def test_objects_of_the_last_release_are_recognised(
     present: PackedClasses, tmp_path: Path, log: Any
 ) -> None:
     log.append(encode_raise(LEVEL, ()))
-    shop, released = Shop(log), packed_classes(LIBRARY, RELEASED, 3, tmp_path)
+    shop, released = Shop(log), packed_classes(LIBRARY, unpacked("0.3.0"), 3, tmp_path)
     assert released["model"][0][0] != present["model"][0][0]
     assert released["standard library"][0][0] == present["standard library"][0][0]
     for name, (_, deployed) in released.items():
