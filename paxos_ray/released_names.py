@@ -103,6 +103,7 @@ client.answer               client.ready_response               Answer
 client.link                 client.interfaces                   CallFailed ConnectionLost NoAnswer
 client.link                 client.interfaces                   ProcessEnded ProcessLost
 durable.host.state_pickling durable.states.state_pickling       _NoFinalizer stored_code
+durable.step_processes      durable.runtime.step_processes      StepJob
 durable.workflows.contexts  durable.workflow_contexts           RunContext StepContext
 handles.waiting             handles.steps                       NotSent
 machines.barrier            machines.standard.barrier           Barrier

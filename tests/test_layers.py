@@ -29,7 +29,7 @@ PUBLIC = {"paxos_ray", "paxos_ray.chaos", "paxos_ray.simulation", "paxos_ray.sys
 # A command's child process runs the same release.
 PUBLIC |= {"paxos_ray.own_release"}
 # The live page also shows what programs have no use for.
-PUBLIC |= {"paxos_ray.durable.viewer", "paxos_ray.island.samples"}
+PUBLIC |= {"paxos_ray.island.viewer", "paxos_ray.island.samples"}
 # Sizes are written as in alarms, and control characters as in logs.
 PUBLIC |= {"paxos_ray.machines.values.reprs"}
 # The phases of detached steps are worded as in the status of a run.
@@ -44,25 +44,12 @@ SUBPACKAGES = {
 # The modules and subpackages of `durable`, from the lowest up. One may import those before it. The
 # public classes lie directly in the package, at several heights, since pickles have their modules.
 DURABLE = (
-    # the data that callers, hosts and the store share
-    *(
-        "protocol",
-        "values",
-        "large_values",
-        "cron",
-        "effects",
-        "invocation",
-        "deployment_fields",
-        "transient",
-        "limits",
-        "later_fields",
-    ),
-    *("activity", "status", "shapes", "summaries", "inspection", "stored_items"),
-    # the caller's side of the protocol
-    *("port", "run_waiting", "pending_calls", "caller", "context_base", "step_processes"),
-    *("waiters", "collections", "code", "states", "workflows", "host"),
+    # the data that callers, hosts and the store share, and what programs see of it
+    *("data", "previews", "transient", "limits", "activity", "status", "inspection"),
+    # the two sides of the protocol
+    *("calling", "collections", "code", "states", "workflows", "host"),
     # what programs use
-    *("handles", "typed_methods", "actors", "viewer", "deploy", "island_actors"),
+    *("handles", "typed_methods", "actors", "deploy", "island_actors"),
     # what methods use, and the threads that run them
     *("context", "workflow_contexts", "runtime"),
     # a host's replays in a program
@@ -76,7 +63,7 @@ IMPURE = {
     *("ray", "asyncio", "threading", "time", "os", "datetime", "uuid", "secrets", "socket"),
     *("multiprocessing", "concurrent", "subprocess", "select", "signal"),
 }
-PURE = ("core", "procession", "durable.host", "durable.pending_calls")
+PURE = ("core", "procession", "durable.host", "durable.calling.pending_calls")
 # The exceptions: modules whose purpose is to let a caller wait.
 MAY_WAIT = {
     "paxos_ray.procession.waiting": {"asyncio"},
@@ -230,6 +217,13 @@ def test_the_parts_of_durable_import_only_lower_ones(imports: dict[str, set[str]
     assert set(parts.values()) == set(DURABLE), "each part needs its place in the order"
     ranks = {module: DURABLE.index(part) for module, part in parts.items()}
     assert upward_imports(ranks, imports) == []
+
+
+def test_only_public_modules_lie_directly_in_durable(imports: dict[str, set[str]]) -> None:
+    files = (ROOT / PACKAGE / "durable").glob("[a-z]*.py")
+    loose = {module_of(path)[0] for path in files}
+    # Programs get the class of that one from `context().island`, and do not import it.
+    assert loose - imports[PACKAGE] == {f"{PACKAGE}.durable.island_actors"}
 
 
 def upward_imports(ranks: dict[str, int], imports: dict[str, set[str]]) -> list[str]:

@@ -30,13 +30,13 @@ import ray.cloudpickle
 from ray._private import serialization
 
 from paxos_ray import NestedCall
+from paxos_ray.durable.data.values import plain_pickle
 from paxos_ray.durable.inspection import load_without_code
 from paxos_ray.durable.runtime.awaited_references import report_cancelled_waits
 from paxos_ray.durable.runtime.turn_loop import _TurnLoop
 from paxos_ray.durable.states import pickled_names
 from paxos_ray.durable.states.class_table import ClassTable
 from paxos_ray.durable.states.state_pickling import StateLoader, named_functions, reduce_slotted
-from paxos_ray.durable.values import plain_pickle
 from paxos_ray.durable.workflows.futures import RunTask
 from paxos_ray.durable.workflows.loop import RunLoop
 from paxos_ray.lines.connection import RECEIVE_BYTES, LineEnd

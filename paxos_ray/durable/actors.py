@@ -16,12 +16,18 @@ from paxos_ray.client.event_loop import shared_loop
 from paxos_ray.client.live_iterator import limit_of
 from paxos_ray.client.progress import display
 from paxos_ray.durable.activity import HostActivity, RunningTurn
+from paxos_ray.durable.calling.waiters import Blocking, Waiter, awaiting, finish
+from paxos_ray.durable.collections.stored_items import read_items
+from paxos_ray.durable.data.protocol import (
+    CANCEL_TURN,
+    DELETE,
+    DROP_MESSAGE,
+    FORCE_DELETE,
+    STOPPING,
+)
 from paxos_ray.durable.handles import ActorHandle, ActorMethod
 from paxos_ray.durable.inspection import ActorInspection, inspection_of
-from paxos_ray.durable.protocol import CANCEL_TURN, DELETE, DROP_MESSAGE, FORCE_DELETE, STOPPING
 from paxos_ray.durable.status import ActorsStatus, status_of
-from paxos_ray.durable.stored_items import read_items
-from paxos_ray.durable.waiters import Blocking, Waiter, awaiting, finish
 from paxos_ray.durable.workflows import reports
 from paxos_ray.durable.workflows.reports import RunStatus
 from paxos_ray.durable.workflows.run import Run

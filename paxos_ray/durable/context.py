@@ -14,12 +14,12 @@ from typing import TYPE_CHECKING, Any, Final, Protocol
 from zoneinfo import ZoneInfo
 
 from paxos_ray.client.response import Response
-from paxos_ray.durable.context_base import CallingContext
-from paxos_ray.durable.cron import Cron, drifts
-from paxos_ray.durable.effects import Outgoing, TimerOrder
-from paxos_ray.durable.invocation import DetachedInvocation, Invocation
-from paxos_ray.durable.protocol import ActorName, Awaited, Origin
-from paxos_ray.durable.values import MESSAGE_BYTES, too_large
+from paxos_ray.durable.calling.context_base import CallingContext
+from paxos_ray.durable.data.cron import Cron, drifts
+from paxos_ray.durable.data.effects import Outgoing, TimerOrder
+from paxos_ray.durable.data.invocation import DetachedInvocation, Invocation
+from paxos_ray.durable.data.protocol import ActorName, Awaited, Origin
+from paxos_ray.durable.data.values import MESSAGE_BYTES, too_large
 from paxos_ray.durable.workflows.step_identity import digest_of
 from paxos_ray.handles.acquisition import GrantingHandle
 from paxos_ray.handles.background import call_until_answered, in_background

@@ -18,20 +18,20 @@ from paxos_ray.client.repeats import warn_of_repeat
 from paxos_ray.client.response import Response
 from paxos_ray.client.steps import origin_of_task, repeater_for, task_origin
 from paxos_ray.client.tracing import trace
-from paxos_ray.durable.caller import ActorCaller
-from paxos_ray.durable.context_base import CallingContext, with_run_id
-from paxos_ray.durable.deployment_fields import About
-from paxos_ray.durable.large_values import (
+from paxos_ray.durable.calling.caller import ActorCaller
+from paxos_ray.durable.calling.context_base import CallingContext, with_run_id
+from paxos_ray.durable.calling.large_values import (
     RunName,
     ending_on_error,
     lend_arguments,
     placeholder,
     refusal,
 )
-from paxos_ray.durable.pending_calls import Call
-from paxos_ray.durable.protocol import STOPPING, ActorName, Keyed
-from paxos_ray.durable.values import MESSAGE_BYTES, pack_arguments, too_large
-from paxos_ray.durable.waiters import Blocking, Waiter, awaiting, finish
+from paxos_ray.durable.calling.pending_calls import Call
+from paxos_ray.durable.calling.waiters import Blocking, Waiter, awaiting, finish
+from paxos_ray.durable.data.deployment_fields import About
+from paxos_ray.durable.data.protocol import STOPPING, ActorName, Keyed
+from paxos_ray.durable.data.values import MESSAGE_BYTES, pack_arguments, too_large
 from paxos_ray.durable.workflows import steps
 from paxos_ray.durable.workflows.run import Run, checked_id
 from paxos_ray.handles.idempotency import IdempotencyKey, current_step

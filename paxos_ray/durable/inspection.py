@@ -16,11 +16,11 @@ from typing import Any, ClassVar, Self
 from zoneinfo import ZoneInfo
 
 from paxos_ray.durable.activity import RunningTurn
-from paxos_ray.durable.cron import Cron
-from paxos_ray.durable.deployment_fields import Layouts, layouts_of
-from paxos_ray.durable.later_fields import gains_fields
-from paxos_ray.durable.shapes import frame_shape, is_frame
-from paxos_ray.durable.summaries import summary_of
+from paxos_ray.durable.data.cron import Cron
+from paxos_ray.durable.data.deployment_fields import Layouts, layouts_of
+from paxos_ray.durable.data.later_fields import gains_fields
+from paxos_ray.durable.previews.shapes import frame_shape, is_frame
+from paxos_ray.durable.previews.summaries import summary_of
 from paxos_ray.machines.actors.answers import Inspection, ListedMessage, ListedTimer
 from paxos_ray.machines.actors.keys import ActorKey, decode_key
 from paxos_ray.machines.pickling.by_value import Key

@@ -9,7 +9,7 @@ from dataclasses import dataclass, field
 from operator import add
 
 from paxos_ray.durable.activity import STALL_S, HostActivity, MethodStats, RunningTurn, stall_alarms
-from paxos_ray.durable.later_fields import gains_fields
+from paxos_ray.durable.data.later_fields import gains_fields
 from paxos_ray.machines.actors.answers import (
     Blockage,
     HostSummary,

@@ -21,15 +21,15 @@ from paxos_ray.client.home import AtHome
 from paxos_ray.client.response import Response
 from paxos_ray.client.steps import TaskOrigin
 from paxos_ray.client.waiting_writes import WaitingWrites
+from paxos_ray.durable.calling.context_base import with_run_id
+from paxos_ray.durable.calling.large_values import check_size
 from paxos_ray.durable.context import ActorContext, ActorGroup
-from paxos_ray.durable.context_base import with_run_id
-from paxos_ray.durable.effects import Outgoing
+from paxos_ray.durable.data.effects import Outgoing
+from paxos_ray.durable.data.invocation import Invocation
+from paxos_ray.durable.data.protocol import ActorName, Origin
+from paxos_ray.durable.data.values import pack_arguments
 from paxos_ray.durable.inspection import time_of
-from paxos_ray.durable.invocation import Invocation
-from paxos_ray.durable.large_values import check_size
-from paxos_ray.durable.protocol import ActorName, Origin
 from paxos_ray.durable.states.actor_class import ActorClass
-from paxos_ray.durable.values import pack_arguments
 from paxos_ray.durable.workflows.execution import ContinueAsNew, Execution
 from paxos_ray.durable.workflows.failed_children import FailedChildren
 from paxos_ray.durable.workflows.journal import (

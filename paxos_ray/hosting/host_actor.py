@@ -112,7 +112,7 @@ class Host:
         self, island: str, settings: Settings, name: str, id: str
     ) -> tuple[LineAddress | None, str | None]:
         from paxos_ray.client.client import Client
-        from paxos_ray.durable.port import ask_island
+        from paxos_ray.durable.calling.port import ask_island
         from paxos_ray.durable.runtime.misuse import exit_actor
         from paxos_ray.durable.runtime.service import HostService
         from paxos_ray.durable.runtime.turn_loop import use_asyncios_loops

@@ -41,7 +41,7 @@ from paxos_ray.wire.settings import STEP, namespace
 from paxos_ray.wire.signing import Credentials
 
 if TYPE_CHECKING:
-    from paxos_ray.durable.step_processes import StepJob
+    from paxos_ray.durable.runtime.step_processes import StepJob
     from paxos_ray.machines.actors.step_rows import AttemptName
 
 POLL_S: Final = 0.5

@@ -81,7 +81,9 @@ class Starter:
             await asyncio.sleep(CHECK_INTERVAL_S)
 
     def _is_needed(self) -> bool:
-        from paxos_ray.durable.deployment_fields import environment_of  # clients need not load it
+        from paxos_ray.durable.data.deployment_fields import (
+            environment_of,  # clients need not load it
+        )
 
         client = self._connect(self._island, self._credentials)
         try:

@@ -20,7 +20,7 @@ from functools import partial
 from typing import Any
 
 from paxos_ray.client import event_loop
-from paxos_ray.durable.protocol import Done
+from paxos_ray.durable.data.protocol import Done
 from paxos_ray.durable.runtime import workers
 from paxos_ray.durable.runtime.service import HostService
 from paxos_ray.machines.actors.answers import hosts_in

@@ -11,9 +11,9 @@ import pytest
 import paxos_ray
 from paxos_ray import context, step
 from paxos_ray.client.response import Response
-from paxos_ray.durable import waiters
+from paxos_ray.durable.calling import waiters
+from paxos_ray.durable.data.values import MESSAGE_BYTES
 from paxos_ray.durable.handles import ActorMethod
-from paxos_ray.durable.values import MESSAGE_BYTES
 from paxos_ray.machines.actors.run_values import REFERENCES_MAP
 from tests.durable import outside
 from tests.durable.test_workflows import pytestmark  # noqa: F401

@@ -7,7 +7,7 @@ from concurrent.futures import ThreadPoolExecutor
 import pytest
 
 import paxos_ray
-from paxos_ray.durable import run_waiting
+from paxos_ray.durable.calling import run_waiting
 from tests.durable.test_workflows import deploy, pytestmark, reaches  # noqa: F401
 from tests.support.soon import SOON_S, until
 

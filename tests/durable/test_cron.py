@@ -13,7 +13,7 @@ import pytest
 import paxos_ray
 from paxos_ray import ActorContext, context, query, step, workflow
 from paxos_ray.cli.commands.actor_output import inspection_lines
-from paxos_ray.durable import cron
+from paxos_ray.durable.data import cron
 from paxos_ray.durable.host.store_client import StoreClient
 from paxos_ray.durable.runtime.runner import Runner
 from paxos_ray.machines.actors import timer_runs

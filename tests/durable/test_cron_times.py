@@ -8,7 +8,7 @@ from zoneinfo import ZoneInfo
 import pytest
 
 from paxos_ray import InvalidArgument
-from paxos_ray.durable.cron import Cron, drifts
+from paxos_ray.durable.data.cron import Cron, drifts
 
 BERLIN = "Europe/Berlin"
 DAY_MS = 86_400_000

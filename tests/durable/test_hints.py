@@ -8,7 +8,7 @@ from unittest import mock
 import pytest
 
 import paxos_ray
-from paxos_ray.durable.protocol import ActorName
+from paxos_ray.durable.data.protocol import ActorName
 from paxos_ray.durable.runtime.hints import Hints
 
 

@@ -10,7 +10,7 @@ import threading
 import pytest
 
 import paxos_ray
-from paxos_ray.durable import large_values
+from paxos_ray.durable.calling import large_values
 from paxos_ray.handles.large_map import referenced_values
 from paxos_ray.machines.level import Feature
 from paxos_ray.testing.local.large_values import CompletedCall

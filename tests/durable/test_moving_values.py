@@ -4,7 +4,7 @@
 
 import pytest
 
-from paxos_ray.durable import large_values
+from paxos_ray.durable.calling import large_values
 from tests.durable import outside
 from tests.durable.test_large_values import LARGE, SIZE
 from tests.durable.test_workflows import deploy, pytestmark, reaches, start  # noqa: F401

@@ -13,7 +13,7 @@ import pytest
 
 import paxos_ray
 from paxos_ray import context, step, testing, workflow
-from paxos_ray.durable.waiters import Blocking
+from paxos_ray.durable.calling.waiters import Blocking
 from paxos_ray.durable.workflows.journal import Entry, OutputRow
 from paxos_ray.machines.actors import run_methods
 from paxos_ray.machines.actors.keys import encode_key

@@ -6,7 +6,7 @@ import pickle
 
 import pytest
 
-from paxos_ray.durable.protocol import (
+from paxos_ray.durable.data.protocol import (
     ActorName,
     Awaited,
     CallReply,

@@ -6,9 +6,9 @@ from types import SimpleNamespace
 
 import pytest
 
+from paxos_ray.durable.data.protocol import BATCH_BYTES
 from paxos_ray.durable.host.slots import Slot
 from paxos_ray.durable.host.store_client import MAX_LINGER_S, StoreClient
-from paxos_ray.durable.protocol import BATCH_BYTES
 
 
 @pytest.mark.parametrize(

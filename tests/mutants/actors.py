@@ -4,6 +4,7 @@ from __future__ import annotations
 
 import pytest
 
+from paxos_ray.durable.calling.pending_calls import PendingCalls
 from paxos_ray.durable.collections.owner import ActorCollections
 from paxos_ray.durable.collections.table import ItemTable
 from paxos_ray.durable.host.cache import ActorCache
@@ -11,7 +12,6 @@ from paxos_ray.durable.host.host import Host
 from paxos_ray.durable.host.item_reads import ItemReads
 from paxos_ray.durable.host.outcomes import OutcomeRecorder
 from paxos_ray.durable.host.turns import Turns
-from paxos_ray.durable.pending_calls import PendingCalls
 from paxos_ray.machines.actors.callers import ActorCallers
 from paxos_ray.machines.actors.hosts import ActorHosts
 from paxos_ray.machines.actors.items import ActorItems

@@ -7,7 +7,7 @@ import pytest
 from paxos_ray.durable.host.runs import Runs
 from paxos_ray.durable.runtime.attempt_reports import AttemptReports
 from paxos_ray.durable.runtime.attempt_watch import AttemptWatch
-from paxos_ray.durable.step_processes import ProcessSweeper
+from paxos_ray.durable.runtime.step_processes import ProcessSweeper
 from paxos_ray.durable.workflows.execution import Execution
 from paxos_ray.durable.workflows.history import History
 from paxos_ray.machines.actors.runs import ActorRuns

@@ -15,6 +15,7 @@ import pytest
 
 import paxos_ray
 from paxos_ray.durable.code.deployment import describe_code
+from paxos_ray.durable.runtime.step_processes import StepJob
 from paxos_ray.durable.states import state_pickling
 from paxos_ray.machines.pickling.fingerprint import fingerprint
 from paxos_ray.machines.pickling.structural_digest import structural_digest
@@ -26,6 +27,7 @@ pytestmark = pytest.mark.slow
 
 BEFORE_THE_MOVE = "0.5.0"
 BEFORE_THE_MOVE_OF_DURABLE = "0.9.0"
+WITH_LOOSE_MODULES = "0.12.0"
 
 each_release = pytest.mark.parametrize("version", COMMITS)
 
@@ -158,6 +160,12 @@ def test_hosts_of_both_releases_find_the_private_names_in_items_and_replies(name
     present = getattr(state_pickling, name)
     assert evaluate(BEFORE_THE_MOVE_OF_DURABLE, released, name) is present
     assert evaluate(BEFORE_THE_MOVE_OF_DURABLE, released, f"argument is {name}", present)
+
+
+def test_a_host_and_a_detached_step_of_different_releases_find_the_class_of_the_job() -> None:
+    released = "from paxos_ray.durable.step_processes import StepJob"
+    assert evaluate(WITH_LOOSE_MODULES, released, "StepJob") is StepJob
+    assert evaluate(WITH_LOOSE_MODULES, released, "argument is StepJob", StepJob)
 
 
 def test_a_host_of_the_last_release_loads_the_step_of_a_new_class() -> None:

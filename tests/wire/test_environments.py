@@ -5,7 +5,7 @@ from __future__ import annotations
 import pytest
 from ray.runtime_env import RuntimeEnv
 
-from paxos_ray.durable.deployment_fields import EnvironmentRecord
+from paxos_ray.durable.data.deployment_fields import EnvironmentRecord
 from paxos_ray.wire.environments import Environment, layered
 
 VARIABLES = {"env_vars": {"A": "1"}}

@@ -82,7 +82,7 @@ def inspection_json(found: ActorInspection) -> dict[str, Any]:
 
 def show_activity(group: ActorsStatus, hosts: Collection[HostActivity], silent: list[str]) -> None:
     """Print the running turns of these hosts, and the figures of their methods."""
-    from paxos_ray.durable.viewer import methods_in, turns_in  # `--help` need not load it
+    from paxos_ray.island.viewer import methods_in, turns_in  # `--help` need not load it
 
     turns = table("key", "method", "age", "waiting", "line", right=(2, 3))
     for key, method, age_s, line, waiting in turns_in(hosts):

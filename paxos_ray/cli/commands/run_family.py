@@ -11,14 +11,14 @@ from paxos_ray.cli.commands.actor_lookup import key_json
 
 if TYPE_CHECKING:
     from paxos_ray import Run
-    from paxos_ray.durable.viewer import Family, Relative
+    from paxos_ray.island.viewer import Family, Relative
 
 _SHOWN_CHILDREN = 10
 
 
 def family_of(run: Run[Any], is_whole: bool) -> Family:
     """With all children, or with the first ones. It is empty on an island without families."""
-    from paxos_ray.durable.viewer import NO_FAMILY  # imported late, to keep `--help` fast
+    from paxos_ray.island.viewer import NO_FAMILY  # imported late, to keep `--help` fast
 
     try:
         return run._family(maxsize if is_whole else _SHOWN_CHILDREN)  # noqa: SLF001 - of this package

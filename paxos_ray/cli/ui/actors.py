@@ -12,7 +12,7 @@ from paxos_ray.cli.ui.actor_links import TYPE_NAMES, actor_link, key_parameter, 
 from paxos_ray.cli.ui.objects import Request
 from paxos_ray.cli.ui.runs import runs_table
 from paxos_ray.cli.ui.sheets import PAGE_ROWS, Cell, Sheet, Table, code, error, first_rows, link
-from paxos_ray.durable.viewer import StoredMessage, Viewer, methods_in, turns_in
+from paxos_ray.island.viewer import StoredMessage, Viewer, methods_in, turns_in
 
 if TYPE_CHECKING:
     from paxos_ray import (

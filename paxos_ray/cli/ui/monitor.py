@@ -13,8 +13,8 @@ import paxos_ray
 from paxos_ray.cli.ui.incidents import RECENT_S
 from paxos_ray.cli.ui.objects import ObjectList
 from paxos_ray.cli.ui.open_runs import OpenRuns
-from paxos_ray.durable.viewer import Viewer
 from paxos_ray.island.samples import Sample, recent_samples
+from paxos_ray.island.viewer import Viewer
 
 if TYPE_CHECKING:
     from paxos_ray import Island, IslandEvent, IslandStatus

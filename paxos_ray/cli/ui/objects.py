@@ -20,7 +20,7 @@ from paxos_ray.cli.ui.sheets import (
     link,
 )
 from paxos_ray.cli.ui.texts import count
-from paxos_ray.durable.viewer import Viewer
+from paxos_ray.island.viewer import Viewer
 from paxos_ray.machines.values.reprs import byte_size
 
 _PAGE_BYTES = 256 << 10

@@ -11,7 +11,7 @@ from typing import TYPE_CHECKING, Any
 from paxos_ray.cli.ui.actor_links import actor_link, run_link
 from paxos_ray.cli.ui.runs import PROGRESS_COLUMNS, progress_cells
 from paxos_ray.cli.ui.sheets import Cell, Table, link
-from paxos_ray.durable.viewer import Viewer
+from paxos_ray.island.viewer import Viewer
 
 if TYPE_CHECKING:
     from paxos_ray import ActorsStatus

@@ -9,7 +9,7 @@ from paxos_ray.cli.ui.actor_links import actor_link, run_link
 from paxos_ray.cli.ui.sheets import Cell, Table, link
 
 if TYPE_CHECKING:
-    from paxos_ray.durable.viewer import Family, Relative
+    from paxos_ray.island.viewer import Family, Relative
 
 _COLUMNS = ["Run", "Group", "Actor", "Method", "State"]
 

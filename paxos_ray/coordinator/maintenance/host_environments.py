@@ -13,7 +13,7 @@ import ray
 from ray.exceptions import ActorDiedError, RayActorError, RayError, RuntimeEnvSetupError
 
 from paxos_ray.coordinator.relaying.router import Router
-from paxos_ray.durable.deployment_fields import environment_of
+from paxos_ray.durable.data.deployment_fields import environment_of
 from paxos_ray.durable.status import describe_lost_environment
 from paxos_ray.hosting.host_actor import HostActor
 from paxos_ray.machines.pickling.by_value import unpack

@@ -34,8 +34,8 @@ from paxos_ray.coordinator.membership import placement
 from paxos_ray.coordinator.membership.membership import Membership
 from paxos_ray.coordinator.relaying.router import Router
 from paxos_ray.durable.activity import STALL_S
+from paxos_ray.durable.runtime.step_processes import ProcessSweeper
 from paxos_ray.durable.status import ActorsStatus, status_of
-from paxos_ray.durable.step_processes import ProcessSweeper
 from paxos_ray.hosting.host_actor import HostIntroduction
 from paxos_ray.hosting.step_actor import RayStepProcesses
 from paxos_ray.machines import OK, decode_replies

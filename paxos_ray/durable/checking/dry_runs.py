@@ -23,7 +23,7 @@ from paxos_ray.durable.checking.read_only_client import ReadOnlyClient
 from paxos_ray.durable.checking.stored_calls import StoredCall
 from paxos_ray.durable.checking.stored_runs import StoredRun
 from paxos_ray.durable.collections.table import ItemChanges
-from paxos_ray.durable.deployment_fields import Deployed
+from paxos_ray.durable.data.deployment_fields import Deployed
 from paxos_ray.durable.host.outcomes import unpack_timers
 from paxos_ray.durable.host.slots import ActiveRun, Actor, Outcome, RunUpdate, Slot, Turn
 from paxos_ray.durable.runtime.activations import Activations, LoadedRun

@@ -1,4 +1,4 @@
-"""Makes the deployments of durable actors: see `deployment_fields`."""
+"""Makes the deployments of durable actors: see `data.deployment_fields`."""
 
 from __future__ import annotations
 
@@ -18,15 +18,15 @@ from paxos_ray.durable.code.process_values import reduce_fresh
 from paxos_ray.durable.code.ray_handles import has_other_handles
 from paxos_ray.durable.code.reach import Reach
 from paxos_ray.durable.code.versions import has_more_parts, resembles_former, version_of, with_code
-from paxos_ray.durable.deployment_fields import (
+from paxos_ray.durable.data.deployment_fields import (
     Code,
     Deployment,
     HostSettings,
     LayoutChange,
     layouts_of,
 )
+from paxos_ray.durable.data.values import MESSAGE_BYTES
 from paxos_ray.durable.transient import transient_names
-from paxos_ray.durable.values import MESSAGE_BYTES
 from paxos_ray.machines.actors.rows import plain
 from paxos_ray.machines.classes.call_digest import describe_parameters
 from paxos_ray.machines.classes.call_shapes import shapes_of

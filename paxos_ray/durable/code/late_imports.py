@@ -13,7 +13,7 @@ from types import CodeType, FunctionType
 from paxos_ray.durable.code.class_survey import Survey
 from paxos_ray.durable.code.code_reader import digest_of
 from paxos_ray.durable.code.constant_identity import differs_from_copies
-from paxos_ray.durable.deployment_fields import Parts
+from paxos_ray.durable.data.deployment_fields import Parts
 from paxos_ray.machines.pickling.bytecode import global_names, imported_by, nested_code
 
 

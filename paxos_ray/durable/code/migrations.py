@@ -14,7 +14,7 @@ from types import FunctionType, MethodType
 from typing import Any, Final, NamedTuple
 
 from paxos_ray.durable.code.process_values import reduce_fresh
-from paxos_ray.durable.deployment_fields import (
+from paxos_ray.durable.data.deployment_fields import (
     Deployment,
     Migration,
     Withdrawal,

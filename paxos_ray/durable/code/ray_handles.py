@@ -14,7 +14,7 @@ from typing import Any, Final
 
 from paxos_ray.client.home import home_client
 from paxos_ray.client.interfaces import Hosts
-from paxos_ray.durable.deployment_fields import Code
+from paxos_ray.durable.data.deployment_fields import Code
 from paxos_ray.machines.errors import HandleLost
 from paxos_ray.machines.pickling.by_value import Key
 from paxos_ray.retry import Deadline

@@ -15,7 +15,7 @@ from typing import Any, ForwardRef, get_args, get_origin
 from paxos_ray.durable.code.code_reader import ActorCodeReader, digest_of
 from paxos_ray.durable.code.late_imports import import_part, late_modules
 from paxos_ray.durable.code.process_values import is_generator, reduce_fresh
-from paxos_ray.durable.deployment_fields import Parts
+from paxos_ray.durable.data.deployment_fields import Parts
 from paxos_ray.machines.pickling.annotations import annotations_of
 from paxos_ray.machines.pickling.bytecode import nested_code
 from paxos_ray.machines.pickling.layouts import layout_of

@@ -12,7 +12,7 @@ from collections.abc import Iterable, Mapping
 from hashlib import blake2b
 from typing import Final
 
-from paxos_ray.durable.deployment_fields import Code, Deployment, Parts
+from paxos_ray.durable.data.deployment_fields import Code, Deployment, Parts
 
 _SUFFIX: Final = "+"
 

@@ -12,7 +12,7 @@ from paxos_ray.durable.code.early_variables import early_variable_warnings
 from paxos_ray.durable.code.late_imports import second_copy_warnings
 from paxos_ray.durable.code.ray_handles import HANDLE_ADVICE
 from paxos_ray.durable.code.shared_values import mutable_value_warnings
-from paxos_ray.durable.deployment_fields import Code
+from paxos_ray.durable.data.deployment_fields import Code
 from paxos_ray.durable.states.state_pickling import finalizer_warning, has_finalizer
 from paxos_ray.machines.values.reprs import escaped
 

@@ -15,12 +15,12 @@ from paxos_ray.durable.actors import HOSTS_TIMEOUT_S, Actors, check_hosts
 from paxos_ray.durable.code import deployment
 from paxos_ray.durable.code.code_reader import unwrap
 from paxos_ray.durable.code.migrations import Given
+from paxos_ray.durable.data.deployment_fields import Code, Deployed, Deployment
+from paxos_ray.durable.data.values import MESSAGE_BYTES
 from paxos_ray.durable.deploy.class_warnings import warn_of_class
 from paxos_ray.durable.deploy.environment import portable_options, with_environment
-from paxos_ray.durable.deployment_fields import Code, Deployed, Deployment
 from paxos_ray.durable.handles import about
 from paxos_ray.durable.limits import GivenLimits
-from paxos_ray.durable.values import MESSAGE_BYTES
 from paxos_ray.handles.messages import TIMEOUT_S
 from paxos_ray.machines.actors.answers import Summary, hosts_in
 from paxos_ray.machines.errors import AlreadyDeployed, UnknownObject

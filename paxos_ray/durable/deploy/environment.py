@@ -13,7 +13,7 @@ from typing import Any, Final
 
 from paxos_ray.client.client import Client
 from paxos_ray.client.interfaces import CallFailed, Environments, ProcessEnded
-from paxos_ray.durable.deployment_fields import Deployment, EnvironmentRecord, environment_of
+from paxos_ray.durable.data.deployment_fields import Deployment, EnvironmentRecord, environment_of
 from paxos_ray.durable.status import describe_lost_environment
 from paxos_ray.machines.pickling.by_value import unpack
 from paxos_ray.machines.values.paged_snapshot import Fields

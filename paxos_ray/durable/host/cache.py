@@ -5,7 +5,7 @@ from __future__ import annotations
 from collections import OrderedDict
 from typing import Any, Final
 
-from paxos_ray.durable.deployment_fields import HostSettings
+from paxos_ray.durable.data.deployment_fields import HostSettings
 from paxos_ray.durable.host.slots import Actor, Slot
 
 ACTOR_BYTES: Final = 1_500

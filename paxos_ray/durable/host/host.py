@@ -31,15 +31,9 @@ from functools import partial
 from itertools import islice
 from typing import Final, Literal
 
-from paxos_ray.durable.deployment_fields import HostSettings
-from paxos_ray.durable.effects import FiredTimer
-from paxos_ray.durable.host.awaited import AwaitedActors
-from paxos_ray.durable.host.handover import Handover
-from paxos_ray.durable.host.slots import Batch, Caller, HostedCode, Slot, Stream, Turn, TurnKind
-from paxos_ray.durable.host.stopping import stop
-from paxos_ray.durable.host.store_client import StoreClient
-from paxos_ray.durable.host.turns import MAX_REPLY_BYTES, Turns
-from paxos_ray.durable.protocol import (
+from paxos_ray.durable.data.deployment_fields import HostSettings
+from paxos_ray.durable.data.effects import FiredTimer
+from paxos_ray.durable.data.protocol import (
     BATCH_BYTES,
     CONFIRM_BYTES,
     HOLD_S,
@@ -50,6 +44,12 @@ from paxos_ray.durable.protocol import (
     Request,
     SlotCalls,
 )
+from paxos_ray.durable.host.awaited import AwaitedActors
+from paxos_ray.durable.host.handover import Handover
+from paxos_ray.durable.host.slots import Batch, Caller, HostedCode, Slot, Stream, Turn, TurnKind
+from paxos_ray.durable.host.stopping import stop
+from paxos_ray.durable.host.store_client import StoreClient
+from paxos_ray.durable.host.turns import MAX_REPLY_BYTES, Turns
 from paxos_ray.machines.actors.answers import (
     HOSTS_CHANGED,
     ClaimedSlot,

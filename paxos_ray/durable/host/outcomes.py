@@ -14,7 +14,7 @@ from operator import attrgetter
 from typing import Final
 
 from paxos_ray.durable.collections.table import ItemChanges
-from paxos_ray.durable.effects import ActiveTimer, TimerOrder
+from paxos_ray.durable.data.effects import ActiveTimer, TimerOrder
 from paxos_ray.durable.host.slots import (
     Actor,
     Batch,

@@ -14,7 +14,8 @@ from functools import partial
 from sys import maxsize
 from typing import Protocol
 
-from paxos_ray.durable.effects import Outgoing
+from paxos_ray.durable.data.effects import Outgoing
+from paxos_ray.durable.data.protocol import BATCH_BYTES, NO_RESULT, Origin, encode_run_id
 from paxos_ray.durable.host.cache import ActorCache
 from paxos_ray.durable.host.growing_runs import GrowingRuns
 from paxos_ray.durable.host.handover import Handover
@@ -33,7 +34,6 @@ from paxos_ray.durable.host.slots import (
 from paxos_ray.durable.host.step_queue import StepQueue
 from paxos_ray.durable.host.store_client import StoreClient
 from paxos_ray.durable.host.waits import Wait
-from paxos_ray.durable.protocol import BATCH_BYTES, NO_RESULT, Origin, encode_run_id
 from paxos_ray.durable.workflows import journal
 from paxos_ray.durable.workflows.journal import Entry
 from paxos_ray.durable.workflows.steps import Attempt, error_entry

@@ -9,9 +9,9 @@ from math import inf
 from typing import Any, Final, NamedTuple, Self
 
 from paxos_ray.durable.collections.table import ItemChanges
-from paxos_ray.durable.effects import ActiveTimer, FiredTimer, Outgoing, TimerOrder
+from paxos_ray.durable.data.effects import ActiveTimer, FiredTimer, Outgoing, TimerOrder
+from paxos_ray.durable.data.protocol import HostResponse, Keyed, Origin, WireCall
 from paxos_ray.durable.host.waits import Wait
-from paxos_ray.durable.protocol import HostResponse, Keyed, Origin, WireCall
 from paxos_ray.durable.workflows.journal import Entry
 from paxos_ray.durable.workflows.steps import Attempt, Event
 from paxos_ray.machines.actors.cron_timers import Question
@@ -90,7 +90,7 @@ class RunUpdate(NamedTuple):
 class Outcome(NamedTuple):
     """The result of a turn.
 
-    - `reply`: for the caller, see `protocol`.
+    - `reply`: for the caller, see `data.protocol`.
     - `error`: the text of the method's error, if it has failed. Nothing else is set then.
     - `state`: the new state, of this `version`; None if it is unchanged, and empty if the actor is
       deleted.

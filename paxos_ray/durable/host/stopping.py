@@ -5,9 +5,7 @@ from __future__ import annotations
 
 import pickle
 
-from paxos_ray.durable.host.slots import CALLS, Actor, Outcome, Turn
-from paxos_ray.durable.host.turns import Turns, failure
-from paxos_ray.durable.protocol import (
+from paxos_ray.durable.data.protocol import (
     CANCEL_TURN,
     DELETE,
     DROP_MESSAGE,
@@ -15,6 +13,8 @@ from paxos_ray.durable.protocol import (
     NO_RESULT,
     RESTART_STEP,
 )
+from paxos_ray.durable.host.slots import CALLS, Actor, Outcome, Turn
+from paxos_ray.durable.host.turns import Turns, failure
 from paxos_ray.machines.errors import TurnCancelled
 
 _DELETIONS = DELETE, FORCE_DELETE

@@ -9,9 +9,9 @@ from functools import partial
 from itertools import islice
 from typing import Any, Final, Literal, NamedTuple, TypeGuard, TypeVar
 
+from paxos_ray.durable.data.protocol import BATCH_BYTES, IslandPort
 from paxos_ray.durable.host.permits import Permits
 from paxos_ray.durable.host.slots import Actor, Batch, Slot
-from paxos_ray.durable.protocol import BATCH_BYTES, IslandPort
 from paxos_ray.machines.actors.answers import (
     ClaimedSlot,
     CommitResult,

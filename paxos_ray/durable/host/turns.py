@@ -15,8 +15,16 @@ from math import inf
 from sys import maxsize
 from typing import Final
 
-from paxos_ray.durable.deployment_fields import HostSettings
-from paxos_ray.durable.effects import FiredTimer
+from paxos_ray.durable.data.deployment_fields import HostSettings
+from paxos_ray.durable.data.effects import FiredTimer
+from paxos_ray.durable.data.protocol import (
+    BARRIER,
+    BATCH_BYTES,
+    DELETE,
+    FORCE_DELETE,
+    NO_RESULT,
+    encode_error,
+)
 from paxos_ray.durable.host.cache import ActorCache
 from paxos_ray.durable.host.handover import Handover
 from paxos_ray.durable.host.isolation import Isolation
@@ -39,14 +47,6 @@ from paxos_ray.durable.host.slots import (
 )
 from paxos_ray.durable.host.store_client import StoreClient
 from paxos_ray.durable.host.waits import Wait
-from paxos_ray.durable.protocol import (
-    BARRIER,
-    BATCH_BYTES,
-    DELETE,
-    FORCE_DELETE,
-    NO_RESULT,
-    encode_error,
-)
 from paxos_ray.machines.actors.answers import LoadedActor, MailPage, StoredResult
 from paxos_ray.machines.actors.cron_timers import Question
 from paxos_ray.machines.actors.holders import RESULT_GONE

@@ -16,18 +16,18 @@ from math import inf
 from queue import SimpleQueue
 from typing import Any, Final
 
-from paxos_ray.durable import large_values
+from paxos_ray.durable.calling import large_values
+from paxos_ray.durable.calling.large_values import LARGE_BYTES, RunName
 from paxos_ray.durable.collections.owner import current_collections
-from paxos_ray.durable.effects import Outgoing
+from paxos_ray.durable.data.effects import Outgoing
+from paxos_ray.durable.data.invocation import DetachedInvocation
+from paxos_ray.durable.data.protocol import NO_RESULT, encode_run_id
+from paxos_ray.durable.data.values import MESSAGE_BYTES
 from paxos_ray.durable.host.runs import paused
 from paxos_ray.durable.host.slots import STARTS, Outcome, RunUpdate, Turn, TurnKind
-from paxos_ray.durable.invocation import DetachedInvocation
-from paxos_ray.durable.large_values import LARGE_BYTES, RunName
-from paxos_ray.durable.protocol import NO_RESULT, encode_run_id
 from paxos_ray.durable.runtime.interfaces import WorkflowClass, WorkflowRunner
 from paxos_ray.durable.runtime.misuse import encode_raised, for_user
 from paxos_ray.durable.runtime.storing import CACHE_SHARE, Instance
-from paxos_ray.durable.values import MESSAGE_BYTES
 from paxos_ray.durable.workflow_contexts import RunContext
 from paxos_ray.durable.workflows import journal
 from paxos_ray.durable.workflows.argument_check import ArgumentCheck

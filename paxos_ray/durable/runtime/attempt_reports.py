@@ -6,7 +6,7 @@ from __future__ import annotations
 from collections import deque
 from collections.abc import Callable
 
-from paxos_ray.durable.protocol import BATCH_BYTES
+from paxos_ray.durable.data.protocol import BATCH_BYTES
 from paxos_ray.durable.runtime.attempt_watch import name_of, pack_outcome
 from paxos_ray.durable.workflows.journal import CHECKPOINT, OUTPUT, STARTED, Entry, OutputRow
 from paxos_ray.durable.workflows.steps import Attempt

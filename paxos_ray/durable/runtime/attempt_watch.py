@@ -10,7 +10,7 @@ import pickle
 from collections.abc import Awaitable, Callable
 from typing import Any, Final
 
-from paxos_ray.durable.step_processes import Ask, StepJob, StepProcess, StepProcesses
+from paxos_ray.durable.runtime.step_processes import Ask, StepJob, StepProcess, StepProcesses
 from paxos_ray.durable.workflows.journal import CANCEL, FAILED_ATTEMPT, Entry
 from paxos_ray.durable.workflows.steps import Attempt, error_entry
 from paxos_ray.machines.actors.step_rows import (

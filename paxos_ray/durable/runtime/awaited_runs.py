@@ -6,7 +6,7 @@ import asyncio
 from collections.abc import Callable
 from typing import Final
 
-from paxos_ray.durable.step_processes import Ask
+from paxos_ray.durable.runtime.step_processes import Ask
 
 INTERVAL_S: Final = 0.05
 """The pause between two rounds."""

@@ -9,10 +9,10 @@ from typing import Final
 from paxos_ray.client.client import Client
 from paxos_ray.client.flow_control import CALL_BYTES
 from paxos_ray.client.response import Response
-from paxos_ray.durable.caller import ActorCaller
-from paxos_ray.durable.pending_calls import Call
-from paxos_ray.durable.protocol import BARRIER
-from paxos_ray.durable.run_waiting import ended_run
+from paxos_ray.durable.calling.caller import ActorCaller
+from paxos_ray.durable.calling.pending_calls import Call
+from paxos_ray.durable.calling.run_waiting import ended_run
+from paxos_ray.durable.data.protocol import BARRIER
 from paxos_ray.durable.workflows.steps import Attempt, Callee
 from paxos_ray.machines.errors import UnknownMethod, UnknownObject, UnknownRun
 from paxos_ray.retry import spawn

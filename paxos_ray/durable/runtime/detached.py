@@ -13,16 +13,16 @@ from typing import Any, Final, NamedTuple, NoReturn
 
 from paxos_ray.client.client import Client
 from paxos_ray.client.event_loop import in_thread, shared_loop
-from paxos_ray.durable.deployment_fields import Deployed
+from paxos_ray.durable.calling.port import ask_island
+from paxos_ray.durable.data.deployment_fields import Deployed
 from paxos_ray.durable.host.permits import START_S
-from paxos_ray.durable.port import ask_island
 from paxos_ray.durable.runtime.attempt_reports import AttemptReports, claim, is_claimed_by
 from paxos_ray.durable.runtime.attempt_watch import AttemptWatch, name_of
 from paxos_ray.durable.runtime.callee_waits import await_callees
 from paxos_ray.durable.runtime.process_waits import report_waits
 from paxos_ray.durable.runtime.runner import Runner
+from paxos_ray.durable.runtime.step_processes import StepJob, StepProcesses
 from paxos_ray.durable.runtime.step_runner import StepRunner
-from paxos_ray.durable.step_processes import StepJob, StepProcesses
 from paxos_ray.durable.workflows.journal import STARTED, Entry, name_in
 from paxos_ray.durable.workflows.steps import Attempt, Step, StepOptions, Target, error_entry
 from paxos_ray.machines.actors.step_rows import AttemptRecord, AttemptView

@@ -8,7 +8,7 @@ from functools import partial
 from typing import Final
 
 from paxos_ray.client.client import Client
-from paxos_ray.durable.protocol import ActorName
+from paxos_ray.durable.data.protocol import ActorName
 from paxos_ray.machines.actors.keys import slot_of
 from paxos_ray.machines.errors import format_error
 from paxos_ray.retry import spawn

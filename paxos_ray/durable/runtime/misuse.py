@@ -9,8 +9,8 @@ from traceback import walk_tb
 from types import AsyncGeneratorType, GeneratorType
 from typing import Any, Final
 
-from paxos_ray.durable.protocol import encode_failure
-from paxos_ray.durable.values import MESSAGE_BYTES
+from paxos_ray.durable.data.protocol import encode_failure
+from paxos_ray.durable.data.values import MESSAGE_BYTES
 from paxos_ray.handles.recipients import GENERATOR_ADVICE
 from paxos_ray.machines.classes.call_shapes import is_generator
 from paxos_ray.machines.errors import InvalidArguments, OperationFailed, format_error

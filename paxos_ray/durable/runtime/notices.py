@@ -13,8 +13,8 @@ from typing import Final
 from paxos_ray.client import feature_level
 from paxos_ray.client.client import Client
 from paxos_ray.client.event_loop import shared_loop
+from paxos_ray.durable.calling.waiters import awaiting
 from paxos_ray.durable.host.slots import Turn
-from paxos_ray.durable.waiters import awaiting
 from paxos_ray.durable.workflows.relatives import read_family
 from paxos_ray.durable.workflows.steps import Attempt
 from paxos_ray.machines.actors.keys import decode_key

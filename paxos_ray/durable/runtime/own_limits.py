@@ -10,7 +10,7 @@ from typing import Final
 
 from paxos_ray.client.client import Client
 from paxos_ray.durable import activity
-from paxos_ray.durable.port import ask_island
+from paxos_ray.durable.calling.port import ask_island
 from paxos_ray.durable.runtime.circles import follow_waits
 from paxos_ray.durable.runtime.process_waits import targets_of
 from paxos_ray.durable.workflows.steps import Attempt

@@ -13,7 +13,7 @@ from dataclasses import dataclass, field
 from typing import Final
 
 from paxos_ray.client.client import Client
-from paxos_ray.durable.protocol import ActorName
+from paxos_ray.durable.data.protocol import ActorName
 from paxos_ray.durable.runtime.attempt_watch import name_of
 from paxos_ray.durable.runtime.circles import HostFinder
 from paxos_ray.durable.workflows.steps import Attempt

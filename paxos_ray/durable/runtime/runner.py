@@ -20,11 +20,12 @@ from paxos_ray.client.home import AtHome
 from paxos_ray.client.repeats import Repeat, repeats
 from paxos_ray.durable.collections.owner import current_collections
 from paxos_ray.durable.context import ActorContext
-from paxos_ray.durable.cron import Cron
-from paxos_ray.durable.deployment_fields import Deployed, Migration
+from paxos_ray.durable.data.cron import Cron
+from paxos_ray.durable.data.deployment_fields import Deployed, Migration
+from paxos_ray.durable.data.protocol import NO_RESULT, encode_error
+from paxos_ray.durable.data.values import MESSAGE_BYTES, pack_arguments, plain_pickle, too_large
 from paxos_ray.durable.host.slots import CALLS, STARTS, Actor, Outcome, Turn, TurnKind
 from paxos_ray.durable.island_actors import HostIsland
-from paxos_ray.durable.protocol import NO_RESULT, encode_error
 from paxos_ray.durable.runtime.loops import Loops, discard, has_tasks, has_tasks_with
 from paxos_ray.durable.runtime.misuse import (
     check_arguments,
@@ -37,7 +38,6 @@ from paxos_ray.durable.runtime.storing import Instance, StateWriter
 from paxos_ray.durable.states.actor_class import ActorClass
 from paxos_ray.durable.states.state_pickling import attributes_of, reduce_slotted
 from paxos_ray.durable.states.writers import Writers
-from paxos_ray.durable.values import MESSAGE_BYTES, pack_arguments, plain_pickle, too_large
 from paxos_ray.machines.actors.cron_timers import Question
 from paxos_ray.machines.actors.items import ItemsPage, PageRequest
 from paxos_ray.machines.classes.results import failure_of, raised

@@ -18,11 +18,11 @@ from typing import Any, Final, NamedTuple
 from paxos_ray.client.client import Client
 from paxos_ray.client.event_loop import Waker, shared_loop
 from paxos_ray.client.flow_control import in_event_loop
-from paxos_ray.durable.deployment_fields import Deployed, HostSettings
+from paxos_ray.durable.calling.port import ClientPort, ask_island
+from paxos_ray.durable.data.deployment_fields import Deployed, HostSettings
+from paxos_ray.durable.data.protocol import ActorName, Awaited, HostResponse, Request
 from paxos_ray.durable.host.host import Host
 from paxos_ray.durable.host.slots import ActiveRun, Actor, HostedCode, Outcome, Turn
-from paxos_ray.durable.port import ClientPort, ask_island
-from paxos_ray.durable.protocol import ActorName, Awaited, HostResponse, Request
 from paxos_ray.durable.runtime.activations import Activations
 from paxos_ray.durable.runtime.attempt_watch import name_of
 from paxos_ray.durable.runtime.awaited_runs import admit_awaited
@@ -34,9 +34,9 @@ from paxos_ray.durable.runtime.own_limits import OwnLimits
 from paxos_ray.durable.runtime.process_waits import note_waits, refresh, targets_of
 from paxos_ray.durable.runtime.runner import Runner
 from paxos_ray.durable.runtime.step_changes import WatchedActivations
+from paxos_ray.durable.runtime.step_processes import StepProcesses
 from paxos_ray.durable.runtime.step_runner import StepRunner
 from paxos_ray.durable.runtime.workers import Lane, Workers
-from paxos_ray.durable.step_processes import StepProcesses
 from paxos_ray.durable.workflows.journal import Entry
 from paxos_ray.durable.workflows.steps import Attempt
 from paxos_ray.handles.watch import Watch
@@ -163,7 +163,7 @@ class HostService:
         return self.host.full
 
     def exchange(self, request: bytes, respond: Callable[[bytes, None], None]) -> None:
-        """Take a caller's pickled request: see `protocol`."""
+        """Take a caller's pickled request: see `data.protocol`."""
 
         def send(response: HostResponse) -> None:
             respond(pickle.dumps(response.plain(), 5), None)

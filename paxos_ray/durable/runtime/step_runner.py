@@ -25,9 +25,10 @@ from paxos_ray.client.response import Response
 from paxos_ray.client.waiting_writes import CHECK_INTERVAL_S
 from paxos_ray.durable.code.task_errors import TASK_MARK, as_task_error, cause_of
 from paxos_ray.durable.collections.owner import current_collections
+from paxos_ray.durable.data.invocation import DetachedInvocation
+from paxos_ray.durable.data.values import MESSAGE_BYTES
 from paxos_ray.durable.handles import ActorMethod
 from paxos_ray.durable.host.step_threads import MAX_STEP_THREADS
-from paxos_ray.durable.invocation import DetachedInvocation
 from paxos_ray.durable.runtime.awaited_references import report_cancelled_waits
 from paxos_ray.durable.runtime.loops import discard
 from paxos_ray.durable.runtime.misuse import (
@@ -39,7 +40,6 @@ from paxos_ray.durable.runtime.misuse import (
 from paxos_ray.durable.runtime.runner import Runner
 from paxos_ray.durable.runtime.step_values import StepValues
 from paxos_ray.durable.runtime.turn_loop import new_loop
-from paxos_ray.durable.values import MESSAGE_BYTES
 from paxos_ray.durable.workflow_contexts import StepContext
 from paxos_ray.durable.workflows.execution import current_execution
 from paxos_ray.durable.workflows.journal import (

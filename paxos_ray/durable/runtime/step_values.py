@@ -11,12 +11,12 @@ from typing import Any
 from paxos_ray.client import feature_level
 from paxos_ray.client.client import Client
 from paxos_ray.client.home import AtHome
-from paxos_ray.durable import large_values
+from paxos_ray.durable.calling import large_values
+from paxos_ray.durable.calling.large_values import RunName
 from paxos_ray.durable.code.code_reader import remote_name
-from paxos_ray.durable.large_values import RunName
+from paxos_ray.durable.data.values import MESSAGE_BYTES, plain_pickle
 from paxos_ray.durable.runtime.runner import Runner
 from paxos_ray.durable.states.actor_class import FreshValue
-from paxos_ray.durable.values import MESSAGE_BYTES, plain_pickle
 from paxos_ray.durable.workflows.journal import RESULT, Entry
 from paxos_ray.durable.workflows.steps import Attempt
 from paxos_ray.durable.workflows.stored import Stored

@@ -15,6 +15,7 @@ from weakref import WeakValueDictionary
 
 from paxos_ray.client.client import Client
 from paxos_ray.client.home import AtHome
+from paxos_ray.durable.calling.large_values import expand
 from paxos_ray.durable.code.class_survey import survey_of
 from paxos_ray.durable.code.deployment import ACTOR_CLASS, functions_of
 from paxos_ray.durable.code.late_imports import changed_file_alarms
@@ -23,8 +24,8 @@ from paxos_ray.durable.code.shared_values import GlobalValueWatch, SharedValueWa
 from paxos_ray.durable.code.task_errors import TASK_MARK, as_task_error
 from paxos_ray.durable.collections.base import DurableCollection, being_pickled
 from paxos_ray.durable.collections.owner import current_collections, touched_items
-from paxos_ray.durable.deployment_fields import Deployment, Migration, layouts_of
-from paxos_ray.durable.large_values import expand
+from paxos_ray.durable.data.deployment_fields import Deployment, Migration, layouts_of
+from paxos_ray.durable.data.values import plain_pickle
 from paxos_ray.durable.states.class_table import ClassTable
 from paxos_ray.durable.states.pickled_names import lend_names
 from paxos_ray.durable.states.state_pickling import (
@@ -38,7 +39,6 @@ from paxos_ray.durable.states.state_pickling import (
 )
 from paxos_ray.durable.states.state_reducer import StateReducer
 from paxos_ray.durable.transient import transient_names
-from paxos_ray.durable.values import plain_pickle
 from paxos_ray.machines.actors.run_values import PLACEHOLDER
 from paxos_ray.machines.classes.decorators import is_workflow
 from paxos_ray.machines.classes.deployed_class import PYTHON

@@ -16,9 +16,9 @@ from paxos_ray.client.client import Client
 from paxos_ray.client.home import AtHome
 from paxos_ray.durable.collections.base import DurableCollection
 from paxos_ray.durable.collections.table import ItemTable
+from paxos_ray.durable.data.values import MESSAGE_BYTES, plain_pickle, too_large
 from paxos_ray.durable.states.actor_class import ActorClass, needs_loader
 from paxos_ray.durable.states.state_pickling import stored_code
-from paxos_ray.durable.values import MESSAGE_BYTES, plain_pickle, too_large
 from paxos_ray.machines.actors.items import StoredItem
 from paxos_ray.machines.errors import (
     CannotSnapshot,

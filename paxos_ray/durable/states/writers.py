@@ -4,7 +4,7 @@ from __future__ import annotations
 
 from typing import NamedTuple
 
-from paxos_ray.durable.deployment_fields import Deployment, Migration, active_in
+from paxos_ray.durable.data.deployment_fields import Deployment, Migration, active_in
 from paxos_ray.machines.actors.rows import named
 
 

@@ -12,9 +12,9 @@ from dataclasses import dataclass, field
 from itertools import islice
 from typing import Any, Final, Protocol
 
-from paxos_ray.durable.effects import Outgoing
-from paxos_ray.durable.protocol import BATCH_BYTES
-from paxos_ray.durable.values import MESSAGE_BYTES
+from paxos_ray.durable.data.effects import Outgoing
+from paxos_ray.durable.data.protocol import BATCH_BYTES
+from paxos_ray.durable.data.values import MESSAGE_BYTES
 from paxos_ray.durable.workflows import journal
 from paxos_ray.durable.workflows.argument_check import ArgumentCheck
 from paxos_ray.durable.workflows.history import History

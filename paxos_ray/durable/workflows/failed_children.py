@@ -9,8 +9,8 @@ from typing import Any, NamedTuple
 from paxos_ray.client.client import Client
 from paxos_ray.client.event_loop import in_thread
 from paxos_ray.client.response import Response
-from paxos_ray.durable.large_values import RunName
-from paxos_ray.durable.port import ask_island
+from paxos_ray.durable.calling.large_values import RunName
+from paxos_ray.durable.calling.port import ask_island
 from paxos_ray.durable.workflows.history import History
 from paxos_ray.durable.workflows.journal import Entry
 from paxos_ray.durable.workflows.reports import read_entries

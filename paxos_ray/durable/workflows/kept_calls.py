@@ -9,8 +9,8 @@ from functools import partial
 from itertools import chain
 from typing import Final, NamedTuple
 
-from paxos_ray.durable.large_values import RunName
-from paxos_ray.durable.waiters import Waiter
+from paxos_ray.durable.calling.large_values import RunName
+from paxos_ray.durable.calling.waiters import Waiter
 from paxos_ray.durable.workflows import journal
 from paxos_ray.durable.workflows.history import History
 from paxos_ray.durable.workflows.journal import Entry, name_in

@@ -6,7 +6,7 @@ import pickle
 from contextlib import suppress
 from typing import Any
 
-from paxos_ray.durable.deployment_fields import Layouts
+from paxos_ray.durable.data.deployment_fields import Layouts
 from paxos_ray.durable.inspection import StoredObject, load_without_code
 from paxos_ray.durable.workflows.journal import OutputRow
 from paxos_ray.machines.actors.run_rows import OutputEnd

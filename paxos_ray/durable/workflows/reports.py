@@ -10,9 +10,9 @@ from datetime import datetime
 from sys import maxsize
 from typing import Any, Final, Literal, cast
 
-from paxos_ray.durable.deployment_fields import Layouts
+from paxos_ray.durable.data.deployment_fields import Layouts
+from paxos_ray.durable.data.later_fields import gains_fields
 from paxos_ray.durable.inspection import load_without_code, time_of
-from paxos_ray.durable.later_fields import gains_fields
 from paxos_ray.durable.workflows import journal
 from paxos_ray.durable.workflows.journal import Entry, name_in
 from paxos_ray.durable.workflows.latest_output import latest_output

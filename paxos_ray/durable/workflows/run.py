@@ -19,11 +19,11 @@ from paxos_ray.client.home import AtHome
 from paxos_ray.client.live_iterator import ANSWER_S, limit_of
 from paxos_ray.client.program_end import result_of, result_of_async
 from paxos_ray.client.response import Response
-from paxos_ray.durable.context_base import CallingContext
-from paxos_ray.durable.large_values import RunName, content_of, expand
-from paxos_ray.durable.protocol import ActorName, decode_reply
-from paxos_ray.durable.run_waiting import describe_wait, output_of, reply_of
-from paxos_ray.durable.waiters import Blocking, awaiting, finish
+from paxos_ray.durable.calling.context_base import CallingContext
+from paxos_ray.durable.calling.large_values import RunName, content_of, expand
+from paxos_ray.durable.calling.run_waiting import describe_wait, output_of, reply_of
+from paxos_ray.durable.calling.waiters import Blocking, awaiting, finish
+from paxos_ray.durable.data.protocol import ActorName, decode_reply
 from paxos_ray.durable.workflows.journal import KEEP, OutputRow
 from paxos_ray.durable.workflows.relatives import Family, Relative
 from paxos_ray.durable.workflows.reports import (

@@ -14,12 +14,12 @@ from paxos_ray.client.live_iterator import limit_of
 from paxos_ray.client.repeats import warn_of_repeat
 from paxos_ray.client.response import Response
 from paxos_ray.client.steps import task_origin
-from paxos_ray.durable.caller import ActorCaller
-from paxos_ray.durable.large_values import RunName, placeholder
-from paxos_ray.durable.pending_calls import Call
-from paxos_ray.durable.protocol import RESTART_STEP
-from paxos_ray.durable.values import MESSAGE_BYTES, pack_arguments
-from paxos_ray.durable.waiters import Waiter
+from paxos_ray.durable.calling.caller import ActorCaller
+from paxos_ray.durable.calling.large_values import RunName, placeholder
+from paxos_ray.durable.calling.pending_calls import Call
+from paxos_ray.durable.calling.waiters import Waiter
+from paxos_ray.durable.data.protocol import RESTART_STEP
+from paxos_ray.durable.data.values import MESSAGE_BYTES, pack_arguments
 from paxos_ray.durable.workflows.kept_calls import find_kept
 from paxos_ray.durable.workflows.relatives import Family, read_family
 from paxos_ray.durable.workflows.reports import (

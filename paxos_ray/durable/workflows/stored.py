@@ -7,7 +7,7 @@ from typing import Any, Generic, TypeVar
 from paxos_ray.client.client import Client
 from paxos_ray.client.home import AtHome
 from paxos_ray.client.live_iterator import limit_of
-from paxos_ray.durable import large_values
+from paxos_ray.durable.calling import large_values
 from paxos_ray.durable.workflows.run import note_pickled
 from paxos_ray.handles.identified import Identified
 from paxos_ray.machines.actors.run_values import REFERENCES_MAP

@@ -37,7 +37,7 @@ StoredDeployment = TypedDict(
         "migration digests": NotRequired[object],
     },
 )
-"""The fields of a deployment that the store reads; `durable.deployment_fields` has all."""
+"""The fields of a deployment that the store reads; `durable.data.deployment_fields` has all."""
 
 SLOT: Final = ArgumentKind("a slot", lambda value: type(value) is int and 0 <= value < SLOTS)
 DEPLOYMENT: Final = ArgumentKind(

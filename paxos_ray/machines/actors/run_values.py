@@ -2,7 +2,7 @@
 
 Each has a key in `REFERENCES_MAP`, so it is copied, backed up and archived like a value of a large
 map. The key begins with the holder of its run, and goes when the run is deleted or continues as
-new. See `durable.large_values` for how the bytes get to the voters.
+new. See `durable.calling.large_values` for how the bytes get to the voters.
 """
 
 from __future__ import annotations
@@ -18,7 +18,8 @@ REFERENCES_MAP: Final = "large values"
 """The name of the map that refers to each large value. Values without a reference are deleted."""
 
 PLACEHOLDER: Final = b"\x80\x05cpaxos_ray.durable.large_values\nLargeValue\n"
-"""The beginning of a payload that stands for a large value. The payload has the value's digest."""
+"""The beginning of a payload that stands for a large value. The payload has the value's digest.
+The name in it is part of the format, and is never imported."""
 
 
 def key_of_value(holder: str, digest: str) -> str:

@@ -10,7 +10,7 @@ from typing import Any, Final
 
 from paxos_ray.core.log import Entry
 from paxos_ray.core.position import Position
-from paxos_ray.durable.protocol import Done
+from paxos_ray.durable.data.protocol import Done
 from paxos_ray.machines import (
     LEVEL,
     OK,

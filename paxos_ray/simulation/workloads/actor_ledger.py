@@ -13,9 +13,9 @@ from dataclasses import dataclass, field
 from random import Random
 from typing import Final
 
-from paxos_ray.durable.effects import Outgoing, TimerOrder
+from paxos_ray.durable.data.effects import Outgoing, TimerOrder
+from paxos_ray.durable.data.protocol import CONFIRM_BYTES, DELETE, decode_reply, encode_error
 from paxos_ray.durable.host.slots import Outcome, Turn
-from paxos_ray.durable.protocol import CONFIRM_BYTES, DELETE, decode_reply, encode_error
 from paxos_ray.machines.actors.keys import slot_of
 from paxos_ray.machines.actors.mail import PUBLISHED_BYTES
 from paxos_ray.machines.actors.rows import AFTER, AT, CANCEL, Commit, RepliesRow

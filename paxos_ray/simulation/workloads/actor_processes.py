@@ -8,11 +8,9 @@ from math import ceil
 from typing import Any, Final
 
 from paxos_ray.client.response import Response
-from paxos_ray.durable.deployment_fields import HostSettings
-from paxos_ray.durable.host.host import Host
-from paxos_ray.durable.host.slots import HostedCode, Outcome, Turn
-from paxos_ray.durable.pending_calls import Call, PendingCalls
-from paxos_ray.durable.protocol import (
+from paxos_ray.durable.calling.pending_calls import Call, PendingCalls
+from paxos_ray.durable.data.deployment_fields import HostSettings
+from paxos_ray.durable.data.protocol import (
     CANCEL_TURN,
     DELETE,
     FORCE_DELETE,
@@ -23,6 +21,8 @@ from paxos_ray.durable.protocol import (
     Origin,
     Request,
 )
+from paxos_ray.durable.host.host import Host
+from paxos_ray.durable.host.slots import HostedCode, Outcome, Turn
 from paxos_ray.machines.actors.items import ItemsPage, PageRequest
 from paxos_ray.machines.errors import InvalidArguments
 from paxos_ray.machines.values.paged_snapshot import Fields

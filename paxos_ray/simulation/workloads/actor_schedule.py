@@ -11,9 +11,9 @@ from collections.abc import Callable
 from random import Random
 from typing import Final
 
-from paxos_ray.durable.deployment_fields import HostSettings
+from paxos_ray.durable.data.deployment_fields import HostSettings
+from paxos_ray.durable.data.protocol import BATCH_BYTES, DELETE
 from paxos_ray.durable.host.host import CALLER_IDLE_S
-from paxos_ray.durable.protocol import BATCH_BYTES, DELETE
 from paxos_ray.machines.actors import answers
 from paxos_ray.machines.context import Event
 from paxos_ray.simulation.schedules.schedule import Summary

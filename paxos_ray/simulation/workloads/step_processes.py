@@ -15,7 +15,7 @@ from typing import Any, Final
 
 from paxos_ray.durable.runtime.attempt_reports import AttemptReports, claim, is_claimed_by
 from paxos_ray.durable.runtime.attempt_watch import name_of
-from paxos_ray.durable.step_processes import ProcessSweeper, StepJob
+from paxos_ray.durable.runtime.step_processes import ProcessSweeper, StepJob
 from paxos_ray.durable.workflows.journal import Entry
 from paxos_ray.durable.workflows.steps import Attempt, Step
 from paxos_ray.machines.actors.step_rows import AttemptName, AttemptView

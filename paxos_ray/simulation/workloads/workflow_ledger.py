@@ -16,8 +16,8 @@ from typing import Any, Final, NamedTuple
 
 from paxos_ray.core import log
 from paxos_ray.core.position import Position
+from paxos_ray.durable.data.protocol import RUN_STARTED
 from paxos_ray.durable.host.slots import Turn
-from paxos_ray.durable.protocol import RUN_STARTED
 from paxos_ray.durable.workflows import journal
 from paxos_ray.durable.workflows.journal import Entry, OutputRow
 from paxos_ray.durable.workflows.steps import Attempt

@@ -9,14 +9,14 @@ from types import SimpleNamespace
 from typing import Any, Final, NamedTuple
 
 from paxos_ray.client.response import Response
+from paxos_ray.durable.calling.pending_calls import Call
 from paxos_ray.durable.collections.owner import ActorCollections
 from paxos_ray.durable.collections.table import ItemChanges
 from paxos_ray.durable.context import ActorContext
-from paxos_ray.durable.deployment_fields import HostSettings
-from paxos_ray.durable.effects import Outgoing
+from paxos_ray.durable.data.deployment_fields import HostSettings
+from paxos_ray.durable.data.effects import Outgoing
+from paxos_ray.durable.data.protocol import NO_RESULT, Keyed, Origin, encode_error
 from paxos_ray.durable.host.slots import Actor, HostedCode, Outcome, Turn, TurnKind
-from paxos_ray.durable.pending_calls import Call
-from paxos_ray.durable.protocol import NO_RESULT, Keyed, Origin, encode_error
 from paxos_ray.durable.runtime.activations import Activations, LoadedRun
 from paxos_ray.durable.runtime.attempt_watch import AttemptWatch, name_of
 from paxos_ray.durable.runtime.interfaces import WorkflowRunner

@@ -10,8 +10,8 @@ from collections.abc import Callable
 from contextlib import suppress
 from typing import Final
 
-from paxos_ray.durable.deployment_fields import HostSettings
-from paxos_ray.durable.protocol import DELETE
+from paxos_ray.durable.data.deployment_fields import HostSettings
+from paxos_ray.durable.data.protocol import DELETE
 from paxos_ray.machines.actors.items import ITEM_BYTES
 from paxos_ray.machines.actors.rows import StoredState
 from paxos_ray.machines.actors.run_rows import (

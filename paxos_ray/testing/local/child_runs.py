@@ -5,9 +5,9 @@ from __future__ import annotations
 from collections.abc import Iterator, Sequence
 
 from paxos_ray.client.client import Client
+from paxos_ray.durable.calling.run_waiting import awaited_topics
+from paxos_ray.durable.data.protocol import ActorName
 from paxos_ray.durable.island_actors import HostIsland
-from paxos_ray.durable.protocol import ActorName
-from paxos_ray.durable.run_waiting import awaited_topics
 from paxos_ray.durable.workflows.reports import RunStatus
 from paxos_ray.durable.workflows.steps import Attempt
 from paxos_ray.machines.actors.keys import encode_key

@@ -13,7 +13,7 @@ from typing import TYPE_CHECKING, Any
 from paxos_ray.client.client import Client
 from paxos_ray.client.event_loop import shared_loop
 from paxos_ray.client.interfaces import ProcessEnded
-from paxos_ray.durable.step_processes import ProcessSweeper
+from paxos_ray.durable.runtime.step_processes import ProcessSweeper
 from paxos_ray.machines.actors.answers import HostView, Summary, hosts_in
 from paxos_ray.machines.classes.results import report_error
 from paxos_ray.machines.errors import InvalidClass
@@ -26,7 +26,7 @@ from paxos_ray.testing.local.server import CITIZEN, LocalServer
 from paxos_ray.wire.errors import PaxosError, TimedOut
 
 if TYPE_CHECKING:
-    from paxos_ray.durable.protocol import Done
+    from paxos_ray.durable.data.protocol import Done
     from paxos_ray.durable.workflows.steps import Attempt
     from paxos_ray.testing.local.service import LocalService
 
@@ -199,7 +199,7 @@ class LocalHosts:
             spawn(self._supervise(self._client))
 
     async def _supervise(self, client: Client) -> None:
-        from paxos_ray.durable.port import ask_island
+        from paxos_ray.durable.calling.port import ask_island
 
         sweeper = ProcessSweeper(self.processes, partial(ask_island, client))
         sweeping: asyncio.Task[None] | None = None
@@ -223,7 +223,7 @@ class LocalHosts:
             await sweeper.sweep(self._groups(), self.now_ms())
 
     async def _serve(self, client: Client, name: str, id: str) -> None:
-        from paxos_ray.durable.port import ask_island
+        from paxos_ray.durable.calling.port import ask_island
         from paxos_ray.testing.local.service import LocalService, disconnect
 
         error = None

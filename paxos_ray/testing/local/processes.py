@@ -10,7 +10,7 @@ from collections.abc import Callable, Mapping
 from typing import TYPE_CHECKING, Any
 
 from paxos_ray.client.client import Client
-from paxos_ray.durable.step_processes import StepJob
+from paxos_ray.durable.runtime.step_processes import StepJob
 from paxos_ray.testing.local.server import CITIZEN
 from paxos_ray.wire.errors import IslandShutDown
 

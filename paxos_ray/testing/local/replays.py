@@ -12,7 +12,7 @@ from typing import Any, Final
 
 from typing_extensions import override
 
-from paxos_ray.durable.effects import Outgoing
+from paxos_ray.durable.data.effects import Outgoing
 from paxos_ray.durable.host.slots import Outcome, Turn
 from paxos_ray.durable.runtime.activations import Activations, LoadedRun
 from paxos_ray.durable.runtime.runner import Runner

@@ -11,10 +11,10 @@ from math import ceil, inf
 from typing_extensions import override
 
 from paxos_ray.client.client import Client
-from paxos_ray.durable.deployment_fields import Deployed
-from paxos_ray.durable.protocol import ActorName
+from paxos_ray.durable.data.deployment_fields import Deployed
+from paxos_ray.durable.data.protocol import ActorName
 from paxos_ray.durable.runtime.service import HostService
-from paxos_ray.durable.step_processes import StepProcesses
+from paxos_ray.durable.runtime.step_processes import StepProcesses
 from paxos_ray.durable.workflows.journal import PROGRESS, Entry
 from paxos_ray.durable.workflows.steps import Attempt
 from paxos_ray.machines.actors.keys import slot_of

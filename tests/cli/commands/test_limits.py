@@ -13,7 +13,7 @@ from paxos_ray.cli.output.render import only_results
 from paxos_ray.cli.ui.actors import group_sheet
 from paxos_ray.cli.ui.objects import Request
 from paxos_ray.coordinator.maintenance import metrics
-from paxos_ray.durable.viewer import Viewer
+from paxos_ray.island.viewer import Viewer
 
 NAME = "[b]<i>:robot:model"
 

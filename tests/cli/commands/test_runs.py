@@ -19,7 +19,7 @@ from paxos_ray.cli.ui.runs import _outcome
 from paxos_ray.coordinator.maintenance import metrics
 from paxos_ray.durable import activity
 from paxos_ray.durable.status import alarms_of
-from paxos_ray.durable.viewer import Viewer
+from paxos_ray.island.viewer import Viewer
 from paxos_ray.machines.actors import old_output
 from paxos_ray.machines.actors.run_rows import STATES
 from tests.cli.commands.test_actors import Line

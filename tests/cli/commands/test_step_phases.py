@@ -14,10 +14,10 @@ import paxos_ray
 from paxos_ray import context, step, workflow
 from paxos_ray.cli.ui import timeline
 from paxos_ray.coordinator.maintenance import metrics
+from paxos_ray.durable.calling.waiters import Blocking, finish
 from paxos_ray.durable.status import alarms_of
-from paxos_ray.durable.viewer import Viewer
-from paxos_ray.durable.waiters import Blocking, finish
 from paxos_ray.durable.workflows.reports import read_history
+from paxos_ray.island.viewer import Viewer
 from paxos_ray.machines.actors.keys import encode_key
 from paxos_ray.machines.actors.step_rows import IN_USE, MISSING
 from paxos_ray.testing.local.processes import _LocalProcess

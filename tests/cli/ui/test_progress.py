@@ -8,7 +8,7 @@ from paxos_ray import step, workflow
 from paxos_ray.cli.ui import monitor, texts
 from paxos_ray.cli.ui.live import live_endpoints
 from paxos_ray.cli.ui.server import PageServer
-from paxos_ray.durable.viewer import Viewer
+from paxos_ray.island.viewer import Viewer
 from tests.cli.commands.test_runs import reaches
 from tests.cli.commands.test_step_summary import HOSTILE, Batch, score, start
 from tests.cli.ui import made_up

@@ -10,10 +10,10 @@ from unittest.mock import Mock
 import pytest
 
 from paxos_ray.core.errors import InvalidArgument
-from paxos_ray.durable.deployment_fields import HostSettings
+from paxos_ray.durable.data.deployment_fields import HostSettings
+from paxos_ray.durable.data.protocol import HostResponse, Request
 from paxos_ray.durable.host.host import CALLER_IDLE_S, Host
 from paxos_ray.durable.host.slots import HostedCode
-from paxos_ray.durable.protocol import HostResponse, Request
 from paxos_ray.simulation import Tally, Workload, record_schedule, run_schedule, shrink
 from paxos_ray.simulation.workloads import actor_schedule
 from paxos_ray.simulation.workloads.actor_schedule import FAULTS, RATES, ActorSchedule

@@ -12,7 +12,7 @@ from paxos_ray.client.client import Client
 from paxos_ray.client.event_loop import shared_loop
 from paxos_ray.client.flow_control import CALL_BYTES
 from paxos_ray.client.response import Response
-from paxos_ray.durable.protocol import Done, Repeatable
+from paxos_ray.durable.data.protocol import Done, Repeatable
 from paxos_ray.machines.operations import Operation
 from paxos_ray.wire.errors import OutcomeUnknown, Overloaded, TimedOut
 

@@ -11,13 +11,13 @@ from typing import Any, NamedTuple
 
 from paxos_ray.durable.activity import HostActivity
 from paxos_ray.durable.actors import ask_activity, running_turn
-from paxos_ray.durable.deployment_fields import Layouts
+from paxos_ray.durable.calling.waiters import finish
+from paxos_ray.durable.collections.stored_items import read_items
+from paxos_ray.durable.data.deployment_fields import Layouts
 from paxos_ray.durable.inspection import ActorInspection, inspection_of, load_without_code
 from paxos_ray.durable.status import ActorsStatus, status_of
 from paxos_ray.durable.status import methods_in as methods_in
 from paxos_ray.durable.status import turns_in as turns_in
-from paxos_ray.durable.stored_items import read_items
-from paxos_ray.durable.waiters import finish
 from paxos_ray.durable.workflows import reports
 from paxos_ray.durable.workflows.relatives import NO_FAMILY as NO_FAMILY
 from paxos_ray.durable.workflows.relatives import Family as Family

@@ -16,7 +16,7 @@ from paxos_ray.client.client import Client
 from paxos_ray.client.interfaces import References
 from paxos_ray.client.live_iterator import limit_of
 from paxos_ray.client.response import Response
-from paxos_ray.durable.large_values import Loan, lend_arguments
+from paxos_ray.durable.calling.large_values import Loan, lend_arguments
 from paxos_ray.handles.messages import TIMEOUT_S
 from paxos_ray.machines.classes.running_method import in_workflow
 from paxos_ray.machines.operations import Operation

@@ -18,11 +18,12 @@ from paxos_ray.client.home import AtHome
 from paxos_ray.client.response import Response
 from paxos_ray.client.session import deliver
 from paxos_ray.client.steps import current_step, task_of_step, waiting_writes
-from paxos_ray.durable.deployment_fields import About
-from paxos_ray.durable.large_values import RunName, content_of, expand
-from paxos_ray.durable.pending_calls import Call, PendingCalls
-from paxos_ray.durable.port import ClientPort, ask_island
-from paxos_ray.durable.protocol import (
+from paxos_ray.durable.calling.large_values import RunName, content_of, expand
+from paxos_ray.durable.calling.pending_calls import Call, PendingCalls
+from paxos_ray.durable.calling.port import ClientPort, ask_island
+from paxos_ray.durable.calling.run_waiting import ended_run, reply_in
+from paxos_ray.durable.data.deployment_fields import About
+from paxos_ray.durable.data.protocol import (
     NO_RESULT,
     RUN_STARTED,
     STOPPING,
@@ -31,7 +32,6 @@ from paxos_ray.durable.protocol import (
     Request,
     decode_reply,
 )
-from paxos_ray.durable.run_waiting import ended_run, reply_in
 from paxos_ray.machines.actors.run_rows import FAILED, RunRecord
 from paxos_ray.machines.classes.results import value_of
 from paxos_ray.retry import spawn

@@ -7,7 +7,7 @@ from concurrent.futures import Future
 from typing import Any
 
 from paxos_ray.client.response import Response
-from paxos_ray.durable.protocol import ActorName, Origin
+from paxos_ray.durable.data.protocol import ActorName, Origin
 from paxos_ray.handles.sending import Call
 from paxos_ray.machines.actors.family_rows import Parent
 

@@ -10,9 +10,9 @@ from functools import partial
 from typing import Any, Final
 
 from paxos_ray.client.client import Client
-from paxos_ray.durable.large_values import RunName
-from paxos_ray.durable.port import ask_island
-from paxos_ray.durable.protocol import encode_error
+from paxos_ray.durable.calling.large_values import RunName
+from paxos_ray.durable.calling.port import ask_island
+from paxos_ray.durable.data.protocol import encode_error
 from paxos_ray.handles.watch import Watch
 from paxos_ray.machines.actors.keys import decode_key
 from paxos_ray.machines.actors.run_rows import (

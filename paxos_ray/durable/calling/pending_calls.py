@@ -14,7 +14,7 @@ from functools import partial
 from typing import Any, Final
 
 from paxos_ray.client.response import Response
-from paxos_ray.durable.protocol import (
+from paxos_ray.durable.data.protocol import (
     CONFIRM_BYTES,
     FORCE_DELETE,
     HOLD_S,

@@ -24,7 +24,7 @@ from paxos_ray.client.flow_control import in_event_loop
 from paxos_ray.client.large_values import CallDeadline, fetch, is_lost, is_stored, send
 from paxos_ray.client.response import Response
 from paxos_ray.client.steps import current_step, is_in_step
-from paxos_ray.durable.values import MESSAGE_BYTES, too_large
+from paxos_ray.durable.data.values import MESSAGE_BYTES, too_large
 from paxos_ray.handles.large_map import PATIENCE_S
 from paxos_ray.machines.actors.run_values import PLACEHOLDER, REFERENCES_MAP, key_of_value
 from paxos_ray.machines.context import current_context

@@ -5,10 +5,11 @@ from __future__ import annotations
 from collections.abc import Awaitable, Callable, Mapping
 from typing import Any, Final, NamedTuple, Protocol
 
-from paxos_ray.durable.deployment_fields import Deployed
+from paxos_ray.durable.data.deployment_fields import Deployed
 from paxos_ray.machines.actors.answers import Summary
 from paxos_ray.machines.actors.step_rows import ASKED, AttemptName, AttemptRecord
 from paxos_ray.machines.operations import REGISTRY, Operation
+from paxos_ray.released_names import keep_names
 
 Ask = Callable[[Operation, bool], Awaitable[Any]]
 """Applies an operation, or answers it if it is a query. It waits while the island is away."""
@@ -106,3 +107,6 @@ class ProcessSweeper:
         for operation in overdue:
             await self._ask(operation, False)
         return unclaimed
+
+
+keep_names(__name__)

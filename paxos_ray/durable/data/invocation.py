@@ -5,8 +5,8 @@ from __future__ import annotations
 from collections.abc import Mapping
 from typing import Any, NamedTuple, Protocol
 
-from paxos_ray.durable.effects import ActiveTimer, FiredTimer
-from paxos_ray.durable.protocol import Keyed
+from paxos_ray.durable.data.effects import ActiveTimer, FiredTimer
+from paxos_ray.durable.data.protocol import Keyed
 
 
 class Invocation(Protocol):

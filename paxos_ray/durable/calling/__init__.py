@@ -1,0 +1,1 @@
+"""The caller's side of the protocol: how a process sends calls and waits for their results."""

@@ -1,0 +1,1 @@
+"""The data that callers, hosts and the store share, and how it is encoded."""
