@@ -5,7 +5,7 @@
 import pytest
 
 from paxos_ray.durable import workflow_contexts
-from tests.durable.test_workflows import deploy, pytestmark, start  # noqa: F401
+from tests.durable.workflows.test_workflows import deploy, pytestmark, start  # noqa: F401
 from tests.support.soon import SOON_S
 
 COUNTING = """

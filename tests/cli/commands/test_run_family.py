@@ -13,7 +13,7 @@ from paxos_ray.machines.actors.store import ActorStore
 from paxos_ray.machines.level import LEVEL, Feature
 from tests.cli.commands.test_actors import shop as shop
 from tests.cli.ui.test_objects import Page
-from tests.durable.test_families import Node
+from tests.durable.workflows.test_families import Node
 
 
 @pytest.fixture

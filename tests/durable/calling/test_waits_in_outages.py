@@ -1,0 +1,46 @@
+"""A step that waits for a run during an outage keeps its own time limit, and holds up no other."""
+
+# ruff: noqa: F811 - fixtures
+
+from __future__ import annotations
+
+import paxos_ray
+from paxos_ray.durable.workflows import run as run_module
+from tests.durable import outside
+from tests.durable.workflows.test_workflows import deploy, pytestmark, start  # noqa: F401
+from tests.support.soon import SOON_S, until
+
+WAITS = """
+if x: return await context().receive("go")
+def blocks(child):
+    hold("wait")
+    try: child.result(0)
+    except Exception as error: note(type(error))
+async def awaits(child):
+    await asyncio.to_thread(hold, "wait")
+    asyncio.get_running_loop().call_soon(note, "the loop goes on")
+    return await child
+child = context().actors["b"].place.options(run_id="child").start(True)
+await step({}, child)
+"""
+
+
+def test_the_time_limit_of_a_wait_for_a_run_holds(island, start, monkeypatch):
+    monkeypatch.setattr(run_module, "ANSWER_S", 0)
+    run = start(WAITS.format("blocks"))
+    outside.wait("wait")
+    with island.without_quorum():
+        outside.release("wait")
+        until(lambda: outside.notes)
+    run.result(SOON_S)
+    assert outside.notes == [paxos_ray.TimedOut]
+
+
+def test_awaiting_a_run_does_not_block_the_loop_of_the_steps(island, start):
+    run = start(WAITS.format("awaits"))
+    outside.wait("wait")
+    with island.without_quorum():
+        outside.release("wait")
+        until(lambda: outside.notes)
+    island.actors("orders").run("b", "child").signal("go")
+    run.result(SOON_S)

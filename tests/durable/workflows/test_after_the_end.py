@@ -1,0 +1,102 @@
+"""What comes after the end of a run, a step or an attempt neither piles up nor alters a replay."""
+
+# ruff: noqa: F811 - fixtures
+
+from __future__ import annotations
+
+import pytest
+
+import paxos_ray
+from paxos_ray.durable.runtime import activations
+from paxos_ray.durable.workflows import journal
+from paxos_ray.durable.workflows.history import History
+from paxos_ray.durable.workflows.journal import Entry
+from paxos_ray.machines.actors import runs
+from tests.durable import outside
+from tests.durable.host.test_lifetimes import LARGE, TWO_DAYS, ReplicatedShop, has_room, restore  # noqa: F401
+from tests.durable.host.test_waiting_runs import fill
+from tests.durable.workflows.test_workflows import deploy, pytestmark, reaches, start  # noqa: F401
+
+
+class Ticker:
+    def begin(self, run):
+        paxos_ray.context().every(1_000, self.tick, run)
+
+    def tick(self, run):
+        run.signal("tick", bytes(100_000))
+
+
+@pytest.mark.parametrize("body", ["return", "raise Declined"])
+@pytest.mark.parametrize("kept", [0, 2], ids=["full island", "many signals"])
+def test_signals_do_not_pile_up_in_a_run_that_has_ended(island, start, monkeypatch, body, kept):
+    run = start(body)
+    island.advance(0)
+    island.actors("tickers", Ticker, hosts=1)["t"].begin(run)
+    if kept:
+        monkeypatch.setattr(runs, "MAX_LATE_SIGNALS", kept)
+    else:
+        fill(island)
+    island.advance(5_000)
+    assert run.status().unread_signals == 5
+    assert island.actors("orders").status().size_bytes // 100_000 == kept
+
+
+@pytest.mark.parametrize("attempts", [1, 2])
+def test_a_call_that_is_applied_after_its_step_leaves_no_result(island, start, has_room, attempts):
+    shop = island.deploy("shop", ReplicatedShop)
+    run = start(
+        f"""
+        def order():
+            x.stock.options(delay_ms=1_000).send({LARGE})
+            if context().attempt < {attempts}: raise Declined
+        await step.options(attempts=2, pause_s=0)(order)
+        await context().receive("end")
+        """,
+        shop,
+    )
+    island.advance(0)
+    restore(island)
+    island.advance(TWO_DAYS)
+    assert shop.count() == 1
+    assert has_room()
+    run.signal("end")
+    island.advance(0)
+    assert "held keys" not in island._server._replica.snapshot()
+
+
+def test_each_replay_gives_the_method_the_same_late_result():
+    key = "book:digest:1"
+    read = [
+        Entry(journal.START, journal.seed_for(2, "ab")),
+        Entry(journal.BEGIN, began=(key,)),
+        Entry(journal.FAILED_ATTEMPT, key, began=(key,)),
+        Entry(journal.ERROR, key),
+        Entry(journal.LATE, key, b"first", number=1),
+        Entry(journal.RETRY),
+    ]
+    used = History(map(Entry.pack, read)).late[key]
+    # The second attempt ends between the read of the journal and the commit of the replay.
+    added = [Entry(journal.LATE, key, b"second", number=2), used._replace(payload=b"")]
+    assert History(map(Entry.pack, read + added)).entries[-1] == used
+
+
+def test_late_results_count_towards_the_limit_of_the_journal(island, start, monkeypatch):
+    monkeypatch.setattr(activations, "MAX_RUN_BYTES", LARGE)
+    run = start(f"""
+        def fetch():
+            from tests.durable import outside
+            outside.hold("fetch")
+            return bytes({LARGE})
+        task = asyncio.create_task(step(fetch))
+        while True:
+            await context().receive("cancel")
+            task.cancel()
+    """)
+    outside.wait("fetch")
+    run.signal("cancel")
+    reaches(run, "waiting")
+    outside.release("fetch")
+    island.advance(0)
+    run.signal("cancel")
+    island.advance(0)
+    assert "TooLarge" in (run.status().error or "")
