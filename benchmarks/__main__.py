@@ -6,6 +6,7 @@ import sys
 from json import loads
 from pathlib import Path
 from typing import Annotated
+from unittest import SkipTest
 
 import typer
 from rich.console import Console
@@ -76,6 +77,22 @@ def workflows(json: Json = None, trials: int = 3, waiting: int = 100_000) -> Non
 
     console = Console(file=sys.stdout)  # still prints while the output of Ray is hidden
     _finish(measure(console, trials, waiting), console, json)
+
+
+@app.command()
+def instructions(json: Json = None, runs: int = 50) -> None:
+    """The processor's instructions for a step in the host and in the store, compared with release
+    0.12.0. Each of the `--runs` has ten steps.
+
+    Needs `apt-get install valgrind`, and a clone with its history."""
+    from benchmarks.instructions import measure
+
+    console = Console(file=sys.stdout)
+    try:
+        _finish(measure(console, runs), console, json)
+    except (FileNotFoundError, SkipTest) as error:
+        typer.echo(str(error), err=True)
+        raise typer.Exit(1) from None
 
 
 @app.command()

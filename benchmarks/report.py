@@ -109,6 +109,8 @@ TARGETS = {
         Target("workflows.reference_host_mb", "host grows, 50 × 100 MB pass by", "MB", 100, True),
         Target("workflows.reference_replay", "their replay ÷ with small results", "×", 1.5, True),
         Target("workflows.large_put_over_files", "put 200 MB ÷ 3 synced files", "×", 1.5, True),
+        Target("instructions.host_over_0.12.0", "a step in the host ÷ 0.12.0", "×", 0.85, True),
+        Target("instructions.store_over_0.12.0", "the same in the store", "×", 0.78, True),
         Target("limits.at_once_over_limit", "steps at once ÷ limit, under kills", "×", 1, True),
         Target("limits.per_minute_over_limit", "the same in any minute", "×", 1, True),
         Target("limits.use", "use of a limit of 20 by steps of 100 ms", "×", 0.9, False),

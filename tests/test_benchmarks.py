@@ -66,3 +66,12 @@ def test_the_trips_benchmark_says_what_is_missing() -> None:
     )
     assert (ran.returncode, ran.stdout) == (1, "")
     assert ran.stderr == "vde_switch is not installed: apt-get install vde-switch\n"
+
+
+def test_the_instructions_benchmark_says_what_is_missing() -> None:
+    command = [sys.executable, "-m", "benchmarks", "instructions"]
+    ran = subprocess.run(
+        command, cwd=ROOT, env={"PATH": ""}, capture_output=True, text=True, timeout=120
+    )
+    assert (ran.returncode, ran.stdout) == (1, "")
+    assert ran.stderr == "valgrind is not installed: apt-get install valgrind\n"

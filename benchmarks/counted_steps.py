@@ -1,0 +1,94 @@
+"""The program whose instructions `instructions` counts: runs of ten steps, all started at once.
+
+Callgrind writes its count whenever `MARK` is called. This prints whose work each count was.
+"""
+
+from __future__ import annotations
+
+import gc
+import json
+import os
+import subprocess
+import sys
+from collections.abc import Callable
+from functools import partial
+from importlib import import_module
+from typing import Any
+
+import paxos_ray
+from paxos_ray.durable.runtime import activations
+
+MARK = "getppid"
+"""A function of the C library that nothing else calls."""
+
+PARTIES = "host", "store"
+STEPS = 10
+WARM_UP_RUNS = 5
+
+
+def echo(number: int) -> int:
+    """The function of a step."""
+    return number
+
+
+class Job:
+    """The durable actor."""
+
+    @paxos_ray.workflow
+    async def chain(self) -> None:
+        """Take one step after the other."""
+        for number in range(STEPS):
+            await paxos_ray.step(echo, number)
+
+
+def _run_jobs(lockstep: Any, jobs: Any, keys: range) -> None:
+    for response in [jobs[key].chain.remote() for key in keys]:
+        response.result()
+    lockstep.settle()
+
+
+def _free_ended_runs() -> None:
+    """The work of a host's thread that `lockstep` leaves out, and of its garbage collector."""
+    ended = activations._to_unwind()  # noqa: SLF001 - in place of that thread
+    while not ended.empty():
+        ended.get().unwind()
+    gc.collect()
+
+
+def _begin_counting() -> None:
+    """Until now, valgrind has run the program without counting, which is much quicker."""
+    command = ["vgdb", "--max-invoke-ms=0", f"--pid={os.getpid()}", "instrumentation", "on"]
+    with subprocess.Popen(command, stdout=subprocess.PIPE, stderr=subprocess.STDOUT) as vgdb:
+        while vgdb.poll() is None:  # valgrind answers only while the program computes
+            pass
+        if vgdb.returncode:
+            sys.exit(f"cannot turn on callgrind's counting: {vgdb.communicate()[0].decode()}")
+
+
+def main(runs: int) -> None:
+    """Count this many runs. The module `lockstep` must be that of the imported release."""
+    lockstep = import_module("lockstep").Lockstep()
+    jobs = lockstep.island.actors("jobs", Job, hosts=1)
+    _run_jobs(lockstep, jobs, range(-WARM_UP_RUNS, 0))
+    _free_ended_runs()
+    gc.freeze()
+    owners = []
+
+    def counted(party: str, work: Callable[[], None]) -> None:
+        os.getppid()
+        work()
+        os.getppid()
+        owners.extend(["others", party])
+
+    for name in PARTIES:
+        party = getattr(lockstep, name)
+        party.work = partial(counted, name, party.work)
+    _begin_counting()
+    _run_jobs(lockstep, jobs, range(runs))
+    counted("host", _free_ended_runs)
+    print(json.dumps(owners), flush=True)  # noqa: T201
+    os._exit(0)  # the interpreter's own end would take long
+
+
+if __name__ == "__main__":
+    main(int(sys.argv[1]))
