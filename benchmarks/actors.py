@@ -34,7 +34,7 @@ from benchmarks.counters import (
 )
 from benchmarks.peers.system import each_ms
 from benchmarks.report import Report
-from paxos_ray.machines.actors.keys import SLOTS, encode_key, slot_of
+from paxos_ray.machines.actors.schema.keys import SLOTS, encode_key, slot_of
 
 PIPELINED = 20_000
 PLAIN_PIPELINED = 1_500

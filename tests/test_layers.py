@@ -33,7 +33,7 @@ PUBLIC |= {"paxos_ray.island.viewer", "paxos_ray.island.samples"}
 # Sizes are written as in alarms, and control characters as in logs.
 PUBLIC |= {"paxos_ray.machines.values.reprs"}
 # The phases of detached steps are worded as in the status of a run.
-PUBLIC |= {"paxos_ray.machines.actors.step_phases"}
+PUBLIC |= {"paxos_ray.machines.actors.schema.step_phases"}
 
 # The subpackages of a layer, from the lowest up. One may import those before it.
 SUBPACKAGES = {

@@ -5,7 +5,7 @@ from __future__ import annotations
 from collections.abc import Iterable, Iterator
 from typing import Final, NamedTuple, Self
 
-from paxos_ray.machines.actors.keys import ActorKey, decode_key, encode_key
+from paxos_ray.machines.actors.schema.keys import ActorKey, decode_key, encode_key
 from paxos_ray.machines.values.paged_snapshot import Fields
 
 LISTED_TURNS: Final = 50

@@ -32,16 +32,10 @@ from paxos_ray.durable.workflows import reports
 from paxos_ray.durable.workflows.reports import RunStatus
 from paxos_ray.durable.workflows.run import Run
 from paxos_ray.handles.messages import TIMEOUT_S, Messages
-from paxos_ray.machines.actors.answers import Inspection, Summary, hosts_in, start_error_in
-from paxos_ray.machines.actors.keys import (
-    SLOTS,
-    ActorKey,
-    bounds_of,
-    decode_key,
-    encode_key,
-)
-from paxos_ray.machines.actors.rows import DeadMail
-from paxos_ray.machines.actors.run_rows import STATES, RunState
+from paxos_ray.machines.actors.schema.answers import Inspection, Summary, hosts_in, start_error_in
+from paxos_ray.machines.actors.schema.keys import SLOTS, ActorKey, bounds_of, decode_key, encode_key
+from paxos_ray.machines.actors.schema.rows import DeadMail
+from paxos_ray.machines.actors.schema.run_rows import STATES, RunState
 from paxos_ray.machines.errors import InvalidClass, island_held
 from paxos_ray.machines.level import Feature
 from paxos_ray.machines.values.checks import Duration, flag, integer, native, seconds, text

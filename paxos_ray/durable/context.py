@@ -25,9 +25,9 @@ from paxos_ray.handles.acquisition import GrantingHandle
 from paxos_ray.handles.background import call_until_answered, in_background
 from paxos_ray.handles.recipients import GENERATOR_ADVICE
 from paxos_ray.handles.sending import Call, Message, too_many_messages
-from paxos_ray.machines.actors.cron_timers import scheduled_ms
-from paxos_ray.machines.actors.keys import ActorKey, decode_key
-from paxos_ray.machines.actors.rows import AFTER, AT, CANCEL, SENT, SentRow
+from paxos_ray.machines.actors.schema.cron_rows import scheduled_ms
+from paxos_ray.machines.actors.schema.keys import ActorKey, decode_key
+from paxos_ray.machines.actors.schema.rows import AFTER, AT, CANCEL, SENT, SentRow
 from paxos_ray.machines.classes.call_shapes import is_generator
 from paxos_ray.machines.classes.decorators import is_concurrent
 from paxos_ray.machines.errors import (

@@ -40,9 +40,9 @@ from paxos_ray.handles.methods import Callee
 from paxos_ray.handles.objects import ClassHandle, ObjectMethod
 from paxos_ray.handles.recipients import Recipient, check_message_async
 from paxos_ray.handles.sending import Message, send_with_turn
-from paxos_ray.machines.actors.answers import hosts_in
-from paxos_ray.machines.actors.family_rows import Parent, for_parent
-from paxos_ray.machines.actors.keys import decode_key
+from paxos_ray.machines.actors.schema.answers import hosts_in
+from paxos_ray.machines.actors.schema.family_rows import Parent, for_parent
+from paxos_ray.machines.actors.schema.keys import decode_key
 from paxos_ray.machines.classes.call_digest import call_digest
 from paxos_ray.machines.classes.running_method import (
     in_replicated_method,

@@ -21,8 +21,8 @@ from paxos_ray.durable.data.deployment_fields import Layouts, layouts_of
 from paxos_ray.durable.data.later_fields import gains_fields
 from paxos_ray.durable.previews.shapes import frame_shape, is_frame
 from paxos_ray.durable.previews.summaries import summary_of
-from paxos_ray.machines.actors.answers import Inspection, ListedMessage, ListedTimer
-from paxos_ray.machines.actors.keys import ActorKey, decode_key
+from paxos_ray.machines.actors.schema.answers import Inspection, ListedMessage, ListedTimer
+from paxos_ray.machines.actors.schema.keys import ActorKey, decode_key
 from paxos_ray.machines.pickling.by_value import Key
 from paxos_ray.machines.pickling.layouts import Layout
 from paxos_ray.machines.values.scalar_types import ATOMS

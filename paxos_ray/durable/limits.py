@@ -7,7 +7,7 @@ from dataclasses import dataclass
 from math import inf
 from typing import Final, NamedTuple, Self
 
-from paxos_ray.machines.actors.limit_rows import MAX_LIMITS, NO_BOUND, Bounds
+from paxos_ray.machines.actors.schema.limit_rows import MAX_LIMITS, NO_BOUND, Bounds
 from paxos_ray.machines.operations import Operation
 from paxos_ray.machines.values.checks import integer, text
 from paxos_ray.machines.values.paged_snapshot import Fields

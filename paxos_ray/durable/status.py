@@ -10,7 +10,7 @@ from operator import add
 
 from paxos_ray.durable.activity import STALL_S, HostActivity, MethodStats, RunningTurn, stall_alarms
 from paxos_ray.durable.data.later_fields import gains_fields
-from paxos_ray.machines.actors.answers import (
+from paxos_ray.machines.actors.schema.answers import (
     Blockage,
     HostSummary,
     Summary,
@@ -18,10 +18,15 @@ from paxos_ray.machines.actors.answers import (
     hosts_in,
     start_error_in,
 )
-from paxos_ray.machines.actors.keys import SLOTS, ActorKey, decode_key
-from paxos_ray.machines.actors.limit_rows import LimitUse
-from paxos_ray.machines.actors.run_rows import PAUSED, RunRecord
-from paxos_ray.machines.actors.step_rows import AttemptName, AttemptRecord, StepDeaths, name_in
+from paxos_ray.machines.actors.schema.keys import SLOTS, ActorKey, decode_key
+from paxos_ray.machines.actors.schema.limit_rows import LimitUse
+from paxos_ray.machines.actors.schema.run_rows import PAUSED, RunRecord
+from paxos_ray.machines.actors.schema.step_rows import (
+    AttemptName,
+    AttemptRecord,
+    StepDeaths,
+    name_in,
+)
 from paxos_ray.machines.standard.backlog import MAX_WAITING_BYTES, BacklogCounts
 from paxos_ray.machines.values.paged_snapshot import Fields
 from paxos_ray.machines.values.reprs import last_exception

@@ -46,11 +46,11 @@ from paxos_ray.durable.workflows.step_output import WaitingOutput
 from paxos_ray.durable.workflows.steps import Attempt, Callee
 from paxos_ray.handles.idempotency import DEFAULT_TTL_MS, IdempotencyKey
 from paxos_ray.handles.sending import Call, Message
-from paxos_ray.machines.actors.family_rows import Parent, without_parent
-from paxos_ray.machines.actors.holders import holder_of_run, with_holder
-from paxos_ray.machines.actors.items import ITEM_BYTES
-from paxos_ray.machines.actors.run_rows import MAX_RUN_BYTES
-from paxos_ray.machines.actors.step_rows import AttemptView, with_digest
+from paxos_ray.machines.actors.schema.family_rows import Parent, without_parent
+from paxos_ray.machines.actors.schema.holders import holder_of_run, with_holder
+from paxos_ray.machines.actors.schema.item_rows import ITEM_BYTES
+from paxos_ray.machines.actors.schema.run_rows import MAX_RUN_BYTES
+from paxos_ray.machines.actors.schema.step_rows import AttemptView, with_digest
 from paxos_ray.machines.classes.call_digest import call_digest, content_digest
 from paxos_ray.machines.errors import (
     CircularCall,

@@ -11,7 +11,7 @@ from typing import TYPE_CHECKING, Any, Concatenate, Generic, NamedTuple, ParamSp
 from paxos_ray import machines
 from paxos_ray.client.steps import current_step as current_step
 from paxos_ray.machines import Operation
-from paxos_ray.machines.actors.holders import holder_in, with_holder
+from paxos_ray.machines.actors.schema.holders import holder_in, with_holder
 from paxos_ray.machines.classes.call_digest import Parameters, call_digest, describe_parameters
 from paxos_ray.machines.errors import InvalidArguments, format_error
 from paxos_ray.machines.level import FIRST

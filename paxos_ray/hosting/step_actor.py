@@ -42,7 +42,7 @@ from paxos_ray.wire.signing import Credentials
 
 if TYPE_CHECKING:
     from paxos_ray.durable.runtime.step_processes import StepJob
-    from paxos_ray.machines.actors.step_rows import AttemptName
+    from paxos_ray.machines.actors.schema.step_rows import AttemptName
 
 POLL_S: Final = 0.5
 """How often a process and its host read the record of their attempt."""

@@ -12,7 +12,7 @@ from paxos_ray.client import feature_level
 from paxos_ray.client.client import Client
 from paxos_ray.durable.actors import Actors
 from paxos_ray.island.control import ATTEMPT_TIMEOUT_S, RETRY_DELAY_S
-from paxos_ray.machines.actors.answers import Summary, hosts_in
+from paxos_ray.machines.actors.schema.answers import Summary, hosts_in
 from paxos_ray.machines.errors import UnknownMethod, UnknownObject
 from paxos_ray.machines.level import Feature
 from paxos_ray.machines.operations import REGISTRY

@@ -24,16 +24,10 @@ from paxos_ray.durable.workflows.relatives import Family as Family
 from paxos_ray.durable.workflows.relatives import Relative as Relative
 from paxos_ray.durable.workflows.relatives import read_family
 from paxos_ray.handles.island_objects import IslandObjects
-from paxos_ray.machines.actors.answers import MailPage
-from paxos_ray.machines.actors.keys import (
-    SLOTS,
-    ActorKey,
-    bounds_of,
-    decode_key,
-    encode_key,
-)
-from paxos_ray.machines.actors.rows import DeadMail
-from paxos_ray.machines.actors.run_rows import FOR_RUNS, STATES
+from paxos_ray.machines.actors.schema.answers import MailPage
+from paxos_ray.machines.actors.schema.keys import SLOTS, ActorKey, bounds_of, decode_key, encode_key
+from paxos_ray.machines.actors.schema.rows import DeadMail
+from paxos_ray.machines.actors.schema.run_rows import FOR_RUNS, STATES
 from paxos_ray.machines.errors import UnknownMethod
 from paxos_ray.machines.operations import REGISTRY, Operation, runs_code, without_key
 from paxos_ray.machines.standard.backlog import ListedLetter

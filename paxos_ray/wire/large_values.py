@@ -13,7 +13,7 @@ from hashlib import blake2b
 from typing import Any, NamedTuple, Self
 from urllib.parse import unquote
 
-from paxos_ray.machines.actors import run_values
+from paxos_ray.machines.actors.runs import values as run_values
 from paxos_ray.machines.pickling.by_value import pack_in_parts
 
 REFERENCES_MAP = run_values.REFERENCES_MAP

@@ -23,7 +23,7 @@ from paxos_ray.client import event_loop
 from paxos_ray.durable.data.protocol import Done
 from paxos_ray.durable.runtime import workers
 from paxos_ray.durable.runtime.service import HostService
-from paxos_ray.machines.actors.answers import hosts_in
+from paxos_ray.machines.actors.schema.answers import hosts_in
 from paxos_ray.machines.operations import REGISTRY
 from paxos_ray.machines.replica.event_buffer import FoundEvents
 from paxos_ray.procession.wakeup import Wakeup

@@ -16,7 +16,7 @@ from paxos_ray.cli.commands.actor_output import inspection_lines
 from paxos_ray.durable.data import cron
 from paxos_ray.durable.host.store_client import StoreClient
 from paxos_ray.durable.runtime.runner import Runner
-from paxos_ray.machines.actors import timer_runs
+from paxos_ray.machines.actors.runs import timer_runs
 from paxos_ray.machines.operations import encode_clock
 from paxos_ray.testing import UnheardError
 from tests.durable import outside

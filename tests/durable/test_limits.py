@@ -10,7 +10,7 @@ import pytest
 import paxos_ray
 from paxos_ray import Limit, LimitStatus, context, step, workflow
 from paxos_ray.durable.host.runs import Runs
-from paxos_ray.machines.actors.run_rows import HELD, RESUME_RUN
+from paxos_ray.machines.actors.schema.run_rows import HELD, RESUME_RUN
 from paxos_ray.machines.level import LEVEL, Feature
 from tests.support.soon import until
 

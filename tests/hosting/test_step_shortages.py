@@ -10,7 +10,7 @@ import ray
 import paxos_ray
 from paxos_ray import step, workflow
 from paxos_ray.coordinator.maintenance.step_shortages import MISSING_AFTER_MS, shortage_of
-from paxos_ray.machines.actors.step_rows import IN_USE, MISSING
+from paxos_ray.machines.actors.schema.step_rows import IN_USE, MISSING
 from paxos_ray.transport.ray_calls import find_named
 from paxos_ray.transport.ray_internals import ActorRecord, Demand
 from paxos_ray.wire.settings import COORDINATOR

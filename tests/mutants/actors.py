@@ -12,10 +12,10 @@ from paxos_ray.durable.host.host import Host
 from paxos_ray.durable.host.item_reads import ItemReads
 from paxos_ray.durable.host.outcomes import OutcomeRecorder
 from paxos_ray.durable.host.turns import Turns
-from paxos_ray.machines.actors.callers import ActorCallers
-from paxos_ray.machines.actors.hosts import ActorHosts
-from paxos_ray.machines.actors.items import ActorItems
 from paxos_ray.machines.actors.store import ActorStore
+from paxos_ray.machines.actors.turns.callers import ActorCallers
+from paxos_ray.machines.actors.turns.hosts import ActorHosts
+from paxos_ray.machines.actors.turns.items import ActorItems
 from paxos_ray.simulation.workloads.actor_collections import ITEMS
 from paxos_ray.simulation.workloads.actor_ledger import (
     ANSWERS,

@@ -9,9 +9,9 @@ from paxos_ray.durable.host.runs import Runs
 from paxos_ray.durable.host.step_queue import StepQueue
 from paxos_ray.durable.host.store_client import StoreClient
 from paxos_ray.durable.workflows.execution import Execution
-from paxos_ray.machines.actors.limits import ActorLimits
-from paxos_ray.machines.actors.runs import ActorRuns
-from paxos_ray.machines.actors.steps import ActorSteps
+from paxos_ray.machines.actors.limits.queues import ActorLimits
+from paxos_ray.machines.actors.runs.records import ActorRuns
+from paxos_ray.machines.actors.runs.steps import ActorSteps
 from paxos_ray.machines.actors.store import ActorStore
 from paxos_ray.simulation.workloads.limit_ledger import AT_ONCE, MAX_RUNS, RATE
 from paxos_ray.simulation.workloads.limit_schedule import LimitSchedule

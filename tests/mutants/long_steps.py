@@ -10,8 +10,8 @@ from paxos_ray.durable.runtime.attempt_watch import AttemptWatch
 from paxos_ray.durable.runtime.step_processes import ProcessSweeper
 from paxos_ray.durable.workflows.execution import Execution
 from paxos_ray.durable.workflows.history import History
-from paxos_ray.machines.actors.runs import ActorRuns
-from paxos_ray.machines.actors.steps import ActorSteps
+from paxos_ray.machines.actors.runs.records import ActorRuns
+from paxos_ray.machines.actors.runs.steps import ActorSteps
 from paxos_ray.simulation.workloads.step_ledger import (
     ALONE,
     CHECKPOINTS,

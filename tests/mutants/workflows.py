@@ -14,7 +14,7 @@ from paxos_ray.durable.workflows import api
 from paxos_ray.durable.workflows.execution import Execution
 from paxos_ray.durable.workflows.history import History
 from paxos_ray.durable.workflows.inbox import Inbox
-from paxos_ray.machines.actors.runs import ActorRuns
+from paxos_ray.machines.actors.runs.records import ActorRuns
 from paxos_ray.machines.actors.store import ActorStore
 from paxos_ray.machines.replica.idempotency import IdempotencyKeys
 from paxos_ray.simulation.workloads.actor_ledger import STATE

@@ -17,10 +17,11 @@ import paxos_ray
 from paxos_ray.core.log import Entry
 from paxos_ray.core.position import Position
 from paxos_ray.machines import LEVEL, STANDARD, Replica, encode_pass, encode_raise, value_of
-from paxos_ray.machines.actors.holders import tag_of, with_holder
-from paxos_ray.machines.actors.limit_rows import Bounds, PermitRow
-from paxos_ray.machines.actors.rows import AFTER, AT, CRON, HANDLED, Mail
-from paxos_ray.machines.actors.run_rows import (
+from paxos_ray.machines.actors.runs.values import REFERENCES_MAP
+from paxos_ray.machines.actors.schema.holders import tag_of, with_holder
+from paxos_ray.machines.actors.schema.limit_rows import Bounds, PermitRow
+from paxos_ray.machines.actors.schema.rows import AFTER, AT, CRON, HANDLED, Mail
+from paxos_ray.machines.actors.schema.run_rows import (
     CANCELLED,
     COMPLETED,
     CONTINUED,
@@ -30,8 +31,7 @@ from paxos_ray.machines.actors.run_rows import (
     WAITING,
     RunRow,
 )
-from paxos_ray.machines.actors.run_values import REFERENCES_MAP
-from paxos_ray.machines.actors.step_rows import ASK, CLAIMED, MISSING, STOP, StepOrder
+from paxos_ray.machines.actors.schema.step_rows import ASK, CLAIMED, MISSING, STOP, StepOrder
 from paxos_ray.machines.classes.deployed_class import PYTHON, pack_for_deployment
 from paxos_ray.machines.classes.upgrade import Successor
 from paxos_ray.machines.level import Feature

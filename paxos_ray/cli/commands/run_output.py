@@ -13,7 +13,7 @@ from paxos_ray.cli.commands.data import value_json
 from paxos_ray.cli.commands.step_summary import StepTotals, is_problem, stage_of, totals_by_name
 from paxos_ray.cli.output.render import fields_json
 from paxos_ray.cli.ui import texts
-from paxos_ray.machines.actors.step_phases import describe_phase
+from paxos_ray.machines.actors.schema.step_phases import describe_phase
 from paxos_ray.machines.values.reprs import last_exception
 
 if TYPE_CHECKING:

@@ -7,7 +7,7 @@ from collections import defaultdict
 from paxos_ray.coordinator.membership.nodes import Nodes
 from paxos_ray.coordinator.relaying.router import Router
 from paxos_ray.durable.status import ActorsStatus, status_of
-from paxos_ray.machines.actors.answers import Summary
+from paxos_ray.machines.actors.schema.answers import Summary
 from paxos_ray.wire.events import counted
 
 

@@ -1,6 +1,6 @@
 """Starts and stops the hosts of durable actors, and reports those that die.
 
-The store of each group says which hosts there should be (`machines.actors.hosts`), and
+The store of each group says which hosts there should be (`machines.actors.turns.hosts`), and
 their ids are the names of their Ray actors. So this keeps no state, and two coordinators at once do
 no harm. Giving up a host that only seemed dead is safe, too.
 """
@@ -39,7 +39,7 @@ from paxos_ray.durable.status import ActorsStatus, status_of
 from paxos_ray.hosting.host_actor import HostIntroduction
 from paxos_ray.hosting.step_actor import RayStepProcesses
 from paxos_ray.machines import OK, decode_replies
-from paxos_ray.machines.actors.answers import Summary, hosts_in
+from paxos_ray.machines.actors.schema.answers import Summary, hosts_in
 from paxos_ray.machines.level import Feature
 from paxos_ray.machines.operations import REGISTRY, Operation
 from paxos_ray.machines.pickling.by_value import unpack

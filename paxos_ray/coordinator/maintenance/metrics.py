@@ -22,8 +22,8 @@ from paxos_ray.coordinator.relaying.leader_queue import LeaderQueue
 from paxos_ray.coordinator.relaying.router import Router
 from paxos_ray.durable.activity import MethodStats
 from paxos_ray.durable.status import fill_of, stalls_of, status_of, turns_in
-from paxos_ray.machines.actors.answers import group_summary
-from paxos_ray.machines.actors.run_rows import STATES
+from paxos_ray.machines.actors.schema.answers import group_summary
+from paxos_ray.machines.actors.schema.run_rows import STATES
 from paxos_ray.machines.standard.backlog import BacklogCounts
 from paxos_ray.wire import messages
 from paxos_ray.wire.reports import Divergence, IslandReport

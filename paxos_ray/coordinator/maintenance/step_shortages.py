@@ -12,7 +12,7 @@ from paxos_ray.coordinator.membership.placement import Needs, covers
 from paxos_ray.durable.runtime.step_processes import Ask, Unclaimed
 from paxos_ray.durable.workflows.step_orders import describe_needs
 from paxos_ray.hosting.step_actor import RayStepProcesses
-from paxos_ray.machines.actors.step_rows import IN_USE, MISSING
+from paxos_ray.machines.actors.schema.step_rows import IN_USE, MISSING
 from paxos_ray.transport.ray_calls import actors_of
 from paxos_ray.transport.ray_internals import ActorRecord, Demand, actor_record, waiting_demands
 from paxos_ray.wire.reports import Node

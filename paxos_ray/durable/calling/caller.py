@@ -32,7 +32,7 @@ from paxos_ray.durable.data.protocol import (
     Request,
     decode_reply,
 )
-from paxos_ray.machines.actors.run_rows import FAILED, RunRecord
+from paxos_ray.machines.actors.schema.run_rows import FAILED, RunRecord
 from paxos_ray.machines.classes.results import value_of
 from paxos_ray.retry import spawn
 

@@ -9,7 +9,7 @@ from typing import Any
 from paxos_ray.client.response import Response
 from paxos_ray.durable.data.protocol import ActorName, Origin
 from paxos_ray.handles.sending import Call
-from paxos_ray.machines.actors.family_rows import Parent
+from paxos_ray.machines.actors.schema.family_rows import Parent
 
 
 class CallingContext:

@@ -2,7 +2,7 @@
 *placeholder* takes their place in calls, messages, journals and replies.
 
 The sender first *lends* the value, with a key that ends with its session. Then a run keeps it: see
-`machines.actors.run_values`. So the value has a key at all times, and a sender that dies leaves
+`machines.actors.runs.values`. So the value has a key at all times, and a sender that dies leaves
 nothing behind. All functions here block while bytes move.
 """
 
@@ -26,7 +26,7 @@ from paxos_ray.client.response import Response
 from paxos_ray.client.steps import current_step, is_in_step
 from paxos_ray.durable.data.values import MESSAGE_BYTES, too_large
 from paxos_ray.handles.large_map import PATIENCE_S
-from paxos_ray.machines.actors.run_values import PLACEHOLDER, REFERENCES_MAP, key_of_value
+from paxos_ray.machines.actors.runs.values import PLACEHOLDER, REFERENCES_MAP, key_of_value
 from paxos_ray.machines.context import current_context
 from paxos_ray.machines.errors import TooLarge
 from paxos_ray.machines.level import Feature

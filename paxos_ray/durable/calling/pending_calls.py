@@ -30,8 +30,8 @@ from paxos_ray.durable.data.protocol import (
     SlotCalls,
     WireCall,
 )
-from paxos_ray.machines.actors.keys import SLOTS, slot_of
-from paxos_ray.machines.actors.rows import named
+from paxos_ray.machines.actors.schema.keys import SLOTS, slot_of
+from paxos_ray.machines.actors.schema.rows import named
 from paxos_ray.machines.errors import IslandHeld, TurnCancelled
 from paxos_ray.machines.operations import Operation
 from paxos_ray.retry import Backoff

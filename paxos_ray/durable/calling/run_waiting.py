@@ -14,8 +14,8 @@ from paxos_ray.durable.calling.large_values import RunName
 from paxos_ray.durable.calling.port import ask_island
 from paxos_ray.durable.data.protocol import encode_error
 from paxos_ray.handles.watch import Watch
-from paxos_ray.machines.actors.keys import decode_key
-from paxos_ray.machines.actors.run_rows import (
+from paxos_ray.machines.actors.schema.keys import decode_key
+from paxos_ray.machines.actors.schema.run_rows import (
     CANCELLED,
     ENDED,
     HELD_NOTE,

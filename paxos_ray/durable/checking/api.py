@@ -21,8 +21,8 @@ from paxos_ray.durable.host.slots import RunUpdate
 from paxos_ray.durable.island_actors import Migrations
 from paxos_ray.durable.workflows.journal import Entry
 from paxos_ray.durable.workflows.reports import RunStatus
-from paxos_ray.machines.actors.keys import ActorKey, decode_key
-from paxos_ray.machines.actors.run_rows import ENDED, FAILED, STATES, RunState
+from paxos_ray.machines.actors.schema.keys import ActorKey, decode_key
+from paxos_ray.machines.actors.schema.run_rows import ENDED, FAILED, STATES, RunState
 from paxos_ray.machines.level import Feature
 from paxos_ray.machines.values.checks import Duration, flag, seconds
 from paxos_ray.wire.errors import InvalidArgument

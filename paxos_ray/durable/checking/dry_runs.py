@@ -31,10 +31,10 @@ from paxos_ray.durable.runtime.misuse import check_arguments
 from paxos_ray.durable.runtime.monitor import line_of
 from paxos_ray.durable.runtime.notices import Notices
 from paxos_ray.durable.runtime.runner import Runner
-from paxos_ray.machines.actors.answers import LoadedActor
-from paxos_ray.machines.actors.items import ItemsPage, PageRequest, StoredItem
-from paxos_ray.machines.actors.keys import decode_key, slot_of
-from paxos_ray.machines.actors.run_rows import CANCELLED, FAILED, PAUSED
+from paxos_ray.machines.actors.schema.answers import LoadedActor
+from paxos_ray.machines.actors.schema.item_rows import ItemsPage, PageRequest, StoredItem
+from paxos_ray.machines.actors.schema.keys import decode_key, slot_of
+from paxos_ray.machines.actors.schema.run_rows import CANCELLED, FAILED, PAUSED
 from paxos_ray.machines.classes.running_method import outside_workflow
 from paxos_ray.machines.errors import InvalidArguments
 from paxos_ray.wire.errors import PaxosError, TimedOut

@@ -6,9 +6,9 @@ from __future__ import annotations
 from collections.abc import Callable, Iterator
 from typing import Any, NamedTuple
 
-from paxos_ray.machines.actors.answers import MailPage, TimerCall
-from paxos_ray.machines.actors.keys import SLOTS
-from paxos_ray.machines.actors.run_rows import FOR_RUNS
+from paxos_ray.machines.actors.schema.answers import MailPage, TimerCall
+from paxos_ray.machines.actors.schema.keys import SLOTS
+from paxos_ray.machines.actors.schema.run_rows import FOR_RUNS
 
 
 class StoredCall(NamedTuple):

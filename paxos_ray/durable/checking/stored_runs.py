@@ -12,11 +12,11 @@ from dataclasses import dataclass
 from typing import Any
 
 from paxos_ray.durable.workflows.reports import RunStatus
-from paxos_ray.machines.actors.answers import LoadedActor, Owner
-from paxos_ray.machines.actors.items import ItemsPage, PageRequest
-from paxos_ray.machines.actors.keys import encode_key, slot_of
-from paxos_ray.machines.actors.run_rows import ENDED, UNKNOWN_RUN, RunPage
-from paxos_ray.machines.actors.run_values import PLACEHOLDER
+from paxos_ray.machines.actors.runs.values import PLACEHOLDER
+from paxos_ray.machines.actors.schema.answers import LoadedActor, Owner
+from paxos_ray.machines.actors.schema.item_rows import ItemsPage, PageRequest
+from paxos_ray.machines.actors.schema.keys import encode_key, slot_of
+from paxos_ray.machines.actors.schema.run_rows import ENDED, UNKNOWN_RUN, RunPage
 from paxos_ray.machines.errors import UnknownRun
 
 

@@ -27,7 +27,7 @@ from paxos_ray.durable.data.deployment_fields import (
 )
 from paxos_ray.durable.data.values import MESSAGE_BYTES
 from paxos_ray.durable.transient import transient_names
-from paxos_ray.machines.actors.rows import plain
+from paxos_ray.machines.actors.schema.rows import plain
 from paxos_ray.machines.classes.call_digest import describe_parameters
 from paxos_ray.machines.classes.call_shapes import shapes_of
 from paxos_ray.machines.classes.constant_finder import unpicklable

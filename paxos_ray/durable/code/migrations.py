@@ -21,7 +21,7 @@ from paxos_ray.durable.data.deployment_fields import (
     Withdrawn,
     active_in,
 )
-from paxos_ray.machines.actors.rows import named, plain
+from paxos_ray.machines.actors.schema.rows import named, plain
 from paxos_ray.machines.classes.deployed_class import PYTHON
 from paxos_ray.machines.errors import InvalidClass, MigrationChanged, format_error
 from paxos_ray.machines.pickling.by_value import pack_function, unpack

@@ -16,9 +16,9 @@ from typing import TYPE_CHECKING, Any, Self, TypeVar, final
 
 from paxos_ray.core.errors import InvalidArgument
 from paxos_ray.durable.collections.base import DurableCollection, atomic
-from paxos_ray.machines.actors import items as actor_items
-from paxos_ray.machines.actors.items import END, FIRST_ITEM
-from paxos_ray.machines.actors.keys import ActorKey, bounds_of, decode_key, encode_key
+from paxos_ray.machines.actors.schema import item_rows
+from paxos_ray.machines.actors.schema.item_rows import END, FIRST_ITEM
+from paxos_ray.machines.actors.schema.keys import ActorKey, bounds_of, decode_key, encode_key
 
 K = TypeVar("K", bound=ActorKey)
 V = TypeVar("V")
@@ -76,7 +76,7 @@ class DurableDict(DurableCollection, MutableMapping[K, V]):
     def __delitem__(self, key: K) -> None:
         if (encoded := self._find(key)) is None:
             raise KeyError(key)
-        self._table.remove(encoded, actor_items.after(encoded), count=1)
+        self._table.remove(encoded, item_rows.after(encoded), count=1)
         self._length -= 1
 
     def __iter__(self) -> Iterator[K]:
@@ -109,7 +109,7 @@ class DurableDict(DurableCollection, MutableMapping[K, V]):
                 if reverse:
                     end = min(end, key)
                 else:
-                    start = max(start, actor_items.after(key))
+                    start = max(start, item_rows.after(key))
             key = self._first_key(start, end, reverse)
             if key is None:
                 return

@@ -7,8 +7,8 @@ from collections.abc import Callable, Iterable, Iterator, MutableSequence
 from typing import Any, SupportsIndex, TypeVar, final, overload
 
 from paxos_ray.durable.collections.base import DurableCollection, atomic
-from paxos_ray.machines.actors.items import after
-from paxos_ray.machines.actors.keys import encode_key
+from paxos_ray.machines.actors.schema.item_rows import after
+from paxos_ray.machines.actors.schema.keys import encode_key
 
 T = TypeVar("T")
 

@@ -17,7 +17,7 @@ from paxos_ray.durable.collections.base import DurableCollection, Reference
 from paxos_ray.durable.collections.dict import DurableDict
 from paxos_ray.durable.collections.list import DurableList
 from paxos_ray.durable.collections.table import ItemChanges, ItemTable
-from paxos_ray.machines.actors.items import (
+from paxos_ray.machines.actors.schema.item_rows import (
     EVERYTHING,
     ITEM_BYTES,
     ItemsPage,

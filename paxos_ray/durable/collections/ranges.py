@@ -5,7 +5,7 @@ from __future__ import annotations
 from bisect import bisect_left, bisect_right
 from collections.abc import Iterator
 
-from paxos_ray.machines.actors.items import KeyRange
+from paxos_ray.machines.actors.schema.item_rows import KeyRange
 
 
 class Ranges:

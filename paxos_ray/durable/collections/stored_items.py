@@ -6,9 +6,9 @@ from collections.abc import Callable
 from typing import Any, Final
 
 from paxos_ray.durable.inspection import StoredCollection, inspection_of, load_without_code
-from paxos_ray.machines.actors import items as actor_items
-from paxos_ray.machines.actors.items import END, FIRST_ITEM, ItemsPage, PageRequest
-from paxos_ray.machines.actors.keys import ActorKey, decode_key, encode_key
+from paxos_ray.machines.actors.schema import item_rows
+from paxos_ray.machines.actors.schema.item_rows import END, FIRST_ITEM, ItemsPage, PageRequest
+from paxos_ray.machines.actors.schema.keys import ActorKey, decode_key, encode_key
 from paxos_ray.machines.values.checks import integer
 from paxos_ray.wire.errors import InvalidArgument
 
@@ -65,4 +65,4 @@ def _bounds(collection: StoredCollection, after: ActorKey | None, reverse: bool)
     last = encode_key(after, "after")
     if reverse:
         return start, min(end, last)
-    return max(start, actor_items.after(last)), end
+    return max(start, item_rows.after(last)), end

@@ -10,7 +10,7 @@ from collections.abc import Callable
 from typing import Any, Final, NamedTuple, Protocol
 
 from paxos_ray.durable.collections.ranges import Ranges
-from paxos_ray.machines.actors.items import (
+from paxos_ray.machines.actors.schema.item_rows import (
     END,
     ITEM_BYTES,
     ItemsPage,

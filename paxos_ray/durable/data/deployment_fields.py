@@ -10,7 +10,7 @@ import pickle
 from collections.abc import Collection, Mapping
 from typing import Any, NamedTuple, NotRequired, TypedDict
 
-from paxos_ray.machines.actors.rows import named
+from paxos_ray.machines.actors.schema.rows import named
 from paxos_ray.machines.classes.call_digest import Parameters
 from paxos_ray.machines.pickling.by_value import Key
 from paxos_ray.machines.pickling.layouts import Layout

@@ -13,8 +13,8 @@ from collections.abc import Callable
 from dataclasses import dataclass
 from typing import Any, Final, NamedTuple, Protocol, Self
 
-from paxos_ray.machines.actors.family_rows import Parent
-from paxos_ray.machines.actors.rows import named, plain
+from paxos_ray.machines.actors.schema.family_rows import Parent
+from paxos_ray.machines.actors.schema.rows import named, plain
 from paxos_ray.machines.errors import MachineError, OperationFailed, describe
 from paxos_ray.machines.operations import Operation
 from paxos_ray.machines.replies import ERROR, RESULT, Reply, Status

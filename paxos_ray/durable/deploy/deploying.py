@@ -22,7 +22,7 @@ from paxos_ray.durable.deploy.environment import portable_options, with_environm
 from paxos_ray.durable.handles import about
 from paxos_ray.durable.limits import GivenLimits
 from paxos_ray.handles.messages import TIMEOUT_S
-from paxos_ray.machines.actors.answers import Summary, hosts_in
+from paxos_ray.machines.actors.schema.answers import Summary, hosts_in
 from paxos_ray.machines.errors import AlreadyDeployed, UnknownObject
 from paxos_ray.machines.level import Feature
 from paxos_ray.machines.values.checks import integer, seconds

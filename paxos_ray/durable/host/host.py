@@ -50,7 +50,7 @@ from paxos_ray.durable.host.slots import Batch, Caller, HostedCode, Slot, Stream
 from paxos_ray.durable.host.stopping import stop
 from paxos_ray.durable.host.store_client import StoreClient
 from paxos_ray.durable.host.turns import MAX_REPLY_BYTES, Turns
-from paxos_ray.machines.actors.answers import (
+from paxos_ray.machines.actors.schema.answers import (
     HOSTS_CHANGED,
     ClaimedSlot,
     HostView,
@@ -59,8 +59,8 @@ from paxos_ray.machines.actors.answers import (
     Owner,
     RepliesPage,
 )
-from paxos_ray.machines.actors.rows import NO_CALLER, Mail, named
-from paxos_ray.machines.actors.run_rows import FOR_RUNS
+from paxos_ray.machines.actors.schema.rows import NO_CALLER, Mail, named
+from paxos_ray.machines.actors.schema.run_rows import FOR_RUNS
 from paxos_ray.machines.level import Feature
 from paxos_ray.machines.standard.backlog import OVER_QUOTA
 from paxos_ray.machines.values.paged_snapshot import Fields

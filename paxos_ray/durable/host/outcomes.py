@@ -25,8 +25,8 @@ from paxos_ray.durable.host.slots import (
     TurnKind,
 )
 from paxos_ray.durable.host.store_client import StoreClient
-from paxos_ray.machines.actors.items import ITEM_BYTES, ItemsRow, size_of
-from paxos_ray.machines.actors.rows import (
+from paxos_ray.machines.actors.schema.item_rows import ITEM_BYTES, ItemsRow, size_of
+from paxos_ray.machines.actors.schema.rows import (
     AFTER,
     CANCEL,
     CRON,
@@ -39,7 +39,7 @@ from paxos_ray.machines.actors.rows import (
     StateRow,
     TimerRow,
 )
-from paxos_ray.machines.actors.run_rows import ENDED, RunRow
+from paxos_ray.machines.actors.schema.run_rows import ENDED, RunRow
 from paxos_ray.machines.standard.backlog import pause_ms
 
 RESUME: Final = ""

@@ -12,8 +12,8 @@ from typing import Final
 
 from paxos_ray.durable.workflows.journal import PUT_BACK, Entry
 from paxos_ray.durable.workflows.steps import Attempt, error_entry
-from paxos_ray.machines.actors.limit_rows import PermitRow, Refusals
-from paxos_ray.machines.actors.step_rows import AttemptName
+from paxos_ray.machines.actors.schema.limit_rows import PermitRow, Refusals
+from paxos_ray.machines.actors.schema.step_rows import AttemptName
 from paxos_ray.wire.errors import InvalidArgument
 
 START_S: Final = 1.0

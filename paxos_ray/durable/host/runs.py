@@ -37,9 +37,9 @@ from paxos_ray.durable.host.waits import Wait
 from paxos_ray.durable.workflows import journal
 from paxos_ray.durable.workflows.journal import Entry
 from paxos_ray.durable.workflows.steps import Attempt, error_entry
-from paxos_ray.machines.actors.items import ITEM_BYTES
-from paxos_ray.machines.actors.limit_rows import PermitRow
-from paxos_ray.machines.actors.run_rows import (
+from paxos_ray.machines.actors.schema.item_rows import ITEM_BYTES
+from paxos_ray.machines.actors.schema.limit_rows import PermitRow
+from paxos_ray.machines.actors.schema.run_rows import (
     CANCEL_RUN,
     CANCELLED,
     CONTINUED,

@@ -14,11 +14,11 @@ from paxos_ray.durable.data.protocol import HostResponse, Keyed, Origin, WireCal
 from paxos_ray.durable.host.waits import Wait
 from paxos_ray.durable.workflows.journal import Entry
 from paxos_ray.durable.workflows.steps import Attempt, Event
-from paxos_ray.machines.actors.cron_timers import Question
-from paxos_ray.machines.actors.holders import id_of_keyed_run
-from paxos_ray.machines.actors.items import ItemsRow
-from paxos_ray.machines.actors.limit_rows import PermitRow
-from paxos_ray.machines.actors.rows import (
+from paxos_ray.machines.actors.schema.cron_rows import Question
+from paxos_ray.machines.actors.schema.holders import id_of_keyed_run
+from paxos_ray.machines.actors.schema.item_rows import ItemsRow
+from paxos_ray.machines.actors.schema.limit_rows import PermitRow
+from paxos_ray.machines.actors.schema.rows import (
     NO_CALLER,
     AttemptRow,
     ResultRow,
@@ -28,7 +28,7 @@ from paxos_ray.machines.actors.rows import (
     TimerRow,
     TurnName,
 )
-from paxos_ray.machines.actors.run_rows import (
+from paxos_ray.machines.actors.schema.run_rows import (
     CONTINUED,
     PAUSED,
     RESUME_RUN,
@@ -36,7 +36,7 @@ from paxos_ray.machines.actors.run_rows import (
     RunPage,
     RunRow,
 )
-from paxos_ray.machines.actors.step_rows import StepOrder
+from paxos_ray.machines.actors.schema.step_rows import StepOrder
 
 
 class HostedCode(NamedTuple):

@@ -12,7 +12,7 @@ from typing import Any, Final, Literal, NamedTuple, TypeGuard, TypeVar
 from paxos_ray.durable.data.protocol import BATCH_BYTES, IslandPort
 from paxos_ray.durable.host.permits import Permits
 from paxos_ray.durable.host.slots import Actor, Batch, Slot
-from paxos_ray.machines.actors.answers import (
+from paxos_ray.machines.actors.schema.answers import (
     ClaimedSlot,
     CommitResult,
     HostView,
@@ -22,15 +22,10 @@ from paxos_ray.machines.actors.answers import (
     RepliesPage,
     StoredResult,
 )
-from paxos_ray.machines.actors.items import ItemsPage, PageRequest
-from paxos_ray.machines.actors.limit_rows import Refusals
-from paxos_ray.machines.actors.rows import (
-    Commit,
-    RepliesRow,
-    SlotCommit,
-    plain,
-)
-from paxos_ray.machines.actors.run_rows import RunPage, RunRow
+from paxos_ray.machines.actors.schema.item_rows import ItemsPage, PageRequest
+from paxos_ray.machines.actors.schema.limit_rows import Refusals
+from paxos_ray.machines.actors.schema.rows import Commit, RepliesRow, SlotCommit, plain
+from paxos_ray.machines.actors.schema.run_rows import RunPage, RunRow
 from paxos_ray.machines.values.paged_snapshot import Fields
 from paxos_ray.wire.errors import OutcomeUnknown
 

@@ -47,10 +47,10 @@ from paxos_ray.durable.host.slots import (
 )
 from paxos_ray.durable.host.store_client import StoreClient
 from paxos_ray.durable.host.waits import Wait
-from paxos_ray.machines.actors.answers import LoadedActor, MailPage, StoredResult
-from paxos_ray.machines.actors.cron_timers import Question
-from paxos_ray.machines.actors.holders import RESULT_GONE
-from paxos_ray.machines.actors.rows import HANDLED, NEXT, AttemptRow, StartRow, TimerRow
+from paxos_ray.machines.actors.schema.answers import LoadedActor, MailPage, StoredResult
+from paxos_ray.machines.actors.schema.cron_rows import Question
+from paxos_ray.machines.actors.schema.holders import RESULT_GONE
+from paxos_ray.machines.actors.schema.rows import HANDLED, NEXT, AttemptRow, StartRow, TimerRow
 from paxos_ray.machines.errors import (
     HostCrashed,
     IdempotencyConflict,

@@ -35,7 +35,8 @@ from paxos_ray.durable.workflows.execution import POLLING, ContinueAsNew, Effect
 from paxos_ray.durable.workflows.history import History
 from paxos_ray.durable.workflows.journal import Entry
 from paxos_ray.durable.workflows.run import noting_runs
-from paxos_ray.machines.actors.run_rows import (
+from paxos_ray.machines.actors.runs.values import PLACEHOLDER
+from paxos_ray.machines.actors.schema.run_rows import (
     CANCELLED,
     COMPLETED,
     CONTINUED,
@@ -44,7 +45,6 @@ from paxos_ray.machines.actors.run_rows import (
     RUNNING,
     WAITING,
 )
-from paxos_ray.machines.actors.run_values import PLACEHOLDER
 from paxos_ray.machines.classes.results import failure_of, raised
 from paxos_ray.machines.context import current_context
 from paxos_ray.machines.errors import NestedCall, TooLarge, format_error

@@ -10,8 +10,8 @@ from paxos_ray.durable.data.protocol import BATCH_BYTES
 from paxos_ray.durable.runtime.attempt_watch import name_of, pack_outcome
 from paxos_ray.durable.workflows.journal import CHECKPOINT, OUTPUT, STARTED, Entry, OutputRow
 from paxos_ray.durable.workflows.steps import Attempt
-from paxos_ray.machines.actors.items import ITEM_BYTES
-from paxos_ray.machines.actors.step_rows import CLAIMED, AttemptName, AttemptView, digest_in
+from paxos_ray.machines.actors.schema.item_rows import ITEM_BYTES
+from paxos_ray.machines.actors.schema.step_rows import CLAIMED, AttemptName, AttemptView, digest_in
 from paxos_ray.machines.level import Feature
 from paxos_ray.machines.operations import Operation
 from paxos_ray.machines.values.paged_snapshot import Fields

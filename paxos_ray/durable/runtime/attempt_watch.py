@@ -13,7 +13,7 @@ from typing import Any, Final
 from paxos_ray.durable.runtime.step_processes import Ask, StepJob, StepProcess, StepProcesses
 from paxos_ray.durable.workflows.journal import CANCEL, FAILED_ATTEMPT, Entry
 from paxos_ray.durable.workflows.steps import Attempt, error_entry
-from paxos_ray.machines.actors.step_rows import (
+from paxos_ray.machines.actors.schema.step_rows import (
     ASKED,
     CLAIMED,
     DRAINED,

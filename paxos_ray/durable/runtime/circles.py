@@ -17,7 +17,7 @@ from typing import Any, Final
 from paxos_ray.client.client import Client
 from paxos_ray.client.event_loop import set_outcome
 from paxos_ray.durable.data.protocol import ActorName, Awaited, Origin
-from paxos_ray.machines.actors.keys import decode_key, slot_of
+from paxos_ray.machines.actors.schema.keys import decode_key, slot_of
 from paxos_ray.machines.errors import CircularCall
 
 SUSPECT_AFTER_S: Final = 0.2

@@ -25,7 +25,7 @@ from paxos_ray.durable.runtime.step_processes import StepJob, StepProcesses
 from paxos_ray.durable.runtime.step_runner import StepRunner
 from paxos_ray.durable.workflows.journal import STARTED, Entry, name_in
 from paxos_ray.durable.workflows.steps import Attempt, Step, StepOptions, Target, error_entry
-from paxos_ray.machines.actors.step_rows import AttemptRecord, AttemptView
+from paxos_ray.machines.actors.schema.step_rows import AttemptRecord, AttemptView
 from paxos_ray.machines.context import current_context
 from paxos_ray.machines.errors import InvalidArguments, NoContext, format_error
 from paxos_ray.machines.standard.backlog import OVER_QUOTA

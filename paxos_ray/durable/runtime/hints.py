@@ -9,7 +9,7 @@ from typing import Final
 
 from paxos_ray.client.client import Client
 from paxos_ray.durable.data.protocol import ActorName
-from paxos_ray.machines.actors.keys import slot_of
+from paxos_ray.machines.actors.schema.keys import slot_of
 from paxos_ray.machines.errors import format_error
 from paxos_ray.retry import spawn
 from paxos_ray.wire.errors import PaxosError

@@ -10,7 +10,7 @@ from paxos_ray.durable.collections.table import ItemChanges
 from paxos_ray.durable.context import ActorContext, ActorGroup
 from paxos_ray.durable.host.slots import Actor, Outcome, Turn
 from paxos_ray.durable.runtime.storing import Instance
-from paxos_ray.machines.actors.items import ItemsPage, PageRequest
+from paxos_ray.machines.actors.schema.item_rows import ItemsPage, PageRequest
 
 # ruff: noqa: D102 - the classes that each protocol names describe its methods
 

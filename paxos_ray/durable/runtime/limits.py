@@ -9,7 +9,7 @@ from typing import Any, Final
 from paxos_ray.durable.collections.table import ItemChanges
 from paxos_ray.durable.host.slots import STARTS, Outcome, Turn, TurnKind
 from paxos_ray.durable.states.actor_class import ActorClass
-from paxos_ray.machines.actors.items import ITEM_BYTES, size_of
+from paxos_ray.machines.actors.schema.item_rows import ITEM_BYTES, size_of
 from paxos_ray.machines.errors import TooLarge
 
 CHANGE_BYTES: Final = 8 << 20

@@ -15,7 +15,7 @@ from paxos_ray.durable.activity import LISTED_TURNS, HostActivity, MethodStats, 
 from paxos_ray.durable.host.host import Host
 from paxos_ray.durable.host.slots import Actor, Turn
 from paxos_ray.durable.workflows.steps import Attempt
-from paxos_ray.machines.actors.keys import decode_key
+from paxos_ray.machines.actors.schema.keys import decode_key
 from paxos_ray.machines.pickling.user_modules import is_user_module
 
 

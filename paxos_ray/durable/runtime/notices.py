@@ -17,7 +17,7 @@ from paxos_ray.durable.calling.waiters import awaiting
 from paxos_ray.durable.host.slots import Turn
 from paxos_ray.durable.workflows.relatives import read_family
 from paxos_ray.durable.workflows.steps import Attempt
-from paxos_ray.machines.actors.keys import decode_key
+from paxos_ray.machines.actors.schema.keys import decode_key
 from paxos_ray.machines.level import Feature
 from paxos_ray.machines.values.reprs import escaped, escaped_lines
 from paxos_ray.retry import Deadline, spawn

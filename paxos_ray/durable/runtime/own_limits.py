@@ -14,7 +14,7 @@ from paxos_ray.durable.calling.port import ask_island
 from paxos_ray.durable.runtime.circles import follow_waits
 from paxos_ray.durable.runtime.process_waits import targets_of
 from paxos_ray.durable.workflows.steps import Attempt
-from paxos_ray.machines.actors.keys import decode_key
+from paxos_ray.machines.actors.schema.keys import decode_key
 from paxos_ray.machines.level import Feature
 
 INTERVAL_S: Final = 10.0

@@ -17,7 +17,7 @@ from paxos_ray.durable.data.protocol import ActorName
 from paxos_ray.durable.runtime.attempt_watch import name_of
 from paxos_ray.durable.runtime.circles import HostFinder
 from paxos_ray.durable.workflows.steps import Attempt
-from paxos_ray.machines.actors.rows import plain
+from paxos_ray.machines.actors.schema.rows import plain
 from paxos_ray.retry import Deadline
 
 INTERVAL_S: Final = 0.5

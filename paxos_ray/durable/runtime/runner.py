@@ -38,8 +38,8 @@ from paxos_ray.durable.runtime.storing import Instance, StateWriter
 from paxos_ray.durable.states.actor_class import ActorClass
 from paxos_ray.durable.states.state_pickling import attributes_of, reduce_slotted
 from paxos_ray.durable.states.writers import Writers
-from paxos_ray.machines.actors.cron_timers import Question
-from paxos_ray.machines.actors.items import ItemsPage, PageRequest
+from paxos_ray.machines.actors.schema.cron_rows import Question
+from paxos_ray.machines.actors.schema.item_rows import ItemsPage, PageRequest
 from paxos_ray.machines.classes.results import failure_of, raised
 from paxos_ray.machines.context import current_context, runs_durable_actors
 from paxos_ray.machines.errors import (

@@ -40,10 +40,10 @@ from paxos_ray.durable.runtime.workers import Lane, Workers
 from paxos_ray.durable.workflows.journal import Entry
 from paxos_ray.durable.workflows.steps import Attempt
 from paxos_ray.handles.watch import Watch
-from paxos_ray.machines.actors.items import ItemsPage, PageRequest
-from paxos_ray.machines.actors.keys import slot_of
-from paxos_ray.machines.actors.rows import named
-from paxos_ray.machines.actors.step_rows import AttemptName
+from paxos_ray.machines.actors.schema.item_rows import ItemsPage, PageRequest
+from paxos_ray.machines.actors.schema.keys import slot_of
+from paxos_ray.machines.actors.schema.rows import named
+from paxos_ray.machines.actors.schema.step_rows import AttemptName
 from paxos_ray.machines.classes.decorators import is_concurrent, is_query
 from paxos_ray.machines.errors import NoContext, TurnCancelled
 from paxos_ray.machines.level import Feature

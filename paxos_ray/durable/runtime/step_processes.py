@@ -6,8 +6,8 @@ from collections.abc import Awaitable, Callable, Mapping
 from typing import Any, Final, NamedTuple, Protocol
 
 from paxos_ray.durable.data.deployment_fields import Deployed
-from paxos_ray.machines.actors.answers import Summary
-from paxos_ray.machines.actors.step_rows import ASKED, AttemptName, AttemptRecord
+from paxos_ray.machines.actors.schema.answers import Summary
+from paxos_ray.machines.actors.schema.step_rows import ASKED, AttemptName, AttemptRecord
 from paxos_ray.machines.operations import REGISTRY, Operation
 from paxos_ray.released_names import keep_names
 

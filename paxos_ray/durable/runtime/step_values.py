@@ -20,8 +20,8 @@ from paxos_ray.durable.states.actor_class import FreshValue
 from paxos_ray.durable.workflows.journal import RESULT, Entry
 from paxos_ray.durable.workflows.steps import Attempt
 from paxos_ray.durable.workflows.stored import Stored
-from paxos_ray.machines.actors.holders import holder_of_run
-from paxos_ray.machines.actors.run_values import key_of_value
+from paxos_ray.machines.actors.runs.values import key_of_value
+from paxos_ray.machines.actors.schema.holders import holder_of_run
 from paxos_ray.machines.errors import OperationFailed, TurnCancelled, format_error
 from paxos_ray.machines.level import Feature
 from paxos_ray.machines.pickling.by_value import pack

@@ -39,7 +39,7 @@ from paxos_ray.durable.states.state_pickling import (
 )
 from paxos_ray.durable.states.state_reducer import StateReducer
 from paxos_ray.durable.transient import transient_names
-from paxos_ray.machines.actors.run_values import PLACEHOLDER
+from paxos_ray.machines.actors.runs.values import PLACEHOLDER
 from paxos_ray.machines.classes.decorators import is_workflow
 from paxos_ray.machines.classes.deployed_class import PYTHON
 from paxos_ray.machines.errors import (

@@ -19,7 +19,7 @@ from paxos_ray.durable.collections.table import ItemTable
 from paxos_ray.durable.data.values import MESSAGE_BYTES, plain_pickle, too_large
 from paxos_ray.durable.states.actor_class import ActorClass, needs_loader
 from paxos_ray.durable.states.state_pickling import stored_code
-from paxos_ray.machines.actors.items import StoredItem
+from paxos_ray.machines.actors.schema.item_rows import StoredItem
 from paxos_ray.machines.errors import (
     CannotSnapshot,
     MigrationFailed,

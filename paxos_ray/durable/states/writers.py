@@ -5,7 +5,7 @@ from __future__ import annotations
 from typing import NamedTuple
 
 from paxos_ray.durable.data.deployment_fields import Deployment, Migration, active_in
-from paxos_ray.machines.actors.rows import named
+from paxos_ray.machines.actors.schema.rows import named
 
 
 class Writers(NamedTuple):

@@ -41,10 +41,10 @@ from paxos_ray.durable.workflows.steps import (
 )
 from paxos_ray.durable.workflows.undo_steps import UndoSteps
 from paxos_ray.handles.sending import Call
-from paxos_ray.machines.actors.holders import STEP
-from paxos_ray.machines.actors.items import ITEM_BYTES
-from paxos_ray.machines.actors.keys import decode_key
-from paxos_ray.machines.actors.step_rows import CLEAR, END, RESET, SAVE, STOP, StepOrder
+from paxos_ray.machines.actors.schema.holders import STEP
+from paxos_ray.machines.actors.schema.item_rows import ITEM_BYTES
+from paxos_ray.machines.actors.schema.keys import decode_key
+from paxos_ray.machines.actors.schema.step_rows import CLEAR, END, RESET, SAVE, STOP, StepOrder
 from paxos_ray.machines.errors import NoContext, TooLarge, format_error
 from paxos_ray.machines.level import FIRST, Feature
 

@@ -14,8 +14,8 @@ from paxos_ray.durable.calling.port import ask_island
 from paxos_ray.durable.workflows.history import History
 from paxos_ray.durable.workflows.journal import Entry
 from paxos_ray.durable.workflows.reports import read_entries
-from paxos_ray.machines.actors.family_rows import Parent
-from paxos_ray.machines.actors.run_rows import RunRecord
+from paxos_ray.machines.actors.schema.family_rows import Parent
+from paxos_ray.machines.actors.schema.run_rows import RunRecord
 from paxos_ray.machines.operations import Operation
 from paxos_ray.wire.errors import PaxosError
 

@@ -6,7 +6,7 @@ import pickle
 from collections.abc import Sequence
 from typing import Final, NamedTuple, Self
 
-from paxos_ray.machines.actors.step_rows import name_in as name_in
+from paxos_ray.machines.actors.schema.step_rows import name_in as name_in
 from paxos_ray.machines.level import Feature
 
 VERSION: Final = 3

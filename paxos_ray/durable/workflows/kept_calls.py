@@ -17,9 +17,9 @@ from paxos_ray.durable.workflows.journal import Entry, name_in
 from paxos_ray.durable.workflows.relatives import read_family
 from paxos_ray.durable.workflows.reports import read_entries
 from paxos_ray.durable.workflows.steps import tag_of_step
-from paxos_ray.machines.actors.keys import decode_key, encode_key
-from paxos_ray.machines.actors.run_rows import FAILED, RunRecord
-from paxos_ray.machines.actors.run_values import REFERENCES_MAP
+from paxos_ray.machines.actors.runs.values import REFERENCES_MAP
+from paxos_ray.machines.actors.schema.keys import decode_key, encode_key
+from paxos_ray.machines.actors.schema.run_rows import FAILED, RunRecord
 from paxos_ray.machines.level import Feature
 from paxos_ray.machines.standard.page_limit import PAGE_ENTRIES
 

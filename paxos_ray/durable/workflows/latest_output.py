@@ -9,7 +9,7 @@ from typing import Any
 from paxos_ray.durable.data.deployment_fields import Layouts
 from paxos_ray.durable.inspection import StoredObject, load_without_code
 from paxos_ray.durable.workflows.journal import OutputRow
-from paxos_ray.machines.actors.run_rows import OutputEnd
+from paxos_ray.machines.actors.schema.run_rows import OutputEnd
 
 
 def latest_output(end: OutputEnd, deployment: Layouts | None) -> Any:

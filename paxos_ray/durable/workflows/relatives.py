@@ -7,7 +7,7 @@ from sys import maxsize
 from typing import Final, NamedTuple
 
 from paxos_ray.durable.workflows.reports import Ask, RunStatus, status_of
-from paxos_ray.machines.actors.family_rows import FamilyPage
+from paxos_ray.machines.actors.schema.family_rows import FamilyPage
 from paxos_ray.machines.standard.page_limit import PAGE_ENTRIES
 from paxos_ray.machines.values.paged_snapshot import Fields
 

@@ -16,8 +16,8 @@ from paxos_ray.durable.inspection import load_without_code, time_of
 from paxos_ray.durable.workflows import journal
 from paxos_ray.durable.workflows.journal import Entry, name_in
 from paxos_ray.durable.workflows.latest_output import latest_output
-from paxos_ray.machines.actors.keys import ActorKey, decode_key
-from paxos_ray.machines.actors.run_rows import (
+from paxos_ray.machines.actors.schema.keys import ActorKey, decode_key
+from paxos_ray.machines.actors.schema.run_rows import (
     CANCELLED,
     COMPLETED,
     ENDED,
@@ -29,8 +29,8 @@ from paxos_ray.machines.actors.run_rows import (
     RunState,
     RunsWithOutput,
 )
-from paxos_ray.machines.actors.step_phases import Phase, Whereabouts, whereabouts_of
-from paxos_ray.machines.actors.step_rows import AttemptName, AttemptRecord
+from paxos_ray.machines.actors.schema.step_phases import Phase, Whereabouts, whereabouts_of
+from paxos_ray.machines.actors.schema.step_rows import AttemptName, AttemptRecord
 from paxos_ray.machines.errors import UnknownMethod
 from paxos_ray.machines.values.paged_snapshot import Fields
 

@@ -36,12 +36,8 @@ from paxos_ray.durable.workflows.run_requests import RunRequests
 from paxos_ray.handles.idempotency import current_step
 from paxos_ray.handles.identified import Identified
 from paxos_ray.handles.messages import TIMEOUT_S
-from paxos_ray.machines.actors.keys import ActorKey, encode_key
-from paxos_ray.machines.actors.run_rows import (
-    ENDED,
-    OutputPage,
-    RunRecord,
-)
+from paxos_ray.machines.actors.schema.keys import ActorKey, encode_key
+from paxos_ray.machines.actors.schema.run_rows import ENDED, OutputPage, RunRecord
 from paxos_ray.machines.classes.results import value_of
 from paxos_ray.machines.classes.running_method import refuse_nested_call
 from paxos_ray.machines.context import current_context

@@ -32,7 +32,7 @@ from paxos_ray.durable.workflows.reports import (
 from paxos_ray.durable.workflows.steps import Callee
 from paxos_ray.handles.idempotency import IdempotencyKey, current_step
 from paxos_ray.handles.sending import Message, send_with_turn, sending_context
-from paxos_ray.machines.actors.run_rows import (
+from paxos_ray.machines.actors.schema.run_rows import (
     CANCEL_RUN,
     END_RUN,
     FAILED,

@@ -8,7 +8,7 @@ from typing import Any, Final
 
 from paxos_ray.durable.workflows.journal import OutputRow
 from paxos_ray.durable.workflows.steps import Attempt
-from paxos_ray.machines.actors.step_rows import ASK, DROP, REPLACE, STOP, StepOrder
+from paxos_ray.machines.actors.schema.step_rows import ASK, DROP, REPLACE, STOP, StepOrder
 from paxos_ray.machines.values.checks import number, text
 from paxos_ray.machines.values.reprs import byte_size
 from paxos_ray.wire.errors import InvalidArgument

@@ -19,8 +19,8 @@ from paxos_ray.durable.workflows.history import Unfinished
 from paxos_ray.durable.workflows.journal import ERROR, FAILED_ATTEMPT, LATE, RESULT, Entry
 from paxos_ray.durable.workflows.retry_on import refusal_of
 from paxos_ray.handles.idempotency import StepKeys
-from paxos_ray.machines.actors.holders import tag_of
-from paxos_ray.machines.actors.keys import decode_key
+from paxos_ray.machines.actors.schema.holders import tag_of
+from paxos_ray.machines.actors.schema.keys import decode_key
 from paxos_ray.machines.errors import HostCrashed, format_error
 from paxos_ray.machines.pickling.exceptions import pack_raised, raised_here
 

@@ -12,7 +12,7 @@ from typing import Any
 
 from paxos_ray.durable.workflows.run import Run
 from paxos_ray.durable.workflows.steps import Attempt, Callee, Callees, Step
-from paxos_ray.machines.actors.keys import encode_key
+from paxos_ray.machines.actors.schema.keys import encode_key
 from paxos_ray.wire.errors import PaxosError
 
 

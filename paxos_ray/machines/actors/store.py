@@ -15,7 +15,12 @@ from sys import maxsize
 from typing import Any, Final, TypeVar
 
 from paxos_ray.core.position import Position
-from paxos_ray.machines.actors.answers import (
+from paxos_ray.machines.actors.methods.family_methods import FamilyMethods
+from paxos_ray.machines.actors.methods.host_methods import HostMethods
+from paxos_ray.machines.actors.methods.limit_methods import without_refused
+from paxos_ray.machines.actors.runs.island_services import IslandServices
+from paxos_ray.machines.actors.runs.records import ActorRuns
+from paxos_ray.machines.actors.schema.answers import (
     CommitResult,
     HostView,
     Inspection,
@@ -26,24 +31,16 @@ from paxos_ray.machines.actors.answers import (
     StoredResult,
     Summary,
 )
-from paxos_ray.machines.actors.callers import ActorCallers
-from paxos_ray.machines.actors.family_methods import FamilyMethods
-from paxos_ray.machines.actors.host_methods import HostMethods
-from paxos_ray.machines.actors.hosts import SLOT, ActorHosts
-from paxos_ray.machines.actors.island_services import IslandServices
-from paxos_ray.machines.actors.items import (
+from paxos_ray.machines.actors.schema.item_rows import (
     ITEM_BYTES,
     ITEMS,
     PAGE_REQUEST,
-    ActorItems,
     ItemsRow,
     PageRequest,
 )
-from paxos_ray.machines.actors.keys import slot_of
-from paxos_ray.machines.actors.limit_methods import without_refused
-from paxos_ray.machines.actors.limit_rows import PermitRow
-from paxos_ray.machines.actors.mail import ActorMail
-from paxos_ray.machines.actors.rows import (
+from paxos_ray.machines.actors.schema.keys import slot_of
+from paxos_ray.machines.actors.schema.limit_rows import PermitRow
+from paxos_ray.machines.actors.schema.rows import (
     NO_CALLER,
     REPLIES,
     SENT,
@@ -61,7 +58,7 @@ from paxos_ray.machines.actors.rows import (
     named,
     plain,
 )
-from paxos_ray.machines.actors.run_rows import (
+from paxos_ray.machines.actors.schema.run_rows import (
     FAILED,
     FOR_RUNS,
     PAUSED,
@@ -71,7 +68,10 @@ from paxos_ray.machines.actors.run_rows import (
     RunRow,
     run_rows,
 )
-from paxos_ray.machines.actors.runs import ActorRuns
+from paxos_ray.machines.actors.turns.callers import ActorCallers
+from paxos_ray.machines.actors.turns.hosts import SLOT, ActorHosts
+from paxos_ray.machines.actors.turns.items import ActorItems
+from paxos_ray.machines.actors.turns.mail import ActorMail
 from paxos_ray.machines.context import Context
 from paxos_ray.machines.errors import InvalidArguments, UnknownMethod, UnknownObject, island_held
 from paxos_ray.machines.level import Feature

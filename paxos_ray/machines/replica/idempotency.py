@@ -23,8 +23,8 @@ from itertools import compress
 from math import inf
 from typing import Any, Final
 
-from paxos_ray.machines.actors.holders import RESULT_GONE, holder_in
 from paxos_ray.machines.actors.holdings import Holdings
+from paxos_ray.machines.actors.schema.holders import RESULT_GONE, holder_in
 from paxos_ray.machines.errors import (
     IdempotencyConflict,
     InvalidArguments,

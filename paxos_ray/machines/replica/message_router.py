@@ -10,9 +10,9 @@ from collections import deque
 from collections.abc import Callable, Iterator, Mapping, Sequence
 from typing import Any, Final
 
-from paxos_ray.machines.actors.families import ParentId
-from paxos_ray.machines.actors.holders import TAG_LENGTH, holder_in
-from paxos_ray.machines.actors.run_values import RunValues
+from paxos_ray.machines.actors.runs.families import ParentId
+from paxos_ray.machines.actors.runs.values import RunValues
+from paxos_ray.machines.actors.schema.holders import TAG_LENGTH, holder_in
 from paxos_ray.machines.actors.store import ActorStore
 from paxos_ray.machines.classes.results import failure_of
 from paxos_ray.machines.context import ClockSetting, Context

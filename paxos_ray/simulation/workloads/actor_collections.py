@@ -18,8 +18,8 @@ from paxos_ray.durable.collections.list import DurableList
 from paxos_ray.durable.collections.owner import ActorCollections
 from paxos_ray.durable.collections.table import ItemTable
 from paxos_ray.durable.host.slots import Outcome, Turn
-from paxos_ray.machines.actors.items import END, ItemsPage, PageRequest, StoredItem
-from paxos_ray.machines.actors.keys import decode_key, encode_key
+from paxos_ray.machines.actors.schema.item_rows import END, ItemsPage, PageRequest, StoredItem
+from paxos_ray.machines.actors.schema.keys import decode_key, encode_key
 from paxos_ray.simulation.world.monitor import Violation
 
 ITEMS: Final = "items"

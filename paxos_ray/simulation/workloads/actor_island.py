@@ -21,11 +21,11 @@ from paxos_ray.machines import (
     encode_raise,
     value_of,
 )
-from paxos_ray.machines.actors.answers import CommitResult, LoadedActor
-from paxos_ray.machines.actors.keys import SLOTS
-from paxos_ray.machines.actors.limit_rows import Refusals
-from paxos_ray.machines.actors.rows import DEAD, Commit, DeadMail
-from paxos_ray.machines.actors.run_rows import RunRow, run_rows
+from paxos_ray.machines.actors.schema.answers import CommitResult, LoadedActor
+from paxos_ray.machines.actors.schema.keys import SLOTS
+from paxos_ray.machines.actors.schema.limit_rows import Refusals
+from paxos_ray.machines.actors.schema.rows import DEAD, Commit, DeadMail
+from paxos_ray.machines.actors.schema.run_rows import RunRow, run_rows
 from paxos_ray.machines.context import Event
 from paxos_ray.machines.errors import TooManyMessages
 from paxos_ray.machines.operations import SEED_BYTES, Operation, encode_clock, encode_close

@@ -16,9 +16,9 @@ from typing import Final
 from paxos_ray.durable.data.effects import Outgoing, TimerOrder
 from paxos_ray.durable.data.protocol import CONFIRM_BYTES, DELETE, decode_reply, encode_error
 from paxos_ray.durable.host.slots import Outcome, Turn
-from paxos_ray.machines.actors.keys import slot_of
-from paxos_ray.machines.actors.mail import PUBLISHED_BYTES
-from paxos_ray.machines.actors.rows import AFTER, AT, CANCEL, Commit, RepliesRow
+from paxos_ray.machines.actors.schema.keys import slot_of
+from paxos_ray.machines.actors.schema.rows import AFTER, AT, CANCEL, Commit, RepliesRow
+from paxos_ray.machines.actors.turns.mail import PUBLISHED_BYTES
 from paxos_ray.machines.errors import InvalidArguments
 from paxos_ray.machines.operations import Operation
 from paxos_ray.machines.replies import RESULT

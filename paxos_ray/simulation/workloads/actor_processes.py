@@ -23,7 +23,7 @@ from paxos_ray.durable.data.protocol import (
 )
 from paxos_ray.durable.host.host import Host
 from paxos_ray.durable.host.slots import HostedCode, Outcome, Turn
-from paxos_ray.machines.actors.items import ItemsPage, PageRequest
+from paxos_ray.machines.actors.schema.item_rows import ItemsPage, PageRequest
 from paxos_ray.machines.errors import InvalidArguments
 from paxos_ray.machines.values.paged_snapshot import Fields
 from paxos_ray.simulation.workloads.actor_collections import CollectionTurn

@@ -14,7 +14,7 @@ from typing import Final
 from paxos_ray.durable.data.deployment_fields import HostSettings
 from paxos_ray.durable.data.protocol import BATCH_BYTES, DELETE
 from paxos_ray.durable.host.host import CALLER_IDLE_S
-from paxos_ray.machines.actors import answers
+from paxos_ray.machines.actors.schema import answers
 from paxos_ray.machines.context import Event
 from paxos_ray.simulation.schedules.schedule import Summary
 from paxos_ray.simulation.workloads.actor_island import ActorIsland

@@ -7,7 +7,7 @@ from typing import Final
 from zlib import crc32
 
 from paxos_ray.durable.workflows.steps import Attempt
-from paxos_ray.machines.actors.limit_rows import Bounds
+from paxos_ray.machines.actors.schema.limit_rows import Bounds
 from paxos_ray.simulation.workloads.actor_island import Process
 from paxos_ray.simulation.world.monitor import Violation
 

@@ -8,9 +8,9 @@ from __future__ import annotations
 from collections.abc import Callable
 from typing import Final
 
-from paxos_ray.machines.actors.answers import Summary
-from paxos_ray.machines.actors.limit_rows import Bounds, LimitUse
-from paxos_ray.machines.actors.run_rows import PAUSED, RUNNING, WAITING
+from paxos_ray.machines.actors.schema.answers import Summary
+from paxos_ray.machines.actors.schema.limit_rows import Bounds, LimitUse
+from paxos_ray.machines.actors.schema.run_rows import PAUSED, RUNNING, WAITING
 from paxos_ray.machines.context import Event
 from paxos_ray.simulation.workloads.actor_ledger import keys_in_few_slots
 from paxos_ray.simulation.workloads.actor_schedule import FAULTS_MS

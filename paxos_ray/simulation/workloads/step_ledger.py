@@ -10,7 +10,7 @@ from typing import Any, Final, NamedTuple
 
 from paxos_ray.durable.workflows import journal
 from paxos_ray.durable.workflows.journal import Entry
-from paxos_ray.machines.actors.run_rows import (
+from paxos_ray.machines.actors.schema.run_rows import (
     CANCELLED,
     CONTINUED,
     ENDED,
@@ -18,7 +18,7 @@ from paxos_ray.machines.actors.run_rows import (
     RunRecord,
     RunRow,
 )
-from paxos_ray.machines.actors.step_rows import (
+from paxos_ray.machines.actors.schema.step_rows import (
     ASK,
     LOST,
     SAVE,

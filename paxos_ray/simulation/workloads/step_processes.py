@@ -18,7 +18,7 @@ from paxos_ray.durable.runtime.attempt_watch import name_of
 from paxos_ray.durable.runtime.step_processes import ProcessSweeper, StepJob
 from paxos_ray.durable.workflows.journal import Entry
 from paxos_ray.durable.workflows.steps import Attempt, Step
-from paxos_ray.machines.actors.step_rows import AttemptName, AttemptView
+from paxos_ray.machines.actors.schema.step_rows import AttemptName, AttemptView
 from paxos_ray.machines.level import LEVEL
 from paxos_ray.simulation.workloads.actor_island import Process
 from paxos_ray.simulation.workloads.actor_ledger import GROUP, WALL_OFFSET_MS

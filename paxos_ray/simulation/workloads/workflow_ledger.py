@@ -22,11 +22,11 @@ from paxos_ray.durable.workflows import journal
 from paxos_ray.durable.workflows.journal import Entry, OutputRow
 from paxos_ray.durable.workflows.steps import Attempt
 from paxos_ray.machines import Replica, encode_pass
-from paxos_ray.machines.actors.answers import MailPage
-from paxos_ray.machines.actors.holders import holder_of_run, with_holder
-from paxos_ray.machines.actors.keys import slot_of
-from paxos_ray.machines.actors.rows import FAILED, Commit
-from paxos_ray.machines.actors.run_rows import (
+from paxos_ray.machines.actors.schema.answers import MailPage
+from paxos_ray.machines.actors.schema.holders import holder_of_run, with_holder
+from paxos_ray.machines.actors.schema.keys import slot_of
+from paxos_ray.machines.actors.schema.rows import FAILED, Commit
+from paxos_ray.machines.actors.schema.run_rows import (
     CANCEL_RUN,
     CANCELLED,
     COMPLETED,
@@ -40,7 +40,7 @@ from paxos_ray.machines.actors.run_rows import (
     RunRow,
     topic,
 )
-from paxos_ray.machines.actors.step_rows import ASK, RESET, AttemptName, StepOrder
+from paxos_ray.machines.actors.schema.step_rows import ASK, RESET, AttemptName, StepOrder
 from paxos_ray.machines.context import Event
 from paxos_ray.machines.errors import UnknownRun
 from paxos_ray.machines.operations import MAX_TTL_MS, with_key

@@ -23,9 +23,9 @@ from paxos_ray.durable.runtime.interfaces import WorkflowRunner
 from paxos_ray.durable.runtime.storing import Instance
 from paxos_ray.durable.workflows.journal import OUTPUT, RESULT, Entry
 from paxos_ray.durable.workflows.steps import Attempt, error_entry
-from paxos_ray.machines.actors.items import ItemsPage, PageRequest
-from paxos_ray.machines.actors.run_rows import COMPLETED, FAILED, PAUSED
-from paxos_ray.machines.actors.step_rows import AttemptRecord
+from paxos_ray.machines.actors.schema.item_rows import ItemsPage, PageRequest
+from paxos_ray.machines.actors.schema.run_rows import COMPLETED, FAILED, PAUSED
+from paxos_ray.machines.actors.schema.step_rows import AttemptRecord
 from paxos_ray.machines.errors import InvalidArguments
 from paxos_ray.machines.level import LEVEL
 from paxos_ray.machines.pickling.exceptions import raised_here

@@ -12,9 +12,9 @@ from typing import Final
 
 from paxos_ray.durable.data.deployment_fields import HostSettings
 from paxos_ray.durable.data.protocol import DELETE
-from paxos_ray.machines.actors.items import ITEM_BYTES
-from paxos_ray.machines.actors.rows import StoredState
-from paxos_ray.machines.actors.run_rows import (
+from paxos_ray.machines.actors.schema.item_rows import ITEM_BYTES
+from paxos_ray.machines.actors.schema.rows import StoredState
+from paxos_ray.machines.actors.schema.run_rows import (
     CANCEL_RUN,
     END_RUN,
     ENDED,

@@ -10,8 +10,8 @@ from paxos_ray.durable.data.protocol import ActorName
 from paxos_ray.durable.island_actors import HostIsland
 from paxos_ray.durable.workflows.reports import RunStatus
 from paxos_ray.durable.workflows.steps import Attempt
-from paxos_ray.machines.actors.keys import encode_key
-from paxos_ray.machines.actors.run_rows import topic
+from paxos_ray.machines.actors.schema.keys import encode_key
+from paxos_ray.machines.actors.schema.run_rows import topic
 
 
 def wait_for_runs(client: Client, attempts: Sequence[Attempt], hosts: Sequence[Client]) -> bool:

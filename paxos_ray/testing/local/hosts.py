@@ -14,7 +14,7 @@ from paxos_ray.client.client import Client
 from paxos_ray.client.event_loop import shared_loop
 from paxos_ray.client.interfaces import ProcessEnded
 from paxos_ray.durable.runtime.step_processes import ProcessSweeper
-from paxos_ray.machines.actors.answers import HostView, Summary, hosts_in
+from paxos_ray.machines.actors.schema.answers import HostView, Summary, hosts_in
 from paxos_ray.machines.classes.results import report_error
 from paxos_ray.machines.errors import InvalidClass
 from paxos_ray.machines.operations import REGISTRY

@@ -25,7 +25,7 @@ from paxos_ray.durable.runtime.step_changes import (
 from paxos_ray.durable.workflows.execution import Effects, Misfit
 from paxos_ray.durable.workflows.history import History
 from paxos_ray.durable.workflows.journal import Entry, ends_with_retry
-from paxos_ray.machines.actors.run_rows import WAITING
+from paxos_ray.machines.actors.schema.run_rows import WAITING
 from paxos_ray.machines.errors import InvalidArguments
 from paxos_ray.testing.determinism.diff import difference, digest, view
 from paxos_ray.testing.local.clock_watch import ClockWatch

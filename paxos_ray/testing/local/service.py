@@ -17,7 +17,7 @@ from paxos_ray.durable.runtime.service import HostService
 from paxos_ray.durable.runtime.step_processes import StepProcesses
 from paxos_ray.durable.workflows.journal import PROGRESS, Entry
 from paxos_ray.durable.workflows.steps import Attempt
-from paxos_ray.machines.actors.keys import slot_of
+from paxos_ray.machines.actors.schema.keys import slot_of
 from paxos_ray.machines.standard.backlog import OVER_QUOTA
 from paxos_ray.testing.local.plan import Plan
 from paxos_ray.testing.local.replays import LocalActivations

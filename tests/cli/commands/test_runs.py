@@ -20,8 +20,8 @@ from paxos_ray.coordinator.maintenance import metrics
 from paxos_ray.durable import activity
 from paxos_ray.durable.status import alarms_of
 from paxos_ray.island.viewer import Viewer
-from paxos_ray.machines.actors import old_output
-from paxos_ray.machines.actors.run_rows import STATES
+from paxos_ray.machines.actors.runs import old_output
+from paxos_ray.machines.actors.schema.run_rows import STATES
 from tests.cli.commands.test_actors import Line
 from tests.cli.commands.test_actors import shop as shop
 from tests.durable import outside

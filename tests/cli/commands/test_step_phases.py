@@ -18,8 +18,8 @@ from paxos_ray.durable.calling.waiters import Blocking, finish
 from paxos_ray.durable.status import alarms_of
 from paxos_ray.durable.workflows.reports import read_history
 from paxos_ray.island.viewer import Viewer
-from paxos_ray.machines.actors.keys import encode_key
-from paxos_ray.machines.actors.step_rows import IN_USE, MISSING
+from paxos_ray.machines.actors.schema.keys import encode_key
+from paxos_ray.machines.actors.schema.step_rows import IN_USE, MISSING
 from paxos_ray.testing.local.processes import _LocalProcess
 from tests.cli.commands.test_actors import shop as shop
 from tests.support.soon import SOON_S, until

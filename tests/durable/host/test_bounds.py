@@ -20,7 +20,7 @@ from paxos_ray.durable.calling.pending_calls import Call, PendingCalls
 from paxos_ray.durable.data.protocol import NO_RESULT, CallReply, HostResponse
 from paxos_ray.durable.host import host, scheduler, turns
 from paxos_ray.durable.host.cache import ActorCache
-from paxos_ray.machines.actors.keys import SLOTS, slot_of
+from paxos_ray.machines.actors.schema.keys import SLOTS, slot_of
 from paxos_ray.machines.level import LEVEL, Feature
 from tests.durable import outside
 from tests.support.soon import until

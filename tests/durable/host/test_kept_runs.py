@@ -10,8 +10,8 @@ from datetime import timedelta
 import pytest
 
 import paxos_ray
-from paxos_ray.machines.actors import run_expiry
-from paxos_ray.machines.actors.runs import ActorRuns
+from paxos_ray.machines.actors.runs import expiry as run_expiry
+from paxos_ray.machines.actors.runs.records import ActorRuns
 from paxos_ray.machines.level import LEVEL, Feature
 from tests.durable import outside
 from tests.durable.host.test_lifetimes import SHOP, Shop, restore

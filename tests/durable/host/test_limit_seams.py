@@ -9,7 +9,7 @@ from paxos_ray import Limit, context, query, step, workflow
 from paxos_ray.durable.host import permits
 from paxos_ray.durable.runtime import awaited_runs
 from paxos_ray.durable.workflows import steps
-from paxos_ray.machines.actors.rows import Commit, SentRow
+from paxos_ray.machines.actors.schema.rows import Commit, SentRow
 from paxos_ray.machines.actors.store import ActorStore
 from paxos_ray.machines.operations import sends_to_code
 from tests.durable.test_limits import Job, gated, start_gated, starts, use

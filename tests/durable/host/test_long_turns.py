@@ -15,7 +15,7 @@ from paxos_ray import TurnCancelled, context, query
 from paxos_ray.durable import activity
 from paxos_ray.durable.host import handover
 from paxos_ray.durable.runtime import workers
-from paxos_ray.machines.actors.keys import encode_key, slot_of
+from paxos_ray.machines.actors.schema.keys import encode_key, slot_of
 from paxos_ray.testing import UnheardError
 from tests.durable import outside
 from tests.support.soon import until

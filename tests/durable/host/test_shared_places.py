@@ -10,7 +10,7 @@ import paxos_ray
 from paxos_ray import context, step, workflow
 from paxos_ray.durable import status
 from paxos_ray.durable.data.values import MESSAGE_BYTES
-from paxos_ray.machines.actors import limit_methods
+from paxos_ray.machines.actors.methods import limit_methods
 from paxos_ray.machines.level import LEVEL, Feature
 from tests.durable import outside
 from tests.support.soon import SOON_S

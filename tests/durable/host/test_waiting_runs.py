@@ -11,7 +11,7 @@ from types import ModuleType
 
 import pytest
 
-from paxos_ray.machines.actors.keys import encode_key, slot_of
+from paxos_ray.machines.actors.schema.keys import encode_key, slot_of
 from paxos_ray.machines.errors import InvalidClass
 from paxos_ray.testing.local.service import LocalService
 from tests.durable import outside

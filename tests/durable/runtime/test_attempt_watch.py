@@ -5,7 +5,7 @@ from types import SimpleNamespace
 
 from paxos_ray.durable.runtime.attempt_watch import MAX_WAITS_PER_READ, AttemptWatch
 from paxos_ray.durable.workflows.steps import Attempt, Step, StepOptions, Target
-from paxos_ray.machines.actors.step_rows import (
+from paxos_ray.machines.actors.schema.step_rows import (
     ASKED,
     CLAIMED,
     LOST,

@@ -12,7 +12,7 @@ import pytest
 import paxos_ray
 from paxos_ray import context, step, testing, workflow
 from paxos_ray.durable.states.actor_class import ActorClass
-from paxos_ray.machines.actors.keys import encode_key
+from paxos_ray.machines.actors.schema.keys import encode_key
 from paxos_ray.machines.actors.store import ActorStore
 from tests.support.soon import until
 

@@ -4,7 +4,7 @@ import asyncio
 from types import SimpleNamespace
 
 from paxos_ray.durable.runtime.step_processes import IDLE_SWEEP_MS, ProcessSweeper
-from paxos_ray.machines.actors.step_rows import CLAIMED, AttemptName, AttemptRecord
+from paxos_ray.machines.actors.schema.step_rows import CLAIMED, AttemptName, AttemptRecord
 
 
 class Processes(set):

@@ -11,7 +11,7 @@ from paxos_ray.durable.runtime import activations
 from paxos_ray.durable.workflows import journal
 from paxos_ray.durable.workflows.history import History
 from paxos_ray.durable.workflows.journal import Entry
-from paxos_ray.machines.actors import runs
+from paxos_ray.machines.actors.runs import records as runs
 from tests.durable import outside
 from tests.durable.host.test_lifetimes import LARGE, TWO_DAYS, ReplicatedShop, has_room, restore  # noqa: F401
 from tests.durable.host.test_waiting_runs import fill

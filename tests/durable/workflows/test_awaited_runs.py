@@ -14,7 +14,7 @@ from paxos_ray.client.response import Response
 from paxos_ray.durable.calling import waiters
 from paxos_ray.durable.data.values import MESSAGE_BYTES
 from paxos_ray.durable.handles import ActorMethod
-from paxos_ray.machines.actors.run_values import REFERENCES_MAP
+from paxos_ray.machines.actors.runs.values import REFERENCES_MAP
 from tests.durable import outside
 from tests.durable.workflows.test_workflows import pytestmark  # noqa: F401
 from tests.support.soon import SOON_S, until

@@ -9,7 +9,7 @@ import pytest
 import paxos_ray
 from paxos_ray.durable.runtime import activations
 from paxos_ray.island.viewer import Viewer
-from paxos_ray.machines.actors import old_output
+from paxos_ray.machines.actors.runs import old_output
 from paxos_ray.machines.level import LEVEL, Feature
 from tests.durable.workflows.test_workflows import deploy, pytestmark, reaches, start  # noqa: F401
 from tests.support.soon import SOON_S

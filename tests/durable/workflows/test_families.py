@@ -9,7 +9,7 @@ import pytest
 
 import paxos_ray
 from paxos_ray import context, step
-from paxos_ray.machines.actors import families
+from paxos_ray.machines.actors.runs import families
 from paxos_ray.machines.level import LEVEL, Feature
 from tests.durable import outside
 from tests.durable.host.test_lifetimes import restore

@@ -9,7 +9,7 @@ import pickle
 import pytest
 
 import paxos_ray
-from paxos_ray.machines.actors.runs import ActorRuns
+from paxos_ray.machines.actors.runs.records import ActorRuns
 from paxos_ray.machines.level import LEVEL, Feature
 from tests.durable import outside
 from tests.durable.host.test_lifetimes import SHOP, restore, shops  # noqa: F401

@@ -15,9 +15,9 @@ import paxos_ray
 from paxos_ray import context, step, testing, workflow
 from paxos_ray.durable.calling.waiters import Blocking
 from paxos_ray.durable.workflows.journal import Entry, OutputRow
-from paxos_ray.machines.actors import run_methods
-from paxos_ray.machines.actors.keys import encode_key
-from paxos_ray.machines.actors.run_rows import RESET_ENDING
+from paxos_ray.machines.actors.methods import run_methods
+from paxos_ray.machines.actors.schema.keys import encode_key
+from paxos_ray.machines.actors.schema.run_rows import RESET_ENDING
 from paxos_ray.machines.actors.store import ActorStore
 from tests.durable import outside
 from tests.support.soon import SOON_S, until

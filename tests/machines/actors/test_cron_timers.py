@@ -6,9 +6,10 @@ import pickle
 
 import pytest
 
-from paxos_ray.machines.actors.answers import ListedTimer, MailPage
-from paxos_ray.machines.actors.cron_timers import REPEAT_QUESTION_MS, Question, scheduled_ms
-from paxos_ray.machines.actors.rows import AT, CANCEL, CRON, HANDLED, NEXT
+from paxos_ray.machines.actors.schema.answers import ListedTimer, MailPage
+from paxos_ray.machines.actors.schema.cron_rows import Question, scheduled_ms
+from paxos_ray.machines.actors.schema.rows import AT, CANCEL, CRON, HANDLED, NEXT
+from paxos_ray.machines.actors.turns.cron_timers import REPEAT_QUESTION_MS
 from paxos_ray.machines.operations import encode_clock
 from tests.machines.actors.group import KEY, SLOT, WALL_MS, Store
 from tests.machines.classes.test_deployed_object import Shop

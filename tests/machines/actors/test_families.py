@@ -8,9 +8,9 @@ import pytest
 
 import paxos_ray
 from paxos_ray.machines import value_of
-from paxos_ray.machines.actors.families import SWEPT_PER_ENTRY
-from paxos_ray.machines.actors.rows import FAILED, HANDLED
-from paxos_ray.machines.actors.run_rows import CANCELLED, PAUSED, WAITING, RunRow
+from paxos_ray.machines.actors.runs.families import SWEPT_PER_ENTRY
+from paxos_ray.machines.actors.schema.rows import FAILED, HANDLED
+from paxos_ray.machines.actors.schema.run_rows import CANCELLED, PAUSED, WAITING, RunRow
 from paxos_ray.machines.operations import REGISTRY
 from tests.machines.actors.group import KEY, NAME, SLOT, Store
 from tests.machines.classes.test_deployed_object import Shop

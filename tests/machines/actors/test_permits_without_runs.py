@@ -1,6 +1,6 @@
 """Citizens of all releases must treat even a commit that no host would send in the same way."""
 
-from paxos_ray.machines.actors.limit_rows import Bounds, PermitRow
+from paxos_ray.machines.actors.schema.limit_rows import Bounds, PermitRow
 from tests.machines.actors.group import KEY, SLOT, Store
 from tests.machines.classes.test_deployed_object import Shop
 

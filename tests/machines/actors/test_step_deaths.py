@@ -4,8 +4,8 @@ from __future__ import annotations
 
 import pytest
 
-from paxos_ray.machines.actors.run_rows import RUNNING, RunRow
-from paxos_ray.machines.actors.step_rows import ASK, CLAIMED, DROP, AttemptView, StepOrder
+from paxos_ray.machines.actors.schema.run_rows import RUNNING, RunRow
+from paxos_ray.machines.actors.schema.step_rows import ASK, CLAIMED, DROP, AttemptView, StepOrder
 from paxos_ray.machines.errors import UnknownMethod
 from paxos_ray.machines.level import Feature
 from paxos_ray.machines.operations import encode_clock

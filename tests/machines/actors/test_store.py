@@ -8,8 +8,8 @@ from typing import Any
 import pytest
 
 from paxos_ray.machines import InvalidArguments, InvalidSnapshot, Replica, UnknownMethod, value_of
-from paxos_ray.machines.actors.keys import SLOTS, encode_key
-from paxos_ray.machines.actors.rows import AFTER, DEAD, HANDLED
+from paxos_ray.machines.actors.schema.keys import SLOTS, encode_key
+from paxos_ray.machines.actors.schema.rows import AFTER, DEAD, HANDLED
 from paxos_ray.machines.actors.store import LOAD_BYTES, ActorStore
 from paxos_ray.machines.errors import AlreadyDeployed, TooManyMessages, UnknownObject
 from paxos_ray.machines.operations import encode_clock, encode_close

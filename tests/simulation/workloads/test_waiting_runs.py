@@ -6,7 +6,7 @@ from collections.abc import Iterator
 
 import pytest
 
-from paxos_ray.machines.actors.run_rows import COMPLETED, SIGNAL_RUN, WAITING
+from paxos_ray.machines.actors.schema.run_rows import COMPLETED, SIGNAL_RUN, WAITING
 from paxos_ray.simulation.workloads.actor_ledger import MESSAGE, QUERY
 from paxos_ray.simulation.workloads.workflow_methods import SimulatedActor
 from paxos_ray.simulation.workloads.workflow_processes import WorkflowCaller

@@ -10,7 +10,7 @@ from __future__ import annotations
 from collections.abc import Callable, Iterator
 from typing import Any, Final
 
-from paxos_ray.machines.actors.families import RunKey
+from paxos_ray.machines.actors.runs.families import RunKey
 from paxos_ray.machines.context import Context
 from paxos_ray.machines.level import Feature
 from paxos_ray.machines.standard.base import first

@@ -10,43 +10,17 @@ repeats it until it is answered, so no host can end a schedule by not knowing it
 
 from __future__ import annotations
 
-import re
-from typing import Any, Final, NamedTuple, Self
+from typing import Any, Final
 
-from paxos_ray.machines.actors.rows import CRON, Delivery, Mail, TimerRow
+from paxos_ray.machines.actors.schema.cron_rows import PARKED_MS, Question, TimerName
+from paxos_ray.machines.actors.schema.rows import CRON, Delivery, Mail, TimerRow
 from paxos_ray.machines.context import Context
 from paxos_ray.machines.paging.paged_map import Pages
 from paxos_ray.machines.standard.schedule import Schedule
 from paxos_ray.machines.values.paged_snapshot import Fields, Frozen, load_rows
 
-PARKED_MS: Final = 1 << 50
-"""The period of these timers. It puts one that has fired beyond every date until it gets its next
-time. And so they count as periodic where dead messages and failed runs are limited."""
-
 REPEAT_QUESTION_MS: Final = 60_000
 """It is part of `Feature.CRON`."""
-
-TimerName = tuple[str, int]
-"""The key of an actor, and the id of one of its timers. Delayed messages have negative ids."""
-
-_MARK_IN_ID: Final = re.compile(r"[0-9a-f]*-at([0-9]{1,14})-[0-9]+-[0-9]+")
-
-
-class Question(NamedTuple):
-    """Asks for the first time of a packed `cron` after `after_ms` of the wall clock."""
-
-    after_ms: int
-    cron: bytes
-
-    def pack(self) -> bytes:
-        """The payload of its message."""
-        return b"%d %b" % self
-
-    @classmethod
-    def unpack(cls, payload: bytes) -> Self:
-        """The inverse of `pack`."""
-        after_ms, _, cron = payload.partition(b" ")
-        return cls(int(after_ms), cron)
 
 
 class CronTimers:
@@ -110,15 +84,3 @@ class CronTimers:
     def let_go(self) -> bool:
         """See `Pages.let_go`."""
         return self._crons.let_go()
-
-
-def mark_for(due_ms: int) -> str:
-    """The part of a message's id that says for which time it was scheduled. The id stays when the
-    message is tried again or revived, and becomes that of the run which it starts."""
-    return f"-at{due_ms}"
-
-
-def scheduled_ms(group_id: str, id: str) -> int | None:
-    """The time for which the message or run with this id was scheduled, if it was."""
-    found = _MARK_IN_ID.fullmatch(id, len(group_id)) if id.startswith(group_id) else None
-    return None if found is None else int(found[1])

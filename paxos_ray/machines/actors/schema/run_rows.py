@@ -5,8 +5,8 @@ from __future__ import annotations
 from itertools import starmap
 from typing import Any, Final, Literal, NamedTuple, get_args
 
-from paxos_ray.machines.actors.items import are_pairs
-from paxos_ray.machines.actors.step_rows import ACTIONS, StepOrder
+from paxos_ray.machines.actors.schema.item_rows import are_pairs
+from paxos_ray.machines.actors.schema.step_rows import ACTIONS, StepOrder
 from paxos_ray.machines.values.argument_kinds import ArgumentKind, rows_of
 from paxos_ray.machines.values.paged_snapshot import Fields
 

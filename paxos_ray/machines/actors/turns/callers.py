@@ -12,7 +12,7 @@ from sys import maxsize
 from typing import Any
 
 from paxos_ray.core.position import Position
-from paxos_ray.machines.actors.rows import RepliesRow, StoredReplies
+from paxos_ray.machines.actors.schema.rows import RepliesRow, StoredReplies
 from paxos_ray.machines.context import Context
 from paxos_ray.machines.paging.paged_map import Pages
 from paxos_ray.machines.standard.base import BySession, session_of

@@ -10,121 +10,26 @@ of the slot removes them.
 
 from __future__ import annotations
 
-from collections.abc import Collection, Container, Iterable
-from operator import itemgetter
-from typing import Any, Final, NamedTuple, Self
+from collections.abc import Container
+from typing import Any
 
-from paxos_ray.machines.actors.keys import slot_of
-from paxos_ray.machines.actors.rows import named, plain
+from paxos_ray.machines.actors.schema.item_rows import (
+    END,
+    EVERYTHING,
+    ITEM_BYTES,
+    ItemsPage,
+    ItemsRow,
+    PageRequest,
+    StoredItem,
+    after,
+    packed_of,
+    size_of,
+)
+from paxos_ray.machines.actors.schema.keys import slot_of
+from paxos_ray.machines.actors.schema.rows import named
 from paxos_ray.machines.paging.deferred_free import release
 from paxos_ray.machines.paging.paged_map import PAGE, Pages
-from paxos_ray.machines.values.argument_kinds import ArgumentKind, rows_of
 from paxos_ray.machines.values.paged_snapshot import Fields, Frozen, load_rows
-
-FIRST_ITEM: Final = "i"
-"""Items have the keys of `encode_key`, from this one on. Lower keys have the code of classes."""
-
-END: Final = "~"
-"""All keys of a collection are below this one."""
-
-ITEM_BYTES: Final = 200
-"""The memory of an item, besides its key and its pickle."""
-
-KeyRange = tuple[str, str]
-"""The keys from the first on, and below the second."""
-
-EVERYTHING: Final[KeyRange] = "", END
-
-
-def after(key: str) -> str:
-    """The lowest key above this one."""
-    return key + "\0"
-
-
-class ItemsRow(NamedTuple):
-    """A row of a commit. From a collection of the actor `key`, it removes some ranges, and then
-    sets `keys` to `items`, which this `version` of the code has pickled."""
-
-    slot: int
-    key: str
-    collection: int
-    version: int
-    is_draft: bool
-    removed: tuple[KeyRange, ...]
-    keys: tuple[str, ...]
-    items: tuple[bytes, ...]
-
-
-class StoredItem(NamedTuple):
-    """An item, and the `version` of the code that has pickled it."""
-
-    version: int
-    packed: bytes
-
-
-class PageRequest(NamedTuple):
-    """Asks for the first items from `start` on and below `end`, or in `reverse` for the last ones,
-    until they have `limit_bytes`."""
-
-    collection: int
-    start: str
-    end: str
-    reverse: bool
-    limit_bytes: int
-
-
-class ItemsPage(NamedTuple):
-    """All items that a collection has from `start` on and below `end`, in order."""
-
-    start: str
-    end: str
-    keys: list[str]
-    items: list[StoredItem]
-
-    def plain(self) -> Fields:
-        """The answer as it is sent."""
-        return self.start, self.end, self.keys, plain(self.items)
-
-    @classmethod
-    def parse(cls, answer: Fields) -> Self:
-        """The inverse of `plain`."""
-        start, end, keys, items = answer
-        return cls(start, end, keys, named(StoredItem, items))
-
-    @property
-    def size(self) -> int:
-        """See `size_of`."""
-        return size_of(self.keys, map(_packed, self.items))
-
-
-def size_of(keys: Collection[str], items: Iterable[bytes]) -> int:
-    """The bytes that count for these items with their keys."""
-    return ITEM_BYTES * len(keys) + sum(map(len, keys)) + sum(map(len, items))
-
-
-def are_pairs(values: Iterable[Any]) -> bool:
-    """Whether each is a tuple of two strings."""
-    return all(type(pair) is tuple and (*map(type, pair),) == (str, str) for pair in values)
-
-
-def _is_valid(row: ItemsRow) -> bool:
-    return (
-        len(row.keys) == len(row.items)
-        and {bytes}.issuperset(map(type, row.items))
-        and all(type(key) is str and key < END for key in row.keys)
-        and are_pairs(row.removed)
-    )
-
-
-_ROWS = rows_of(ItemsRow)
-_REQUESTS = rows_of(PageRequest)
-ITEMS: Final = ArgumentKind(
-    "a list of changes of collections",
-    lambda rows: _ROWS.fits(rows) and all(map(_is_valid, named(ItemsRow, rows))),
-)
-PAGE_REQUEST: Final = ArgumentKind("a request for items", lambda fields: _REQUESTS.fits([fields]))
-
-_packed = itemgetter(StoredItem._fields.index("packed"))
 
 _Name = tuple[str, int]
 """The key of an actor, and the number of one of its collections."""
@@ -160,7 +65,7 @@ class ActorItems:
         growth = size_of(keys, row.items)
         for key, packed in zip(keys, row.items, strict=True):
             if (old := items.get(key)) is not None:
-                growth -= ITEM_BYTES + len(key) + len(_packed(old))
+                growth -= ITEM_BYTES + len(key) + len(packed_of(old))
             items[key] = row.version, packed
         self._resize(name, growth)
 
@@ -203,7 +108,7 @@ class ActorItems:
             start = after(earlier.removeprefix(prefix)) if earlier else ""
         for place, fields in self._items.items(prefix + start, prefix + end, request.reverse):
             key = place.removeprefix(prefix)
-            left -= ITEM_BYTES + len(key) + len(_packed(fields))
+            left -= ITEM_BYTES + len(key) + len(packed_of(fields))
             if left < 0 and found:  # the page is full, so its range stops short of this key
                 if request.reverse:
                     start = after(key)
@@ -219,7 +124,7 @@ class ActorItems:
         if end == after(start):  # the range is a single key
             old = self._items.pop(prefix + start, None)
             if old is not None:
-                self._resize(name, -size_of([prefix + start], [_packed(old)]))
+                self._resize(name, -size_of([prefix + start], [packed_of(old)]))
             return
         removed = self._items.cut(prefix + start, prefix + end)
         is_large = len(removed) > PAGE
@@ -272,4 +177,4 @@ def _prefix(name: _Name) -> str:
 
 
 def _measure(items: Pages[str, Fields]) -> int:
-    return sum(size_of(keys, map(_packed, values)) for keys, values in items.pages())
+    return sum(size_of(keys, map(packed_of, values)) for keys, values in items.pages())

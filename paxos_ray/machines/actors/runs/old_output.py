@@ -8,9 +8,10 @@ from __future__ import annotations
 
 from typing import Any, Final, NamedTuple
 
-from paxos_ray.machines.actors.items import ActorItems, ItemsRow, PageRequest
-from paxos_ray.machines.actors.keys import encode_key, slot_of
-from paxos_ray.machines.actors.run_rows import MAX_RUN_BYTES, RunRecord, collections_of
+from paxos_ray.machines.actors.schema.item_rows import ItemsRow, PageRequest
+from paxos_ray.machines.actors.schema.keys import encode_key, slot_of
+from paxos_ray.machines.actors.schema.run_rows import MAX_RUN_BYTES, RunRecord, collections_of
+from paxos_ray.machines.actors.turns.items import ActorItems
 from paxos_ray.machines.paging.paged_map import Pages
 from paxos_ray.machines.values.paged_snapshot import Fields, Frozen, load_rows
 

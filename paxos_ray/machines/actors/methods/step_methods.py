@@ -5,10 +5,10 @@ from __future__ import annotations
 
 from typing import Final
 
-from paxos_ray.machines.actors.family_methods import FamilyMethods
-from paxos_ray.machines.actors.limits import PROCESSES
-from paxos_ray.machines.actors.runs import wall_ms
-from paxos_ray.machines.actors.step_rows import CLAIMED, AttemptName, AttemptView
+from paxos_ray.machines.actors.limits.queues import PROCESSES
+from paxos_ray.machines.actors.methods.family_methods import FamilyMethods
+from paxos_ray.machines.actors.runs.records import wall_ms
+from paxos_ray.machines.actors.schema.step_rows import CLAIMED, AttemptName, AttemptView
 from paxos_ray.machines.context import Context
 from paxos_ray.machines.level import Feature
 from paxos_ray.machines.standard.backlog import OVER_QUOTA

@@ -10,8 +10,8 @@ from __future__ import annotations
 from collections.abc import Iterator
 from typing import Any, Final, NamedTuple
 
-from paxos_ray.machines.actors.families import RunKey
-from paxos_ray.machines.actors.items import ITEM_BYTES, after
+from paxos_ray.machines.actors.runs.families import RunKey
+from paxos_ray.machines.actors.schema.item_rows import ITEM_BYTES, after
 from paxos_ray.machines.paging.paged_map import Pages
 from paxos_ray.machines.values.paged_snapshot import Fields, Frozen, load_rows
 

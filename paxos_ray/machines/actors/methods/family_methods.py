@@ -5,13 +5,13 @@ from __future__ import annotations
 from collections.abc import Iterator, Mapping, Sequence
 from typing import Any, Final
 
-from paxos_ray.machines.actors.families import Link, ParentId, RunKey
-from paxos_ray.machines.actors.family_rows import FamilyPage, Parent
-from paxos_ray.machines.actors.keys import slot_of
-from paxos_ray.machines.actors.mail import ActorMail, FiredMessage
-from paxos_ray.machines.actors.rows import FAILED, AttemptRow
-from paxos_ray.machines.actors.run_methods import STARTS, RunMethods
-from paxos_ray.machines.actors.run_rows import (
+from paxos_ray.machines.actors.methods.run_methods import STARTS, RunMethods
+from paxos_ray.machines.actors.runs.families import Link, ParentId, RunKey
+from paxos_ray.machines.actors.runs.records import ActorRuns
+from paxos_ray.machines.actors.schema.family_rows import FamilyPage, Parent
+from paxos_ray.machines.actors.schema.keys import slot_of
+from paxos_ray.machines.actors.schema.rows import FAILED, AttemptRow
+from paxos_ray.machines.actors.schema.run_rows import (
     CANCEL_RUN,
     CONTINUED,
     END_RUN,
@@ -21,8 +21,8 @@ from paxos_ray.machines.actors.run_rows import (
     RunRecord,
     RunRow,
 )
-from paxos_ray.machines.actors.run_rows import FAILED as RUN_FAILED
-from paxos_ray.machines.actors.runs import ActorRuns
+from paxos_ray.machines.actors.schema.run_rows import FAILED as RUN_FAILED
+from paxos_ray.machines.actors.turns.mail import ActorMail, FiredMessage
 from paxos_ray.machines.context import Context
 from paxos_ray.machines.level import Feature
 from paxos_ray.machines.standard.base import first

@@ -8,8 +8,10 @@ from collections.abc import Iterable
 from sys import maxsize
 from typing import Any, Final
 
-from paxos_ray.machines.actors.answers import Blockage, LimitsSummary
-from paxos_ray.machines.actors.limit_rows import (
+from paxos_ray.machines.actors.limits.queues import PROCESSES
+from paxos_ray.machines.actors.methods.step_methods import StepMethods
+from paxos_ray.machines.actors.schema.answers import Blockage, LimitsSummary
+from paxos_ray.machines.actors.schema.limit_rows import (
     MAX_LIMITS,
     NO_BOUND,
     Bounds,
@@ -17,10 +19,8 @@ from paxos_ray.machines.actors.limit_rows import (
     PermitRow,
     Refusals,
 )
-from paxos_ray.machines.actors.limits import PROCESSES
-from paxos_ray.machines.actors.run_rows import BEGUN, ENDED, RunRecord, RunRow
-from paxos_ray.machines.actors.step_methods import StepMethods
-from paxos_ray.machines.actors.step_rows import ASK, AttemptName, StepOrder
+from paxos_ray.machines.actors.schema.run_rows import BEGUN, ENDED, RunRecord, RunRow
+from paxos_ray.machines.actors.schema.step_rows import ASK, AttemptName, StepOrder
 from paxos_ray.machines.context import Context
 from paxos_ray.machines.errors import InvalidArguments
 from paxos_ray.machines.level import Feature

@@ -6,20 +6,20 @@ from collections.abc import Sequence
 from itertools import chain
 from typing import Any, Final
 
-from paxos_ray.machines.actors.family_rows import FOR_PARENT, IN_PARENTS_PLACE
-from paxos_ray.machines.actors.holders import (
+from paxos_ray.machines.actors.runs.island_services import IslandServices
+from paxos_ray.machines.actors.runs.records import ActorRuns
+from paxos_ray.machines.actors.schema.family_rows import FOR_PARENT, IN_PARENTS_PLACE
+from paxos_ray.machines.actors.schema.holders import (
     RUN_HOLDER_LENGTH,
     STEP,
     holder_in,
     id_of_keyed_run,
     tag_of,
 )
-from paxos_ray.machines.actors.hosts import ActorHosts
-from paxos_ray.machines.actors.island_services import IslandServices
-from paxos_ray.machines.actors.items import are_pairs
-from paxos_ray.machines.actors.keys import decode_key
-from paxos_ray.machines.actors.rows import NO_TIMER, Delivery, ResultRow
-from paxos_ray.machines.actors.run_rows import (
+from paxos_ray.machines.actors.schema.item_rows import are_pairs
+from paxos_ray.machines.actors.schema.keys import decode_key
+from paxos_ray.machines.actors.schema.rows import NO_TIMER, Delivery, ResultRow
+from paxos_ray.machines.actors.schema.run_rows import (
     CANCEL_RUN,
     CONTINUED,
     END_RUN,
@@ -38,8 +38,8 @@ from paxos_ray.machines.actors.run_rows import (
     RunRow,
     RunsWithOutput,
 )
-from paxos_ray.machines.actors.runs import ActorRuns
-from paxos_ray.machines.actors.step_phases import describe_attempts, whereabouts_of
+from paxos_ray.machines.actors.schema.step_phases import describe_attempts, whereabouts_of
+from paxos_ray.machines.actors.turns.hosts import ActorHosts
 from paxos_ray.machines.context import Context
 from paxos_ray.machines.errors import IdempotencyConflict, UnknownMethod, UnknownRun, WrongRunState
 from paxos_ray.machines.level import Feature

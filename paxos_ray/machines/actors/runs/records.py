@@ -16,25 +16,26 @@ from itertools import islice
 from sys import maxsize
 from typing import Any, Final
 
-from paxos_ray.machines.actors.families import Families, ParentId
-from paxos_ray.machines.actors.held_runs import HeldRuns
-from paxos_ray.machines.actors.holders import RUN_HOLDER_LENGTH, holder_of_run
-from paxos_ray.machines.actors.hosts import ActorHosts
-from paxos_ray.machines.actors.island_services import IslandServices
-from paxos_ray.machines.actors.items import (
+from paxos_ray.machines.actors.limits.queues import ActorLimits
+from paxos_ray.machines.actors.runs.expiry import RunExpiry
+from paxos_ray.machines.actors.runs.families import Families, ParentId
+from paxos_ray.machines.actors.runs.island_services import IslandServices
+from paxos_ray.machines.actors.runs.old_output import OldOutput
+from paxos_ray.machines.actors.runs.retained import HeldRuns
+from paxos_ray.machines.actors.runs.shared_places import PlaceOwner, SharedPlaces
+from paxos_ray.machines.actors.runs.steps import ActorSteps
+from paxos_ray.machines.actors.runs.timer_runs import TimerRuns
+from paxos_ray.machines.actors.schema.holders import RUN_HOLDER_LENGTH, holder_of_run
+from paxos_ray.machines.actors.schema.item_rows import (
     END,
     EVERYTHING,
     ITEM_BYTES,
-    ActorItems,
     ItemsRow,
     PageRequest,
 )
-from paxos_ray.machines.actors.keys import encode_key, slot_of
-from paxos_ray.machines.actors.limit_rows import NO_BOUND
-from paxos_ray.machines.actors.limits import ActorLimits
-from paxos_ray.machines.actors.mail import ActorMail
-from paxos_ray.machines.actors.old_output import OldOutput
-from paxos_ray.machines.actors.rows import (
+from paxos_ray.machines.actors.schema.keys import encode_key, slot_of
+from paxos_ray.machines.actors.schema.limit_rows import NO_BOUND
+from paxos_ray.machines.actors.schema.rows import (
     AT,
     CANCEL,
     DEAD,
@@ -45,8 +46,7 @@ from paxos_ray.machines.actors.rows import (
     Mail,
     TimerRow,
 )
-from paxos_ray.machines.actors.run_expiry import RunExpiry
-from paxos_ray.machines.actors.run_rows import (
+from paxos_ray.machines.actors.schema.run_rows import (
     BEGUN,
     CANCELLED,
     COMPLETED,
@@ -75,10 +75,10 @@ from paxos_ray.machines.actors.run_rows import (
     collections_of,
     topic,
 )
-from paxos_ray.machines.actors.shared_places import PlaceOwner, SharedPlaces
-from paxos_ray.machines.actors.step_rows import StepOrder
-from paxos_ray.machines.actors.steps import ActorSteps
-from paxos_ray.machines.actors.timer_runs import TimerRuns
+from paxos_ray.machines.actors.schema.step_rows import StepOrder
+from paxos_ray.machines.actors.turns.hosts import ActorHosts
+from paxos_ray.machines.actors.turns.items import ActorItems
+from paxos_ray.machines.actors.turns.mail import ActorMail
 from paxos_ray.machines.context import Context
 from paxos_ray.machines.level import Feature
 from paxos_ray.machines.paging.paged_map import Pages

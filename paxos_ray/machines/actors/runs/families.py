@@ -24,7 +24,7 @@ from collections.abc import Iterator
 from sys import maxsize
 from typing import Any, Final, NamedTuple
 
-from paxos_ray.machines.actors.items import ITEM_BYTES
+from paxos_ray.machines.actors.schema.item_rows import ITEM_BYTES
 from paxos_ray.machines.paging.paged_map import Pages
 from paxos_ray.machines.standard.base import first, natural
 from paxos_ray.machines.values.paged_snapshot import Fields, Frozen, load_rows

@@ -5,8 +5,8 @@ from __future__ import annotations
 from collections.abc import Iterator, Sequence
 from typing import Any, Protocol
 
-from paxos_ray.machines.actors.families import ParentId
-from paxos_ray.machines.actors.run_values import RunValues
+from paxos_ray.machines.actors.runs.families import ParentId
+from paxos_ray.machines.actors.runs.values import RunValues
 from paxos_ray.machines.context import ClockSetting, Context
 from paxos_ray.machines.operations import Operation
 

@@ -11,7 +11,7 @@ from __future__ import annotations
 from dataclasses import dataclass, field
 from typing import Any, Final, NamedTuple, NotRequired, Self, TypedDict
 
-from paxos_ray.machines.actors.answers import (
+from paxos_ray.machines.actors.schema.answers import (
     HOSTS_CHANGED,
     ClaimedSlot,
     HostsSummary,
@@ -19,8 +19,8 @@ from paxos_ray.machines.actors.answers import (
     SlotView,
     StartError,
 )
-from paxos_ray.machines.actors.keys import SLOTS
-from paxos_ray.machines.actors.rows import SlotCommit, TurnName, plain
+from paxos_ray.machines.actors.schema.keys import SLOTS
+from paxos_ray.machines.actors.schema.rows import SlotCommit, TurnName, plain
 from paxos_ray.machines.context import Context
 from paxos_ray.machines.errors import AlreadyDeployed
 from paxos_ray.machines.level import Feature

@@ -12,9 +12,9 @@ from collections.abc import Container, Iterator
 from sys import maxsize
 from typing import Any, Final, NamedTuple
 
-from paxos_ray.machines.actors.items import ITEM_BYTES
-from paxos_ray.machines.actors.keys import slot_of
-from paxos_ray.machines.actors.limit_rows import Bounds, LimitUse, PermitRow
+from paxos_ray.machines.actors.schema.item_rows import ITEM_BYTES
+from paxos_ray.machines.actors.schema.keys import slot_of
+from paxos_ray.machines.actors.schema.limit_rows import Bounds, LimitUse, PermitRow
 from paxos_ray.machines.paging.paged_map import Pages
 from paxos_ray.machines.standard.base import natural
 from paxos_ray.machines.values.paged_snapshot import Fields, Frozen, load_rows

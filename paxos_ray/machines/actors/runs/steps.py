@@ -9,9 +9,9 @@ from __future__ import annotations
 from collections.abc import Iterator
 from typing import Any
 
-from paxos_ray.machines.actors.items import ITEM_BYTES
-from paxos_ray.machines.actors.limits import PROCESSES, ActorLimits
-from paxos_ray.machines.actors.step_rows import (
+from paxos_ray.machines.actors.limits.queues import PROCESSES, ActorLimits
+from paxos_ray.machines.actors.schema.item_rows import ITEM_BYTES
+from paxos_ray.machines.actors.schema.step_rows import (
     ALARMING_DEATHS,
     ASK,
     ASKED,

@@ -10,11 +10,10 @@ from __future__ import annotations
 from collections.abc import Iterator
 from typing import Any, Final, NamedTuple
 
-from paxos_ray.machines.actors.answers import ListedTimer, MailEvent, TimerCall
-from paxos_ray.machines.actors.cron_timers import PARKED_MS, CronTimers, TimerName, mark_for
-from paxos_ray.machines.actors.hosts import ActorHosts
-from paxos_ray.machines.actors.keys import slot_of
-from paxos_ray.machines.actors.rows import (
+from paxos_ray.machines.actors.schema.answers import ListedTimer, MailEvent, TimerCall
+from paxos_ray.machines.actors.schema.cron_rows import PARKED_MS, TimerName, mark_for
+from paxos_ray.machines.actors.schema.keys import slot_of
+from paxos_ray.machines.actors.schema.rows import (
     AT,
     CANCEL,
     CRON,
@@ -28,6 +27,8 @@ from paxos_ray.machines.actors.rows import (
     Mail,
     TimerRow,
 )
+from paxos_ray.machines.actors.turns.cron_timers import CronTimers
+from paxos_ray.machines.actors.turns.hosts import ActorHosts
 from paxos_ray.machines.context import Context
 from paxos_ray.machines.level import Feature
 from paxos_ray.machines.paging.paged_map import Pages

@@ -9,7 +9,7 @@ from __future__ import annotations
 from sys import maxsize
 from typing import Any, Final
 
-from paxos_ray.machines.actors.run_rows import RunRecord
+from paxos_ray.machines.actors.schema.run_rows import RunRecord
 from paxos_ray.machines.paging.paged_map import Pages
 from paxos_ray.machines.values.paged_snapshot import Fields, Frozen, load_rows
 

@@ -6,7 +6,7 @@ from collections import Counter
 from collections.abc import Iterable, Iterator, Sequence
 from typing import Final, Literal, NamedTuple
 
-from paxos_ray.machines.actors.step_rows import (
+from paxos_ray.machines.actors.schema.step_rows import (
     ASKED,
     CLAIMED,
     IN_USE,

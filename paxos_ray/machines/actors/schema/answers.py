@@ -8,7 +8,7 @@ from __future__ import annotations
 
 from typing import Final, NamedTuple, NotRequired, Self, TypedDict, cast
 
-from paxos_ray.machines.actors.rows import Mail, StoredReplies, TurnName, named, plain
+from paxos_ray.machines.actors.schema.rows import Mail, StoredReplies, TurnName, named, plain
 from paxos_ray.machines.standard.backlog import BacklogCounts
 from paxos_ray.machines.values.paged_snapshot import Fields
 

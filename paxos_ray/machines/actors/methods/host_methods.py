@@ -4,12 +4,12 @@ from __future__ import annotations
 
 from typing import Final
 
-from paxos_ray.machines.actors.hosts import DEPLOYMENT, SLOT, StoredDeployment
-from paxos_ray.machines.actors.island_services import IslandServices
-from paxos_ray.machines.actors.items import ActorItems
-from paxos_ray.machines.actors.keys import SLOTS
-from paxos_ray.machines.actors.limit_methods import LimitMethods
-from paxos_ray.machines.actors.rows import plain
+from paxos_ray.machines.actors.methods.limit_methods import LimitMethods
+from paxos_ray.machines.actors.runs.island_services import IslandServices
+from paxos_ray.machines.actors.schema.keys import SLOTS
+from paxos_ray.machines.actors.schema.rows import plain
+from paxos_ray.machines.actors.turns.hosts import DEPLOYMENT, SLOT, StoredDeployment
+from paxos_ray.machines.actors.turns.items import ActorItems
 from paxos_ray.machines.context import Context
 from paxos_ray.machines.level import Feature
 from paxos_ray.machines.standard.method_spec import change, query

@@ -1,0 +1,1 @@
+"""The operations of the store, by subject. `ActorStore` has them all."""

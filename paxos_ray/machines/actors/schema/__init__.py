@@ -1,0 +1,1 @@
+"""The keys, rows and answers of the store. Hosts, callers and commands import them, too."""

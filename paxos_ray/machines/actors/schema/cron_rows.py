@@ -1,0 +1,44 @@
+"""The data of timers that follow a cron expression. `turns.cron_timers` has their rules."""
+
+from __future__ import annotations
+
+import re
+from typing import Final, NamedTuple, Self
+
+PARKED_MS: Final = 1 << 50
+"""The period of these timers. It puts one that has fired beyond every date until it gets its next
+time. And so they count as periodic where dead messages and failed runs are limited."""
+
+TimerName = tuple[str, int]
+"""The key of an actor, and the id of one of its timers. Delayed messages have negative ids."""
+
+_MARK_IN_ID: Final = re.compile(r"[0-9a-f]*-at([0-9]{1,14})-[0-9]+-[0-9]+")
+
+
+class Question(NamedTuple):
+    """Asks for the first time of a packed `cron` after `after_ms` of the wall clock."""
+
+    after_ms: int
+    cron: bytes
+
+    def pack(self) -> bytes:
+        """The payload of its message."""
+        return b"%d %b" % self
+
+    @classmethod
+    def unpack(cls, payload: bytes) -> Self:
+        """The inverse of `pack`."""
+        after_ms, _, cron = payload.partition(b" ")
+        return cls(int(after_ms), cron)
+
+
+def mark_for(due_ms: int) -> str:
+    """The part of a message's id that says for which time it was scheduled. The id stays when the
+    message is tried again or revived, and becomes that of the run which it starts."""
+    return f"-at{due_ms}"
+
+
+def scheduled_ms(group_id: str, id: str) -> int | None:
+    """The time for which the message or run with this id was scheduled, if it was."""
+    found = _MARK_IN_ID.fullmatch(id, len(group_id)) if id.startswith(group_id) else None
+    return None if found is None else int(found[1])
