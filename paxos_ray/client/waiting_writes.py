@@ -33,22 +33,22 @@ _OVERTAKEN: Final = "It could not wait for room, since a later call of its step 
 
 @dataclass(slots=True, eq=False)
 class _Write:
-    """While it `is_held`, it is not under way, but has its weight in the `flow_control`."""
+    """While it `is_postponed`, it is not under way, but has its weight in the `flow_control`."""
 
     response: Response[Any]
     send: Callable[[], None]
     flow_control: FlowControl
     is_query: bool
-    is_held: bool = False
+    is_postponed: bool = False
 
 
 @dataclass(slots=True, eq=False)
 class _Queue:
-    """The unanswered `writes` to one target, of which so many are `held`. The first of these is not
-    sent before it is `due`."""
+    """The unanswered `writes` to one target, and the number of `postponed` ones. The first of
+    these is not sent before it is `due`."""
 
     writes: dict[_Write, None] = field(default_factory=dict)
-    held: int = 0
+    postponed: int = 0
     due: float = 0.0
     backoff: Backoff | None = None  # None while new writes are sent at once
 
@@ -95,16 +95,16 @@ class WaitingWrites:
             if queue.backoff is None:
                 send()
             else:
-                write.is_held = True
-                queue.held += 1
+                write.is_postponed = True
+                queue.postponed += 1
 
     def _on_answer(self, target: Hashable, write: _Write, error: Exception | None) -> bool:
         """See `Response.intercept`."""
         with self._lock:
             queue = self._queues[target]
-            is_early = write.is_query and queue.first.is_held
+            is_early = write.is_query and queue.first.is_postponed
             if is_early or isinstance(error, IslandFull):
-                self._hold(target, queue, write)
+                self._postpone(target, queue, write)
                 return True
             overtaken = []
             while error is None and not write.is_query and queue.first is not write:
@@ -117,16 +117,16 @@ class WaitingWrites:
                 queue.backoff.reset()
                 _send_first(queue)
         for each in overtaken:
-            if each.is_held and each.is_query:
+            if each.is_postponed and each.is_query:
                 each.send()
-            elif each.is_held:
+            elif each.is_postponed:
                 _fail(each, island_full(_OVERTAKEN))
         return False
 
-    def _hold(self, target: Hashable, queue: _Queue, write: _Write) -> None:
-        write.is_held = True
+    def _postpone(self, target: Hashable, queue: _Queue, write: _Write) -> None:
+        write.is_postponed = True
         write.flow_control.force(write.response.weight)
-        queue.held += 1
+        queue.postponed += 1
         backoff = self._begin_waiting(target, queue)
         if write is queue.first:
             queue.due = time.monotonic() + backoff.next_s()
@@ -143,7 +143,7 @@ class WaitingWrites:
         with self._lock:
             if not queue.writes:
                 return
-            if queue.held < len(queue.writes):
+            if queue.postponed < len(queue.writes):
                 pass  # answers are to come
             elif self._must_give_up(queue):
                 given_up = list(queue.writes)
@@ -175,16 +175,16 @@ def target_of(operation: Operation) -> Hashable:
 
 def _remove(queue: _Queue, write: _Write) -> None:
     del queue.writes[write]
-    queue.held -= write.is_held
+    queue.postponed -= write.is_postponed
     write.response.intercept = None
 
 
 def _send_first(queue: _Queue) -> None:
     """Unless a write is under way."""
-    if queue.held == len(queue.writes):
+    if queue.postponed == len(queue.writes):
         write = queue.first
-        write.is_held = False
-        queue.held -= 1
+        write.is_postponed = False
+        queue.postponed -= 1
         write.send()
 
 

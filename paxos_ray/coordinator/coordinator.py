@@ -275,7 +275,7 @@ class Coordinator:
             divergences=tuple(self._audit.divergences),
             reads_per_s=self._autoscaler.reads_per_s,
             events=to_rows(router.events.known.events[-EVENTS_IN_STATUS:]),
-            writes_held=router.queue.held,
+            writes_held=router.queue.pause_reason,
             stalled_s=router.queue.stalled_s,
             lost_values=self._values.lost,
             lost_environments=self._hosts.environments.lost.copy(),

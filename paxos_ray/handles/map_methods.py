@@ -167,9 +167,10 @@ class Transaction(ChangeMethod[P, R]):
             return method.name, *plain
 
         def decode_answers(result: tuple[bool, list[Any]]) -> tuple[bool, list[Any]]:
-            held, answers = result
-            branch = decoders[0 if held else 1] if answers else []
-            return held, [decode(answer) for decode, answer in zip(branch, answers, strict=True)]
+            succeeded, answers = result
+            branch = decoders[0 if succeeded else 1] if answers else []
+            results = [decode(answer) for decode, answer in zip(branch, answers, strict=True)]
+            return succeeded, results
 
         parts = [_convert_parts(compares, encode_compare) for compares in args[:1]]
         for calls in args[1:]:

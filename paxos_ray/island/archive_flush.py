@@ -89,7 +89,7 @@ class ArchiveFlush:
     @property
     def url(self) -> str | None:
         """The island's archive; None if it has none, or no citizen has answered."""
-        return next((held.settings.archive for held in self._holdings.values()), None)
+        return next((holdings.settings.archive for holdings in self._holdings.values()), None)
 
     def first(self) -> None:
         """Flush while the island still runs. Raises `StorageError`, `TimedOut`."""
@@ -131,7 +131,7 @@ class ArchiveFlush:
 
     @property
     def _government(self) -> Government | None:
-        known = (held.government for held in self._holdings.values() if held.government)
+        known = (holdings.government for holdings in self._holdings.values() if holdings.government)
         return max(known, key=lambda government: government.position, default=None)
 
     def _survey(self, limit_s: float) -> None:
@@ -142,9 +142,9 @@ class ArchiveFlush:
         except NotAdmitted:
             answers, self._silent = {}, []
         own = {
-            id: held
-            for id, held in of_latest_island(answers).items()
-            if self._credentials.root in ("", root_of(held.identity.republic))
+            id: holdings
+            for id, holdings in of_latest_island(answers).items()
+            if self._credentials.root in ("", root_of(holdings.identity.republic))
         }
         self._citizens = {id: members[id].citizen for id in own}
         self._holdings = own or self._holdings

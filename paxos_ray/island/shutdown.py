@@ -93,8 +93,8 @@ class _FinalCheckpoint:
     def _log_ends(self) -> set[Position]:
         """The positions up to which the citizens have applied, committed and accepted the log."""
         answers: Collection[Holdings] = self._ask_all(_QUIESCE_TIMEOUT_S, "testify", None).values()
-        accepted = {held.register.entries[-1].position for held in answers if held.register}
-        return accepted.union(*((held.applied, held.top) for held in answers))
+        accepted = {each.register.entries[-1].position for each in answers if each.register}
+        return accepted.union(*((each.applied, each.top) for each in answers))
 
     def _ask_all(self, limit_s: float, method: str, *arguments: Any) -> dict[Any, Any]:
         """Call a method of all citizens, and return the answers that come in time, by citizen.

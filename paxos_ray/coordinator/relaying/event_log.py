@@ -66,25 +66,25 @@ class EventLog:
         self._settings = settings
         self._members = members
         self._contacts: dict[Member, _Contact] = {}
-        self._held: list[IslandEvent] | None = None
+        self._postponed: list[IslandEvent] | None = None
         self._closed = False
 
     def record(self, kind: str, severity: Severity, text: str, **fields: Any) -> None:
         """Log an event, and add it to the list. `fields` are those of `IslandEvent`."""
         event = event_now(kind, severity, text, **fields)
-        if self._held is None:
+        if self._postponed is None:
             self._publish(event)
-        elif len(self._held) < MAX_EVENTS:
-            self._held.append(event)
+        elif len(self._postponed) < MAX_EVENTS:
+            self._postponed.append(event)
 
     def hold(self) -> None:
         """Keep further events back, until `release`."""
-        self._held = []
+        self._postponed = []
 
     def release(self) -> None:
         """Record the events that were kept back."""
-        held, self._held = self._held or [], None
-        for event in held:
+        postponed, self._postponed = self._postponed or [], None
+        for event in postponed:
             self._publish(event)
 
     def _publish(self, event: IslandEvent) -> None:

@@ -14,8 +14,8 @@ The timeout grows with recent response times (`AnswerTimes`), and with false sus
 
 A citizen that answers, is not busy, and yet keeps calls on its line waiting has lost its line.
 
-A citizen that answers, but is busy with a long piece of work, is "held": calls to it get more time,
-and the other citizens are told.
+A citizen that answers, but is busy with a long piece of work, is not suspected. Calls to it get
+more time, and the other citizens are told.
 """
 
 from __future__ import annotations
@@ -42,14 +42,14 @@ QUICK_QUIET_S = 0.06
 QUICK_PROBE_LIMIT_S = 0.1
 """The lower bounds of the two times above, for when recent answers were fast, see `AnswerTimes`."""
 
-HELD_AFTER_S = 0.1
+BLOCKED_AFTER_S = 0.1
 """If a process is alive, but does not answer a probe in this time, its interpreter lock is held."""
 
-MAX_HELD_S = 600.0
+MAX_LONG_WORK_S = 600.0
 """A citizen that is alive is suspected when a call has taken this long: it may be stuck."""
 
-HELD_GRACE_S = 2.0
-"""How much more time calls to a held citizen get. It is probed again long before that is over."""
+LONG_WORK_GRACE_S = 2.0
+"""The extra time for calls to a citizen with long work. It is probed again long before its end."""
 
 WITNESSES = 6
 """How many other citizens are probed, too: in turns, beginning with those that answer their
@@ -135,7 +135,7 @@ class FailureDetector:
     """Watches the citizens that one relay calls.
 
     `suspect` is called once for each citizen that does not answer, with the unanswered probe.
-    `on_held` is called repeatedly for a citizen that is busy with a long piece of work, with the
+    `on_long_work` is called repeatedly for a citizen that is busy with long work, with the
     time in ms since the last such call. For `longest_s` see `AnswerTimes`. `patience`, that of the
     calls to citizens, is told how they end."""
 
@@ -143,14 +143,14 @@ class FailureDetector:
         self,
         members: Mapping[str, Member],
         suspect: Callable[[Member, Any], None],
-        on_held: Callable[[Member, int], None] = lambda member, past_ms: None,
+        on_long_work: Callable[[Member, int], None] = lambda member, past_ms: None,
         longest_s: float = float("inf"),
         patience: Patience | None = None,
     ) -> None:
         self._loop = asyncio.get_running_loop()
         self._members = members
         self._suspect = suspect
-        self._on_held = on_held
+        self._on_long_work = on_long_work
         self._patience = patience or Patience(QUIET_S, max_stretch=1)
         self._next_witness = 0
         self._starved_at = float("-inf")
@@ -200,7 +200,7 @@ class FailureDetector:
             if not is_alive:  # the others get the same time to answer
                 await asyncio.sleep(began + limit_s - self._loop.time())
             now = self._loop.time()
-            stuck = now - _oldest(member) > MAX_HELD_S
+            stuck = now - _oldest(member) > MAX_LONG_WORK_S
             others_answer = any(_result_is(other, int) for other in others)
             if is_alive and not stuck:
                 if not probe.done() or (isinstance(result := probe.result(), int) and result > 0):
@@ -211,8 +211,8 @@ class FailureDetector:
                     line.close()  # nothing gets through; calls go by Ray until there is another
                     self._patience.failed(now)
                 member.excused_at = now
-            elif not stuck and now - member.held_at < HELD_GRACE_S:
-                member.excused_at = now  # it was held, and may have had no CPU time to answer
+            elif not stuck and now - member.long_work_at < LONG_WORK_GRACE_S:
+                member.excused_at = now  # after long work, it may have had no CPU time to answer
             elif self._starved_at < began and (stuck or others_answer):
                 if member.able and not self._closed:
                     self._suspect(member, probe)
@@ -235,7 +235,7 @@ class FailureDetector:
         )
         port_answers = port_check.done() and port_check.result()
         if not probe.done():
-            left_s = HELD_AFTER_S if port_answers else max(0.0, until - self._loop.time())
+            left_s = BLOCKED_AFTER_S if port_answers else max(0.0, until - self._loop.time())
             await asyncio.wait((probe,), timeout=left_s)
         if probe.done():
             return not _result_is(probe, ActorUnavailableError)
@@ -246,12 +246,12 @@ class FailureDetector:
         return ray_address is not None and await process_answers(ray_address, PROBE_LIMIT_S)
 
     def _extend(self, member: Member, since: float, now: float) -> None:
-        """Give more time to the calls to a held citizen, which has kept one waiting since the time
-        `since`, and call `on_held`."""
-        since = max(min(since, now), member.held_at)  # its calls may have ended since
-        member.held_at = now
-        member.extend_deadlines(now + HELD_GRACE_S)
-        self._on_held(member, max(0, int(1000 * (now - since))))
+        """Give more time to the calls to a citizen with long work, which has kept one waiting
+        since the time `since`, and call `on_long_work`."""
+        since = max(min(since, now), member.long_work_at)  # its calls may have ended since
+        member.long_work_at = now
+        member.extend_deadlines(now + LONG_WORK_GRACE_S)
+        self._on_long_work(member, max(0, int(1000 * (now - since))))
 
     def _witnesses(self, member: Member) -> list[Member]:
         able = [m for m in self._members.values() if m.able and m.introduction is not None]

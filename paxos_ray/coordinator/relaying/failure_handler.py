@@ -101,7 +101,7 @@ class FailureHandler:
             self.notify_candidates(member.id)
         self._changed.notify()
 
-    def on_held(self, member: Member, past_ms: int) -> None:
+    def on_long_work(self, member: Member, past_ms: int) -> None:
         """Handle a citizen that is alive, but has been busy with one piece of work for another
         `past_ms` milliseconds. The majority does not count this time, see `TimeoutClock`."""
         government = self._government()

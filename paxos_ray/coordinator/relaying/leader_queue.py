@@ -99,7 +99,7 @@ class LeaderQueue:
         self._open: dict[int, QueuedCall] = {}
         self.full = False  # the leader has refused the last entries, as far as is known
         self._full_until = 0.0
-        self.held = ""
+        self.pause_reason = ""
         """Why no writes are given to the leader; "" if they are."""
         self._room = 0  # bytes of entries for which this round has room
         self.weight = 0  # memory for calls of clients, in bytes
@@ -139,7 +139,7 @@ class LeaderQueue:
     @property
     def waits(self) -> bool:
         """Whether calls can be given to the leader now."""
-        writes = self._writes and not self.held and self._loop.time() >= self._full_until
+        writes = self._writes and not self.pause_reason and self._loop.time() >= self._full_until
         return bool(writes or self._others)
 
     @property
@@ -175,7 +175,7 @@ class LeaderQueue:
     def _next(self, now: float) -> QueuedCall | None:
         """Remove and return the oldest call that can be given now."""
         writes, others = self._writes, self._others
-        may_write = writes and not self.held and now >= self._full_until and self._room > 0
+        may_write = writes and not self.pause_reason and now >= self._full_until and self._room > 0
         if others and not (may_write and writes[0].number < others[0].number):
             return others.popleft()
         if not may_write:
@@ -299,7 +299,8 @@ class LeaderQueue:
     def notes(self) -> list[str]:
         """Why calls take longer, as the leader said."""
         calls = (*self._writes, *self._others, *self._open.values())
-        return list(dict.fromkeys(filter(None, (self.held, *(call.note for call in calls)))))
+        notes = self.pause_reason, *(call.note for call in calls)
+        return list(dict.fromkeys(filter(None, notes)))
 
 
 def _restarting_error() -> ActorUnavailableError:

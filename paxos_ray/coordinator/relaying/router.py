@@ -21,7 +21,7 @@ from typing import Any
 from paxos_ray.coordinator.relaying.citizen_calls import CitizenCalls
 from paxos_ray.coordinator.relaying.discovery import Discovery, SoleRelayDetector
 from paxos_ray.coordinator.relaying.event_log import EventLog
-from paxos_ray.coordinator.relaying.failure_detector import HELD_GRACE_S, FailureDetector
+from paxos_ray.coordinator.relaying.failure_detector import LONG_WORK_GRACE_S, FailureDetector
 from paxos_ray.coordinator.relaying.failure_handler import FailureHandler
 from paxos_ray.coordinator.relaying.leader_queue import FULL_RETRY_DELAY_S, LeaderQueue, ResultSink
 from paxos_ray.coordinator.relaying.lines import keep_line
@@ -121,7 +121,7 @@ class Router:
             self.continue_round,
         )
         self._detector = FailureDetector(
-            self.members, handler.suspect, handler.on_held, longest_s, self.citizens.patience
+            self.members, handler.suspect, handler.on_long_work, longest_s, self.citizens.patience
         )
         spawn(self._detector.run())
 
@@ -347,13 +347,13 @@ class Router:
     def _check_disks(self) -> None:
         """Hold writes back while too few voters have disk space, see `lack_of_room`."""
         why = lack_of_room(self.government, self.members)
-        if why != self.queue.held:
+        if why != self.queue.pause_reason:
             if why:
                 title, text = "The disks are full.", f"The disks are full: {why}."
                 self.events.record("disk", "error", text, title=title, detail=sentence(why))
             else:
                 self.events.record("disk", "info", "Writes no longer wait for disk space.")
-            self.queue.held = why
+            self.queue.pause_reason = why
 
     def _must_send(self, member: Member) -> bool:
         """Whether the island stands still unless a relay takes this citizen's pulses."""
@@ -451,7 +451,7 @@ class Router:
         called every second or so."""
         now, unknown = self._loop.time(), self.discovery.unknown
         leader = self.leader
-        if leader is None or not leader.able or now - leader.held_at > HELD_GRACE_S:
+        if leader is None or not leader.able or now - leader.long_work_at > LONG_WORK_GRACE_S:
             stretch = self.citizens.patience.stretch
             self.queue.resend(RESEND_AFTER_S * stretch)
             self.queue.expire(CALL_TIMEOUT_S * stretch)

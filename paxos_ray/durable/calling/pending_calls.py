@@ -140,10 +140,10 @@ class PendingCalls:
         self._routes_read_at = float("-inf")
         self._next_routes_at = float("-inf")
         self._backoff = Backoff(*_ROUTES_BACKOFF_S)
-        # Calls and messages take different ways. So one waits in `_held` while the actor has
+        # Calls and messages take different ways. So one waits in `_postponed` while the actor has
         # unfinished ones of the other kind: `_open` counts calls upwards, and messages downwards.
         self._open: dict[str, int] = {}
-        self._held: dict[str, deque[Call]] = {}
+        self._postponed: dict[str, deque[Call]] = {}
         self._posting: dict[Call, None] = {}
 
     @property
@@ -168,13 +168,13 @@ class PendingCalls:
         has_open_calls = count > 0
         has_open_messages = count < 0
         if has_open_calls and call.method == FORCE_DELETE:
-            self._cancel_held(call.key)
+            self._cancel_postponed(call.key)
         # A call that stops other calls must not wait for their end.
         overtakes = has_open_calls and call.method in STOPPING
         if count and not overtakes:
             is_other_kind_open = has_open_messages if call.operation is None else has_open_calls
-            if is_other_kind_open or key in self._held:
-                self._held.setdefault(call.key, deque()).append(call)
+            if is_other_kind_open or key in self._postponed:
+                self._postponed.setdefault(call.key, deque()).append(call)
                 return
         if call.operation is not None:
             self._open[call.key] = count - 1
@@ -246,14 +246,14 @@ class PendingCalls:
 
     def end(self, error: Exception) -> None:
         """Fail all calls and messages with this error."""
-        held = [call for calls in self._held.values() for call in calls]
+        postponed = [call for calls in self._postponed.values() for call in calls]
         numbered = self._take_numbered()
-        calls = [*numbered, *self._new, *self._posting, *held]
+        calls = [*numbered, *self._new, *self._posting, *postponed]
         self._caller = None
         self._new = deque()
         self._posting = {}
         self._open = {}
-        self._held = {}
+        self._postponed = {}
         self._leave(sum(call.response.weight for call in calls), len(calls))
         for call in calls:
             call.response.set_error(error)
@@ -261,7 +261,7 @@ class PendingCalls:
     def unanswered(self) -> Iterator[Response[Any]]:
         """The responses of all calls and messages."""
         streams = (stream.calls.values() for stream in self._streams.values())
-        for calls in (*streams, self._new, self._posting, *self._held.values()):
+        for calls in (*streams, self._new, self._posting, *self._postponed.values()):
             yield from (call.response for call in calls if not call.answered)
 
     # -- sending ------------------------------------------------------------------------------
@@ -273,11 +273,11 @@ class PendingCalls:
         registration = self._name, "actors.register", (caller,)
         self._island.write(registration, 0, partial(self._on_registered, caller))
 
-    def _cancel_held(self, key: str) -> None:
+    def _cancel_postponed(self, key: str) -> None:
         """Fail the calls and messages that wait here for an actor that is deleted by force."""
-        held = self._held.pop(key, ())
-        self._leave(sum(call.response.weight for call in held), len(held))
-        for call in held:
+        postponed = self._postponed.pop(key, ())
+        self._leave(sum(call.response.weight for call in postponed), len(postponed))
+        for call in postponed:
             why = f"{call.method} was cancelled: its actor was deleted"
             call.response.set_error(TurnCancelled(why))
 
@@ -513,7 +513,7 @@ class PendingCalls:
                 self._open[key] = count
                 continue
             del self._open[key]
-            for held in self._held.pop(key, ()):
-                self.add(held)
+            for postponed in self._postponed.pop(key, ()):
+                self.add(postponed)
         if calls:
             self._leave(weight, len(calls))

@@ -146,20 +146,20 @@ class _PauseNotice:
         """Wait until the run should be read again. Unless it `polls`, it notices only a pause that
         exists already."""
         is_behind_paused = run.state == QUEUED and run.note not in ("", HELD_NOTE)
-        is_held_up = run.state == PAUSED or is_behind_paused
-        if is_held_up and self._is_suspected and not self._has_warned:
+        is_stuck = run.state == PAUSED or is_behind_paused
+        if is_stuck and self._is_suspected and not self._has_warned:
             self._has_warned = True
             why = escaped(describe_wait(run))
             log.warning(_PAUSE_WARNING, run.id, self._group, decode_key(run.key), why)
-        if self._has_warned or not (polls or is_held_up):
+        if self._has_warned or not (polls or is_stuck):
             await changed.wait()
         else:
-            if self._backoff is None or is_held_up:
+            if self._backoff is None or is_stuck:
                 self._backoff = Backoff(*_POLL_BACKOFF_S)
             with suppress(TimeoutError):
                 async with asyncio.timeout(self._backoff.next_s()):
                     await changed.wait()
-        self._is_suspected = is_held_up and not changed.is_set()
+        self._is_suspected = is_stuck and not changed.is_set()
         changed.clear()
 
 

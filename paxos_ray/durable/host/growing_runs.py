@@ -20,7 +20,7 @@ class GrowingRuns:
         self._is_full = is_full
         self._advance = advance
         self._grown: dict[str, str] = {}  # the id of each actor's run; it outlasts an eviction
-        self.held: dict[Actor, None] = {}
+        self.postponed: dict[Actor, None] = {}
         """The actors whose runs wait for room."""
 
     def note(self, actor: Actor, run: ActiveRun) -> None:
@@ -34,17 +34,17 @@ class GrowingRuns:
             return False
         if any(each.entry is not None and each.entry.kind == CANCEL for each in run.mail):
             return False
-        self.held[actor] = None
+        self.postponed[actor] = None
         return True
 
     def tick(self) -> None:
         """Let all runs go on if there is room."""
         if self._is_full():
-            self.held = {actor: None for actor in self.held if not actor.slot.forgotten}
+            self.postponed = {actor: None for actor in self.postponed if not actor.slot.forgotten}
             return
-        held = self.held
-        self.held = {}
+        postponed = self.postponed
+        self.postponed = {}
         self._grown = {}
-        for actor in held:
+        for actor in postponed:
             if not actor.slot.forgotten:
                 self._advance(actor)

@@ -124,7 +124,7 @@ class Host:
         """Whether it has nothing to do until the next call, message or timer."""
         scheduler = self.turns.scheduler
         is_running = any(slot.running for slot in self.slots.values())
-        is_due = scheduler.ready or scheduler.held or self.turns.runs.steps.collecting
+        is_due = scheduler.ready or scheduler.postponed or self.turns.runs.steps.collecting
         return self._store.idle and not (is_due or is_running)
 
     @property

@@ -33,7 +33,7 @@ REFUSE_AFTER_S: Final = 10.0
 
 class Scheduler:
     """Has the turns from when they are next for their actors until they end. Those that `must_wait`
-    are held until a `review` finds otherwise."""
+    are postponed until a `review` finds otherwise."""
 
     def __init__(self, must_wait: Callable[[Turn], bool]) -> None:
         self._must_wait = must_wait
@@ -47,7 +47,7 @@ class Scheduler:
         self._extra_awaited: set[Turn] = set()
         self._extra_calls: set[Turn] = set()
         self.ready: set[Turn] = set()
-        self.held: dict[Turn, None] = {}
+        self.postponed: dict[Turn, None] = {}
         self.running: dict[Turn, None] = {}
         """The oldest first."""
         self._any_is_blocked = False
@@ -131,7 +131,7 @@ class Scheduler:
             if turn.actor.slot.forgotten:
                 continue
             if self._must_wait(turn):
-                self.held[turn] = None
+                self.postponed[turn] = None
                 continue
             self.running[turn] = None
             if is_full and is_needed:
@@ -152,7 +152,7 @@ class Scheduler:
             self._extra_calls.discard(turn)
         else:
             self.ready.discard(turn)
-            self.held.pop(turn, None)
+            self.postponed.pop(turn, None)
 
     def note_blocked(self, is_blocked: Callable[[Turn], bool]) -> None:
         """To be called often, with the check whether a running turn waits for other actors."""
@@ -160,11 +160,11 @@ class Scheduler:
         self._extra_needed = {turn for turn in self._extra_needed if not is_blocked(turn)}
 
     def review(self) -> None:
-        """Make those held turns ready that need not wait any longer."""
-        for turn in list(self.held):
+        """Make those postponed turns ready that need not wait any longer."""
+        for turn in list(self.postponed):
             # `start` drops those of a slot that is forgotten.
             if turn.actor.slot.forgotten or not self._must_wait(turn):
-                del self.held[turn]
+                del self.postponed[turn]
                 self.add(turn)
 
     def _next_queue(self) -> deque[Turn] | None:

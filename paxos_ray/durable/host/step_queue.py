@@ -66,7 +66,7 @@ class StepQueue:
         self.now = 0.0
         self.is_island_full = False
         self.running: dict[Attempt, None] = {}
-        self.held: list[Attempt] = []
+        self.postponed: list[Attempt] = []
         """Those that may not begin now: their slot is leaving, or the island is full."""
         self.abandoned: set[Attempt] = set()
         """Those that were stopped, and still have a thread."""
@@ -241,11 +241,11 @@ class StepQueue:
         self.pass_on_results()
         self.stopped.tick(now)
         self._permits.tick(now)
-        held = [each for each in self.held if not each.is_over]
-        self.held = []
-        for attempt in held:
+        postponed = [each for each in self.postponed if not each.is_over]
+        self.postponed = []
+        for attempt in postponed:
             if self._must_wait(attempt):
-                self.held.append(attempt)
+                self.postponed.append(attempt)
             else:
                 self.add([attempt])
 
@@ -265,14 +265,14 @@ class StepQueue:
             self._limited[attempt] = None
 
     def _admit(self, attempt: Attempt) -> bool:
-        """Returns whether an attempt may begin. If not, it is held back, refused or dropped."""
+        """Returns whether an attempt may begin. If not, it is postponed, refused or dropped."""
         if attempt.is_over:  # it was stopped while it waited
             return False
         if self._must_wait(attempt):
             if attempt.permit:  # a handover can take minutes, in which other slots can use it
                 self._permits.give_back(attempt)
                 attempt.refusal = Entry(PUT_BACK, attempt.step.key)
-            self.held.append(attempt)
+            self.postponed.append(attempt)
             return False
         if self.stopped.hold(attempt):
             return False

@@ -24,7 +24,7 @@ class _Run:
     in_grace: dict[Attempt, None] = field(default_factory=dict)
     to_clean_up: dict[Attempt, None] = field(default_factory=dict)
     ray_tasks: dict[str, Attempt] = field(default_factory=dict)  # by the keys of their steps
-    held: list[Attempt] = field(default_factory=list)  # until nothing is left to clean up
+    postponed: list[Attempt] = field(default_factory=list)  # until nothing is left to clean up
     successors: dict[Attempt, Attempt] = field(default_factory=dict)  # of Ray tasks
     retried: Actor | None = None
     to_undo: dict[Attempt, None] = field(default_factory=dict)  # all but those at undos
@@ -34,7 +34,7 @@ class _Run:
 
 class StoppedAttempts:
     """`note` adds an entry to the journal of an attempt's run. `interrupt` is told when an attempt
-    is stopped, and again when it is abandoned. `release` gets the attempts that were held back, and
+    is stopped, and again when it is abandoned. `release` gets the attempts that were postponed, and
     `advance` the actors. For `warn`, see `Notices.overtaken`."""
 
     def __init__(
@@ -121,7 +121,7 @@ class StoppedAttempts:
                 run.to_overtake.pop(earlier, None)
                 earlier.actor.slot.steps[earlier] = None  # so a handover waits, too
         elif run.to_clean_up:
-            run.held.append(attempt)
+            run.postponed.append(attempt)
         elif (former := run.ray_tasks.get(attempt.step.key)) is not None:
             run.successors[former] = attempt
         else:
@@ -170,7 +170,7 @@ class StoppedAttempts:
         for run in self._runs.values():
             if run.retried is not None:
                 yield from run.in_grace
-            elif run.held:
+            elif run.postponed:
                 yield from run.to_clean_up
             yield from run.successors
             for undo, earlier in run.undos.items():
@@ -196,10 +196,10 @@ class StoppedAttempts:
         run.to_clean_up.pop(attempt, None)
         if not any(attempt in earlier for earlier in run.undos.values()):
             attempt.actor.slot.steps.pop(attempt, None)
-        if run.held and not run.to_clean_up:
-            held = run.held
-            run.held = []
-            self._release(held)
+        if run.postponed and not run.to_clean_up:
+            postponed = run.postponed
+            run.postponed = []
+            self._release(postponed)
         if run.retried is not None and not run.in_grace:
             actor = run.retried
             run.retried = None

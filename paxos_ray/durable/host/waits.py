@@ -17,7 +17,7 @@ and meanwhile begins neither a turn nor an activation, and stays in memory.
   which the method returns or raises, or by `Runs.end`.
 - `ActiveRun.is_held`: its run waits for `max_runs`. Ended by the store's message that resumes it,
   or by its cancellation.
-- `GrowingRuns.held`: its run waits for room on the island. Ended by `GrowingRuns.tick`.
+- `GrowingRuns.postponed`: its run waits for room on the island. Ended by `GrowingRuns.tick`.
 - `Actor.paused`: a message has failed. Later messages wait behind it, while calls go on. Ended by
   the timer `RESUME`, or when the message is dropped.
 - `Slot.draining`, `Handover.waiting`: its slot is assigned to another host, and begins no turn, or

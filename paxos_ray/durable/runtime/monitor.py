@@ -39,7 +39,7 @@ def activity_of(host: Host, package: str, key: str | None, stall: str = "") -> H
         for turn in listed
     )
     frames.clear()  # they include this frame, and the cycle would keep the variables of all threads
-    not_begun = scheduler.ready, scheduler.held, turns.isolation.waiting, _left_waiting(host)
+    not_begun = scheduler.ready, scheduler.postponed, turns.isolation.waiting, _left_waiting(host)
     steps = turns.runs.steps.running
     return HostActivity(
         running=len(scheduler.running),
@@ -83,8 +83,8 @@ def _stall_of(host: Host) -> str:
             f"turns whose hosts have died run one at a time, and {to_isolate:,} wait for "
             f"{isolated.method} of {decode_key(isolated.actor.key)!r}. If that hangs, cancel it"
         )
-    held_since = {turn.actor: turn.began for turn in scheduler.held} | _left_waiting(host)
-    for actor, since in held_since.items():
+    postponed_since = {turn.actor: turn.began for turn in scheduler.postponed} | _left_waiting(host)
+    for actor, since in postponed_since.items():
         slot = actor.slot
         if since <= long_ago and slot in turns.handovers and slot.running:
             first = next(iter(slot.running))

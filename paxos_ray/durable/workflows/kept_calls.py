@@ -51,17 +51,17 @@ class _FailedRun(NamedTuple):
         retry = Entry(journal.RETRY, from_step, is_restart=has_new_keys)
         return History(map(Entry.pack, [*self.entries, retry]))
 
-    async def held_keys(self, steps: Iterable[tuple[str, int]]) -> list[tuple[str, str, str]]:
+    async def retained_keys(self, steps: Iterable[tuple[str, int]]) -> list[tuple[str, str, str]]:
         """The step, the object and the key of each call of these steps, each with its `redone`."""
         group, actor, id = self.name
         seed = self.entries[0].name
         by_tag = {tag_of_step(seed, step, redone): step for step, redone in steps}
         tags = list(by_tag)
-        held = []
+        retained = []
         for start in range(0, len(tags), PAGE_ENTRIES):
             page = tags[start : start + PAGE_ENTRIES]
-            held += await self.waiter.ask(group, "held_keys", actor, id, page)
-        return [(by_tag[tag], name, key) for tag, name, key in held]
+            retained += await self.waiter.ask(group, "held_keys", actor, id, page)
+        return [(by_tag[tag], name, key) for tag, name, key in retained]
 
 
 async def find_kept(waiter: Waiter, name: RunName, from_step: str) -> Kept:
@@ -92,11 +92,11 @@ async def _read_failed(waiter: Waiter, name: RunName) -> _FailedRun | None:
 async def _calls(run: _FailedRun, history: History, steps: Iterable[str]) -> list[str]:
     """The calls that keep their keys when these steps run again."""
     if run.version >= 2 and run.waiter.client.level >= Feature.NEW_KEYS:
-        held = await run.held_keys((step, history.redone[step]) for step in steps)
+        retained = await run.retained_keys((step, history.redone[step]) for step in steps)
     else:  # only the journal knows any keys, and also has those of calls that have failed
         kept = {entry.name: entry.kept_keys for entry in run.entries if entry.kept_keys}
-        held = [(step, *call) for step in steps for call in kept.get(step, ())]
-    calls = Counter((name_in(step), _recipient(name, key)) for step, name, key in held)
+        retained = [(step, *call) for step in steps for call in kept.get(step, ())]
+    calls = Counter((name_in(step), _recipient(name, key)) for step, name, key in retained)
     return [
         f"{count:,} {'call' if count == 1 else 'calls'} of {recipient} by the step {step}"
         for (step, recipient), count in calls.items()
@@ -115,7 +115,7 @@ async def _work_of_children(run: _FailedRun, from_step: str) -> list[str]:
     replaced = {id for entry in run.entries for id in entry.started}
     replaced -= {id for entry in history.entries for id in entry.started}
     former = ((step, n) for step, count in history.redone.items() for n in range(count))
-    replaced_keys = {key for _, _, key in await run.held_keys(former)}
+    replaced_keys = {key for _, _, key in await run.retained_keys(former)}
     listed: list[str] = []
     for group, status in failed:
         actor = encode_key(status.key)

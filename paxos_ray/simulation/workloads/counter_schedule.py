@@ -94,9 +94,9 @@ class CounterSchedule(Schedule):
 
     def _compare(self, id: str, application: ReplicaApplication, replay: ReferenceReplay) -> None:
         """Compare the state of a citizen with the log."""
-        held = {name: application.value(name) for name in replay.states}
-        if held != replay.states:
-            raise Violation("one state", f"{id} holds {held}, the log says {replay.states}")
+        values = {name: application.value(name) for name in replay.states}
+        if values != replay.states:
+            raise Violation("one state", f"{id} holds {values}, the log says {replay.states}")
 
     def _check_history(self, replay: ReferenceReplay) -> None:
         """Check that the clients' calls are linearizable."""

@@ -217,7 +217,12 @@ class WorkflowHost(HostProcess):
         slots = self.host.slots.values()
         actors = (actor for slot in slots for actor in slot.actors.values())
         steps = self._steps
-        attempts = steps.running, steps.held, steps.stopped.deadlines, *(s.steps for s in slots)
+        attempts = (
+            steps.running,
+            steps.postponed,
+            steps.stopped.deadlines,
+            *(s.steps for s in slots),
+        )
         has_notes = any(batch.runs for slot in slots for batch in slot.batches)
         has_actors = any(each.run or each.run_mail or each.instance for each in actors)
         return any(attempts) or has_notes or has_actors

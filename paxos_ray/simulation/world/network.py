@@ -86,7 +86,7 @@ class Network:
         self._last_cut = 0
         self._carriers: dict[int, Carrier] = {}
         self._last_carrier = 0
-        self._held: dict[str, list[tuple[Callable[..., object], tuple[Any, ...]]]] = {}
+        self._postponed: dict[str, list[tuple[Callable[..., object], tuple[Any, ...]]]] = {}
 
     # -- cuts ----------------------------------------------------------------------------
 
@@ -114,11 +114,11 @@ class Network:
 
     def hold(self, id: str) -> None:
         """Keep messages to `id`, which is paused."""
-        self._held.setdefault(id, [])
+        self._postponed.setdefault(id, [])
 
     def release(self, id: str) -> None:
         """Deliver the messages that were kept for `id`, in the order of their arrival."""
-        for action, arguments in self._held.pop(id, ()):
+        for action, arguments in self._postponed.pop(id, ()):
             self._clock.after(0, action, *arguments)
 
     # -- injected losses -----------------------------------------------------------------
@@ -142,8 +142,8 @@ class Network:
                 yield arguments[1].request
             elif action == self._collect and arguments[2] is not None:
                 yield arguments[2]
-        for held in self._held.values():
-            for action, arguments in held:
+        for postponed in self._postponed.values():
+            for action, arguments in postponed:
                 if action == self._arrive:
                     yield arguments[1].request
                 else:
@@ -193,8 +193,8 @@ class Network:
         """A request arrives, and the recipient replies."""
         if carrier.void:
             return
-        if envelope.to in self._held:
-            self._held[envelope.to].append((self._arrive, (carrier, envelope)))
+        if envelope.to in self._postponed:
+            self._postponed[envelope.to].append((self._arrive, (carrier, envelope)))
             return
         self._deliver(envelope, partial(self._replied, carrier, envelope))
 
@@ -244,7 +244,7 @@ class Network:
             self._return_replies(pulse, replies)
 
     def _return_replies(self, pulse: Pulse, replies: dict[str, Reply | None]) -> None:
-        if pulse.sender in self._held:
-            self._held[pulse.sender].append((self._give_back, (pulse, replies)))
+        if pulse.sender in self._postponed:
+            self._postponed[pulse.sender].append((self._give_back, (pulse, replies)))
         else:
             self._give_back(pulse, replies)

@@ -50,7 +50,7 @@ class LocalHosts:
         self.processes = LocalProcesses(new_client)
         self._tasks: dict[str, asyncio.Task[None]] = {}
         self._services: dict[str, LocalService] = {}
-        self._held: dict[Done, str] = {}  # the host of each request that has no response yet
+        self._unanswered: dict[Done, str] = {}  # the host of each request that has no response yet
 
     def ask(self, host: str, method: str, arguments: tuple[Any, ...], done: Done) -> None:
         """See `Hosts.ask`."""
@@ -58,7 +58,7 @@ class LocalHosts:
         if service is None:
             loop.call_soon(done, None, ProcessEnded("the host has ended"))
         elif method == "exchange":
-            self._held[done] = host
+            self._unanswered[done] = host
             loop.call_soon(service.exchange, arguments[0], partial(self._respond, done))
         elif method == "waits_for":
             waits = spawn(service.present_waits(*arguments))
@@ -124,7 +124,7 @@ class LocalHosts:
         return min((due for each in services for due in each.deadlines.values()), default=None)
 
     def _respond(self, done: Done, result: Any, error: Exception | None) -> None:
-        if self._held.pop(done, None) is not None:
+        if self._unanswered.pop(done, None) is not None:
             shared_loop().call_soon(done, result, error)
 
     def _wait(self, is_done: Callable[[], bool]) -> None:
@@ -249,7 +249,7 @@ class LocalHosts:
             finally:
                 disconnect(own)
                 self._services.pop(id, None)
-                for done in [done for done, host in self._held.items() if host == id]:
+                for done in [done for done, host in self._unanswered.items() if host == id]:
                     self._respond(done, None, ProcessEnded("the host has ended"))
             await ask_island(client, (name, "actors.remove", (id, error)))
 

@@ -81,8 +81,8 @@ class LocalService(HostService):
             self._end_late_steps(now_ms)
             owned, steps = self.host.slots, self.host.turns.runs.steps
             seen = all(index in owned and owned[index].cursor >= n for index, n in slots.items())
-            is_held = steps.held or self.host.turns.runs.growing.held
-            will_begin = steps.startable or (is_held and OVER_QUOTA not in self.full())
+            is_postponed = steps.postponed or self.host.turns.runs.growing.postponed
+            will_begin = steps.startable or (is_postponed and OVER_QUOTA not in self.full())
             is_idle = seen and self.host.idle and not (will_begin or self._is_killed)
             return [*steps.running, *steps.stopped.awaited()] if is_idle else None
 

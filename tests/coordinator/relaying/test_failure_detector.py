@@ -71,11 +71,11 @@ class Setup:
             self.members[member.id] = member
         self.first = self.members["c0"]
         self.suspected: list[str] = []
-        self.held: list[tuple[str, int]] = []
-        self.watch = FailureDetector(self.members, self.suspect, self.is_held)
+        self.long_work: list[tuple[str, int]] = []
+        self.watch = FailureDetector(self.members, self.suspect, self.on_long_work)
 
-    def is_held(self, member: Member, past_ms: int) -> None:
-        self.held.append((member.id, past_ms))
+    def on_long_work(self, member: Member, past_ms: int) -> None:
+        self.long_work.append((member.id, past_ms))
 
     def suspect(self, member: Member, probe: Any) -> None:
         self.suspected.append(member.id)
@@ -121,7 +121,7 @@ def test_a_call_may_end_before_its_citizen_is_probed() -> None:
     async def scenario() -> None:
         setup = Setup("at work", "there")
         await setup.watch._check(setup.first)
-        assert setup.held == [("c0", 0)]
+        assert setup.long_work == [("c0", 0)]
 
     run(scenario)
 
@@ -289,9 +289,9 @@ def test_a_live_process_with_a_blocked_interpreter_is_not_suspected(
     async def scenario() -> None:
         setup = Setup("silent", "there")
         async with process_at(setup, greets=True):
-            await setup.play(lambda: len(setup.held) >= 3)
+            await setup.play(lambda: len(setup.long_work) >= 3)
             assert setup.suspected == []
-            assert {id for id, _ in setup.held} == {"c0"}
+            assert {id for id, _ in setup.long_work} == {"c0"}
 
     asyncio.run(scenario())
 
@@ -302,7 +302,7 @@ def test_a_stopped_process_is_suspected_though_its_port_accepts_connections() ->
         async with process_at(setup, greets=False):
             await setup.play(lambda: bool(setup.suspected))
             assert setup.suspected == ["c0"]
-            assert setup.held == []
+            assert setup.long_work == []
 
     asyncio.run(scenario())
 
@@ -315,24 +315,24 @@ def test_a_busy_citizen_gets_more_time_and_the_others_learn_how_much() -> None:
 
         def observe() -> bool:
             given.extend(call.due for call in setup.first.calls)
-            return len(setup.held) >= 3
+            return len(setup.long_work) >= 3
 
         await setup.play(observe)
         took_ms = 1000 * (asyncio.get_running_loop().time() - began)
         assert setup.suspected == []
         assert max(given) >= min(given)
-        assert sum(past_ms for _, past_ms in setup.held) <= took_ms, "no time is told twice"
+        assert sum(past_ms for _, past_ms in setup.long_work) <= took_ms, "no time is told twice"
 
     run(scenario)
 
 
 def test_a_citizen_that_is_busy_for_too_long_is_suspected(monkeypatch: pytest.MonkeyPatch) -> None:
-    monkeypatch.setattr(detector_module, "MAX_HELD_S", 0.1)
+    monkeypatch.setattr(detector_module, "MAX_LONG_WORK_S", 0.1)
 
     async def scenario() -> None:
         setup = Setup("at work", "there")
         await setup.play(lambda: bool(setup.suspected))
-        assert setup.held, "at first it was given time"
+        assert setup.long_work, "at first it was given time"
 
     run(scenario)
 
@@ -340,18 +340,18 @@ def test_a_citizen_that_is_busy_for_too_long_is_suspected(monkeypatch: pytest.Mo
 def test_a_citizen_that_was_busy_a_moment_ago_may_be_silent_for_longer(
     monkeypatch: pytest.MonkeyPatch,
 ) -> None:
-    monkeypatch.setattr(detector_module, "HELD_GRACE_S", 0.3)
+    monkeypatch.setattr(detector_module, "LONG_WORK_GRACE_S", 0.3)
 
     async def scenario() -> None:
         setup = Setup("at work", "there")
 
         def observe() -> bool:
-            if len(setup.held) >= 2:
+            if len(setup.long_work) >= 2:
                 setup.first.handle.probe.answer = "silent"
             return bool(setup.suspected)
 
         await setup.play(observe)
-        assert asyncio.get_running_loop().time() - setup.first.held_at >= 0.3
+        assert asyncio.get_running_loop().time() - setup.first.long_work_at >= 0.3
 
     run(scenario)
 

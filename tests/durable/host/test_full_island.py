@@ -34,9 +34,9 @@ WORK = """
 def waits(monkeypatch):
     """An event that is set when a write was refused, or output was kept."""
     event = threading.Event()
-    hold = WaitingWrites._hold
+    postpone = WaitingWrites._postpone
     flush = WaitingOutput.flush
-    monkeypatch.setattr(WaitingWrites, "_hold", lambda *each: hold(*each) or event.set())
+    monkeypatch.setattr(WaitingWrites, "_postpone", lambda *each: postpone(*each) or event.set())
     monkeypatch.setattr(WaitingOutput, "flush", lambda self: flush(self) or event.set())
     return event
 

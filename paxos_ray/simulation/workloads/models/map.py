@@ -96,15 +96,15 @@ def _execute(
                 pairs.pop(key, None)
             return None
         case "transaction", [compares, then, *otherwise]:
-            held = all(_holds(pairs, *compare) for compare in compares)
-            branch = then if held else otherwise[0] if otherwise else ()
+            succeeded = all(_holds(pairs, *compare) for compare in compares)
+            branch = then if succeeded else otherwise[0] if otherwise else ()
             answers = []
             for name, *arguments in branch:
                 answers.append(_execute(pairs, revision, context, name, arguments, seen))
                 seen.append(_visible(pairs))
                 if isinstance(answers[-1], Refusal):
                     return answers[-1]
-            return held, answers
+            return succeeded, answers
     if method in READS["map"]:
         return _query(pairs, revision, method, rest)
     return _change(pairs, revision, context, method, rest)
