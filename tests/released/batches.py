@@ -10,6 +10,7 @@ from types import ModuleType
 
 from paxos_ray import Limit, testing
 from tests.released.groups import save
+from tests.released.paths import run_neutrally
 from tests.released.shop import HERE
 
 FILE = HERE / "many-runs-1" / "batches.pickle"
@@ -32,4 +33,4 @@ def main() -> None:
 
 
 if __name__ == "__main__":
-    main()
+    run_neutrally(main)

@@ -18,6 +18,7 @@ import ray
 
 import paxos_ray
 from paxos_ray.island.shutdown import kill_actors
+from tests.released.paths import run_neutrally
 from tests.released.shop import HERE, shop_module
 from tests.support.soon import SOON_S, until
 
@@ -67,4 +68,4 @@ def main() -> None:
 
 
 if __name__ == "__main__":
-    main()
+    run_neutrally(main)

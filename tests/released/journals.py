@@ -10,6 +10,7 @@ from types import ModuleType
 
 from paxos_ray import testing
 from tests.released.groups import save
+from tests.released.paths import run_neutrally
 from tests.released.shop import HERE
 from tests.support.soon import until
 
@@ -48,4 +49,4 @@ def main() -> None:
 
 
 if __name__ == "__main__":
-    main()
+    run_neutrally(main)

@@ -13,6 +13,7 @@ from types import ModuleType
 from paxos_ray import testing
 from paxos_ray.handles.large_map import referenced_values
 from tests.released.groups import save
+from tests.released.paths import run_neutrally
 from tests.released.shop import HERE
 from tests.support.soon import until
 
@@ -38,4 +39,4 @@ def main() -> None:
 
 
 if __name__ == "__main__":
-    main()
+    run_neutrally(main)

@@ -23,6 +23,7 @@ import ray
 import paxos_ray
 from paxos_ray import Island
 from paxos_ray.island.shutdown import kill_actors
+from tests.released.paths import run_neutrally
 from tests.support.soon import SOON_S, await_status
 
 HERE = Path(__file__).parent
@@ -109,4 +110,4 @@ def main() -> None:
 
 
 if __name__ == "__main__":
-    main()
+    run_neutrally(main)

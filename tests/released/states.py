@@ -42,6 +42,7 @@ from tests.machines.actors.group import KEY, NAME, SLOT, WALL_MS, Store
 from tests.machines.classes.test_deployed_object import Shop
 from tests.machines.conftest import ScriptedLog
 from tests.machines.standard.test_bad_input import TWICE
+from tests.released.paths import run_neutrally
 
 HERE = Path(__file__).parent
 LATER_MS = 200
@@ -412,4 +413,4 @@ def main() -> None:
 
 
 if __name__ == "__main__":
-    main()
+    run_neutrally(main)

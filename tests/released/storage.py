@@ -27,6 +27,7 @@ from paxos_ray.retry import Deadline
 from paxos_ray.storage import archive, backup
 from paxos_ray.storage.file import FORMAT, SUFFIX, CitizenFile
 from tests.released import client
+from tests.released.paths import run_neutrally
 from tests.support.s3 import s3_server
 from tests.support.soon import SOON_S, await_status
 
@@ -139,4 +140,4 @@ def main() -> None:
 
 
 if __name__ == "__main__":
-    main()
+    run_neutrally(main)

@@ -12,6 +12,7 @@ from unittest import mock
 from paxos_ray import testing
 from paxos_ray.machines.actors.store import ActorStore
 from tests.released.groups import save
+from tests.released.paths import run_neutrally
 from tests.released.shop import HERE
 from tests.support.soon import until
 
@@ -52,4 +53,4 @@ def main() -> None:
 
 
 if __name__ == "__main__":
-    main()
+    run_neutrally(main)
