@@ -75,8 +75,8 @@ from tests.released.paths import run_neutrally
 
 def main():
     point = collections.namedtuple("Point", "x y")
-    storage = tempfile.gettempdir() + "/shop"
-    sys.stdout.buffer.write(cloudpickle.dumps([point._make.__func__, cloudpickle.__file__, storage]))
+    stored = point._make.__func__, cloudpickle.__file__, tempfile.gettempdir() + "/shop"
+    sys.stdout.buffer.write(cloudpickle.dumps(stored))
 
 """
 
