@@ -38,6 +38,22 @@ START_ORDER = {"cluster": 0, "released": 1, "island": 1, "tests": 2}
 
 RAY_FIXTURES = {"cluster", "lasting"}
 
+# Pytest explains failed assertions only in test files, and in the support modules named here.
+pytest.register_assert_rewrite(
+    "tests.citizen.object_process.pairs",
+    "tests.cluster.commands",
+    "tests.core.busy_island",
+    "tests.durable.checking.programs",
+    "tests.durable.snapshots",
+    "tests.handles.scripted_island",
+    "tests.island.load",
+    "tests.island.majority_loss",
+    "tests.machines.classes.upgrades",
+    "tests.machines.shop",
+    "tests.released.evaluation",
+    "tests.storage.archives",
+)
+
 # Programs that the tests start buffer their output, as they do for users.
 os.environ.pop("PYTHONUNBUFFERED", None)
 

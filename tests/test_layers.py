@@ -1,8 +1,10 @@
-"""Each layer imports only lower ones, there are no import cycles, and only some layers use Ray."""
+"""Each layer imports only lower ones, there are no import cycles, and only some layers use Ray.
+No test file is imported."""
 
 from __future__ import annotations
 
 import ast
+import re
 import subprocess
 import sys
 from collections.abc import Iterator
@@ -10,18 +12,12 @@ from pathlib import Path
 
 import pytest
 
+from tests.layers import LAYERS
+
 PACKAGE = "paxos_ray"
 ROOT = Path(__file__).resolve().parent.parent
 SOURCES = sorted((ROOT / PACKAGE).rglob("*.py"))
 
-# A layer may import itself and the layers before it. For example, the simulator uses objects with
-# sessions, real and simulated citizens write the same records, and chaos uses the simulator's
-# checkers. "" is `paxos_ray/__init__.py`: it collects the public names, which the commands use.
-LAYERS = (
-    *("released_names", "procession", "core", "machines", "system", "own_release", "retry", "wire"),
-    *("storage", "client", "handles", "durable", "recording", "simulation", "serving", "testing"),
-    *("lines", "transport", "citizen", "hosting", "coordinator", "island", "chaos", "", "cli"),
-)
 RANKS = {layer: rank for rank, layer in enumerate(LAYERS)}
 # The commands may import only the public API: the names in these packages, but none of their
 # modules. They may also ask `system` about the machine.
@@ -252,6 +248,35 @@ def test_a_planted_cycle_is_found() -> None:
     assert find_cycle(graph(sources)) == ["p.a", "p.b", "p.c"]
     sources["p.c"] = ("", False)
     assert find_cycle(graph(sources)) == []
+
+
+def imported_test_files(source: str) -> list[str]:
+    """The names of the test files that a source text imports, or has a program import."""
+    return [
+        name
+        for statement in re.findall(r"\b(?:from|import) tests\b(?:.*\([^)]*\)|.*)", source)
+        for name in re.findall(r"\btest_\w+", statement)
+    ]
+
+
+def test_nothing_imports_a_test_file() -> None:
+    """Code that tests share belongs in a support module, whose name says what it holds."""
+    paths = [path for folder in ("tests", "benchmarks") for path in (ROOT / folder).rglob("*.py")]
+    assert Path(__file__).resolve() in paths
+    assert {path: found for path in paths if (found := imported_test_files(path.read_text()))} == {}
+
+
+@pytest.mark.parametrize(
+    "source",
+    [
+        "from {}.core.test_log import entry",
+        "from {}.core import (\n    harness,\n    test_log,\n)",
+        "def f():\n    import {}.core.test_log as log",
+        "run('from {}.core.test_log import *')",
+    ],
+)
+def test_a_planted_import_of_a_test_file_is_found(source: str) -> None:
+    assert imported_test_files(source.format("tests")) == ["test_log"]
 
 
 def test_every_layer_has_sources() -> None:

@@ -12,7 +12,7 @@ from pathlib import Path
 import pytest
 
 import paxos_ray
-from tests.cli.commands.test_lock import PROGRAM as LOCK_COMMAND
+from tests.cli.processes import LOCK_PROGRAM
 from tests.released.installed import Program
 from tests.support.soon import until
 
@@ -68,7 +68,7 @@ except ModuleNotFoundError as error:
 
 
 def test_a_command_that_has_waited_for_a_lock_runs(site: Path) -> None:
-    before, _, after = LOCK_COMMAND.strip().rpartition("\n")
+    before, _, after = LOCK_PROGRAM.strip().rpartition("\n")
     arguments = "sys.argv[1:] = '600', 'echo held'"
     assert run_through_upgrade(site, f"{before}\n{arguments}", after) == "held"
 

@@ -17,17 +17,13 @@ from paxos_ray.core import Position
 from paxos_ray.core.log import NOTHING
 from paxos_ray.machines import Replica
 from paxos_ray.machines.errors import CannotSnapshot
-from tests.citizen.object_process.test_behavior import _children
+from tests.citizen.forks import children_of, no_thread
 
 LIMIT_S = 60.0
 
 
 def no_process() -> int:
     raise BlockingIOError("no more processes")
-
-
-def no_thread(_: object) -> None:
-    raise RuntimeError("can't start new thread")
 
 
 def test_a_forked_copy_returns_its_result_or_its_error() -> None:
@@ -39,9 +35,9 @@ def test_a_forked_copy_returns_its_result_or_its_error() -> None:
 
 
 def test_a_copy_whose_result_is_not_wanted_is_ended() -> None:
-    before = _children(os.getpid())
+    before = children_of(os.getpid())
     wait = start_in_fork(lambda: time.sleep(LIMIT_S) or b"")
-    (copy,) = _children(os.getpid()) - before
+    (copy,) = children_of(os.getpid()) - before
     del wait
     with pytest.raises(ProcessLookupError):
         os.kill(copy, 0)

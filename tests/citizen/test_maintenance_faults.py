@@ -21,9 +21,9 @@ from paxos_ray.machines import ERROR, RAISED, RESULT, Replica
 from paxos_ray.machines.classes import checkpoints, undo
 from paxos_ray.machines.errors import CannotSnapshot
 from paxos_ray.machines.pickling.by_value import pack
-from tests.citizen.object_process.test_behavior import Pair
-from tests.machines.classes.test_deployed_object import Shop
+from tests.citizen.object_process.pairs import Pair
 from tests.machines.conftest import ScriptedLog
+from tests.machines.shop import Shop
 from tests.machines.users import Inventory
 from tests.support.garbage import without_gc
 from tests.support.soon import until

@@ -20,8 +20,8 @@ from paxos_ray.wire.codec import seal
 from paxos_ray.wire.messages import WRITE, RelayedCall
 from paxos_ray.wire.reports import Identity, InitialState
 from paxos_ray.wire.settings import Limits, Settings, TargetSize
-from tests.citizen.snapshots.test_chunks import peak_of
-from tests.citizen.test_fork import no_thread
+from tests.citizen.forks import no_thread
+from tests.support.garbage import peak_of
 from tests.support.soon import SOON_S, until
 
 pytestmark = pytest.mark.slow

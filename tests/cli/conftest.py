@@ -1,16 +1,20 @@
-"""A fixture that runs `paxos-ray` in the process of the test."""
+"""Fixtures that run `paxos-ray`, and an island for it, in the process of the test."""
 
 from __future__ import annotations
 
 import re
-from collections.abc import Callable
+import sys
+from collections.abc import Callable, Iterator
 from functools import cache
 from typing import NamedTuple
 
 import pytest
 import typer.main
 
-from paxos_ray.cli import main
+from paxos_ray import testing
+from paxos_ray.cli import cluster, main, secret
+from paxos_ray.cli.output.render import only_results
+from tests.cli.carts import Cart
 
 
 class RunResult(NamedTuple):
@@ -50,3 +54,12 @@ def program(
         return RunResult(int(exit.value.code or 0), FROM_RAY.sub("", out), FROM_RAY.sub("", err))
 
     return run
+
+
+@pytest.fixture
+def shop(monkeypatch: pytest.MonkeyPatch) -> Iterator[testing.LocalIsland]:
+    with testing.island("shop") as island:
+        monkeypatch.setattr(cluster, "running", lambda _: only_results(sys.stderr))
+        monkeypatch.setattr(secret, "attach", lambda _: island)
+        island.actors("carts", Cart, attempts=1)
+        yield island

@@ -10,6 +10,17 @@ from typing import NamedTuple
 
 from tests.support.soon import until
 
+LOCK_PROGRAM = """
+import contextlib, sys
+from paxos_ray import testing
+from paxos_ray.cli import main
+from paxos_ray.cli.commands import lock
+island = testing.island()
+lock.cluster.running, lock.secret.attach = lambda _: contextlib.nullcontext(), lambda _: island
+lock.session_s = lambda _: float(sys.argv[1])
+main(["lock", "shop", "till", "--grace", "0.2", "--", "sh", "-c", sys.argv[2]])
+"""
+
 
 class EndedProcess(NamedTuple):
     """The exit code and the output of a process, and the ids of its child processes."""

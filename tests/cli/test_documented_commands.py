@@ -21,8 +21,8 @@ import typer
 
 import paxos_ray
 from paxos_ray.cli.app import app
-from tests.cli.commands.test_actors import Cart, Diary
-from tests.cli.commands.test_runs import Refund
+from tests.cli.carts import Cart, Diary
+from tests.cli.refunds import Refund
 from tests.machines.users import Inventory
 from tests.shown import ROOT
 

@@ -15,10 +15,10 @@ import paxos_ray
 from paxos_ray import context, step, workflow
 from tests.cluster import work
 from tests.cluster.client import Client
+from tests.cluster.commands import drain
 from tests.cluster.conftest import NODES
 from tests.cluster.network import address
 from tests.cluster.nodes import Cluster
-from tests.cluster.test_placement import drain
 from tests.support.soon import SOON_S, until
 
 pytestmark = pytest.mark.slow

@@ -18,9 +18,9 @@ from paxos_ray import step
 from paxos_ray.coordinator.membership.nodes import MIN_NODE_AGE_S
 from tests.cluster import work
 from tests.cluster.client import Client
+from tests.cluster.commands import paxos_ray as command
 from tests.cluster.network import address
 from tests.cluster.nodes import DISK, HEAD, Cluster, NodeKind
-from tests.cluster.test_placement import paxos_ray as command
 from tests.support.soon import SOON_S, until
 
 pytestmark = pytest.mark.slow

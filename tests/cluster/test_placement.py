@@ -3,13 +3,12 @@
 from __future__ import annotations
 
 import json
-import subprocess
-import sys
 
 import pytest
 
 from tests.cluster import work
 from tests.cluster.client import Client
+from tests.cluster.commands import drain, paxos_ray
 from tests.cluster.conftest import NODES
 from tests.cluster.network import address
 from tests.cluster.nodes import HEAD, Cluster
@@ -33,15 +32,6 @@ def test_citizens_spread_over_nodes_and_zones_with_the_leader_beside_the_coordin
     assert "the loss of any one node would not stop writes" in " ".join(shown.split())
     printed = json.loads(paxos_ray(nodes, "status", name, "--json"))
     assert {node["address"] for node in printed["nodes"]} == set(map(address, nodes.machines))
-
-
-def paxos_ray(nodes: Cluster, *arguments: str) -> str:
-    """Run `paxos-ray` on the head, and return its output."""
-    line = [*nodes.inside(HEAD), sys.executable, "-m", "paxos_ray.cli", *arguments]
-    environment = {**nodes.environment, "COLUMNS": "200"}
-    ran = subprocess.run(line, env=environment, capture_output=True, text=True, timeout=60)
-    assert ran.returncode == 0, ran.stderr
-    return ran.stdout
 
 
 def test_two_citizens_share_a_node_until_another_node_is_available(
@@ -79,12 +69,3 @@ def test_citizens_leave_a_node_before_it_is_gone(nodes: Cluster, user: Client, n
     assert len(known & {citizen.id for citizen in after.citizens}) == 2
     nodes.kill(machine)
     assert user.call(work.end_load, name) > 0
-
-
-def drain(nodes: Cluster, node: str) -> None:
-    """Have Ray drain a node, which ends in ten minutes."""
-    reason = ["--reason", "DRAIN_NODE_REASON_PREEMPTION", "--reason-message", "test"]
-    line = [*nodes.inside(HEAD), sys.executable, "-m", "ray.scripts.scripts", "drain-node"]
-    line += ["--node-id", node, *reason, "--deadline-remaining-seconds", "600"]
-    ran = subprocess.run(line, env=nodes.environment, capture_output=True, text=True, timeout=60)
-    assert ran.returncode == 0, ran.stderr

@@ -17,7 +17,7 @@ import paxos_ray
 from paxos_ray import IslandStatus, StoredIsland
 from paxos_ray.transport.ray_calls import actors_of
 from paxos_ray.transport.ray_internals import actor_id
-from tests.island.test_survival import Load
+from tests.island.load import Load
 from tests.support import soon
 from tests.support.soon import SOON_S, is_whole, until
 

@@ -17,9 +17,9 @@ from paxos_ray.coordinator.relaying.router import Router
 from paxos_ray.wire.codec import seal
 from paxos_ray.wire.reports import Node
 from paxos_ray.wire.settings import Settings, TargetSize
-from tests.coordinator.relaying.test_router import Silent
+from tests.coordinator.fake_citizens import Silent
 from tests.support.soon import until_async
-from tests.transport.test_probes import port
+from tests.transport.ports import port
 
 
 @pytest.fixture(autouse=True)

@@ -1,12 +1,12 @@
 """A step that goes on from a checkpoint makes each of its calls once."""
 
-# ruff: noqa: F811 - fixtures
-
 import pytest
 
 from paxos_ray.durable import workflow_contexts
-from tests.durable.workflows.test_workflows import deploy, pytestmark, start  # noqa: F401
+from tests.durable.runs import ignores_unheard_errors
 from tests.support.soon import SOON_S
+
+pytestmark = ignores_unheard_errors
 
 COUNTING = """
     def count_epochs(reads):

@@ -5,10 +5,7 @@ from __future__ import annotations
 import pytest
 
 import paxos_ray
-from tests.durable.workflows.test_workflows import deploy, start  # noqa: F401 - fixtures
 from tests.support.soon import SOON_S
-
-# ruff: noqa: F811 - the fixtures
 
 METHOD = """
     def work():

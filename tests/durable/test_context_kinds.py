@@ -11,8 +11,8 @@ import paxos_ray
 from paxos_ray import ActorContext, Context, NoContext, RunContext, StepContext, context
 from paxos_ray.machines.level import Feature
 from paxos_ray.testing import LocalIsland
-from tests.machines.classes.test_deployed_object import Shop
 from tests.machines.conftest import ScriptedLog
+from tests.machines.shop import Shop
 
 
 def accepted_kinds() -> list[str]:

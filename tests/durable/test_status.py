@@ -14,20 +14,7 @@ from paxos_ray.island.status import status_from_report
 from paxos_ray.wire.reports import CitizenReport, IslandReport, Progress
 from paxos_ray.wire.settings import Settings, TargetSize
 from tests.core.harness import government
-
-BACKLOG = {"waiting": 2, "dead": 0, "bytes": 50, "max_waiting": 100}
-SUMMARY = {
-    **BACKLOG,
-    "class": "Cart",
-    "version": 2,
-    "wanted": 1,
-    "settled": True,
-    "error": None,
-    "hosts": [("h-1", 2, "node", 17, 128)],
-    "actors": 5,
-    "timers": 3,
-    "failed migrations": {},
-}
+from tests.durable.group_summary import BACKLOG, SUMMARY
 
 
 def status_with(*stores: Any) -> IslandStatus:

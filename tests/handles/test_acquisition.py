@@ -5,9 +5,7 @@ from __future__ import annotations
 
 import asyncio
 import re
-import threading
 from collections.abc import Callable
-from types import SimpleNamespace
 from typing import Any
 
 import pytest
@@ -21,66 +19,16 @@ from paxos_ray.handles import acquisition, background
 from paxos_ray.handles.barrier import Barrier, Inside
 from paxos_ray.handles.election import Election
 from paxos_ray.handles.leader_watch import Leader, _leader_after
-from paxos_ray.handles.locks import Lock
 from paxos_ray.handles.queue import Queue
 from paxos_ray.handles.steps import answer_to, next_change, send, wait
 from paxos_ray.handles.watch import Watchable
-from paxos_ray.machines import LEVEL, InvalidArguments, QueueFull
+from paxos_ray.machines import InvalidArguments, QueueFull
 from paxos_ray.retry import Deadline
-from paxos_ray.transport import object_refs
 from paxos_ray.wire.errors import EventsGone, IslandShutDown, NoQuorum
+from tests.handles.scripted_island import Island, lock
 from tests.support.soon import until
 
 SOON_S = 30.0
-
-
-class Island:
-    """Answers calls by a script: pairs of a method and its result, in order. An exception is
-    raised, and None leaves the call unanswered."""
-
-    island = "scripted"
-    seen = Position(1, 1)
-    level = LEVEL
-    closed_by = None
-    session: Any = SimpleNamespace(name=Position(1, 0))
-    link: Any = SimpleNamespace(references=object_refs)
-
-    def __init__(self, *script: tuple[str, Any]) -> None:
-        self.script = list(script)
-        self.has_capacity = True
-        self.refusals = 0
-        self.called: list[tuple[str, tuple[Any, ...]]] = []
-        self.done = threading.Event()
-        self.responses: list[Response[Any]] = []
-
-    def write(
-        self, operation: Any, patience_s: float | None = None, consistency: str = "linearizable"
-    ) -> Response[Any]:
-        assert consistency == "linearizable"
-        if self.refusals:
-            self.refusals -= 1
-            raise Overloaded("no majority")
-        _, method, arguments = operation
-        scripted = self.script.pop(0)
-        assert scripted[0] == method.partition(".")[2]
-        self.called.append((scripted[0], arguments))
-        response: Response[Any] = Response()
-        self.responses.append(response)
-        if isinstance(scripted[1], Exception):
-            response.set_error(scripted[1])
-        elif scripted[1] is not None:
-            response.set_result(scripted[1])
-        if not self.script:
-            self.done.set()
-        return response
-
-    read = write
-
-    async def write_async(self, operation: Any, patience_s: float | None = None) -> Response[Any]:
-        if not self.has_capacity:
-            self.has_capacity = True
-            raise asyncio.CancelledError
-        return self.write(operation)
 
 
 class Scripted:
@@ -126,10 +74,6 @@ def watched(monkeypatch: pytest.MonkeyPatch) -> Callable[..., list[Any]]:
         return asked
 
     return watched
-
-
-def lock(island: Island) -> Lock:
-    return Lock(island, "x")  # type: ignore[arg-type]
 
 
 def granted(number: int) -> tuple[int, tuple[Any, ...]]:

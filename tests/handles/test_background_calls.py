@@ -9,7 +9,7 @@ import pytest
 
 from paxos_ray import TimedOut
 from paxos_ray.handles.background import running_tasks
-from tests.handles.test_acquisition import Island, lock
+from tests.handles.scripted_island import Island, lock
 
 SOON_S = 30.0
 COUNT = 100

@@ -11,7 +11,7 @@ import pytest
 from paxos_ray import InvalidArgument, NotHeld, OutcomeUnknown, testing
 from paxos_ray.handles.locks import Semaphore
 from paxos_ray.handles.queue import Queue
-from tests.handles.test_acquisition import Island, lock
+from tests.handles.scripted_island import Island, lock
 
 SOON_S = 30.0
 ENDED = OutcomeUnknown("the session has ended")

@@ -12,8 +12,8 @@ import paxos_ray
 from paxos_ray import NestedCall, testing
 from paxos_ray.machines import LEVEL, Replica, encode_raise
 from paxos_ray.machines.classes.running_method import running
-from tests.machines.classes.test_deployed_object import Shop
 from tests.machines.conftest import ScriptedLog
+from tests.machines.shop import Shop
 
 LIMIT_S = 20.0
 

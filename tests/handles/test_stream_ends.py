@@ -17,7 +17,7 @@ from paxos_ray.handles.log_stream import Stream
 from paxos_ray.machines.replica.event_buffer import HELD
 from paxos_ray.wire.codec import seal
 from paxos_ray.wire.messages import ClientAnswer, Record
-from tests.client.streams.test_event_reader import Process
+from tests.client.streams.fake_client import Process
 
 SOON_S = 30.0
 

@@ -16,7 +16,7 @@ import ray
 import paxos_ray
 from paxos_ray import context, step, workflow
 from paxos_ray.chaos import kill
-from tests.island.test_recovery import await_lost, kill_but
+from tests.island.majority_loss import await_lost, kill_but
 from tests.support.soon import SOON_S, until
 
 pytestmark = [pytest.mark.slow, pytest.mark.filterwarnings("ignore::paxos_ray.FewCitizens")]

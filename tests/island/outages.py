@@ -38,7 +38,7 @@ from paxos_ray.chaos.random_calls import Transfer
 from paxos_ray.chaos.reviews import ReviewedAccount, audit
 from paxos_ray.transport.ray_calls import find_named, names
 from paxos_ray.wire.settings import HOST
-from tests.island.test_survival import Load
+from tests.island.load import Load
 from tests.support.crash import crash
 from tests.support.soon import PAUSE_S, SOON_S, until
 

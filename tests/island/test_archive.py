@@ -16,12 +16,13 @@ import pytest
 import ray
 
 import paxos_ray
-from paxos_ray import InvalidArgument, Island, StorageError, archived, launch, restore
+from paxos_ray import InvalidArgument, StorageError, archived, launch, restore
 from paxos_ray.island import archive, shutdown
 from paxos_ray.storage.archive import archiving_citizen
 from paxos_ray.transport.killed_actors import await_exit
 from paxos_ray.transport.ray_calls import named, names
 from paxos_ray.wire.settings import CITIZEN, COORDINATOR, DEPUTY, Settings, namespace
+from tests.island.stored_files import await_archive
 from tests.machines.users import Inventory
 from tests.support.soon import SOON_S, await_status, until
 from tests.support.suspend import suspend
@@ -32,12 +33,6 @@ pytestmark = [
     pytest.mark.filterwarnings("ignore::paxos_ray.FewCitizens"),
     pytest.mark.filterwarnings("ignore::paxos_ray.SharedDisk"),
 ]
-
-
-def await_archive(island: Island) -> None:
-    """Wait until all that was written so far is archived."""
-    top = max(citizen.applied or (0, 0) for citizen in island.status().citizens)
-    await_status(island, lambda seen: (seen.archive.position or (0, 0)) >= top)
 
 
 def test_an_island_goes_on_from_its_archive(name: str, tmp_path: Path) -> None:

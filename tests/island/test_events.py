@@ -10,7 +10,7 @@ import pytest
 
 from paxos_ray import Island, IslandEvent, launch, testing
 from paxos_ray.wire.events import NOTHING_LOST
-from tests.cli.commands.test_actors import Cart
+from tests.cli.carts import Cart
 from tests.support.soon import SOON_S, await_status, is_whole, until
 
 

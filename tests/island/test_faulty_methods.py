@@ -14,7 +14,7 @@ import pytest
 
 import paxos_ray
 from paxos_ray import Island, NestedCall, launch
-from tests.machines.classes.test_wall_clock import Orders
+from tests.machines.classes.stamped_orders import Orders
 from tests.support.soon import SOON_S, await_status, is_whole
 
 pytestmark = pytest.mark.slow

@@ -14,7 +14,6 @@ import paxos_ray
 from paxos_ray import Island, StorageError, ValueLost, ValuesMissing
 from paxos_ray.island import backup
 from paxos_ray.wire.large_values import PackedValue
-from tests.island.test_full_disk import disk as disk
 from tests.support.damage import flip
 from tests.support.soon import SOON_S, await_status, until
 

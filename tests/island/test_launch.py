@@ -26,7 +26,7 @@ from paxos_ray import (
 from paxos_ray.island import launcher, recovery
 from paxos_ray.island.control import Control
 from paxos_ray.wire.settings import COORDINATOR, namespace
-from tests.island.test_recovery import await_lost, kill_but
+from tests.island.majority_loss import await_lost, kill_but
 from tests.support.soon import SOON_S
 
 pytestmark = [pytest.mark.slow, pytest.mark.usefixtures("cluster")]

@@ -15,7 +15,7 @@ import ray
 
 from paxos_ray import Inside, Island, IslandShutDown, Lock, NotHeld, launch, recover
 from paxos_ray.simulation import HistoryRecorder
-from tests.island.test_recovery import await_lost, citizens
+from tests.island.majority_loss import await_lost, citizens
 from tests.support.soon import SOON_S, until
 from tests.support.suspend import suspend
 from tests.support.witness import Witness

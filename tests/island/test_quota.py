@@ -13,7 +13,7 @@ import ray
 
 import paxos_ray
 from paxos_ray import IslandFull, testing
-from tests.machines.replica.test_quota import Notes
+from tests.machines.replica.quotas import Notes
 from tests.support.crash import crash
 from tests.support.soon import SOON_S, await_status, is_whole, until
 

@@ -21,7 +21,7 @@ from paxos_ray.wire.codec import seal, unseal
 from paxos_ray.wire.messages import WRITE, RelayedCall
 from paxos_ray.wire.reports import Identity
 from paxos_ray.wire.settings import Settings, TargetSize
-from tests.island.test_survival import Load, kill
+from tests.island.load import Load, kill
 from tests.support.soon import await_status, is_whole
 
 pytestmark = [pytest.mark.slow, pytest.mark.usefixtures("cluster")]

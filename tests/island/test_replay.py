@@ -20,7 +20,7 @@ from paxos_ray import (
     replicated,
     restore,
 )
-from tests.island.test_archive import await_archive
+from tests.island.stored_files import await_archive
 from tests.support.crash import crash
 from tests.support.soon import until
 

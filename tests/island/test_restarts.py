@@ -38,7 +38,7 @@ from paxos_ray.transport.killed_actors import await_exit
 from paxos_ray.transport.ray_calls import as_remote, named, names
 from paxos_ray.wire.codec import seal
 from paxos_ray.wire.settings import CITIZEN, COORDINATOR, DEPUTY, namespace
-from tests.island.test_stored import files, is_free
+from tests.island.stored_files import files, is_free
 from tests.machines.conftest import ScriptedLog
 from tests.machines.users import Inventory
 from tests.support.crash import crash

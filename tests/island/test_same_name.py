@@ -15,7 +15,7 @@ import paxos_ray
 from paxos_ray import Island, IslandShutDown, attach, launch, recover
 from paxos_ray.island.legacy_handles import enter
 from paxos_ray.wire.signing import Credentials
-from tests.island.test_recovery import await_lost, kill_but
+from tests.island.majority_loss import await_lost, kill_but
 from tests.support.soon import SOON_S
 from tests.support.suspend import suspend
 

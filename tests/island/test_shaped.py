@@ -18,7 +18,7 @@ from paxos_ray.island.control import Control
 from paxos_ray.island.status import status_from_report
 from paxos_ray.wire.reports import IslandReport, Progress
 from paxos_ray.wire.settings import Settings, TargetSize
-from tests.coordinator.relaying.test_router import Silent
+from tests.coordinator.fake_citizens import Silent
 from tests.core.harness import government
 from tests.support.soon import SOON_S
 

@@ -19,7 +19,6 @@ from paxos_ray import (
     MissingFiles,
     NameTaken,
     RecoveryRefused,
-    StorageError,
     WrongSecret,
     attach,
     islands,
@@ -31,6 +30,7 @@ from paxos_ray.coordinator.membership import stored_files
 from paxos_ray.machines import Replica
 from paxos_ray.machines.classes.deployed_class import PYTHON
 from paxos_ray.storage.file import CitizenFile
+from tests.island.stored_files import files, is_free
 from tests.machines.users import Inventory
 from tests.support.soon import PAUSE_S, SOON_S, await_status, is_whole, until
 
@@ -38,10 +38,6 @@ pytestmark = [
     pytest.mark.usefixtures("cluster"),
     pytest.mark.filterwarnings("ignore::paxos_ray.SharedDisk"),
 ]
-
-
-def files(directory: Path, name: str) -> list[Path]:
-    return sorted((directory / name).glob("*.citizen"))
 
 
 def kill_citizens(island: Island) -> None:
@@ -141,15 +137,6 @@ def test_files_that_are_lost_are_named_and_given_up_by_consent(name: str, tmp_pa
     assert recovered.counter("visits").increment(1) == 6
     recovered.shutdown()
     assert launch(name, storage=tmp_path).counter("visits").value() == 6
-
-
-def is_free(path: Path) -> bool:
-    """Whether the citizen's process has ended."""
-    try:
-        CitizenFile(path).close()
-    except StorageError:
-        return False
-    return True
 
 
 @pytest.mark.slow

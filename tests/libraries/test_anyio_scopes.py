@@ -7,7 +7,7 @@ import pytest
 import paxos_ray
 from tests.durable import outside
 from tests.durable.conftest import island  # noqa: F401 - a fixture
-from tests.durable.workflows.test_workflows import deploy, start  # noqa: F401 - fixtures
+from tests.durable.orders import deploy, start  # noqa: F401 - fixtures
 from tests.support.soon import SOON_S
 
 # ruff: noqa: F811 - the fixtures

@@ -20,7 +20,8 @@ from paxos_ray.machines.pickling.result_size import result_size
 from paxos_ray.machines.pickling.structural_digest import structural_digest
 from tests.durable import outside
 from tests.durable.conftest import island  # noqa: F401 - a fixture
-from tests.durable.workflows.test_workflows import deploy, reaches, start  # noqa: F401 - fixtures
+from tests.durable.orders import deploy, start  # noqa: F401 - fixtures
+from tests.durable.runs import reaches
 from tests.support.soon import SOON_S, until
 
 # ruff: noqa: F811 - the fixtures

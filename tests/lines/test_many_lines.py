@@ -6,7 +6,7 @@ import resource
 
 from paxos_ray.lines.line import connect
 from paxos_ray.wire.reports import LineAddress
-from tests.lines.test_line import SOON_S, Process, called, served
+from tests.lines.served_process import SOON_S, Process, called, served
 
 
 def test_1100_lines_work_under_the_default_limit_of_linux() -> None:

@@ -4,6 +4,8 @@ ordinary test must notice that."""
 from __future__ import annotations
 
 import inspect
+import runpy
+from pathlib import Path
 
 import pytest
 
@@ -11,28 +13,29 @@ from paxos_ray.storage import inventory
 from paxos_ray.storage.disk import Disk
 from paxos_ray.storage.file import CitizenFile
 from tests.core.harness import plant
-from tests.storage import test_disk, test_file, test_inventory
+
+STORAGE_TESTS = Path(__file__).parents[1] / "storage"
 
 BUGS = {
     "two processes use one file": (
         (CitizenFile, "_open", "locking_mode = EXCLUSIVE", "locking_mode = NORMAL"),
-        test_file.test_a_file_that_cannot_be_used_says_why,
+        "test_file::test_a_file_that_cannot_be_used_says_why",
     ),
     "a citizen writes to a file that was replaced": (
         (CitizenFile, "write", "!= self._inode", "is None"),
-        test_file.test_a_file_that_is_replaced_or_gone_takes_nothing_more,
+        "test_file::test_a_file_that_is_replaced_or_gone_takes_nothing_more",
     ),
     "a citizen goes on after a failed write": (
         (Disk, "_guarded", "self._on_failure(error)", "pass"),
-        test_disk.test_a_failed_write_ends_the_citizen_without_a_reply,
+        "test_disk::test_a_failed_write_ends_the_citizen_without_a_reply",
     ),
     "a file that was copied back has a vote": (
         (inventory, "_is_old_copy", "file.reach < top", "False"),
-        test_inventory.test_a_file_that_was_copied_back_counts_as_missing,
+        "test_inventory::test_a_file_that_was_copied_back_counts_as_missing",
     ),
     "an island starts with the files of a minority": (
         (inventory, "plan_restart", "can_elect(governments, returning_ids)", "True"),
-        test_inventory.test_a_majority_of_the_voters_is_enough,
+        "test_inventory::test_a_majority_of_the_voters_is_enough",
     ),
     "a restart overlooks a pending change": (
         (
@@ -41,25 +44,27 @@ BUGS = {
             "can_elect(governments, returning_ids)",
             "can_elect(governments[:1], returning_ids)",
         ),
-        test_inventory.test_a_pending_change_needs_a_majority_of_its_own,
+        "test_inventory::test_a_pending_change_needs_a_majority_of_its_own",
     ),
     "the island before a recovery starts again": (
         (inventory, "plan_restart", "max(recovery_count(", "min(recovery_count("),
-        test_inventory.test_citizens_that_were_removed_and_earlier_islands_are_stale,
+        "test_inventory::test_citizens_that_were_removed_and_earlier_islands_are_stale",
     ),
     "a recovery counts before its state is stored": (
         (inventory, "describe_file", "_lacks_inherited_state(head)", "False"),
-        test_inventory.test_a_recovery_that_ended_before_it_had_stored_the_state_is_passed_over,
+        "test_inventory::test_a_recovery_that_ended_before_it_had_stored_the_state_is_passed_over",
     ),
 }
 
 
 @pytest.mark.parametrize("name", BUGS)
 def test_a_broken_rule_is_noticed(name, monkeypatch, request):
-    bug, test = BUGS[name]
+    bug, test_id = BUGS[name]
     plant(monkeypatch, *bug)
-    # The tests have imported this function by name.
-    monkeypatch.setattr(test_inventory, "plan_restart", inventory.plan_restart)
+    file, function = test_id.split("::")
+    test = runpy.run_path(str(STORAGE_TESTS / f"{file}.py"))[
+        function
+    ]  # its imports now get the bug
     arguments = [*map(request.getfixturevalue, inspect.signature(test).parameters)]
     with pytest.raises((AssertionError, pytest.fail.Exception)):
         test(*arguments)

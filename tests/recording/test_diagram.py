@@ -7,8 +7,8 @@ from pathlib import Path
 import pytest
 
 from paxos_ray.simulation import Damaged, diagram, records, runs
+from tests.recording.resealing import resealed
 from tests.recording.stories import record
-from tests.recording.test_files import resealed
 
 RELEASED = Path(__file__).parents[1] / "released"
 

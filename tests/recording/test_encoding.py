@@ -6,7 +6,7 @@ import json
 import os
 import subprocess
 import sys
-from dataclasses import fields, replace
+from dataclasses import fields
 from datetime import UTC
 from typing import Any
 
@@ -29,12 +29,12 @@ from paxos_ray.core.messages import (
     Refused,
     Register,
     Report,
-    Request,
     Synchronize,
     Write,
 )
 from paxos_ray.recording import decoding
 from paxos_ray.recording.encoding import MAX_DEPTH, Encoder, Foreign
+from tests.recording.sample_requests import entries, request
 
 numbers = st.integers(min_value=0, max_value=1 << 70)
 texts = st.text(max_size=8)
@@ -165,14 +165,6 @@ def test_each_type_is_read_back(kind: type) -> None:
     read_back()
 
 
-def request(**change: Any) -> Request:
-    head = Synchronize(
-        "r", "a", "ca", "b", "cb", Ballot(7, "a"), Position(7, 3), Position(6, 2), (), None, None,
-        True,
-    )  # fmt: skip
-    return replace(head, **change)
-
-
 MALFORMED: tuple[object, ...] = (
     None, 1, "7/3", ["7", "a"], (7, "a"), Position(7, "3"), Ballot("7", 3), Denied("x"), {"!": 1},
     {}, True, [Entry(Position(7, 4), Position(7, 3), 0, b"x")], (Entry(None, None, None, None),),
@@ -245,11 +237,6 @@ def test_a_value_that_is_nested_too_deeply_cannot_be_recorded() -> None:
     assert encoder.foreign is not None
 
 
-def entries(count: int, body: bytes = b"body", start: int = 1) -> tuple[Entry, ...]:
-    numbers = range(start, start + count)
-    return tuple(Entry(Position(7, n), Position(7, n - 1), 5, body + b"%d" % n) for n in numbers)
-
-
 def test_a_digest_is_of_everything_in_the_entries() -> None:
     chain = entries(3)
     first, *rest = chain
@@ -303,7 +290,8 @@ def test_receipts_and_outcomes_are_short() -> None:
 @pytest.mark.slow
 def test_the_text_is_the_same_in_any_process() -> None:
     code = (
-        "from tests.recording.test_encoding import *\n"
+        "from paxos_ray.recording.encoding import Encoder\n"
+        "from tests.recording.sample_requests import entries, request\n"
         "value = {'b': 1, 'a': {3: (b'x', 2.5)}, 'g': request(entries=entries(4))}\n"
         "print(Encoder().value(value), Encoder().digest(entries(4)))"
     )

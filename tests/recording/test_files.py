@@ -7,7 +7,6 @@ import os
 import signal
 import subprocess
 import sys
-from collections.abc import Callable
 from pathlib import Path
 
 import pytest
@@ -15,7 +14,7 @@ import pytest
 from paxos_ray.core import Citizen, Government, Legislator, Position
 from paxos_ray.core.errors import AlreadyFounded, InvalidArgument, NotFounded
 from paxos_ray.core.messages import Denied
-from paxos_ray.recording.files import safe_name, seal
+from paxos_ray.recording.files import safe_name
 from paxos_ray.simulation import (
     Damaged,
     NotARecord,
@@ -32,17 +31,7 @@ from paxos_ray.simulation import (
     replay,
     run_schedule,
 )
-
-Change = Callable[[list[bytes]], list[bytes]]
-
-
-def resealed(path: Path, change: Change) -> None:
-    """Change the lines of a record and correct the checksums."""
-    total, lines = 0, []
-    for line in change([line.rpartition(b',"sum"')[0] for line in path.read_bytes().splitlines()]):
-        tail, total = seal(line, total)
-        lines.append(line + tail)
-    path.write_bytes(b"".join(lines))
+from tests.recording.resealing import Change, resealed
 
 
 @pytest.fixture(scope="module")

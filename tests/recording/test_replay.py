@@ -16,7 +16,7 @@ from paxos_ray.core.follower import Follower
 from paxos_ray.core.state import State
 from paxos_ray.recording.replay import BEFORE
 from paxos_ray.simulation import Difference, Recorder, record_schedule, records, replay
-from tests.recording.test_files import resealed
+from tests.recording.resealing import resealed
 
 SEEDS = range(6)
 

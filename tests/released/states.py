@@ -39,12 +39,13 @@ from paxos_ray.machines.operations import REGISTRY, encode_clock, encode_full, w
 from paxos_ray.machines.pickling.by_value import pack
 from paxos_ray.simulation.workloads.object_schedule import STATE_QUERIES
 from tests.machines.actors.group import KEY, NAME, SLOT, WALL_MS, Store
-from tests.machines.classes.test_deployed_object import Shop
 from tests.machines.conftest import ScriptedLog
-from tests.machines.standard.test_bad_input import TWICE
+from tests.machines.shop import Shop
+from tests.machines.standard.sample_calls import TWICE
 from tests.released.paths import run_neutrally
 
 HERE = Path(__file__).parent
+FILES = sorted(HERE.glob("state-*.json"), key=lambda path: int(path.stem.removeprefix("state-")))
 LATER_MS = 200
 """After this time, in ms of log time, leases have ended, and timers have called their methods."""
 

@@ -18,7 +18,7 @@ from paxos_ray.machines.pickling import fingerprint
 from paxos_ray.machines.pickling.structural_digest import StructureReader
 from paxos_ray.released_names import NAMES
 from paxos_ray.testing import LocalIsland
-from tests.released.test_names import evaluate, run_here
+from tests.released.evaluation import evaluate, run_here
 
 PROGRAM = """
 from dataclasses import dataclass

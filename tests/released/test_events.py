@@ -14,7 +14,7 @@ from paxos_ray import StorageError
 from paxos_ray.island.launcher import _check_founder
 from paxos_ray.storage.event_file import VERSION, EventFile
 from paxos_ray.wire.events import from_rows, to_rows
-from tests.released.test_names import evaluate
+from tests.released.evaluation import evaluate
 
 HERE = Path(__file__).parent
 

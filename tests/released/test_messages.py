@@ -8,8 +8,7 @@ from pathlib import Path
 
 import pytest
 
-from paxos_ray.core import Entry, Position, messages
-from paxos_ray.core.government import Citizen, Government
+from paxos_ray.core import messages
 from paxos_ray.core.position import Ballot
 from paxos_ray.wire.codec import MARK, OLDEST, VERSION, seal, unseal
 from paxos_ray.wire.fields import BASELINE_VERSION
@@ -23,22 +22,10 @@ from paxos_ray.wire.messages import (
 )
 from paxos_ray.wire.reports import Identity, Introduction
 from paxos_ray.wire.settings import Autoscale, Settings, TargetSize
+from tests.released.message_parts import BALLOT, ENTRY, GOVERNMENT, HEAD, MINIMUM, REPORT, TOP
 
 FILES = sorted(Path(__file__).parent.rglob("messages-*.json"))
 
-GOVERNMENT = Government(
-    position=Position(7, 0),
-    majority=("a", "b"),
-    minority=("c",),
-    acclimated=("a", "b"),
-    arrived={"a": Position(1, 0), "b": Position(2, 0), "c": Position(7, 0)},
-    citizens={id: Citizen(id=id, properties={"node": "n"}, cookie=2 * id) for id in "abc"},
-)
-TOP, MINIMUM = Position(7, 1), Position(6, 2)
-ENTRY = Entry(TOP, Position(7, 0), 1000, b"body")
-REPORT = messages.Report(7, MINIMUM, ("b",), ("b", "c"), (("d", 250),), ())
-BALLOT = Ballot(7, "a")
-HEAD = ("republic", "a", "aa", "b", "bb", BALLOT, Position(7, 0), MINIMUM, (), None, None, True)
 TARGET = TargetSize(3, 5, Autoscale(3, 9, 100.0), ("c",))
 IDENTITY = Identity("a", "republic", "aa", founder=True)
 REGISTER = messages.Register(BALLOT, (ENTRY,))

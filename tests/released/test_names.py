@@ -9,7 +9,6 @@ import sys
 import traceback
 from importlib import import_module
 from pathlib import Path
-from typing import Any
 
 import pytest
 
@@ -20,8 +19,8 @@ from paxos_ray.durable.states import state_pickling
 from paxos_ray.machines.pickling.fingerprint import fingerprint
 from paxos_ray.machines.pickling.structural_digest import structural_digest
 from paxos_ray.released_names import NAMES
-from tests.released.installed import COMMITS, unpacked
-from tests.support.forked_program import run_program
+from tests.released.evaluation import evaluate, run_here
+from tests.released.installed import COMMITS
 
 pytestmark = pytest.mark.slow
 
@@ -87,27 +86,6 @@ class Job:
 STORED_JOBS = (
     Path(__file__).parent / BEFORE_THE_MOVE_OF_DURABLE / "classes" / "jobs.py"
 ).read_text()
-
-
-def evaluate(version: str, source: str, expression: str, argument: Any = None) -> Any:
-    """The value of an expression in a process of an earlier release, which runs `source` first."""
-    program = f"""
-import pickle, sys
-import paxos_ray
-assert paxos_ray.__file__.startswith(sys.path[0])
-argument = pickle.load(sys.stdin.buffer)
-{source}
-pickle.dump({expression}, sys.stdout.buffer)
-"""
-    ran = run_program(program, input=pickle.dumps(argument), package=unpacked(version))
-    assert ran.returncode == 0, ran.stderr.decode()
-    return pickle.loads(ran.stdout)
-
-
-def run_here(source: str) -> dict[str, Any]:
-    names: dict[str, Any] = {"__name__": "__main__"}
-    exec(compile(source, "<string>", "exec", dont_inherit=True), names)
-    return names
 
 
 @each_release

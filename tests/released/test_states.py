@@ -9,9 +9,8 @@ import pytest
 
 from paxos_ray.machines import LEVEL
 from paxos_ray.machines.classes.deployed_class import PYTHON
-from tests.released.states import HERE, answers, pass_time, read
+from tests.released.states import FILES, answers, pass_time, read
 
-FILES = sorted(HERE.glob("state-*.json"), key=lambda path: int(path.stem.removeprefix("state-")))
 STATES = {
     f"{path.stem}-{name}": stored
     for path in FILES

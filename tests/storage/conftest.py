@@ -1,12 +1,15 @@
-"""A bucket at an S3 server."""
+"""A bucket at an S3 server, and a clock for the writers of archives."""
 
 from __future__ import annotations
 
 from collections.abc import Iterator
+from datetime import timedelta
 from pathlib import Path
 
 import pytest
 
+from paxos_ray.storage import archive_writer
+from tests.storage.archives import Clock
 from tests.support.s3 import s3_server
 
 
@@ -21,3 +24,10 @@ def bucket(monkeypatch: pytest.MonkeyPatch, tmp_path: Path) -> Iterator[str]:
         S3FileSystem.clear_instance_cache()  # they know the server of an earlier test
         S3FileSystem().mkdir("islands")
         yield "s3://islands"
+
+
+@pytest.fixture
+def clock(monkeypatch: pytest.MonkeyPatch) -> type[Clock]:
+    monkeypatch.setattr(archive_writer, "datetime", Clock)
+    monkeypatch.setattr(Clock, "shift", timedelta())
+    return Clock

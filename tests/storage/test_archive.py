@@ -4,60 +4,17 @@ from __future__ import annotations
 
 import os
 import time
-from collections.abc import Sequence
 from datetime import UTC, datetime, timedelta
 from pathlib import Path
-from typing import Any
 
 import pytest
 
 from paxos_ray import Position, StorageError
-from paxos_ray.core import Entry
 from paxos_ray.storage import archive, archive_writer
 from paxos_ray.storage.archive import spans
-from paxos_ray.storage.archive_search import find_restore_point, read_log_after
+from paxos_ray.storage.archive_search import find_restore_point
 from paxos_ray.storage.archive_writer import ArchiveWriter
-from paxos_ray.storage.backup import BackupFile
-from paxos_ray.storage.container import Container
-from paxos_ray.storage.locations import reading
-
-
-def signed(_: str, text: bytes) -> bytes:
-    return b"signed " + text
-
-
-def check(file: Container) -> None:
-    if file.proof != b"signed " + file.text:
-        file.fail()
-
-
-def writer(url: str, republic: str = "abc") -> ArchiveWriter:
-    return ArchiveWriter(url, "shöp / 1", republic, signed, check)
-
-
-def entries(first: int, last: int, government: int = 1) -> list[Entry]:
-    return [
-        Entry(Position(government, n), Position(government, n - 1), 1000 + n, b"entry %d" % n)
-        for n in range(first, last + 1)
-    ]
-
-
-def state(own: ArchiveWriter, position: Position, span: str = "1", anew: bool = False) -> None:
-    own.write_state(position, span, anew, lambda draft: draft.write(b"state at %d/%d" % position))
-
-
-def restored(url: str, at: datetime | Position | None = None) -> tuple[bytes, Sequence[Entry]]:
-    moment = find_restore_point(url, at)
-    with reading(moment.state.url) as path, BackupFile(path, moment.state.url) as file:
-        check(file)
-        return b"".join(file.content()), read_log_after(moment, check)[0]
-
-
-def begun(url: str) -> ArchiveWriter:
-    own = writer(url)
-    assert own.open() is None
-    state(own, Position(1, 0), anew=True)
-    return own
+from tests.storage.archives import Clock, begun, entries, restored, state, writer
 
 
 def test_any_moment_can_be_brought_back(tmp_path: Path) -> None:
@@ -151,23 +108,6 @@ def test_a_gap_is_shown_and_not_bridged(tmp_path: Path) -> None:
     assert restored(url, before) == (b"state at 1/0", entries(1, 10))
     with pytest.raises(StorageError, match="ends at position 1/10, before 1/30"):
         restored(url, Position(1, 30))
-
-
-class Clock(datetime):
-    """Is ahead by `shift`."""
-
-    shift = timedelta()
-
-    @classmethod
-    def now(cls, tz: Any = None) -> datetime:  # type: ignore[override]
-        return datetime.now(tz) + cls.shift
-
-
-@pytest.fixture
-def clock(monkeypatch: pytest.MonkeyPatch) -> type[Clock]:
-    monkeypatch.setattr(archive_writer, "datetime", Clock)
-    monkeypatch.setattr(Clock, "shift", timedelta())
-    return Clock
 
 
 def test_a_time_in_a_gap_is_refused(tmp_path: Path, clock: type[Clock]) -> None:

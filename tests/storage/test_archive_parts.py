@@ -20,9 +20,8 @@ from paxos_ray.storage.archive import spans
 from paxos_ray.storage.archive_search import find_restore_point, read_log_after
 from paxos_ray.storage.archive_writer import ArchiveWriter
 from paxos_ray.storage.locations import delete, names_in, read_bytes, write_bytes
-from tests.citizen import test_archiver
-from tests.storage.test_archive import Clock, begun, check, entries, restored, state, writer
-from tests.storage.test_archive import clock as clock
+from tests.citizen import archiving
+from tests.storage.archives import Clock, begun, check, entries, restored, state, writer
 from tests.support.clocks import time_with
 from tests.support.s3 import requests_to
 
@@ -162,7 +161,7 @@ def test_an_archive_of_an_earlier_release_is_continued(url: str, source: str) ->
 # -- the citizen that writes -------------------------------------------------------------------
 
 
-class Driven(test_archiver.Citizen):
+class Driven(archiving.Citizen):
     """Its archiver has no thread, and a clock that the test moves."""
 
     def __init__(self, url: str, monkeypatch: pytest.MonkeyPatch) -> None:
@@ -197,7 +196,7 @@ def test_one_request_a_second_and_none_when_idle(
     assert count(1, 0) == 1
     assert count(300, 0) == 0
     assert count(600, 0) <= 10
-    assert citizen.is_even() and test_archiver.restored(url) == citizen.state.applied
+    assert citizen.is_even() and archiving.restored(url) == citizen.state.applied
     before = len(requests_to(tmp_path))
     citizen.archiver.finish()
     assert len(requests_to(tmp_path)) - before <= 10, "the parts are deleted together"
@@ -212,9 +211,9 @@ def test_entries_that_wait_are_not_reported_as_archived(
     citizen = Driven(url, monkeypatch)
     citizen.run(2, 1)
     report = citizen.report()
-    assert report["archived"] == test_archiver.restored(url) < citizen.state.applied
+    assert report["archived"] == archiving.restored(url) < citizen.state.applied
     assert 0 < report["archive_lag_s"] <= 1
-    assert citizen.archiver.finish() == test_archiver.restored(url) == citizen.state.applied
+    assert citizen.archiver.finish() == archiving.restored(url) == citizen.state.applied
 
 
 def test_idle_clients_cause_one_part_a_minute(url: str, monkeypatch: pytest.MonkeyPatch) -> None:
@@ -229,7 +228,7 @@ def test_idle_clients_cause_one_part_a_minute(url: str, monkeypatch: pytest.Monk
     citizen.write(1, encode_batch(Position(1, 1), 1, 0, [("sold", "increment", (1,))]))
     citizen.write(1, encode_pass(audit=True))
     citizen.run(1, 0)
-    assert test_archiver.restored(url) == citizen.state.applied
+    assert archiving.restored(url) == citizen.state.applied
 
 
 def test_there_are_no_parts_beside_citizens_of_an_earlier_release(
@@ -249,5 +248,5 @@ def test_a_finish_that_failed_loses_nothing(url: str, monkeypatch: pytest.Monkey
         with pytest.raises(StorageError):
             citizen.archiver.finish()
     citizen.run(2, 1)
-    assert citizen.archiver.finish() == test_archiver.restored(url) == citizen.state.applied
+    assert citizen.archiver.finish() == archiving.restored(url) == citizen.state.applied
     assert len(spans(url)) == 1

@@ -11,7 +11,7 @@ from paxos_ray.storage import disk as module
 from paxos_ray.storage.disk import MIN_LOG_BYTES, PIECE_BYTES, Disk, NoRoom
 from paxos_ray.storage.file import CitizenFile
 from paxos_ray.wire.errors import StorageError
-from tests.storage.test_file import OWNER
+from tests.support.files import OWNER
 from tests.support.soon import until
 
 

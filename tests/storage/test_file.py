@@ -13,10 +13,9 @@ from paxos_ray import StorageError
 from paxos_ray.core import Legislator, Position
 from paxos_ray.simulation.schedules.disks import ScheduleWithDisks
 from paxos_ray.storage.contents import FileContents
-from paxos_ray.storage.file import FORMAT, CitizenFile, FileOwner, StoredLog, size_on_disk
+from paxos_ray.storage.file import FORMAT, CitizenFile, StoredLog, size_on_disk
 from paxos_ray.storage.journal import DiskChange, Journal
-
-OWNER = FileOwner("a", "republic", "cookie", "shop", b"proof", b"about")
+from tests.support.files import OWNER
 
 
 def found(contents: FileContents) -> StoredLog:

@@ -12,6 +12,7 @@ from paxos_ray.storage.file import CitizenFile, FileOwner, file_name
 from paxos_ray.storage.journal import DiskChange
 
 GOVERNED = Position(3, 0)
+OWNER = FileOwner("a", "republic", "cookie", "shop", b"proof", b"about")
 
 
 def store(

@@ -1,9 +1,10 @@
-"""For tests that something is freed at once."""
+"""For tests that something is freed at once, or takes little memory."""
 
 from __future__ import annotations
 
 import gc
-from collections.abc import Iterator
+import tracemalloc
+from collections.abc import Callable, Iterator
 from contextlib import contextmanager
 
 
@@ -15,3 +16,16 @@ def without_gc() -> Iterator[None]:
         yield
     finally:
         gc.enable()
+
+
+def peak_of(work: Callable[[], object]) -> int:
+    """The most bytes that `work` has allocated at one time, with Python's default collector."""
+    of_the_tests = gc.get_threshold()
+    gc.set_threshold(700)
+    tracemalloc.start()
+    try:
+        work()
+        return tracemalloc.get_traced_memory()[1]
+    finally:
+        tracemalloc.stop()
+        gc.set_threshold(*of_the_tests)

@@ -6,8 +6,8 @@ from __future__ import annotations
 import sys
 
 from paxos_ray.citizen.object_process.proxy import ProcessProxy
-from tests.machines.classes.test_deployed_object import Shop
 from tests.machines.conftest import ScriptedLog
+from tests.machines.shop import Shop
 from tests.machines.users import Inventory
 
 

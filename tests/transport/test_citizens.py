@@ -18,7 +18,7 @@ from paxos_ray.transport.line_rpc import ECHO, line_methods
 from paxos_ray.transport.rpc import pack_answer
 from paxos_ray.wire.reports import LineAddress
 from paxos_ray.wire.signing import NO_SECRET
-from tests.coordinator.membership.test_joining import INTRODUCTION
+from tests.coordinator.fake_citizens import INTRODUCTION
 from tests.support.soon import until_async
 
 SOON_S = 30.0

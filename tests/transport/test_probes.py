@@ -3,9 +3,6 @@
 from __future__ import annotations
 
 import asyncio
-import socket
-from collections.abc import Iterator
-from contextlib import ExitStack, contextmanager
 from typing import Any
 
 import pytest
@@ -13,23 +10,11 @@ import pytest
 from paxos_ray.transport import probes
 from paxos_ray.transport.probes import (
     MIN_TIMEOUT_S,
-    Port,
     RelayNodeProbe,
     measure_port,
     silent_ports,
 )
-
-
-@contextmanager
-def port(silent: bool = False) -> Iterator[Port]:
-    """A port whose process never answers. If it is `silent`, nor does the system: Linux drops
-    connections while the backlog is full."""
-    with ExitStack() as stack:
-        server = socket.create_server(("127.0.0.1", 0), backlog=0 if silent else 16)
-        address = stack.enter_context(server).getsockname()
-        if silent:
-            stack.enter_context(socket.create_connection(address))
-        yield Port(address, 4 * MIN_TIMEOUT_S)
+from tests.transport.ports import port
 
 
 def test_a_process_that_is_busy_or_has_ended_is_not_cut_off() -> None:

@@ -7,8 +7,8 @@ from types import SimpleNamespace
 from paxos_ray.retry import Deadline
 from paxos_ray.transport.starter import Starter
 from tests.machines.actors.group import NAME, Store
-from tests.machines.classes.test_deployed_object import Shop
 from tests.machines.conftest import ScriptedLog
+from tests.machines.shop import Shop
 
 
 def test_starters_do_not_pile_up_while_no_new_host_joins() -> None:

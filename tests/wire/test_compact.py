@@ -12,7 +12,7 @@ from paxos_ray.core.position import Ballot
 from paxos_ray.wire.codec import VERSION, seal, unseal
 from paxos_ray.wire.errors import WrongSecret
 from paxos_ray.wire.messages import Bundle, CallResult, ClientAnswer, RelayedCall, TurnResult
-from tests.released.test_messages import BALLOT, ENTRY, GOVERNMENT, HEAD, MINIMUM, REPORT, TOP
+from tests.released.message_parts import BALLOT, ENTRY, GOVERNMENT, HEAD, MINIMUM, REPORT, TOP
 
 TURN = TurnResult(
     (CallResult(1, "done", b"answer"),), 7, None, 250, False, None, TOP, None, "republic"

@@ -26,7 +26,6 @@ from paxos_ray.machines import (
     OK,
     RAISED,
     RESULT,
-    Applied,
     Replica,
     encode_pass,
     encode_raise,
@@ -37,61 +36,17 @@ from paxos_ray.machines.classes.upgrade import successor_of
 from paxos_ray.machines.errors import CannotSnapshot
 from paxos_ray.machines.pickling.by_value import pack
 from paxos_ray.machines.replies import deterministic_part
-from tests.machines.classes.test_constant_guard import Begins
-from tests.machines.classes.test_deployed_object import Shop
+from tests.citizen.forks import children_of
+from tests.citizen.object_process.pairs import Pair
+from tests.machines.classes.constant_users import Begins
 from tests.machines.conftest import ScriptedLog
 from tests.machines.programs import FIRST, SECOND, program
 from tests.machines.shared import WRONG, Keeper
+from tests.machines.shop import Shop
 from tests.machines.users import Cellar, Descent, Diary, Inventory, Reminders
 from tests.support.soon import attempts, until
 
 LIMIT_S = 120.0
-
-
-class Pair:
-    """Two replicas that apply the same log. One of them runs its object in a separate process."""
-
-    def __init__(self, cls: type, *args: Any, prepare: Any = (), **kwargs: Any) -> None:
-        self.shop = Shop(ScriptedLog())
-        self.shop.log.append(encode_raise(2, ()))
-        self.shop.deploy(cls, *args, **kwargs)
-        for call in (*prepare, ("fill", 500)):
-            if hasattr(cls, call[0]):
-                self.shop.call(*call)
-        self.shop.replica.deployed("x").checkpoints.large = True
-        self.here, self.there = self.shop.twin(), self.shop.twin()
-        deployed = self.there.deployed("x")
-        self.proxy = ProcessProxy("x", deployed.snapshot())
-        self.proxy.take_over()
-        deployed.move_to(self.proxy)
-        assert deployed.process is self.proxy
-
-    def call(self, *calls: tuple[Any, ...]) -> list[int]:
-        """Make these calls in one log entry, and return their statuses."""
-        self.shop.send(*(("x", call[0], (pack((call[1:], {})),)) for call in calls))
-        return self.compare()
-
-    def compare(self) -> list[int]:
-        """Apply the last entry to both replicas, and compare the results."""
-        entry = self.shop.log.entries[-1]
-        one, other = self.here.apply(entry), self.there.apply(entry)
-        assert comparable(one) == comparable(other)
-        assert self.here.due() == self.there.due()
-        return [] if one is None else [int(reply.status) for reply in one.replies]
-
-    def agree(self) -> None:
-        """Compare the states of both replicas, also after a restore from their snapshots."""
-        assert self.here.digests() == self.there.digests()
-        for each in (self.here, self.there):
-            loaded = Replica()
-            loaded.restore(each.snapshot())
-            assert loaded.digests() == self.here.digests()
-
-
-def comparable(applied: Applied | None) -> Any:
-    if applied is None:
-        return None
-    return [deterministic_part(reply) for reply in applied.replies], list(applied.events)
 
 
 @pytest.mark.slow
@@ -322,7 +277,7 @@ def watcher_of(process: subprocess.Popen[str]) -> int:
     """Wait for the object's first answer, and return the id of its first process."""
     assert process.stdout is not None
     assert process.stdout.readline() == "1\n"
-    (watcher,) = _children(process.pid)
+    (watcher,) = children_of(process.pid)
     return watcher
 
 
@@ -375,19 +330,14 @@ def test_a_citizen_that_ends_leaves_no_processes_behind(
 
 
 def test_retiring_an_object_ends_its_processes() -> None:
-    before = _children(os.getpid())
+    before = children_of(os.getpid())
     pair = Pair(Inventory)
-    (watcher,) = _children(os.getpid()) - before
+    (watcher,) = children_of(os.getpid()) - before
     assert len(family(watcher)) >= 2
     pair.shop.send(("", "retire", ("x",)))
     pair.compare()
     del pair.proxy
     await_none(watcher)
-
-
-def _children(pid: int) -> set[int]:
-    tasks = Path(f"/proc/{pid}/task").glob("*/children")
-    return {int(child) for each in tasks for child in each.read_text().split()}
 
 
 @pytest.fixture

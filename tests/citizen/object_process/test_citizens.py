@@ -15,7 +15,7 @@ from paxos_ray.machines.pickling.by_value import pack
 from paxos_ray.machines.replies import Reply, decode_replies
 from paxos_ray.wire import messages
 from paxos_ray.wire.codec import unseal
-from tests.machines.classes.test_deployed_object import deployment
+from tests.machines.shop import deployment
 from tests.machines.users import Inventory
 from tests.support import fake_cluster
 from tests.support.fake_cluster import FakeCluster

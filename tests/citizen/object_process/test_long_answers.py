@@ -13,7 +13,7 @@ from paxos_ray.machines.classes.results import without_digests
 from paxos_ray.machines.pickling.by_value import pack
 from paxos_ray.machines.replica.long_answers import LongAnswer
 from paxos_ray.serving.pauses import with_pauses
-from tests.citizen.object_process.test_behavior import Pair
+from tests.citizen.object_process.pairs import Pair
 from tests.machines.users import Archive
 
 MANY = 50_000

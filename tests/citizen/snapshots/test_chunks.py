@@ -2,9 +2,6 @@
 
 from __future__ import annotations
 
-import gc
-import tracemalloc
-from collections.abc import Callable
 from pathlib import Path
 from pickle import UnpicklingError
 from types import SimpleNamespace
@@ -21,6 +18,7 @@ from paxos_ray.wire.codec import LONG_MESSAGE_BYTES, MARK, VERSION, is_long, sea
 from paxos_ray.wire.errors import InvalidArgument, SecretNeeded, WrongSecret, WrongVersion
 from paxos_ray.wire.signing import MARK as MARKED
 from paxos_ray.wire.signing import NO_SECRET, Credentials
+from tests.support.garbage import peak_of
 
 SECRET = Credentials(b"k" * 32, "rome")
 STATE = {"short": list(range(500)), "long": bytes(range(256)) * 600, "none": bytearray(b"b" * 300)}
@@ -139,16 +137,3 @@ def test_a_state_is_written_and_read_without_a_second_copy(
         reader = PieceReader(map(memoryview, iter(lambda: file.read(1 << 20), b"")))
         assert total < peak_of(lambda: reader.restore(restored)) < 1.4 * total
     assert len(restored.objects()) == maps
-
-
-def peak_of(work: Callable[[], object]) -> int:
-    """The most bytes that `work` has allocated at one time, with Python's default collector."""
-    of_the_tests = gc.get_threshold()
-    gc.set_threshold(700)
-    tracemalloc.start()
-    try:
-        work()
-        return tracemalloc.get_traced_memory()[1]
-    finally:
-        tracemalloc.stop()
-        gc.set_threshold(*of_the_tests)

@@ -2,11 +2,7 @@
 
 from __future__ import annotations
 
-import asyncio
 import json
-import sys
-from collections.abc import Iterator
-from dataclasses import dataclass
 from datetime import timedelta
 from threading import Event
 from types import SimpleNamespace
@@ -17,56 +13,16 @@ import pytest
 
 import paxos_ray
 from paxos_ray import testing
-from paxos_ray.cli import cluster, secret
-from paxos_ray.cli.output.render import only_results
+from tests.cli.carts import Diary, Job
 from tests.support.soon import SOON_S, until
 
 ID = UUID(int=7)
-
-
-@dataclass
-class Line:
-    article: Any
-    count: int
-
-
-class Cart:
-    def __init__(self) -> None:
-        self.lines: list[Line] = []
-
-    def add(self, article: Any, count: int = 1) -> Line:
-        self.lines.append(Line(article, count + 0))
-        paxos_ray.context().after(timedelta(hours=1), self.expire, name="idle")
-        return self.lines[-1]
-
-    def expire(self) -> None:
-        paxos_ray.context().delete()
-
-    def call(self) -> str:
-        return repr(paxos_ray.context().key)
-
-
-class Job:
-    async def hang(self) -> None:
-        await asyncio.sleep(600)
-
-    def fail(self) -> None:
-        raise ValueError("no stock")
 
 
 @paxos_ray.replicated
 class Till:
     def ring(self, amount: int) -> None:
         raise ValueError("closed\nfor today")
-
-
-@pytest.fixture
-def shop(monkeypatch: pytest.MonkeyPatch) -> Iterator[testing.LocalIsland]:
-    with testing.island("shop") as island:
-        monkeypatch.setattr(cluster, "running", lambda _: only_results(sys.stderr))
-        monkeypatch.setattr(secret, "attach", lambda _: island)
-        island.actors("carts", Cart, attempts=1)
-        yield island
 
 
 @pytest.fixture
@@ -205,14 +161,6 @@ def test_turns_are_shown_and_stopped(shop: Any, program: Any) -> None:
     assert host["methods"]["fail"]["errors"] and "fail" in run("activity").out
     (message,) = json.loads(run("inspect", "--json").out)["messages"]
     assert [run("drop", id).code for id in (message["id"], message["id"], "x")] == [0, 4, 4]
-
-
-class Diary:
-    def __init__(self) -> None:
-        self.days = paxos_ray.DurableList(Line("rope", count) for count in range(300))
-
-    def open(self) -> None:
-        pass
 
 
 def test_the_items_of_a_collection_are_listed(shop: Any, program: Any) -> None:

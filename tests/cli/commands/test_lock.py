@@ -19,7 +19,7 @@ from paxos_ray import system, testing
 from paxos_ray.cli.commands import lock
 from paxos_ray.cli.commands.lock_supervisor import Descendants
 from paxos_ray.cli.output.render import only_results
-from tests.cli.processes import is_running
+from tests.cli.processes import LOCK_PROGRAM, is_running
 from tests.shown import ROOT
 from tests.support.soon import SOON_S, until
 
@@ -34,17 +34,6 @@ wait
 """A script with a child, an orphan, a child that ignores SIGTERM, and one in another session."""
 
 MEMBERS = 5
-
-PROGRAM = """
-import contextlib, sys
-from paxos_ray import testing
-from paxos_ray.cli import main
-from paxos_ray.cli.commands import lock
-island = testing.island()
-lock.cluster.running, lock.secret.attach = lambda _: contextlib.nullcontext(), lambda _: island
-lock.session_s = lambda _: float(sys.argv[1])
-main(["lock", "shop", "till", "--grace", "0.2", "--", "sh", "-c", sys.argv[2]])
-"""
 
 
 @pytest.fixture(autouse=True)
@@ -100,7 +89,7 @@ def running() -> list[int]:
 
 def command(script: str, session_s: float = 600.0) -> list[str]:
     """The command line of a process that runs the script under a lock."""
-    return [sys.executable, "-c", PROGRAM, str(session_s), script]
+    return [sys.executable, "-c", LOCK_PROGRAM, str(session_s), script]
 
 
 @pytest.mark.slow
@@ -222,7 +211,7 @@ def test_a_command_reads_the_terminal_and_ends_by_ctrl_c(linux: bool) -> None:
     family = FAMILY if linux else FAMILY.replace("os.setsid(); ", "")
     arguments = command(f"read line < /dev/tty; echo $line > typed; {family}")
     hidden = f"import paxos_ray.system; paxos_ray.system.LINUX = {linux}; "
-    arguments[2] = "import os; os.login_tty(0)" + PROGRAM.replace(
+    arguments[2] = "import os; os.login_tty(0)" + LOCK_PROGRAM.replace(
         "main([", f"lock._SUPERVISOR = {hidden!r} + lock._SUPERVISOR; main(["
     )
     with subprocess.Popen(arguments, stdin=terminal) as process:

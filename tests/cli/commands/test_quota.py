@@ -11,7 +11,7 @@ from typing import Any
 import pytest
 
 from paxos_ray.cli.commands import quota
-from tests.cli.output.test_status_table import HEALTHY
+from tests.cli.statuses import HEALTHY
 
 FULL = replace(HEALTHY, state_bytes=2500, object_bytes={"[b]": 2500}, quota_bytes=2000, full=True)
 

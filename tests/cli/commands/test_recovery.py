@@ -9,7 +9,7 @@ from typing import Any
 import pytest
 
 import paxos_ray
-from tests.island.test_recovery import await_lost, kill_but
+from tests.island.majority_loss import await_lost, kill_but
 
 pytestmark = [pytest.mark.slow, pytest.mark.usefixtures("cluster")]
 

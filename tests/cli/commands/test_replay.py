@@ -14,7 +14,7 @@ import pytest
 
 from paxos_ray.simulation import record_schedule, records
 from tests.recording import stories
-from tests.recording.test_files import resealed
+from tests.recording.resealing import resealed
 
 
 @pytest.fixture(scope="module")

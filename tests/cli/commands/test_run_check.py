@@ -10,8 +10,7 @@ from typing import Any
 
 import pytest
 
-from tests.cli.commands.test_actors import shop as shop
-from tests.cli.commands.test_runs import Refund
+from tests.cli.refunds import Refund
 
 SOURCE = """
 import paxos_ray

@@ -11,9 +11,8 @@ from paxos_ray.cli.commands import run_family
 from paxos_ray.cli.ui import runs
 from paxos_ray.machines.actors.store import ActorStore
 from paxos_ray.machines.level import LEVEL, Feature
-from tests.cli.commands.test_actors import shop as shop
-from tests.cli.ui.test_objects import Page
-from tests.durable.workflows.test_families import Node
+from tests.cli.ui.endpoints import Page
+from tests.durable.families import Node
 
 
 @pytest.fixture

@@ -2,7 +2,6 @@
 
 from __future__ import annotations
 
-import asyncio
 import json
 import re
 import shlex
@@ -22,50 +21,11 @@ from paxos_ray.durable.status import alarms_of
 from paxos_ray.island.viewer import Viewer
 from paxos_ray.machines.actors.runs import old_output
 from paxos_ray.machines.actors.schema.run_rows import STATES
-from tests.cli.commands.test_actors import Line
-from tests.cli.commands.test_actors import shop as shop
+from tests.cli.refunds import Refund, reaches
 from tests.durable import outside
 from tests.support.soon import SOON_S, until
 
 pytestmark = pytest.mark.filterwarnings("ignore::paxos_ray.testing.UnheardError")
-
-
-def pay(amount: Any) -> Line:
-    from tests.durable import outside
-
-    paxos_ray.context().emit("paying")
-    if "slow" in outside.faults:
-        outside.hold("pay")
-    if "declined" in outside.faults:
-        raise ValueError("declined\nby the bank")
-    return Line("refund", amount)
-
-
-def reserve() -> None:
-    paxos_ray.context().island.counter("reserved").increment()
-    pay(1)
-
-
-class Refund:
-    @paxos_ray.workflow
-    async def request(self, amount: int) -> Line | None:
-        await paxos_ray.step(abs, amount)
-        if await paxos_ray.context().receive("approval"):
-            return await paxos_ray.step(pay, amount)
-        return None
-
-    @paxos_ray.workflow
-    async def grant(self, amount: int) -> Line:
-        return await paxos_ray.step(pay, amount)
-
-    @paxos_ray.workflow
-    async def reserve(self) -> None:
-        await paxos_ray.step(reserve)
-
-    @paxos_ray.workflow
-    async def grant_in_group(self) -> None:
-        async with asyncio.TaskGroup() as group:
-            group.create_task(paxos_ray.step(pay, 1))
 
 
 class Ticker:
@@ -94,11 +54,6 @@ def refunds(shop: Any) -> Iterator[Any]:
 @pytest.fixture
 def command(refunds: Any, program: Any) -> Any:
     return lambda command, *words: program("runs", command, "shop", "refunds", *words)
-
-
-def reaches(run: Any, state: str) -> Any:
-    until(lambda: run.status().state == state)
-    return run
 
 
 def summary(shop: Any) -> Any:

@@ -21,7 +21,6 @@ from paxos_ray.island.viewer import Viewer
 from paxos_ray.machines.actors.schema.keys import encode_key
 from paxos_ray.machines.actors.schema.step_rows import IN_USE, MISSING
 from paxos_ray.testing.local.processes import _LocalProcess
-from tests.cli.commands.test_actors import shop as shop
 from tests.support.soon import SOON_S, until
 
 PLACE = f"in process {os.getpid()} on local"

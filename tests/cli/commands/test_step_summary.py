@@ -1,48 +1,19 @@
 """How far a run is, in `runs ls` and `runs show`."""
 
-import asyncio
 import json
 import re
 from datetime import UTC, datetime, timedelta
 
 import pytest
 
-from paxos_ray import Limit, RunStep, StepAttempt, context, step, workflow
+from paxos_ray import Limit, RunStep, StepAttempt
 from paxos_ray.cli.commands.step_summary import totals_by_name
 from paxos_ray.cli.ui import timeline
-from tests.cli.commands.test_actors import shop as shop
+from tests.cli.batches import HOSTILE, Batch, start
 from tests.durable import outside
 from tests.support.soon import SOON_S, until
 
-HOSTILE = "<img src=x onerror=alert(1)>[red]\x1b[2J\n\t\u202e\ud800"
 START = datetime(2026, 1, 1, tzinfo=UTC)
-
-
-def score(file):
-    from tests.durable import outside
-
-    if file.startswith("slow"):
-        outside.hold(file)
-    if file.startswith(("bad", "busy")) or (file.startswith("flaky") and context().attempt == 1):
-        raise ValueError(f"cannot read {file}")
-    return len(file)
-
-
-class Batch:
-    @workflow
-    async def score_all(self, files, output):
-        def scored(file):
-            pause_s = 3_600 if file.startswith("busy") else 0
-            attempts = 1 if file.startswith("bad") else 2
-            return step.options(label=file, attempts=attempts, pause_s=pause_s)(score, file)
-
-        context().emit(output)
-        await asyncio.gather(*map(scored, files), return_exceptions=True)
-
-    @workflow
-    async def score_in_turn(self, files):
-        limited = step.options(limit="model")
-        await asyncio.gather(*(limited.options(label=file)(score, file) for file in files))
 
 
 @pytest.fixture
@@ -54,10 +25,6 @@ def batches(shop):
 @pytest.fixture
 def command(batches, program):
     return lambda command, *words: program("runs", command, "shop", "batches", *words).out
-
-
-def start(batches, files, output="begun"):
-    return batches["a"].score_all.options(run_id="r").start(files, output)
 
 
 def test_a_summary_comes_first_and_only_problems_and_running_steps_follow(batches, command):

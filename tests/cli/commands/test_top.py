@@ -14,7 +14,7 @@ from rich.console import Console
 from paxos_ray import CitizenStatus, Position
 from paxos_ray.cli.commands import top
 from paxos_ray.cli.commands.top import StatusSample
-from tests.cli.output.test_status_table import HEALTHY, LEADER, NODES, SILENT
+from tests.cli.statuses import HEALTHY, LEADER, NODES, SILENT
 
 GOVERNMENT: Any = SimpleNamespace(position=Position(3, 0))
 BEFORE = replace(LEADER, reads=10, linearizable_reads=5, writes=100, sessions=3)

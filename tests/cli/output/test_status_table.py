@@ -8,44 +8,13 @@ from typing import Any
 
 import pytest
 
-from paxos_ray import Autoscale, IslandEvent, IslandStatus, Limits, NodeStatus, Position
+from paxos_ray import Autoscale, IslandEvent, IslandStatus, NodeStatus, Position
 from paxos_ray.cli.output.render import out
 from paxos_ray.cli.output.status_table import show_status, status_json
 from paxos_ray.island.status import CitizenStatus, CoordinatorStatus
 from paxos_ray.wire.reports import Divergence
+from tests.cli.statuses import HEALTHY, LEADER, NODES, SILENT, TOP
 
-TOP = Position(3, 7)
-LEADER = CitizenStatus(
-    "c0",
-    "leader",
-    True,
-    alive=True,
-    node_id="node0",
-    address="10.0.0.0",
-    pid=100,
-    role="writer",
-    top=TOP,
-    minimum=Position(3, 2),
-    applied=Position(3, 6),
-)
-SILENT = CitizenStatus("c1", "majority", True, alive=False, node_id="node1")
-NODES = tuple(
-    NodeStatus(f"node{n}", f"10.0.0.{n}", "", True, (f"c{n}",), n == 0, n == 1) for n in (0, 1)
-)
-HEALTHY = IslandStatus(
-    name="shop",
-    republic="a9",
-    population=2,
-    shaped=True,
-    government=None,
-    governments=(),
-    coordinator=CoordinatorStatus(99, "node0"),
-    citizens=(LEADER, SILENT),
-    underway=(),
-    limits=Limits(),
-    alarms=(),
-    nodes=NODES,
-)
 CHANGES = {
     "alarm": {"alarms": ("the log of c0 weighs 60 bytes; the limit is 64",)},
     "scaling": {"autoscale": Autoscale(3, 9, 1_000.0), "reads_per_s": 1_234.0},

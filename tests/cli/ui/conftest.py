@@ -1,14 +1,18 @@
-"""A browser for the tests of the pages."""
+"""A browser, and an island whose status is made up, for the tests of the pages."""
 
 from __future__ import annotations
 
 import os
 import shutil
+import time
 from collections.abc import Iterator
 from typing import Any
 
 import pytest
 
+from paxos_ray import testing
+from paxos_ray.cli.ui import monitor
+from tests.cli.ui import made_up
 from tests.cli.ui.browsing import set_screen
 
 
@@ -55,3 +59,18 @@ def browser(chromium: Any) -> Iterator[Any]:
     errors = [item for item in chromium.get_log("browser") if item["source"] != "network"]
     chromium.get("about:blank")
     assert errors == []
+
+
+@pytest.fixture
+def shop(monkeypatch: pytest.MonkeyPatch) -> Iterator[Any]:
+    monkeypatch.setattr(made_up, "NOW", time.time())  # it may have been imported long ago
+    samples = [
+        monitor.Sample(made_up.NOW - 60 + second, 100.0 + second, 5.0, 0.001, 0.004, 1)
+        for second in range(60)
+    ]
+    monkeypatch.setattr(monitor, "POLL_INTERVAL_S", 0.0)
+    monkeypatch.setattr(monitor, "recent_samples", lambda _, since, **__: (*samples,) * (not since))
+    with testing.island("shop") as island:
+        events = made_up.failover()
+        vars(island).update(status=lambda **_: made_up.status(), events=lambda **_: events)
+        yield island

@@ -2,7 +2,6 @@
 
 from __future__ import annotations
 
-import time
 from collections.abc import Iterator
 from threading import Event
 from typing import Any
@@ -11,29 +10,12 @@ import pytest
 from selenium.webdriver import ActionChains, Keys
 
 import paxos_ray
-from paxos_ray import testing
 from paxos_ray.cli.ui import monitor
 from paxos_ray.cli.ui.live import live_endpoints
 from paxos_ray.cli.ui.server import PageServer
-from tests.cli.ui import made_up
 from tests.cli.ui.browsing import LIMIT_S, ask, set_screen, text_of, until
 
 MARKUP = "<img src=x onerror=alert(1)>"
-
-
-@pytest.fixture
-def shop(monkeypatch: pytest.MonkeyPatch) -> Iterator[Any]:
-    monkeypatch.setattr(made_up, "NOW", time.time())  # it may have been imported long ago
-    samples = [
-        monitor.Sample(made_up.NOW - 60 + second, 100.0 + second, 5.0, 0.001, 0.004, 1)
-        for second in range(60)
-    ]
-    monkeypatch.setattr(monitor, "POLL_INTERVAL_S", 0.0)
-    monkeypatch.setattr(monitor, "recent_samples", lambda _, since, **__: (*samples,) * (not since))
-    with testing.island("shop") as island:
-        events = made_up.failover()
-        vars(island).update(status=lambda **_: made_up.status(), events=lambda **_: events)
-        yield island
 
 
 @pytest.fixture

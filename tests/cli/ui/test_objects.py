@@ -10,11 +10,11 @@ import pytest
 
 import paxos_ray
 from paxos_ray import testing
-from paxos_ray.cli.ui.live import live_endpoints
 from paxos_ray.cli.ui.objects import SHEETS
 from paxos_ray.cli.ui.sheets import PAGE_ROWS
 from paxos_ray.machines.replica.kinds import KINDS
-from tests.cli.commands.test_actors import Diary, Job
+from tests.cli.carts import Diary, Job
+from tests.cli.ui.endpoints import Page, rows_of
 from tests.support.soon import until
 
 
@@ -44,42 +44,6 @@ class Cart:
 class Till:
     def ring(self, amount: int) -> None:
         raise ValueError("closed")
-
-
-class Page:
-    """Asks the endpoints, and puts tables into a short form."""
-
-    def __init__(self, island: testing.LocalIsland) -> None:
-        self.client = island.another_client()
-        self._endpoints = live_endpoints(lambda: ["shop"], lambda _: self.client)
-
-    def objects(self, search: str = "", kind: str = "", start: str = "") -> Any:
-        return self._endpoints["objects"]("shop", search, kind, start)
-
-    def sheet(self, name: str, **parameters: str) -> Any:
-        sheet = self._endpoints["sheet"]("shop", name, **parameters)["sheet"]
-        return {**sheet["facts"], **{table["title"]: table for table in sheet["tables"]}}
-
-    def rows(self, name: str, title: str, **parameters: str) -> list[list[str]]:
-        return rows_of(self.sheet(name, **parameters)[title])
-
-    def all_pages(self, name: str, title: str, **parameters: str) -> list[str]:
-        """The first column of all pages."""
-        table = self.sheet(name, **parameters)[title]
-        column = [row[0] for row in rows_of(table)]
-        if table["next"] is None:
-            return column
-        cursor = table["cursor"].replace("from", "start")
-        return column + self.all_pages(name, title, **{**parameters, cursor: table["next"]})
-
-
-def rows_of(table: Any) -> list[list[str]]:
-    def text(cell: Any) -> str:
-        return (
-            cell if type(cell) is str else cell.get("summary") or cell.get("text") or cell["code"]
-        )
-
-    return [list(map(text, row)) for row in table["rows"]]
 
 
 @pytest.fixture

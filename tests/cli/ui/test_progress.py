@@ -9,12 +9,11 @@ from paxos_ray.cli.ui import monitor, texts
 from paxos_ray.cli.ui.live import live_endpoints
 from paxos_ray.cli.ui.server import PageServer
 from paxos_ray.island.viewer import Viewer
-from tests.cli.commands.test_runs import reaches
-from tests.cli.commands.test_step_summary import HOSTILE, Batch, score, start
+from tests.cli.batches import HOSTILE, Batch, score, start
+from tests.cli.refunds import reaches
 from tests.cli.ui import made_up
 from tests.cli.ui.browsing import set_screen, text_of, until
-from tests.cli.ui.test_live import shop as shop
-from tests.cli.ui.test_objects import Page, rows_of
+from tests.cli.ui.endpoints import Page, rows_of
 from tests.durable import outside
 from tests.support import soon
 

@@ -19,8 +19,8 @@ from paxos_ray.simulation.schedules.schedule import Schedule
 from paxos_ray.simulation.world.base import CitizenSettings
 from paxos_ray.simulation.world.network import NetworkConditions
 from tests.cli.ui.browsing import set_screen, text_of, until
+from tests.recording.resealing import resealed
 from tests.recording.stories import record
-from tests.recording.test_files import resealed
 
 pytestmark = pytest.mark.slow
 

@@ -17,9 +17,9 @@ from paxos_ray.cli.ui.server import PageServer
 from paxos_ray.cli.ui.sheets import PAGE_ROWS
 from paxos_ray.cli.ui.timeline import Bar, Row, page_of
 from paxos_ray.island.viewer import Viewer
-from tests.cli.commands.test_runs import Refund, reaches
+from tests.cli.refunds import Refund, reaches
 from tests.cli.ui.browsing import save_picture, set_screen, text_of, until
-from tests.cli.ui.test_objects import Page
+from tests.cli.ui.endpoints import Page
 from tests.durable import outside
 from tests.shown import ROOT
 from tests.support import soon

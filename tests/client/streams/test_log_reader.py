@@ -20,7 +20,7 @@ from paxos_ray.wire.codec import seal
 from paxos_ray.wire.messages import Record
 from paxos_ray.wire.settings import CITIZEN, COORDINATOR, namespace
 from paxos_ray.wire.signing import NO_SECRET
-from tests.client.streams.test_event_reader import Process
+from tests.client.streams.fake_client import Process
 
 
 def at(entry: int) -> Position:

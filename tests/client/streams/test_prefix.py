@@ -23,7 +23,7 @@ from paxos_ray.serving.event_feed import EventFeed
 from paxos_ray.wire.codec import seal, unseal
 from paxos_ray.wire.fields import from_fields
 from paxos_ray.wire.messages import EventRequest
-from tests.client.streams.test_event_reader import Client, Process, coordinator
+from tests.client.streams.fake_client import Client, Process, coordinator
 from tests.support.soon import SOON_S
 
 FIELDS = {"of this release": len(EventRequest._fields), "of an earlier release": 4}

@@ -10,7 +10,7 @@ import pytest
 
 from paxos_ray.coordinator.maintenance import host_environments, hosts
 from paxos_ray.wire.reports import Node
-from tests.durable.test_status import SUMMARY
+from tests.durable.group_summary import SUMMARY
 from tests.support.soon import SOON_S
 
 

@@ -20,7 +20,7 @@ from paxos_ray import Divergence, Limit, Position, SharedDisk, launch
 from paxos_ray.coordinator.maintenance import metrics
 from paxos_ray.coordinator.maintenance.metrics import METRICS, PREFIX, Exporter, Totals, readings
 from paxos_ray.wire import messages
-from tests.cli.commands.test_actors import Cart
+from tests.cli.carts import Cart
 from tests.support.soon import SOON_S, await_status, is_whole
 
 DOCS = Path(__file__).resolve().parents[3] / "docs"

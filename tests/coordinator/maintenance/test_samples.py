@@ -19,8 +19,8 @@ from paxos_ray.coordinator.maintenance.samples import (
 from paxos_ray.coordinator.relaying.leader_queue import LeaderQueue
 from paxos_ray.island.samples import Sample, recent_samples
 from paxos_ray.wire.messages import READ, WRITE
-from tests.cli.commands.test_actors import Cart
-from tests.coordinator.relaying.test_leader_queue import add, within_a_loop
+from tests.cli.carts import Cart
+from tests.coordinator.relaying.queued_calls import add, within_a_loop
 from tests.support.soon import await_status
 
 

@@ -18,7 +18,7 @@ from paxos_ray.coordinator.relaying.event_log import EventLog
 from paxos_ray.wire.reports import CitizenReport, IslandReport, Node, Progress
 from paxos_ray.wire.settings import Settings, TargetSize
 from tests.core.harness import government
-from tests.durable.test_status import BACKLOG, SUMMARY
+from tests.durable.group_summary import BACKLOG, SUMMARY
 
 GOVERNMENT = government("ab", "c")
 NODES = (Node("node", "10.0.0.1", "", 1.0),)

@@ -17,14 +17,9 @@ from paxos_ray.transport.rpc import pack_answer
 from paxos_ray.wire.reports import Identity, InstallProgress, Introduction
 from paxos_ray.wire.settings import Settings, TargetSize
 from paxos_ray.wire.signing import NO_SECRET
-from tests.coordinator.membership.test_membership import AWAY, FakeKill
-from tests.coordinator.relaying.test_router import Silent
+from tests.coordinator.fake_citizens import AWAY, INTRODUCTION, FakeKill, Silent
 from tests.core.harness import government
 from tests.support.soon import until_async
-
-INTRODUCTION = Introduction(
-    Identity("b", "rome", "b's", False), 1, "here", 0, False, Settings(), TargetSize(1, 3)
-)
 
 
 @pytest.fixture(autouse=True)

@@ -7,17 +7,16 @@ from types import SimpleNamespace
 from typing import Any
 
 import pytest
-from ray.exceptions import ActorDiedError, RaySystemError
+from ray.exceptions import ActorDiedError
 
 from paxos_ray.coordinator.membership import joining as joining_module
 from paxos_ray.coordinator.membership import membership as membership_module
 from paxos_ray.coordinator.membership.membership import Membership
-from paxos_ray.coordinator.relaying import members
 from paxos_ray.coordinator.relaying.members import Member
 from paxos_ray.coordinator.relaying.router import Router
 from paxos_ray.wire.reports import Node
 from paxos_ray.wire.settings import Settings, TargetSize
-from tests.coordinator.relaying.test_router import Silent
+from tests.coordinator.fake_citizens import AWAY, FakeKill, Silent
 from tests.core.harness import government
 
 
@@ -76,25 +75,6 @@ def test_the_requested_citizens_leave_first_and_then_the_most_junior(
         router.close()
 
     asyncio.run(run())
-
-
-class FakeKill:
-    """A fake of `ray.kill`, which raises the errors `fails` before it succeeds."""
-
-    def __init__(self, monkeypatch: pytest.MonkeyPatch, *fails: Exception) -> None:
-        self.tried = 0
-        self._fails = list(fails)
-        monkeypatch.setattr("ray.kill", self._kill)
-        monkeypatch.setattr(members, "_KILL_RETRY_DELAY_S", 0.001)
-        monkeypatch.setattr(members, "_STOP_TIMEOUT_S", 0.001)
-
-    def _kill(self, _: object) -> None:
-        self.tried += 1
-        if self._fails:
-            raise self._fails.pop(0)
-
-
-AWAY = RaySystemError("the control service is away")
 
 
 @pytest.mark.parametrize(

@@ -15,8 +15,7 @@ from paxos_ray.coordinator.relaying.router import Router
 from paxos_ray.lines.server import LineServer
 from paxos_ray.retry import spawn
 from paxos_ray.wire.reports import Introduction
-from tests.coordinator.membership.test_joining import INTRODUCTION
-from tests.coordinator.relaying.test_router import Silent
+from tests.coordinator.fake_citizens import INTRODUCTION, Silent
 from tests.support.soon import until_async
 
 SOON_S = 30.0

@@ -2,8 +2,6 @@
 
 from __future__ import annotations
 
-import asyncio
-from collections.abc import Awaitable, Callable
 from types import SimpleNamespace
 from typing import Any
 
@@ -32,23 +30,7 @@ from paxos_ray.wire.messages import (
     WRITE,
     CallResult,
 )
-
-
-def within_a_loop(test: Callable[[LeaderQueue], Awaitable[None]]) -> Callable[[], None]:
-    async def run() -> None:
-        await test(LeaderQueue())
-
-    def synchronous() -> None:
-        asyncio.run(run())
-
-    synchronous.__name__ = test.__name__
-    return synchronous
-
-
-def add(queue: LeaderQueue, kind: str, payload: Any) -> asyncio.Future[Any]:
-    future: asyncio.Future[Any] = asyncio.get_running_loop().create_future()
-    queue.add(kind, payload, future)
-    return future
+from tests.coordinator.relaying.queued_calls import add, within_a_loop
 
 
 def numbers(queue: LeaderQueue, leader: str = "a") -> list[int]:

@@ -3,7 +3,6 @@
 from __future__ import annotations
 
 import asyncio
-from collections.abc import Generator
 from types import SimpleNamespace
 from typing import Any
 
@@ -27,6 +26,7 @@ from paxos_ray.coordinator.relaying.scheduling import TurnScheduler
 from paxos_ray.wire.codec import seal
 from paxos_ray.wire.messages import READ, CallResult, TurnResult
 from paxos_ray.wire.settings import Settings
+from tests.coordinator.fake_citizens import Silent
 from tests.core.harness import government
 from tests.support.soon import until_async
 
@@ -35,33 +35,6 @@ from tests.support.soon import until_async
 def ray(monkeypatch: pytest.MonkeyPatch) -> None:
     """The actors are fakes, so they do not need Ray."""
     monkeypatch.setattr("ray.is_initialized", lambda: True)
-
-
-class Call:
-    """A call to a citizen, which can be awaited any number of times."""
-
-    def __init__(self, answered: asyncio.Event) -> None:
-        self._answered = answered
-
-    def __await__(self) -> Generator[Any, None, bytes]:
-        yield from self._answered.wait().__await__()
-        return b"reply"
-
-
-class Silent:
-    """The handle of an actor that answers no call until `goes_on` is set."""
-
-    def __init__(self) -> None:
-        self._actor_id = b"id"
-        self.calls = 0
-        self.goes_on = asyncio.Event()
-
-    def __getattr__(self, name: str) -> Any:
-        return SimpleNamespace(remote=self._call)
-
-    def _call(self, *_: object) -> Call:
-        self.calls += 1
-        return Call(self.goes_on)
 
 
 def turn_of(republic: str) -> bytes:

@@ -1,15 +1,15 @@
 """A reader learns that a paused run holds it up."""
 
-# ruff: noqa: F811 - fixtures
-
 from concurrent.futures import ThreadPoolExecutor
 
 import pytest
 
 import paxos_ray
 from paxos_ray.durable.calling import run_waiting
-from tests.durable.workflows.test_workflows import deploy, pytestmark, reaches  # noqa: F401
+from tests.durable.runs import ignores_unheard_errors, reaches
 from tests.support.soon import SOON_S, until
+
+pytestmark = ignores_unheard_errors
 
 BODY = """
     await step(note, {!r})

@@ -1,7 +1,5 @@
 """Runs take and return values that are too large for the log, and free them when they go."""
 
-# ruff: noqa: F811 - fixtures
-
 from __future__ import annotations
 
 import asyncio
@@ -15,13 +13,13 @@ from paxos_ray.handles.large_map import referenced_values
 from paxos_ray.machines.level import Feature
 from paxos_ray.testing.local.large_values import CompletedCall
 from tests.durable import outside
-from tests.durable.host.test_lifetimes import TWO_DAYS, restore
-from tests.durable.host.test_waiting_runs import fill
-from tests.durable.workflows.test_workflows import deploy, pytestmark, reaches, start  # noqa: F401
+from tests.durable.ballast import LARGE, SIZE, fill
+from tests.durable.runs import ignores_unheard_errors, reaches
+from tests.durable.shops import TWO_DAYS
+from tests.durable.snapshots import restore
 from tests.support.soon import SOON_S, until
 
-SIZE = 5 << 20
-LARGE = bytes(SIZE)
+pytestmark = ignores_unheard_errors
 
 
 @pytest.fixture

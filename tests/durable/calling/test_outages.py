@@ -12,10 +12,8 @@ from paxos_ray.durable.calling import waiters
 from paxos_ray.machines import EXPIRED, LEVEL, OK, Reply, encode_replies
 from paxos_ray.wire.messages import ClientAnswer
 from tests.durable import outside
-from tests.durable.workflows.test_workflows import deploy, reaches, start  # noqa: F401 - fixtures
+from tests.durable.runs import reaches
 from tests.support.soon import SOON_S, until
-
-# ruff: noqa: F811 - the fixtures
 
 PAY = """
         if x == "child":

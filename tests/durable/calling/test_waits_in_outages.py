@@ -1,14 +1,14 @@
 """A step that waits for a run during an outage keeps its own time limit, and holds up no other."""
 
-# ruff: noqa: F811 - fixtures
-
 from __future__ import annotations
 
 import paxos_ray
 from paxos_ray.durable.workflows import run as run_module
 from tests.durable import outside
-from tests.durable.workflows.test_workflows import deploy, pytestmark, start  # noqa: F401
+from tests.durable.runs import ignores_unheard_errors
 from tests.support.soon import SOON_S, until
+
+pytestmark = ignores_unheard_errors
 
 WAITS = """
 if x: return await context().receive("go")

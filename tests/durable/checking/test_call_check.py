@@ -8,10 +8,8 @@ from paxos_ray import check_runs
 from paxos_ray.machines.actors import store
 from paxos_ray.machines.level import LEVEL, Feature
 from tests.durable import outside
-from tests.durable.checking.test_run_check import island, no_effects, program  # noqa: F401 - fixtures
-from tests.durable.workflows.test_workflows import reaches
-
-# ruff: noqa: F811 - the fixtures
+from tests.durable.checking.programs import no_effects
+from tests.durable.runs import reaches
 
 pytestmark = pytest.mark.filterwarnings("ignore::paxos_ray.testing.UnheardError")
 

@@ -6,9 +6,6 @@ import asyncio
 import logging
 import pickle
 import sys
-from collections.abc import Callable, Iterator
-from contextlib import contextmanager
-from textwrap import dedent
 from types import ModuleType
 from typing import Any
 
@@ -20,26 +17,10 @@ from paxos_ray.durable.checking import api
 from paxos_ray.durable.checking.stored_runs import StoredRuns
 from paxos_ray.machines.classes.deployed_class import PYTHON
 from tests.durable import outside
+from tests.durable.checking.programs import HEAD, Program, no_effects
 from tests.released.groups import adopt
 from tests.released.shop import HERE
 from tests.support.soon import until
-
-HEAD = """
-import asyncio, dataclasses, paxos_ray
-from paxos_ray import DurableDict, DurableList, context, step, workflow
-
-def note(*values):
-    from tests.durable import outside
-    outside.notes.append(values)
-    return values
-
-def hold(name):
-    from tests.durable import outside
-    outside.hold(name)
-
-def go():
-    return context().receive("go")
-"""
 
 SHOP = """
 @dataclasses.dataclass(frozen=True)
@@ -137,27 +118,6 @@ MIGRATIONS: dict[str, tuple[str, set[str]]] = {
 }
 """The body of a migration, what is added to the class, and the keys as above."""
 
-Program = Callable[[str], ModuleType]
-
-
-@pytest.fixture
-def island() -> Iterator[testing.LocalIsland]:
-    with testing.island(replay=False) as made:  # its hosts do only what real ones do
-        yield made
-    outside.end_test()
-
-
-@pytest.fixture
-def program(monkeypatch: pytest.MonkeyPatch) -> Program:
-    def load(source: str) -> ModuleType:
-        module = ModuleType("shop")
-        monkeypatch.setitem(sys.modules, "shop", module)
-        source = source if source.startswith(HEAD[:20]) else HEAD + dedent(source)
-        exec(compile(source, "shop.py", "exec", dont_inherit=True), vars(module))
-        return module
-
-    return load
-
 
 @pytest.fixture
 def orders(island: testing.LocalIsland, program: Program) -> Any:
@@ -172,15 +132,6 @@ def orders(island: testing.LocalIsland, program: Program) -> Any:
     orders["repeat"].repeat.start().signal("go", None)
     island.advance(0)
     return orders
-
-
-@contextmanager
-def no_effects(island: testing.LocalIsland) -> Iterator[None]:
-    top = island._server.top
-    notes = list(outside.notes)
-    yield
-    assert not island._client.writing
-    assert (island._server.top, outside.notes) == (top, notes)
 
 
 def fates(runs: list[paxos_ray.RunStatus]) -> dict[Any, tuple[str, str | None]]:

@@ -1,7 +1,5 @@
 """A workflow gets the error of a Ray task as a `RayTaskError`, and as the task's own exception."""
 
-# ruff: noqa: F811 - fixtures
-
 from __future__ import annotations
 
 import errno
@@ -15,8 +13,10 @@ from paxos_ray.durable.runtime.runner import Runner
 from paxos_ray.machines.level import Feature
 from paxos_ray.machines.pickling.exceptions import pack_raised, raised_here
 from tests.durable import outside
-from tests.durable.workflows.test_workflows import deploy, pytestmark, reaches, start  # noqa: F401
+from tests.durable.runs import ignores_unheard_errors, reaches
 from tests.support.soon import SOON_S, until
+
+pytestmark = ignores_unheard_errors
 
 TASK = """
     from ray.exceptions import RayTaskError

@@ -1,7 +1,5 @@
 """Running steps wait while the island is full."""
 
-# ruff: noqa: F811 - fixtures
-
 import threading
 from types import SimpleNamespace
 
@@ -15,8 +13,10 @@ from paxos_ray.client.waiting_writes import WaitingWrites
 from paxos_ray.durable.workflows.step_output import WaitingOutput
 from paxos_ray.machines.errors import island_full
 from tests.durable import outside
-from tests.durable.workflows.test_workflows import deploy, pytestmark, reaches, start  # noqa: F401
+from tests.durable.runs import ignores_unheard_errors
 from tests.support.soon import SOON_S, until
+
+pytestmark = ignores_unheard_errors
 
 WORK = """
     {prefix}def work():

@@ -1,7 +1,5 @@
 """A changed `keep_runs_s` applies to the runs that have ended before."""
 
-# ruff: noqa: F811 - fixtures
-
 from __future__ import annotations
 
 import math
@@ -14,9 +12,12 @@ from paxos_ray.machines.actors.runs import expiry as run_expiry
 from paxos_ray.machines.actors.runs.records import ActorRuns
 from paxos_ray.machines.level import LEVEL, Feature
 from tests.durable import outside
-from tests.durable.host.test_lifetimes import SHOP, Shop, restore
-from tests.durable.workflows.test_workflows import deploy, pytestmark, reaches, start  # noqa: F401
+from tests.durable.runs import ignores_unheard_errors
+from tests.durable.shops import SHOP, Shop
+from tests.durable.snapshots import restore
 from tests.support.soon import SOON_S
+
+pytestmark = ignores_unheard_errors
 
 DAY = timedelta(days=1)
 CHARGE = "await step(note, 'charge')"

@@ -1,10 +1,7 @@
 """Keys and children stay while a run needs them, and no longer."""
 
-# ruff: noqa: F811 - fixtures
-
 from __future__ import annotations
 
-import pickle
 from datetime import timedelta
 
 import pytest
@@ -17,51 +14,19 @@ from paxos_ray.machines.actors.runs import timer_runs
 from paxos_ray.machines.level import LEVEL, Feature
 from paxos_ray.machines.replica import idempotency
 from tests.durable import outside
-from tests.durable.workflows.test_workflows import deploy, pytestmark, reaches, start  # noqa: F401
+from tests.durable.runs import ignores_unheard_errors, reaches
+from tests.durable.shops import LARGE, SHOP, TWO_DAYS, ReplicatedShop, Shop
+from tests.durable.snapshots import restore
 from tests.support.soon import SOON_S, until
 
-TWO_DAYS = timedelta(days=2)
-LARGE = 100_000
+pytestmark = ignores_unheard_errors
 
-SHOP = "context().island.actors('shops')['s']"
 
 FETCH = f"""
 def fetch():
     {SHOP}.stock({LARGE})
     if x == "fails" or context().attempt == 1: raise Declined
 """
-
-
-@paxos_ray.replicated
-class ReplicatedShop:
-    def __init__(self):
-        self.calls = 0
-
-    def stock(self, size):
-        self.calls += 1
-        return bytes(size)
-
-    @paxos_ray.query
-    def count(self):
-        return self.calls
-
-
-class Shop:
-    def __init__(self):
-        self.calls = 0
-
-    def stock(self, size):
-        self.calls += 1
-        return bytes(size)
-
-    @paxos_ray.query
-    def count(self):
-        return self.calls
-
-    @paxos_ray.workflow
-    async def pay(self):
-        self.calls += 1
-        return self.calls
 
 
 class Poller:
@@ -75,37 +40,6 @@ class Poller:
     @paxos_ray.workflow
     async def poll(self):
         await paxos_ray.step(int, "no number")
-
-
-def restore(island):
-    """Replace the island's state by what a snapshot has of it."""
-    server = island._server
-    with server._lock:
-        replica = server._replica
-        digest = replica.digest()
-        replica.restore(pickle.loads(pickle.dumps(replica.snapshot())))
-        assert replica.digest() == digest
-
-
-@pytest.fixture
-def shops(island):
-    return island.actors("shops", Shop, hosts=1)
-
-
-@pytest.fixture
-def has_room(island, monkeypatch):
-    """One large result fills the room for keys."""
-    monkeypatch.setattr(idempotency, "CAPACITY_BYTES", LARGE)
-
-    def has_room():
-        increment = island.counter("probes").increment
-        try:
-            increment.options(idempotency_key=str(island.counter("probes").value()))()
-        except paxos_ray.TooManyKeys:
-            return False
-        return True
-
-    return has_room
 
 
 @pytest.mark.parametrize(

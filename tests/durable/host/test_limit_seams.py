@@ -12,7 +12,7 @@ from paxos_ray.durable.workflows import steps
 from paxos_ray.machines.actors.schema.rows import Commit, SentRow
 from paxos_ray.machines.actors.store import ActorStore
 from paxos_ray.machines.operations import sends_to_code
-from tests.durable.test_limits import Job, gated, start_gated, starts, use
+from tests.durable.gated_jobs import Job, gated, start_gated, starts, use
 from tests.support.soon import until
 
 

@@ -1,14 +1,14 @@
 """What the large values of runs mean for the limits of their host."""
 
-# ruff: noqa: F811 - fixtures
-
 import pytest
 
 from paxos_ray.durable.calling import large_values
 from tests.durable import outside
-from tests.durable.calling.test_large_values import LARGE, SIZE
-from tests.durable.workflows.test_workflows import deploy, pytestmark, reaches, start  # noqa: F401
+from tests.durable.ballast import LARGE, SIZE
+from tests.durable.runs import ignores_unheard_errors, reaches
 from tests.support.soon import until
+
+pytestmark = ignores_unheard_errors
 
 LIMIT_S = 600
 

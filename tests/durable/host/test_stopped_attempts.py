@@ -10,21 +10,9 @@ import paxos_ray
 from paxos_ray.durable.host import step_threads
 from paxos_ray.durable.workflows import steps
 from tests.durable import outside
-from tests.durable.workflows.test_workflows import deploy, reaches, start  # noqa: F401 - fixtures
+from tests.durable.bookings import PRELUDE
+from tests.durable.runs import attempts, reaches
 from tests.support.soon import SOON_S, until
-
-# ruff: noqa: F811 - the fixtures
-
-PRELUDE = """
-        def book(name, asks=False):
-            from tests.durable import outside
-            outside.hold(name)
-            return "a part" if asks and context().is_cancelled else note(name)
-        def fail(after):
-            from tests.durable import outside
-            outside.wait(after)
-            return note("fail")
-"""
 
 SAGA = """
         try:
@@ -33,10 +21,6 @@ SAGA = """
             await step(note, "unbook")
             raise
 """
-
-
-def attempts(run):
-    return [[(each.state, each.is_late) for each in step.attempts] for step in run.steps()]
 
 
 def test_the_cleanup_of_a_cancelled_run_waits_for_the_booking(island, start):

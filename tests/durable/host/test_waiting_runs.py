@@ -15,10 +15,9 @@ from paxos_ray.machines.actors.schema.keys import encode_key, slot_of
 from paxos_ray.machines.errors import InvalidClass
 from paxos_ray.testing.local.service import LocalService
 from tests.durable import outside
-from tests.durable.workflows.test_workflows import deploy, reaches, start  # noqa: F401 - fixtures
+from tests.durable.ballast import fill
+from tests.durable.runs import reaches
 from tests.support.soon import SOON_S
-
-# ruff: noqa: F811 - the fixtures
 
 pytestmark = pytest.mark.filterwarnings("ignore::paxos_ray.testing.UnheardError")
 
@@ -107,11 +106,6 @@ def test_a_start_never_runs_a_plain_method(island, shop):
     island.advance(0)
     assert "pay is not marked" in shops.run("b", "asked").status().error
     assert outside.notes == []
-
-
-def fill(island):
-    island.map("ballast").put("a", bytes(2 << 20))
-    island.set_quota(1 << 20)
 
 
 GROWING = {

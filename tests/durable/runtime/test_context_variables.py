@@ -1,8 +1,6 @@
 """Context variables, and with them the precision of decimals, belong to one turn, run or attempt.
 A thread of the host runs many of these, one after the other."""
 
-# ruff: noqa: F811 - fixtures
-
 from __future__ import annotations
 
 import decimal
@@ -12,8 +10,10 @@ from contextvars import ContextVar
 import pytest
 
 from paxos_ray import step, workflow
-from tests.durable.workflows.test_workflows import deploy, pytestmark, start  # noqa: F401
+from tests.durable.runs import ignores_unheard_errors
 from tests.support.soon import SOON_S
+
+pytestmark = ignores_unheard_errors
 
 USUAL_PRECISION = decimal.DefaultContext.prec
 

@@ -1,14 +1,14 @@
 """The output of detached steps, which bypasses their host."""
 
-# ruff: noqa: F811 - fixtures
-
 import pytest
 
 import paxos_ray
 from paxos_ray.durable.runtime import activations
 from tests.durable import outside
-from tests.durable.workflows.test_workflows import deploy, pytestmark, reaches, start  # noqa: F401
+from tests.durable.runs import ignores_unheard_errors, reaches
 from tests.support.soon import SOON_S
+
+pytestmark = ignores_unheard_errors
 
 
 def test_a_run_fails_when_its_detached_steps_have_emitted_too_much(start, monkeypatch):

@@ -11,10 +11,7 @@ import pytest
 from paxos_ray import testing
 from paxos_ray.durable.workflows.first_arguments import FirstArguments
 from tests.durable import outside
-from tests.durable.workflows.test_workflows import deploy, start  # noqa: F401 - fixtures
 from tests.support.soon import SOON_S
-
-# ruff: noqa: F811 - the fixtures
 
 
 @pytest.fixture

@@ -1,16 +1,16 @@
 """What the island stores of a step's error, as `docs/security.md` describes it."""
 
-# ruff: noqa: F811 - fixtures
-
 from __future__ import annotations
 
 import traceback
 
 import pytest
 
-from tests.durable.workflows.test_workflows import deploy, pytestmark, reaches, start  # noqa: F401
+from tests.durable.runs import ignores_unheard_errors, reaches
 from tests.shown import ROOT
 from tests.support.soon import SOON_S
+
+pytestmark = ignores_unheard_errors
 
 TOKEN = "s3cr3t"
 REMEDY = 'raise RuntimeError(f"the request failed: {type(error).__name__}") from None'

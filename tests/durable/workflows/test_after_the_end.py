@@ -1,7 +1,5 @@
 """What comes after the end of a run, a step or an attempt neither piles up nor alters a replay."""
 
-# ruff: noqa: F811 - fixtures
-
 from __future__ import annotations
 
 import pytest
@@ -13,9 +11,12 @@ from paxos_ray.durable.workflows.history import History
 from paxos_ray.durable.workflows.journal import Entry
 from paxos_ray.machines.actors.runs import records as runs
 from tests.durable import outside
-from tests.durable.host.test_lifetimes import LARGE, TWO_DAYS, ReplicatedShop, has_room, restore  # noqa: F401
-from tests.durable.host.test_waiting_runs import fill
-from tests.durable.workflows.test_workflows import deploy, pytestmark, reaches, start  # noqa: F401
+from tests.durable.ballast import fill
+from tests.durable.runs import ignores_unheard_errors, reaches
+from tests.durable.shops import LARGE, TWO_DAYS, ReplicatedShop
+from tests.durable.snapshots import restore
+
+pytestmark = ignores_unheard_errors
 
 
 class Ticker:

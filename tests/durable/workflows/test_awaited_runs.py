@@ -16,8 +16,10 @@ from paxos_ray.durable.data.values import MESSAGE_BYTES
 from paxos_ray.durable.handles import ActorMethod
 from paxos_ray.machines.actors.runs.values import REFERENCES_MAP
 from tests.durable import outside
-from tests.durable.workflows.test_workflows import pytestmark  # noqa: F401
+from tests.durable.runs import ignores_unheard_errors
 from tests.support.soon import SOON_S, until
+
+pytestmark = ignores_unheard_errors
 
 
 def work():

@@ -1,7 +1,5 @@
 """A run that continues as new drops its oldest output when it must."""
 
-# ruff: noqa: F811 - fixtures
-
 import pickle
 
 import pytest
@@ -11,8 +9,10 @@ from paxos_ray.durable.runtime import activations
 from paxos_ray.island.viewer import Viewer
 from paxos_ray.machines.actors.runs import old_output
 from paxos_ray.machines.level import LEVEL, Feature
-from tests.durable.workflows.test_workflows import deploy, pytestmark, reaches, start  # noqa: F401
+from tests.durable.runs import ignores_unheard_errors, reaches
 from tests.support.soon import SOON_S
+
+pytestmark = ignores_unheard_errors
 
 LIMIT_BYTES = 100_000
 

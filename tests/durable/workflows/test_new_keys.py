@@ -1,7 +1,5 @@
 """A retry that goes back to a step whose calls the method has undone."""
 
-# ruff: noqa: F811 - fixtures
-
 from __future__ import annotations
 
 import pickle
@@ -12,9 +10,12 @@ import paxos_ray
 from paxos_ray.machines.actors.runs.records import ActorRuns
 from paxos_ray.machines.level import LEVEL, Feature
 from tests.durable import outside
-from tests.durable.host.test_lifetimes import SHOP, restore, shops  # noqa: F401
-from tests.durable.workflows.test_workflows import deploy, pytestmark, reaches, start  # noqa: F401
+from tests.durable.runs import ignores_unheard_errors, reaches
+from tests.durable.shops import SHOP
+from tests.durable.snapshots import restore
 from tests.support.soon import SOON_S, until
+
+pytestmark = ignores_unheard_errors
 
 ORDER = """
     reserved = context().island.counter("reserved")

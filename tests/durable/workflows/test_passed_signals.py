@@ -6,11 +6,8 @@ from datetime import timedelta
 
 import pytest
 
-from tests.durable.workflows.test_signals import send_during_step
-from tests.durable.workflows.test_workflows import deploy, start  # noqa: F401 - fixtures
+from tests.durable.runs import send_during_step
 from tests.support.soon import SOON_S
-
-# ruff: noqa: F811 - the fixtures
 
 SECOND = timedelta(seconds=1)
 

@@ -8,10 +8,8 @@ import pytest
 
 from paxos_ray.durable.workflows.loop import RunLoop
 from tests.durable import outside
-from tests.durable.workflows.test_workflows import deploy, reaches, start  # noqa: F401 - fixtures
+from tests.durable.runs import reaches
 from tests.support.soon import SOON_S
-
-# ruff: noqa: F811 - the fixtures
 
 METHOD = """
     async def same(number):

@@ -1,16 +1,16 @@
 """The retry of a run, and the next attempt at a step, reach a child that has failed."""
 
-# ruff: noqa: F811 - fixtures
-
 from __future__ import annotations
 
 import pytest
 
 from paxos_ray.machines.level import LEVEL, Feature
 from tests.durable import outside
-from tests.durable.host.test_lifetimes import restore
-from tests.durable.workflows.test_workflows import deploy, pytestmark, reaches, start  # noqa: F401
+from tests.durable.runs import ignores_unheard_errors, reaches
+from tests.durable.snapshots import restore
 from tests.support.soon import SOON_S, until
+
+pytestmark = ignores_unheard_errors
 
 # The actor "a" is the parent. Any other one notes its argument, which fails if that is a fault.
 FAMILY = """

@@ -1,15 +1,15 @@
 """`retry_on` chooses the errors after which a step gets another attempt."""
 
-# ruff: noqa: F811 - fixtures
-
 from __future__ import annotations
 
 import pytest
 
 import paxos_ray
 from tests.durable import outside
-from tests.durable.workflows.test_workflows import deploy, pytestmark, reaches, start  # noqa: F401
+from tests.durable.runs import ignores_unheard_errors
 from tests.support.soon import SOON_S
+
+pytestmark = ignores_unheard_errors
 
 FAILING = """
     {kind} fail(): raise {error}

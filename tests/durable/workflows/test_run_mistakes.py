@@ -1,7 +1,5 @@
 """The warnings for workflows that lose a signal, a cleanup or a change."""
 
-# ruff: noqa: F811 - fixtures
-
 import gc
 import re
 import sys
@@ -12,8 +10,7 @@ import pytest
 from paxos_ray import testing
 from paxos_ray.durable.runtime import step_changes
 from tests.durable import outside
-from tests.durable.workflows.test_signals import send_during_step
-from tests.durable.workflows.test_workflows import deploy, reaches, start  # noqa: F401
+from tests.durable.runs import reaches, send_during_step
 from tests.support.soon import SOON_S, until
 
 

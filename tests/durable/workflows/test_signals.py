@@ -6,23 +6,13 @@ import pytest
 
 import paxos_ray
 from tests.durable import outside
-from tests.durable.workflows.test_workflows import deploy, reaches, start  # noqa: F401 - fixtures
+from tests.durable.runs import reaches, send_during_step
 from tests.support.soon import SOON_S, until
-
-# ruff: noqa: F811 - the fixtures
 
 
 def unread(run):
     events = run.history().events
     return [(each.name, each.value) for each in events if each.kind == "unread signal"]
-
-
-def send_during_step(island, run, values, name="item"):
-    outside.wait("busy")
-    for value in values:
-        run.signal(name, value)
-    island.advance(0, hanging="hold")
-    outside.release("busy")
 
 
 def test_signals_that_a_run_leaves_are_reported(island, start, caplog):

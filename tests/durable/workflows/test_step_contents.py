@@ -12,10 +12,8 @@ import paxos_ray
 from paxos_ray import testing
 from paxos_ray.durable.workflows import field_digests, journal
 from tests.durable import outside
-from tests.durable.workflows.test_workflows import SOURCE, deploy, reaches  # noqa: F401 - a fixture
+from tests.durable.runs import reaches
 from tests.support.soon import SOON_S, until
-
-# ruff: noqa: F811 - the fixture
 
 pytestmark = pytest.mark.filterwarnings("ignore::paxos_ray.testing.UnheardError")
 

@@ -15,10 +15,8 @@ import paxos_ray
 from paxos_ray.durable.workflows import identity_hints, journal
 from paxos_ray.durable.workflows.step_identity import digest_of
 from tests.durable import outside
-from tests.durable.workflows.test_workflows import deploy, reaches, start  # noqa: F401 - fixtures
+from tests.durable.runs import reaches
 from tests.support.soon import SOON_S, until
-
-# ruff: noqa: F811 - the fixtures
 
 pytestmark = pytest.mark.filterwarnings("ignore::paxos_ray.testing.UnheardError")
 

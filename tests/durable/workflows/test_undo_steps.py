@@ -10,11 +10,9 @@ import pytest
 
 import paxos_ray
 from tests.durable import outside
-from tests.durable.host.test_stopped_attempts import PRELUDE, attempts
-from tests.durable.workflows.test_workflows import deploy, reaches, start  # noqa: F401 - fixtures
+from tests.durable.bookings import PRELUDE
+from tests.durable.runs import attempts, reaches
 from tests.support.soon import SOON_S, until
-
-# ruff: noqa: F811 - the fixtures
 
 SAGA = """
         booking = step.options(key="book", detached={detached})

@@ -1,7 +1,5 @@
 """What attempts, retries and new code must neither lose nor repeat."""
 
-# ruff: noqa: F811 - fixtures
-
 from __future__ import annotations
 
 import pytest
@@ -12,8 +10,10 @@ from paxos_ray.durable.workflows import reports
 from paxos_ray.machines.level import LEVEL, Feature
 from paxos_ray.machines.replica import idempotency
 from tests.durable import outside
-from tests.durable.workflows.test_workflows import deploy, pytestmark, reaches, start  # noqa: F401
+from tests.durable.runs import ignores_unheard_errors, reaches
 from tests.support.soon import SOON_S, until
+
+pytestmark = ignores_unheard_errors
 
 
 def retried(run):

@@ -9,12 +9,11 @@ import pytest
 import paxos_ray
 from paxos_ray import NotDeterministic, testing
 from tests.durable import outside
-from tests.durable.workflows import test_workflows
+from tests.durable.runs import ignores_unheard_errors
 from tests.support.soon import SOON_S
 
-pytestmark = test_workflows.pytestmark
-deploy = test_workflows.deploy
-start = test_workflows.start
+pytestmark = ignores_unheard_errors
+
 
 IMPORTS = "import datetime, logging, random, time, uuid; from tests.durable import outside\n"
 

@@ -7,7 +7,7 @@ from typing import Any, NamedTuple
 from paxos_ray.machines import LEVEL, encode_pass, encode_raise, value_of
 from paxos_ray.machines.actors.schema.keys import SLOTS, slot_of
 from paxos_ray.machines.actors.schema.rows import AFTER, AT, DEAD, FAILED
-from tests.machines.classes.test_deployed_object import Shop
+from tests.machines.shop import Shop
 
 NAME = "carts"
 KEY = "sann"

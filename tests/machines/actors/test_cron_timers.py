@@ -12,8 +12,8 @@ from paxos_ray.machines.actors.schema.rows import AT, CANCEL, CRON, HANDLED, NEX
 from paxos_ray.machines.actors.turns.cron_timers import REPEAT_QUESTION_MS
 from paxos_ray.machines.operations import encode_clock
 from tests.machines.actors.group import KEY, SLOT, WALL_MS, Store
-from tests.machines.classes.test_deployed_object import Shop
 from tests.machines.conftest import ScriptedLog
+from tests.machines.shop import Shop
 
 DUE_MS = WALL_MS + 1_000
 PACKED = b"* * * * *\nUTC"

@@ -6,8 +6,8 @@ import pytest
 
 from paxos_ray.machines import Replica
 from tests.machines.actors.group import Host, Store
-from tests.machines.classes.test_deployed_object import Shop
 from tests.machines.conftest import ScriptedLog
+from tests.machines.shop import Shop
 
 
 @pytest.fixture

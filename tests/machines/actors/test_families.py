@@ -13,8 +13,8 @@ from paxos_ray.machines.actors.schema.rows import FAILED, HANDLED
 from paxos_ray.machines.actors.schema.run_rows import CANCELLED, PAUSED, WAITING, RunRow
 from paxos_ray.machines.operations import REGISTRY
 from tests.machines.actors.group import KEY, NAME, SLOT, Store
-from tests.machines.classes.test_deployed_object import Shop
 from tests.machines.conftest import ScriptedLog
+from tests.machines.shop import Shop
 
 PARENT = NAME, KEY, "parent", False
 CANCEL_NUMBER = 2  # of its message, which follows that of the parent's start

@@ -2,7 +2,7 @@
 
 from paxos_ray.machines.actors.schema.limit_rows import Bounds, PermitRow
 from tests.machines.actors.group import KEY, SLOT, Store
-from tests.machines.classes.test_deployed_object import Shop
+from tests.machines.shop import Shop
 
 
 def test_a_rate_makes_its_offer_in_time_although_the_group_has_never_had_a_run(log):

@@ -10,8 +10,8 @@ from paxos_ray.machines.errors import UnknownMethod
 from paxos_ray.machines.level import Feature
 from paxos_ray.machines.operations import encode_clock
 from tests.machines.actors.group import KEY, SLOT, WALL_MS, Store
-from tests.machines.classes.test_deployed_object import Shop
 from tests.machines.conftest import ScriptedLog
+from tests.machines.shop import Shop
 
 
 def store_at(level: int) -> Store:

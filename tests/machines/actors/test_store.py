@@ -15,8 +15,8 @@ from paxos_ray.machines.errors import AlreadyDeployed, TooManyMessages, UnknownO
 from paxos_ray.machines.operations import encode_clock, encode_close
 from paxos_ray.machines.standard.backlog import MAX_WAITING_BYTES
 from tests.machines.actors.group import KEY, NAME, ROWS, SLOT, WALL_MS, Host, Store
-from tests.machines.classes.test_deployed_object import Shop
 from tests.machines.conftest import ScriptedLog
+from tests.machines.shop import Shop
 
 
 @pytest.fixture

@@ -9,10 +9,9 @@ import pytest
 
 from paxos_ray.machines import LEVEL, InvalidArguments, InvalidClass, encode_pass, encode_raise
 from paxos_ray.machines.level import Feature
-from tests.machines.classes.test_deployed_object import Shop
-from tests.machines.classes.test_missing_class import move, wake
-from tests.machines.classes.test_upgrade import agree, upgrade
+from tests.machines.classes.upgrades import agree, move, upgrade, wake
 from tests.machines.programs import program
+from tests.machines.shop import Shop
 from tests.support.old_enums import needs_enums_by_value
 
 IMPORTS = """

@@ -17,10 +17,10 @@ from paxos_ray.machines.classes.deployed_class import pack_for_deployment
 from paxos_ray.machines.classes.upgrade import successor_of
 from paxos_ray.machines.errors import ConstantChanged
 from paxos_ray.machines.pickling.by_value import pack
-from tests.machines.classes.test_constant_guard import Begins, Careless, UsesOdd
-from tests.machines.classes.test_deployed_object import Shop, Stray
+from tests.machines.classes.constant_users import Begins, Careless, UsesOdd
 from tests.machines.conftest import ScriptedLog
 from tests.machines.programs import program
+from tests.machines.shop import Shop, Stray
 from tests.machines.users import Diary, Inventory, OutOfStock, Reminders
 
 SOURCE = """

@@ -15,8 +15,9 @@ from paxos_ray.machines.classes.constant_guard import ConstantGuard
 from paxos_ray.machines.classes.deployed_class import DeployedClass, pack_for_deployment
 from paxos_ray.machines.errors import ConstantChanged
 from tests.machines import users
-from tests.machines.classes.test_deployed_object import Shop
+from tests.machines.classes.constant_users import Begins, Careless, UsesOdd
 from tests.machines.shared import WRONG, Keeper
+from tests.machines.shop import Shop
 
 
 @pytest.fixture
@@ -104,27 +105,6 @@ def test_a_cached_value_does_not_outlive_a_call(shop: Shop) -> None:
         shop.call("add", "a")
 
 
-@paxos_ray.replicated(checks_first=True)
-class Careless:
-    """Can only be restored from its journal."""
-
-    seen: list[int] = []  # noqa: RUF012
-
-    def __init__(self) -> None:
-        self.count = 0
-
-    def add(self, lasting: bool = True) -> int:
-        self.count += 1
-        if not lasting:
-            self.seen.append(self.count)
-        return self.count
-
-    def note(self) -> int:
-        self.seen.append(1)
-        self.count = len(self.seen)
-        return self.count
-
-
 def test_a_call_is_undone_even_if_its_class_checks_first(shop: Shop) -> None:
     shop.deploy(Careless)
     assert shop.call("add") == 1
@@ -183,24 +163,6 @@ def test_the_growth_of_a_large_constant_is_detected(shop: Shop) -> None:
         shop.call("sell", "another")
 
 
-STARTING: list[int] = []
-
-
-@paxos_ray.replicated
-class Begins:
-    """Has a constant in its state, of which new citizens have a copy."""
-
-    def __init__(self) -> None:
-        self.items = STARTING
-
-    def again(self) -> None:
-        self.items = STARTING
-
-    def add(self, n: int) -> list[int]:
-        self.items.append(n)
-        return self.items
-
-
 @pytest.mark.parametrize("small", [1 << 16, 0])
 def test_a_constant_in_the_state_becomes_a_copy_on_all_citizens(
     shop: Shop, small: int, monkeypatch: pytest.MonkeyPatch
@@ -233,26 +195,6 @@ def test_a_constant_in_the_state_is_kept_when_the_level_is_raised(old: Shop) -> 
     for entry in old.log.entries[-2:]:
         twin.apply(entry)
     assert twin.digest() == old.replica.digest()
-
-
-class Odd:
-    """Cannot be inspected."""
-
-    @property
-    def __dict__(self) -> Any:  # type: ignore[override]
-        raise RuntimeError("not to be looked at")
-
-    def __reduce__(self) -> Any:
-        return Odd, ()
-
-
-ODD = Odd()
-
-
-@paxos_ray.replicated
-class UsesOdd:
-    def add(self) -> bool:
-        return isinstance(ODD, Odd)
 
 
 def test_a_class_with_a_constant_that_cannot_be_inspected_is_deployed(

@@ -20,7 +20,7 @@ from paxos_ray.machines.errors import (
     OperationFailed,
     QueryWrites,
 )
-from tests.machines.classes.test_deployed_object import Shop
+from tests.machines.shop import Shop
 
 LOCK = threading.Lock()
 

@@ -13,7 +13,7 @@ from paxos_ray.core.position import Position
 from paxos_ray.machines import Context, Event, Replica, encode_pass, value_of
 from paxos_ray.machines.pickling.by_value import pack
 from paxos_ray.machines.replica import registry as objects_module
-from tests.machines.classes.test_deployed_object import Shop
+from tests.machines.shop import Shop
 from tests.machines.users import Diary
 
 

@@ -14,9 +14,9 @@ from paxos_ray.machines import LEVEL, encode_raise
 from paxos_ray.machines.classes.deployed_class import fingerprints_of
 from paxos_ray.machines.errors import AlreadyDeployed
 from paxos_ray.machines.pickling import user_modules
-from tests.machines.classes.test_deployed_object import Shop
-from tests.machines.classes.test_upgrade import upgrade
+from tests.machines.classes.upgrades import upgrade
 from tests.machines.programs import FIRST, SECOND
+from tests.machines.shop import Shop
 
 Install = Callable[[str], Any]
 

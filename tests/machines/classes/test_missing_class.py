@@ -19,9 +19,9 @@ from paxos_ray.machines import (
     value_of,
 )
 from paxos_ray.machines.replica import replica
-from tests.machines.classes.test_deployed_object import Shop, deployment
-from tests.machines.classes.test_upgrade import HOOKS, upgrade
+from tests.machines.classes.upgrades import HOOKS, follow, move, wake
 from tests.machines.programs import FIRST, SECOND, program
+from tests.machines.shop import Shop, deployment
 from tests.machines.users import Reminders
 
 
@@ -29,21 +29,6 @@ from tests.machines.users import Reminders
 def shop(log: Any) -> Shop:
     log.append(encode_raise(LEVEL, ()))
     return Shop(log)
-
-
-def move(shop: Shop) -> None:
-    """Continue with a snapshot that claims to be of another Python, whose code cannot run here."""
-    snapshot: Any = pickle.loads(pickle.dumps(shop.replica.snapshot()))
-    for state in snapshot["objects"]["object"].values():
-        state["python"] = "2.7"
-        state["class"] = state["class"].replace(b"CodeType", b"NoSuchOp")
-    shop.log.replica = Replica()
-    shop.replica.restore(snapshot)
-
-
-def follow(shop: Shop) -> None:
-    """Check that a newcomer with a snapshot of the present state is equal."""
-    shop.twin()
 
 
 def test_calls_are_refused_until_the_class_is_deployed(shop: Shop) -> None:
@@ -67,14 +52,6 @@ def test_calls_are_refused_until_the_class_is_deployed(shop: Shop) -> None:
     assert wake(shop, program(FIRST).Stall) is True
     assert shop.call("add", "a", 1) == 3
     follow(shop)
-
-
-def wake(shop: Shop, cls: type, migrate: Any = None) -> Any:
-    from tests.machines.classes import test_upgrade
-
-    with pytest.MonkeyPatch.context() as patch:
-        patch.setattr(test_upgrade, "agree", follow)  # the log began with another Python
-        return upgrade(shop, cls, migrate)
 
 
 def test_classes_in_the_state_are_those_of_the_new_program(shop: Shop) -> None:

@@ -13,10 +13,9 @@ from paxos_ray.machines import LEVEL, InvalidClass, encode_pass, encode_raise
 from paxos_ray.machines.classes.deployed_class import pack_for_deployment
 from paxos_ray.machines.level import Feature
 from paxos_ray.machines.pickling.by_value import Catalogue, unpack
-from tests.machines.classes.test_deployed_object import Shop
-from tests.machines.classes.test_missing_class import move, wake
-from tests.machines.classes.test_upgrade import agree, upgrade
+from tests.machines.classes.upgrades import agree, move, upgrade, wake
 from tests.machines.programs import program
+from tests.machines.shop import Shop
 
 STATE = """
 import enum

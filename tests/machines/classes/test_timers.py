@@ -23,9 +23,9 @@ from paxos_ray.machines import (
 )
 from paxos_ray.machines.classes.checkpoints import SMALL_BYTES
 from paxos_ray.machines.level import Feature
-from tests.machines.classes.test_deployed_object import Shop
-from tests.machines.classes.test_upgrade import upgrade
+from tests.machines.classes.upgrades import upgrade
 from tests.machines.programs import program
+from tests.machines.shop import Shop
 from tests.machines.users import Reminders
 
 

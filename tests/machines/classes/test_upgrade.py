@@ -26,8 +26,9 @@ from paxos_ray.machines import (
 from paxos_ray.machines.classes.deployed_class import pack_for_deployment
 from paxos_ray.machines.classes.upgrade import successor_of
 from paxos_ray.machines.level import Feature
-from tests.machines.classes.test_deployed_object import Shop
+from tests.machines.classes.upgrades import HOOKS, agree, upgrade
 from tests.machines.programs import FIRST, SECOND, program
+from tests.machines.shop import Shop
 
 
 @pytest.fixture
@@ -44,20 +45,6 @@ def stall(request: pytest.FixtureRequest, shop: Shop) -> Shop:
         shop.call("fill", 5_000)
     assert shop.call("add", "a", 2) == 2
     return shop
-
-
-def upgrade(shop: Shop, cls: type, migrate: Any = None, present: str = "", name: str = "x") -> Any:
-    present = present or shop.replica.query("", "describe", (name,)).get("fingerprint", "")
-    (reply,) = shop.send(("", "upgrade", (name, present, *successor_of(cls, migrate))))
-    agree(shop)
-    return value_of(reply)
-
-
-def agree(shop: Shop) -> None:
-    """Check that replicas that have applied the whole log, or have loaded a snapshot, are equal."""
-    shop.twin()
-    replayed = shop.log.replay(Replica())
-    assert replayed.digests() == shop.replica.digests()
 
 
 @pytest.mark.slow
@@ -224,16 +211,6 @@ def test_a_class_gets_and_loses_its_own_snapshots(stall: Shop) -> None:
     first = program(FIRST + source + "    return made")
     upgrade(stall, first.Stall, first.back)
     assert stall.call("add", "a", 1) == 4
-
-
-HOOKS = """
-    def due(self):
-        return 500 if "ticked" not in self.items else None
-    def tick(self):
-        self.items["ticked"] = Item(1)
-    def session_ended(self, session):
-        self.items["ended"] = Item(1)
-"""
 
 
 def test_an_object_gets_and_loses_hooks(shop: Shop) -> None:

@@ -3,11 +3,9 @@
 from __future__ import annotations
 
 from datetime import UTC, datetime, timedelta
-from typing import Any
 
 import pytest
 
-import paxos_ray
 from paxos_ray import NoContext, testing
 from paxos_ray.machines import (
     ERROR,
@@ -20,39 +18,13 @@ from paxos_ray.machines import (
 )
 from paxos_ray.machines.operations import encode_clock
 from paxos_ray.machines.pickling.by_value import pack
-from tests.citizen.object_process.test_behavior import Pair
-from tests.machines.classes.test_deployed_object import Shop, deployment
+from tests.citizen.object_process.pairs import Pair
+from tests.machines.classes.stamped_orders import Orders
 from tests.machines.conftest import ScriptedLog
+from tests.machines.shop import Shop, deployment
 
 NOON = datetime(2030, 1, 1, 12, tzinfo=UTC)
 NOON_MS = int(NOON.timestamp() * 1000)
-
-
-@paxos_ray.replicated
-class Orders:
-    def __init__(self, padding: int = 0) -> None:
-        self.padding = bytes(padding)
-        self.placed: list[Any] = []
-
-    def place(self) -> Any:
-        context = paxos_ray.context()
-        self.placed.append((context.now, context.uuid(), context.uuid()))
-        return self.placed[-1]
-
-    def place_later(self, ms: int) -> None:
-        paxos_ray.context().after(ms, "place")
-
-    def fail(self) -> None:
-        self.placed.clear()
-        raise KeyError
-
-    @paxos_ray.query
-    def all(self) -> list[Any]:
-        return self.placed
-
-    @paxos_ray.query
-    def time(self) -> datetime:
-        return paxos_ray.context().now
 
 
 def shop_at_noon(padding: int = 0, seed: bytes = b"seed", level: int = LEVEL) -> Shop:

@@ -12,8 +12,8 @@ import paxos_ray
 from paxos_ray.machines import LEVEL, encode_raise, value_of
 from paxos_ray.machines.classes.deployed_class import pack_for_deployment
 from paxos_ray.machines.classes.upgrade import successor_of
-from tests.machines.classes.test_deployed_object import Shop
 from tests.machines.conftest import ScriptedLog
+from tests.machines.shop import Shop
 
 
 class State(enum.Enum):

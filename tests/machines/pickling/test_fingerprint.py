@@ -15,8 +15,8 @@ from paxos_ray.machines import LEVEL, encode_raise, value_of
 from paxos_ray.machines.classes.deployed_class import pack_for_deployment
 from paxos_ray.machines.pickling.by_value import pack
 from paxos_ray.machines.pickling.fingerprint import fingerprint
-from tests.machines.classes.test_deployed_object import Shop
 from tests.machines.programs import program
+from tests.machines.shop import Shop
 from tests.released.installed import unpacked
 
 ROOT = Path(__file__).parents[3]

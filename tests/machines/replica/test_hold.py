@@ -14,10 +14,9 @@ from paxos_ray.machines import ClassNeeded, Replica, UnknownMethod, encode_raise
 from paxos_ray.machines.level import Feature
 from paxos_ray.machines.operations import REGISTRY, encode_batch, encode_clock, encode_runs
 from tests.machines.actors.group import NAME, WALL_MS, Store
-from tests.machines.classes.test_deployed_object import Shop
 from tests.machines.conftest import ScriptedLog
-from tests.released.states import pass_time, read
-from tests.released.test_states import FILES
+from tests.machines.shop import Shop
+from tests.released.states import FILES, pass_time, read
 
 RELEASE = REGISTRY, "release", ()
 

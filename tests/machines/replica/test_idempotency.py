@@ -31,8 +31,8 @@ from paxos_ray.machines.pickling.result_size import CLASS_BYTES, result_size
 from paxos_ray.machines.replica import idempotency
 from paxos_ray.machines.replica.idempotency import KEY_BYTES
 from paxos_ray.machines.standard.base import MAX_ENDED_PER_ENTRY
-from tests.machines.classes.test_deployed_object import Shop
 from tests.machines.conftest import ScriptedLog
+from tests.machines.shop import Shop
 
 
 @dataclass

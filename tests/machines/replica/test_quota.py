@@ -11,46 +11,19 @@ from uuid import UUID
 
 import pytest
 
-import paxos_ray
 from paxos_ray import IslandFull
-from paxos_ray.machines import LEVEL, UnknownMethod, encode_raise, value_of
+from paxos_ray.machines import UnknownMethod, value_of
 from paxos_ray.machines.level import Feature
 from paxos_ray.machines.operations import REGISTRY, encode_full, with_key
 from paxos_ray.machines.paging.weighing import weighing
 from paxos_ray.machines.replica.meter import KEYS, MAX_LISTED, MESSAGES, StateMeter
 from paxos_ray.machines.replica.quota import Quota
 from paxos_ray.machines.values.digest import run_steps
-from tests.machines.classes.test_deployed_object import Shop, deployment
-from tests.machines.conftest import ScriptedLog
+from tests.machines.replica.quotas import LIMIT, Notes, call, new_shop
+from tests.machines.shop import Shop, deployment
 from tests.released.states import pass_time, standard, timers
 
-LIMIT = 10_000
 BLOB = "x" * LIMIT
-
-
-@paxos_ray.replicated
-class Notes:
-    def __init__(self) -> None:
-        self.notes: list[bytes] = []
-
-    def add(self, size: int) -> None:
-        self.notes.append(bytes(size))
-
-    @paxos_ray.shrinks
-    def clear(self) -> None:
-        self.notes.clear()
-
-
-def new_shop(level: int = LEVEL) -> Shop:
-    shop = Shop(ScriptedLog())
-    shop.log.append(encode_raise(level, ()))
-    return shop
-
-
-def call(shop: Shop, method: str, *arguments: Any) -> Any:
-    """Call the object that has the name of its kind, or the registry."""
-    kind, _, _ = method.rpartition(".")
-    return value_of(*shop.send((REGISTRY if kind == "messages" else kind, method, arguments)))
 
 
 def measured(meter: StateMeter) -> dict[str, int]:

@@ -11,8 +11,8 @@ from paxos_ray.machines.operations import REGISTRY
 from paxos_ray.machines.replica import message_router
 from paxos_ray.machines.standard import messages
 from tests.machines.actors.group import KEY, NAME, Store
-from tests.machines.classes.test_deployed_object import Shop
 from tests.machines.conftest import ScriptedLog
+from tests.machines.shop import Shop
 
 DEPLOYMENT = {"class": "Cart", "methods": {}, "max_waiting": 9}
 MAIL = "actors.deliver", (KEY, "add", b"x", 0, 1)

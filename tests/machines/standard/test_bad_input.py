@@ -19,6 +19,7 @@ from paxos_ray.machines import (
 )
 from paxos_ray.machines.values.digest import digest, same
 from paxos_ray.machines.values.limits import MAX_BYTES, MAX_DEPTH, MAX_PARTS, is_plain
+from tests.machines.standard.sample_calls import TWICE
 from tests.machines.standard.twins import SESSIONS, Twins
 
 TOKEN = [-1, True, None, "1", 1.0]
@@ -157,23 +158,6 @@ CASES = [
     for method, many in BAD[machine.kind].items()
     for arguments in many
 ]
-TWICE = {
-    "map": [("put", "a", 1, 50, True), ("put", "b", [1], None, False)],
-    "lock": [("acquire", 50, True, "x"), ("acquire",)],
-    "semaphore": [("acquire", 1, 50), ("acquire",)],
-    "election": [("campaign", "x", 50), ("campaign", "y")],
-    "barrier": [("arrive", 1, True, "x"), ("arrive", 2)],
-    "queue": [
-        *(("put", "x", 1), ("put", "y"), ("take", 50), ("bury", 1, "torn"), ("take", 50)),
-        *(("request", "z", 0, 50), ("limit_attempts", 3)),
-        *(("request_kept", "a", 0, None, 100), ("take",), ("answer", 4, ["result"])),
-        *(("claim", 50), ("request_kept", "b", 0, None, 100), ("claim",)),
-    ],
-    "sequence": [("reserve", 5)],
-    "list": [("extend", ["x", [1]]), ("appendleft", None)],
-    "set": [("add_many", ["x", [1], 1, True])],
-}
-"""Calls after which there is something of everything."""
 
 
 def filled(machine: type[Standard]) -> Twins:

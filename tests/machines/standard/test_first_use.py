@@ -29,7 +29,7 @@ from paxos_ray.machines import (
 )
 from paxos_ray.machines.level import Feature
 from paxos_ray.machines.replies import encode_replies
-from tests.machines.classes.test_deployed_object import Shop
+from tests.machines.shop import Shop
 from tests.machines.users import Inventory
 
 

@@ -1,0 +1,12 @@
+"""The order of the package's layers, which the code and the documentation must follow."""
+
+from __future__ import annotations
+
+# A layer may import itself and the layers before it. For example, the simulator uses objects with
+# sessions, real and simulated citizens write the same records, and chaos uses the simulator's
+# checkers. "" is `paxos_ray/__init__.py`: it collects the public names, which the commands use.
+LAYERS = (
+    *("released_names", "procession", "core", "machines", "system", "own_release", "retry", "wire"),
+    *("storage", "client", "handles", "durable", "recording", "simulation", "serving", "testing"),
+    *("lines", "transport", "citizen", "hosting", "coordinator", "island", "chaos", "", "cli"),
+)
