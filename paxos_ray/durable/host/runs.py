@@ -143,7 +143,7 @@ class Runs:
         while actor.run_mail and (actor.run is not None or actor.turn is None):
             self._route(actor.run_mail.pop(0))
         run = actor.run
-        if run is None or run.is_paused or run.is_held or actor.turn or actor.waits_for:
+        if run is None or run.is_paused or run.is_blocked or actor.turn or actor.waits_for:
             return
         # A slot that is leaving takes no messages, but still records the outcomes of its steps.
         has_mail = bool(run.mail) and not (actor.slot.draining or self.growing.hold(actor, run))
@@ -151,7 +151,7 @@ class Runs:
             if has_mail and not (run.is_retried and self.steps.stopped.hold_retry(actor, run.id)):
                 run.is_retried = False
                 run.noted_bytes = 0
-                run.is_held = True  # until the answer, or a message during the read, says otherwise
+                run.is_blocked = True  # until the answer or a message during the read ends that
                 actor.begin_wait(Wait.JOURNAL)
                 actor.after_commits(partial(self._read_journal, actor, run, []))
         elif has_mail:
@@ -327,7 +327,7 @@ class Runs:
             if turn.method == RESUME_RUN:
                 run.is_paused = False
             if turn.method in (RESUME_RUN, CANCEL_RUN):
-                run.is_held = False
+                run.is_blocked = False
 
     def _route_to_queued(self, turn: Turn) -> None:
         start = _queued_start_for(turn)
@@ -362,7 +362,7 @@ class Runs:
         if actor.run is run and page.state == HELD:
             self._hold(actor, run)
         elif actor.run is run:  # it may have been ended by force during the read
-            run.is_held = False
+            run.is_blocked = False
             rows.extend(page.rows)
             if len(rows) < page.total:
                 self._read_journal(actor, run, rows)

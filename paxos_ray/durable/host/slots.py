@@ -214,7 +214,7 @@ class ActiveRun:
     method: str = ""
     is_nested: bool = False
     is_paused: bool = False
-    is_held: bool = False  # by `max_runs`, as far as the host knows
+    is_blocked: bool = False  # by `max_runs`, as far as the host knows
     is_retried: bool = False  # and has not been replayed since
     has_begun_steps: bool = False  # in its last activation
     noted_bytes: int = 0  # of the notes since its journal was read

@@ -15,8 +15,8 @@ and meanwhile begins neither a turn nor an activation, and stays in memory.
   `Turns.finish` or `Turns.abort`.
 - `Actor.run`: a run occupies it, and only queries and activations begin. Ended by the activation in
   which the method returns or raises, or by `Runs.end`.
-- `ActiveRun.is_held`: its run waits for `max_runs`. Ended by the store's message that resumes it,
-  or by its cancellation.
+- `ActiveRun.is_blocked`: its run waits for `max_runs`. Ended by the store's message that resumes
+  it, or by its cancellation.
 - `GrowingRuns.postponed`: its run waits for room on the island. Ended by `GrowingRuns.tick`.
 - `Actor.paused`: a message has failed. Later messages wait behind it, while calls go on. Ended by
   the timer `RESUME`, or when the message is dropped.

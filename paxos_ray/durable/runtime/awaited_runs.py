@@ -23,11 +23,11 @@ async def admit_awaited(group: str, ask: Ask, awaited: Callable[[], list[str]]) 
         await asyncio.sleep(_UNLIMITED_INTERVAL_S)
         return
     keys = awaited()
-    deferred: set[str] = set()
+    blocked: set[str] = set()
     for part in _parts(keys):
-        deferred.update(await ask((group, "actors.held_runs", (part,)), True) or ())
-    if deferred:  # a wait that has ended meanwhile was for an earlier run of its actor
-        for part in _parts([key for key in awaited() if key in deferred]):
+        blocked.update(await ask((group, "actors.held_runs", (part,)), True) or ())
+    if blocked:  # a wait that has ended meanwhile was for an earlier run of its actor
+        for part in _parts([key for key in awaited() if key in blocked]):
             await ask((group, "actors.admit_runs", (part,)), False)
     await asyncio.sleep(INTERVAL_S + _PAUSE_PER_KEY_S * len(keys))
 
