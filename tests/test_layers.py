@@ -52,6 +52,9 @@ DURABLE = (
     "checking",
 )
 
+# The same for the store of durable actors.
+STORE = ("schema", "holdings", "tables", "turns", "limits", "runs", "methods", "store")
+
 KNOWS_RAY = {"transport", "citizen", "hosting", "coordinator", "island", "chaos"}
 # Modules that the pure layers must not import. These get the time and random numbers from their
 # caller, and never block, so the simulator can run them.
@@ -203,16 +206,25 @@ def test_subpackages_import_only_lower_ones(layer: str, imports: dict[str, set[s
     assert upward_imports(ranks, imports) == []
 
 
-def test_the_parts_of_durable_import_only_lower_ones(imports: dict[str, set[str]]) -> None:
-    prefix = f"{PACKAGE}.durable."
+@pytest.mark.parametrize(("package", "order"), [("durable", DURABLE), ("machines.actors", STORE)])
+def test_parts_import_only_lower_ones(
+    package: str, order: tuple[str, ...], imports: dict[str, set[str]]
+) -> None:
+    prefix = f"{PACKAGE}.{package}."
     parts = {
         module: module.removeprefix(prefix).partition(".")[0]
         for module in imports
         if module.startswith(prefix)
     }
-    assert set(parts.values()) == set(DURABLE), "each part needs its place in the order"
-    ranks = {module: DURABLE.index(part) for module, part in parts.items()}
+    assert set(parts.values()) == set(order), "each part needs its place in the order"
+    ranks = {module: order.index(part) for module, part in parts.items()}
     assert upward_imports(ranks, imports) == []
+
+
+def test_the_operations_of_the_store_are_siblings(imports: dict[str, set[str]]) -> None:
+    siblings = {module for module in imports if re.search(r"actors\.methods\.\w+_methods", module)}
+    assert len(siblings) > 5
+    assert [module for module in siblings if imports[module] & siblings] == []
 
 
 def test_only_public_modules_lie_directly_in_durable(imports: dict[str, set[str]]) -> None:

@@ -8,7 +8,7 @@ import pytest
 import paxos_ray
 from paxos_ray import Limit, LimitStatus, context
 from paxos_ray.durable.host.runs import Runs
-from paxos_ray.machines.actors.schema.run_rows import HELD, RESUME_RUN
+from paxos_ray.machines.actors.schema.run_rows import BLOCKED, RESUME_RUN
 from paxos_ray.machines.level import LEVEL, Feature
 from tests.durable.gated_jobs import Job, gated, note, start_gated, starts, use
 from tests.support.soon import until
@@ -220,7 +220,7 @@ def test_a_run_begins_if_it_is_admitted_while_its_host_reads_that_it_is_held(isl
     on_journal, route, late = Runs._on_journal, Runs._route, []
 
     def delay_answer(runs, actor, run, rows, page):
-        if page.state == HELD:
+        if page.state == BLOCKED:
             late.append(partial(on_journal, runs, actor, run, rows, page))
         else:
             on_journal(runs, actor, run, rows, page)

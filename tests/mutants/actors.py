@@ -113,7 +113,7 @@ def calls_not_sent_to_the_new_host(patch: pytest.MonkeyPatch) -> None:
 @mutant(ONCE, run=actors)
 def replies_dropped_without_their_mark(patch: pytest.MonkeyPatch) -> None:
     """Low-water mark: the store drops confirmed replies, but does not keep the low-water mark."""
-    plant(patch, ActorCallers, "store", "self._marks[caller, slot] = (row.mark,)", "pass")
+    plant(patch, ActorCallers, "store", "self._marks.put((caller, slot), (row.mark,))", "pass")
 
 
 @mutant(ONCE, run=actors)

@@ -9,7 +9,8 @@ from paxos_ray.durable.host.runs import Runs
 from paxos_ray.durable.host.step_queue import StepQueue
 from paxos_ray.durable.host.store_client import StoreClient
 from paxos_ray.durable.workflows.execution import Execution
-from paxos_ray.machines.actors.limits.queues import ActorLimits
+from paxos_ray.machines.actors.limits.permits import ActorPermits
+from paxos_ray.machines.actors.limits.queues import LimitQueues
 from paxos_ray.machines.actors.runs.records import ActorRuns
 from paxos_ray.machines.actors.runs.steps import ActorSteps
 from paxos_ray.machines.actors.store import ActorStore
@@ -65,26 +66,32 @@ def permit_of_a_lost_process_leaks(patch: pytest.MonkeyPatch) -> None:
 @mutant(RATE, run=limits)
 def start_counted_with_its_permit(patch: pytest.MonkeyPatch) -> None:
     """Starts counted late: an attempt's minute begins with its commit, though it begins later."""
-    rule = "self._put_permit(owner, row.permit, _Permit(limit))"
-    plant(patch, ActorLimits, "take", rule, f"{rule}; self.note_begun(owner, row.permit, stamp)")
+    rule = "self._permits.give(owner, row.permit, limit)"
+    plant(
+        patch,
+        LimitQueues,
+        "take",
+        rule,
+        f"{rule}; self._permits.note_begun(owner, row.permit, stamp)",
+    )
 
 
 @mutant(RATE, run=limits)
 def starts_of_a_dead_host_forgotten(patch: pytest.MonkeyPatch) -> None:
     """Starts counted late: those that a host has not reported before its death do not count."""
-    plant(patch, ActorLimits, "free", "self.note_begun(host, name, stamp)", "pass")
+    plant(patch, ActorPermits, "free", "self.note_begun(host, name, stamp)", "pass")
 
 
 @mutant(PROGRESS, run=limits)
 def early_offer_lost(patch: pytest.MonkeyPatch) -> None:
     """Nobody starves: an offer that overtakes the refusal of its step is not made again."""
-    plant(patch, ActorLimits, "wait", "._replace(is_offered=False)", "")
+    plant(patch, LimitQueues, "wait", "._replace(is_offered=False)", "")
 
 
 @mutant(PROGRESS, run=limits)
 def offer_to_an_ended_run(patch: pytest.MonkeyPatch) -> None:
     """Nobody starves: the steps of a run that has ended stay in their queue, and get offers."""
-    plant(patch, ActorRuns, "_replace", "self.limits.withdraw_run(new.key, new.id)", "pass")
+    plant(patch, ActorRuns, "_replace", "self.queues.withdraw_run(new.key, new.id)", "pass")
 
 
 @mutant(PROGRESS, run=limits)
@@ -96,4 +103,4 @@ def replay_forgets_an_offer(patch: pytest.MonkeyPatch) -> None:
 @mutant(MAX_RUNS, run=limits)
 def held_run_begins(patch: pytest.MonkeyPatch) -> None:
     """A host calls the method of a run that waits for `max_runs`."""
-    plant(patch, Runs, "_on_journal", "page.state == HELD", "False")
+    plant(patch, Runs, "_on_journal", "page.state == BLOCKED", "False")

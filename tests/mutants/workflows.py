@@ -14,8 +14,10 @@ from paxos_ray.durable.workflows import api
 from paxos_ray.durable.workflows.execution import Execution
 from paxos_ray.durable.workflows.history import History
 from paxos_ray.durable.workflows.inbox import Inbox
+from paxos_ray.machines.actors.runs.journals import Journals
 from paxos_ray.machines.actors.runs.records import ActorRuns
 from paxos_ray.machines.actors.store import ActorStore
+from paxos_ray.machines.actors.tables import Tables
 from paxos_ray.machines.replica.idempotency import IdempotencyKeys
 from paxos_ray.simulation.workloads.actor_ledger import STATE
 from paxos_ray.simulation.workloads.workflow_ledger import (
@@ -187,7 +189,7 @@ def misfit_goes_on(patch: pytest.MonkeyPatch) -> None:
 @mutant(PROGRESS, run=workflows)
 def paused_run_not_resumed(patch: pytest.MonkeyPatch) -> None:
     """New code is not tried on a run that is paused."""
-    plant(patch, ActorRuns, "_index", "in (RUNNING, PAUSED)", "== RUNNING")
+    plant(patch, Tables, "_declare_runs", "in (RUNNING, PAUSED)", "== RUNNING")
 
 
 @mutant(SIGNALS, PROGRESS, run=workflows)
@@ -218,13 +220,13 @@ def call_during_a_run(patch: pytest.MonkeyPatch) -> None:
 @mutant(LEFT, run=workflows)
 def output_outlives_its_run(patch: pytest.MonkeyPatch) -> None:
     """The output of a deleted run stays in the store."""
-    plant(patch, ActorRuns, "delete", "collections_of(run)", "collections_of(run)[:1]")
+    plant(patch, Journals, "delete", "collections_of(run)", "collections_of(run)[:1]")
 
 
 @mutant(LIFETIMES, run=workflows)
 def key_expires_before_its_step(patch: pytest.MonkeyPatch) -> None:
     """The idempotency key of a step expires although the step can run again."""
-    patch.setattr(IdempotencyKeys, "hold", lambda *_: None)
+    patch.setattr(IdempotencyKeys, "retain", lambda *_: None)
 
 
 @mutant(LIFETIMES, run=workflows)
@@ -235,5 +237,11 @@ def key_goes_before_a_late_attempt(patch: pytest.MonkeyPatch) -> None:
 
 @mutant(LIFETIMES, run=workflows)
 def key_outlives_its_run(patch: pytest.MonkeyPatch) -> None:
-    """A run that has ended goes on holding the keys of its unfinished steps."""
-    plant(patch, ActorRuns, "_close", "self.island.release(context, holder)", "pass")
+    """A run that has ended goes on retaining the keys of its unfinished steps."""
+    plant(
+        patch,
+        ActorRuns,
+        "_close",
+        "self.island.release(context, self.holder(run.key, run.id))",
+        "pass",
+    )

@@ -20,7 +20,7 @@ from paxos_ray.machines import LEVEL, STANDARD, Replica, encode_pass, encode_rai
 from paxos_ray.machines.actors.runs.values import REFERENCES_MAP
 from paxos_ray.machines.actors.schema.holders import tag_of, with_holder
 from paxos_ray.machines.actors.schema.limit_rows import Bounds, PermitRow
-from paxos_ray.machines.actors.schema.rows import AFTER, AT, CRON, HANDLED, Mail
+from paxos_ray.machines.actors.schema.rows import AFTER, AT, CRON, HANDLED
 from paxos_ray.machines.actors.schema.run_rows import (
     CANCELLED,
     COMPLETED,
@@ -167,9 +167,9 @@ def holders(shop: Shop) -> None:
     store.wait(1)
     machine = shop.replica._objects.messages.stores[NAME]
     number, mail = next(
-        (number, Mail._make(fields))
-        for (_, number), fields in machine._mail._mail.items()
-        if Mail._make(fields).timer_name == "starts"
+        (number, mail)
+        for (_, number), mail in machine._tables.mail.items()
+        if mail.timer_name == "starts"
     )
     host, epoch = store.fetch("epoch", SLOT)
     commit = host, [(SLOT, epoch, 3)], [], [], [(SLOT, number, HANDLED, "")], *[[]] * 4

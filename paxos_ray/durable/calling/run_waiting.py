@@ -16,9 +16,9 @@ from paxos_ray.durable.data.protocol import encode_error
 from paxos_ray.handles.watch import Watch
 from paxos_ray.machines.actors.schema.keys import decode_key
 from paxos_ray.machines.actors.schema.run_rows import (
+    BLOCKED_NOTE,
     CANCELLED,
     ENDED,
-    HELD_NOTE,
     PAUSED,
     QUEUED,
     RUN_ENDED,
@@ -145,7 +145,7 @@ class _PauseNotice:
     async def wait(self, changed: asyncio.Event, run: RunRecord, polls: bool) -> None:
         """Wait until the run should be read again. Unless it `polls`, it notices only a pause that
         exists already."""
-        is_behind_paused = run.state == QUEUED and run.note not in ("", HELD_NOTE)
+        is_behind_paused = run.state == QUEUED and run.note not in ("", BLOCKED_NOTE)
         is_stuck = run.state == PAUSED or is_behind_paused
         if is_stuck and self._is_suspected and not self._has_warned:
             self._has_warned = True

@@ -40,12 +40,12 @@ from paxos_ray.durable.workflows.steps import Attempt, error_entry
 from paxos_ray.machines.actors.schema.item_rows import ITEM_BYTES
 from paxos_ray.machines.actors.schema.limit_rows import PermitRow
 from paxos_ray.machines.actors.schema.run_rows import (
+    BLOCKED,
     CANCEL_RUN,
     CANCELLED,
     CONTINUED,
     END_RUN,
     ENDED,
-    HELD,
     NOTE,
     OFFER,
     PAUSED,
@@ -359,7 +359,7 @@ class Runs:
         self._read(actor, run.id, len(rows), partial(self._on_journal, actor, run, rows))
 
     def _on_journal(self, actor: Actor, run: ActiveRun, rows: list[bytes], page: RunPage) -> None:
-        if actor.run is run and page.state == HELD:
+        if actor.run is run and page.state == BLOCKED:
             self._hold(actor, run)
         elif actor.run is run:  # it may have been ended by force during the read
             run.is_blocked = False

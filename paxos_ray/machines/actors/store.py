@@ -1,30 +1,28 @@
 """The store of a group of durable actors: their states as bytes, and all that hosts must not lose.
 
 It runs none of their code. Hosts do, and commit the outcomes; `durable.host.host` has the rules.
-This module has the states, and the methods for turns and messages; `HostMethods`, `RunMethods`,
-`FamilyMethods`, `StepMethods` and `LimitMethods` have the others. The parts are `ActorHosts`,
-`ActorMail`, `ActorItems`, `ActorRuns`, `ActorCallers` and `Backlog`. Arguments and answers are
-plain values, whose fields are named in `rows` and `answers`.
+This module has commits, the reads of hosts and snapshots; `methods` has the other operations, and
+`tables` the tables. Arguments and answers are plain values, whose fields are named in `schema`.
 """
 
 from __future__ import annotations
 
-from collections.abc import Callable, Iterable
-from itertools import starmap
 from sys import maxsize
-from typing import Any, Final, TypeVar
+from typing import Any, Final
 
 from paxos_ray.core.position import Position
+from paxos_ray.machines.actors.methods.answer_size import LOAD_BYTES, ROW_BYTES, take
 from paxos_ray.machines.actors.methods.family_methods import FamilyMethods
 from paxos_ray.machines.actors.methods.host_methods import HostMethods
-from paxos_ray.machines.actors.methods.limit_methods import without_refused
+from paxos_ray.machines.actors.methods.inspection_methods import InspectionMethods
+from paxos_ray.machines.actors.methods.limit_methods import LimitMethods, without_refused
+from paxos_ray.machines.actors.methods.message_methods import MessageMethods
+from paxos_ray.machines.actors.methods.run_methods import RunMethods
+from paxos_ray.machines.actors.methods.step_methods import StepMethods
 from paxos_ray.machines.actors.runs.island_services import IslandServices
-from paxos_ray.machines.actors.runs.records import ActorRuns
 from paxos_ray.machines.actors.schema.answers import (
     CommitResult,
     HostView,
-    Inspection,
-    ListedMessage,
     MailPage,
     Owner,
     RepliesPage,
@@ -53,14 +51,11 @@ from paxos_ray.machines.actors.schema.rows import (
     StartRow,
     StateRow,
     StoredReplies,
-    StoredState,
     TimerRow,
     named,
-    plain,
 )
 from paxos_ray.machines.actors.schema.run_rows import (
     FAILED,
-    FOR_RUNS,
     PAUSED,
     RUNNING,
     RUNS,
@@ -68,72 +63,49 @@ from paxos_ray.machines.actors.schema.run_rows import (
     RunRow,
     run_rows,
 )
-from paxos_ray.machines.actors.turns.callers import ActorCallers
-from paxos_ray.machines.actors.turns.hosts import SLOT, ActorHosts
-from paxos_ray.machines.actors.turns.items import ActorItems
-from paxos_ray.machines.actors.turns.mail import ActorMail
+from paxos_ray.machines.actors.turns.hosts import SLOT
 from paxos_ray.machines.context import Context
-from paxos_ray.machines.errors import InvalidArguments, UnknownMethod, UnknownObject, island_held
+from paxos_ray.machines.errors import InvalidArguments, UnknownObject, island_held
 from paxos_ray.machines.level import Feature
-from paxos_ray.machines.paging.paged_map import Pages
-from paxos_ray.machines.standard.backlog import Backlog, BacklogCounts
-from paxos_ray.machines.standard.base import BySession, first
+from paxos_ray.machines.standard.base import BySession
 from paxos_ray.machines.standard.method_spec import MethodSpec, change, query
 from paxos_ray.machines.standard.method_spec import since as since_level
 from paxos_ray.machines.values.argument_kinds import (
-    BYTES,
-    DELAY,
-    FLAG,
-    INTEGER,
-    NATURAL,
-    POSITIVE,
     TEXT,
     ArgumentKind,
     list_of,
-    maybe,
     rows_of,
 )
-from paxos_ray.machines.values.paged_snapshot import Fields, Frozen, load_rows
-
-LOAD_BYTES: Final = 1 << 20
-"""An answer of `fetch` ends after about this size."""
-
-_ROW_BYTES: Final = 100  # counted for each row of an answer, besides its content
-_LISTED: Final = 100  # the most messages and timers in the answer of `inspect`
+from paxos_ray.machines.values.paged_snapshot import Fields
 
 _WHILE_HELD: Final = frozenset(
-    {"post", "deliver", "revive", "drop", "set_limits", "free_permits", *FamilyMethods.changes}
+    (
+        *MessageMethods.changes,
+        *RunMethods.changes,
+        *FamilyMethods.changes,
+        "set_limits",
+        "free_permits",
+    )
 )
 """The changes that neither need a host nor ask for one."""
 
 _TUPLE = ArgumentKind("a tuple", lambda value: type(value) is tuple)
 
-T = TypeVar("T")
 
-
-class ActorStore(HostMethods):
+class ActorStore(
+    FamilyMethods,
+    HostMethods,
+    InspectionMethods,
+    LimitMethods,
+    MessageMethods,
+    RunMethods,
+    StepMethods,
+):
     """The actors called `name`. The registry calls `connect`."""
 
-    __slots__ = ("_callers", "_state_bytes", "_states")
+    __slots__ = ()
 
     kind = "actors"
-    since = Feature.DURABLE_ACTORS
-
-    def __init__(self) -> None:
-        self.island = None  # type: ignore[assignment]
-        self.name = ""
-        self._states: Pages[str, Fields] = Pages()  # `StoredState` by key
-        self._state_bytes = 0
-        self._items = ActorItems()
-        self._failed_migrations = {}
-        self._alarms = []
-        self._alarms_version = 0
-        self._declared_limits = {}
-        self._hosts = ActorHosts()
-        self._backlog = Backlog()
-        self._mail = ActorMail(self._hosts, self._backlog)
-        self._callers = ActorCallers()
-        self._runs = ActorRuns(self._hosts, self._mail, self._items)
 
     def connect(self, island: IslandServices, name: str) -> None:
         """Become a part of a replica."""
@@ -144,65 +116,16 @@ class ActorStore(HostMethods):
     @property
     def content_bytes(self) -> int:
         """The bytes of the states and items with their keys. A snapshot has about as many."""
-        return self._state_bytes - ITEM_BYTES * len(self._states) + self._items.content_bytes
+        return self._tables.states.content_bytes + self._items.content_bytes
 
     @property
     def size_bytes(self) -> int:
         """About the memory of the states, items, runs, messages and timers."""
         backlog = self.backlog()
-        rows = backlog["waiting"] + backlog["dead"] + self._mail.timer_count
-        stored = self._state_bytes + self._items.size_bytes + self._runs.size_bytes
-        return stored + backlog["bytes"] + ITEM_BYTES * rows
+        messages = backlog["waiting"] + backlog["dead"]
+        return self._tables.size_bytes + backlog["bytes"] + ITEM_BYTES * messages
 
-    # -- messages and timers ------------------------------------------------------------------
-
-    @change(key=TEXT, method=TEXT, payload=BYTES, delay_ms=DELAY, size=NATURAL)
-    def post(
-        self, context: Context, key: str, method: str, payload: bytes, delay_ms: int, size: int
-    ) -> int:
-        """Accept a program's message. Returns its number in its slot; 0 if it is delayed. Raises
-        `UnknownMethod`, `TooManyMessages`."""
-        current = self._hosts.deployment
-        if method not in current["methods"]:
-            listed = ", ".join(map(str, current["methods"]))
-            raise UnknownMethod(f"{current['class']} has no public method {method!r}, but {listed}")
-        self._check_room(context)
-        return self._mail.add(context, key, method, payload, delay_ms, size)
-
-    @change(key=TEXT, method=TEXT, payload=BYTES, delay_ms=DELAY, size=NATURAL)
-    def deliver(
-        self, context: Context, key: str, method: str, payload: bytes, delay_ms: int, size: int
-    ) -> int:
-        """As `post`, for a message from a method: that was committed, so it is never refused."""
-        return self._mail.add(context, key, method, payload, delay_ms, size)
-
-    @property
-    def fullness(self) -> int:
-        """See `Backlog.fullness`."""
-        return self._backlog.fullness(self._hosts.deployment["max_waiting"])
-
-    @query()
-    def backlog(self) -> BacklogCounts:
-        """See `Backlog.counts`."""
-        return self._backlog.counts(self._hosts.deployment["max_waiting"])
-
-    @query(most=POSITIVE, after=NATURAL)
-    def dead(self, most: int, after: int = 0) -> list[Fields]:
-        """See `Backlog.list_dead`."""
-        return self._backlog.list_dead(most, after)
-
-    @change(id=maybe(NATURAL))
-    def revive(self, context: Context, id: int | None = None) -> int:
-        """As `ObjectMessages.revive`."""
-        letters = self._backlog.take_dead(id)
-        for letter in letters:
-            self._mail.revive(context, letter)
-        return len(letters)
-
-    @change(id=maybe(NATURAL))
-    def drop(self, context: Context, id: int | None = None) -> int:
-        """See `Backlog.drop_dead`."""
-        return self._backlog.drop_dead(id)
+    # -- time ---------------------------------------------------------------------------------
 
     @property
     def has_pending(self) -> bool:
@@ -226,11 +149,6 @@ class ActorStore(HostMethods):
         fired = self._mail.tick(context)
         self._tick_families(context, fired)
         self._runs.tick(context)
-
-    @property
-    def _wall_offset_ms(self) -> int | None:
-        offset_ms, _ = self.island.clock or (None, b"")
-        return offset_ms
 
     # -- callers ------------------------------------------------------------------------------
 
@@ -347,7 +265,7 @@ class ActorStore(HostMethods):
         if runs and self._runs.families:
             self._lift_orders([run for run in runs if run.slot in accepted])
         if runs and commit.results:
-            self._hold_called_runs(context, commit.results, runs)
+            self._retain_called_runs(context, commit.results, runs)
         for row in items:  # after the deletions of actors
             if row.slot in accepted:
                 self._items.apply(row)
@@ -355,8 +273,7 @@ class ActorStore(HostMethods):
 
     def _apply_outcomes(self, context: Context, commit: Commit) -> list[str]:
         """Apply the accepted part of a commit. Returns those of its callers that have ended."""
-        for actor in commit.states:
-            self._store_state(actor)
+        self._states.store(commit.states)
         for start in commit.starts:  # before the replies and attempts, which clear them
             self._count_start(start)
         ended: dict[str, None] = {}
@@ -378,20 +295,9 @@ class ActorStore(HostMethods):
         for result in commit.results:
             until = context.stamp + max(result.ttl_ms, 0)
             self.island.store_result(self.name, result.key, until, result.digest, result.reply)
-            self.island.hold_result(context, self.name, result.key)
+            self.island.retain_result(context, self.name, result.key)
         self.island.extra_calls += len(commit.handled) - 1  # the commit itself is no turn
         return list(ended)
-
-    def _store_state(self, actor: StateRow) -> None:
-        _, key, state, version, timers = actor
-        if (old := self._states.get(key)) is not None:
-            self._state_bytes -= _size_of_state(key, old)
-        if state:
-            self._states[key] = new = state, version, timers
-            self._state_bytes += _size_of_state(key, new)
-        else:  # the actor is deleted
-            self._states.pop(key, None)
-            self._items.delete_actor(key)
 
     def _count_start(self, start: StartRow) -> None:
         # Nothing would remove the count of a caller whose session has already ended.
@@ -417,7 +323,7 @@ class ActorStore(HostMethods):
         for request in requests:
             answer, size = self._fetch(request, left)
             answers.append(answer)
-            left -= size + _ROW_BYTES
+            left -= size + ROW_BYTES
             if left <= 0:
                 break
         return answers
@@ -426,11 +332,11 @@ class ActorStore(HostMethods):
         """The answer to one request, and its size. Pages end after `left` bytes."""
         match request:
             case "state", str(key):
-                if (fields := self._states.get(key)) is None:
+                if (actor := self._states.get(key)) is None:
                     return None, 0
                 run_id = self._runs.active(key)
-                loaded = (*fields, run_id) if run_id else fields  # a plain `LoadedActor`
-                return loaded, _size_of_state(key, fields)
+                loaded = (*actor, run_id) if run_id else tuple(actor)  # a plain `LoadedActor`
+                return loaded, ITEM_BYTES + len(key) + len(actor.state) + len(actor.timers)
             case "journal", str(key), int(epoch), str(id), int(start):
                 if self._hosts.slots[slot_of(key)].epoch != epoch:
                     return None, 0  # the host has lost the slot
@@ -438,7 +344,9 @@ class ActorStore(HostMethods):
                 if run is None:
                     entries = UNKNOWN_RUN
                 else:
-                    entries = self._runs.page(run, is_output=False, start=start, limit_bytes=left)
+                    entries = self._runs.journals.page(
+                        run, is_output=False, start=start, limit_bytes=left
+                    )
                 return tuple(entries), sum(ITEM_BYTES + len(row) for row in entries.rows)
             case "items", str(key), int(epoch), wanted if PAGE_REQUEST.fits(wanted):
                 if self._hosts.slots[slot_of(key)].epoch != epoch:
@@ -454,12 +362,12 @@ class ActorStore(HostMethods):
                 if caller not in self._callers:
                     return None, 0  # its session has ended: rule "low-water mark"
                 stored = self._callers.replies(caller, index, after)
-                commits, is_last, size = _take(stored, _size_of_replies, left)
+                commits, is_last, size = take(stored, _size_of_replies, left)
                 mark = self._callers.mark(caller, index)
                 return RepliesPage(mark, commits, is_last).plain(), size
             case "mail", index, int(after) if SLOT.fits(index):
                 waiting = self._mail.waiting(index, after)
-                messages, is_last, size = _take(waiting, _size_of_mail, left)
+                messages, is_last, size = take(waiting, _size_of_mail, left)
                 last_message = self._hosts.slots[index].last_message if is_last else None
                 return MailPage(dict(messages), last_message).plain(), size
             case "result", str(key):
@@ -477,78 +385,19 @@ class ActorStore(HostMethods):
 
     # -- reads of programs --------------------------------------------------------------------
 
-    @query(start=TEXT, end=maybe(TEXT), most=POSITIVE)
-    def keys(self, start: str, end: str | None, most: int) -> list[str]:
-        """The first `most` encoded keys from `start` on and below `end`."""
-        return [key for key, _ in first(self._states.items(start, end), most)]
-
-    @query(start=TEXT, end=maybe(TEXT))
-    def count(self, start: str, end: str | None) -> int:
-        """The number of encoded keys from `start` on and below `end`."""
-        return self._states.count(start, end)
-
-    @query(key=TEXT)
-    def inspect(self, key: str) -> Inspection:
-        """An actor's state, and its first timers and messages."""
-        fields = self._states.get(key)
-        slot = slot_of(key)
-        actor = None if fields is None else StoredState._make(fields)
-        waiting = (mail for _, mail in self._mail.waiting(slot) if mail.key == key)
-        for_actor = (mail for mail in waiting if mail.method not in FOR_RUNS)
-        # A message without a method only ends the pause after a failed one.
-        calls = [mail for mail in first(for_actor, _LISTED) if mail.method]
-        listed, _, _ = _take(calls, lambda mail: len(mail.payload), LOAD_BYTES)
-        messages = [ListedMessage(mail.method, mail.attempts, mail.payload) for mail in listed]
-        every_timer = self._mail.timers_of(key)
-        own = ((timer, cron) for timer, cron in every_timer if timer.method not in FOR_RUNS)
-        timers = list(first(own, _LISTED))
-        return {
-            "state": None if actor is None else actor.state,
-            "version": None if actor is None else actor.version,
-            "host": self._hosts.slots[slot].host,
-            "timers": plain(timer for timer, _ in timers),
-            "crons": [cron for _, cron in timers],
-            "clock": self._wall_offset_ms,
-            "messages": plain(messages),
-            "ids": [mail.id for mail in listed],
-            "collections": self._items.sizes(key),
-            "run": self._runs.active(key),
-        }
-
-    @since_level(Feature.ACTOR_ITEMS)
-    @query(key=TEXT, request=PAGE_REQUEST)
-    def items(self, key: str, request: Fields) -> Fields:
-        """The plain `ItemsPage` for a `PageRequest` to a collection of an actor."""
-        return self._items.page(key, PageRequest._make(request), LOAD_BYTES).plain()
-
-    @since_level(Feature.STORED_CALLS)
-    @query(is_wall_time=FLAG, key=TEXT, id=INTEGER)
-    def timer_calls(self, is_wall_time: bool, key: str, id: int) -> list[Fields]:
-        """The first `TimerCall`s of a clock, from this timer of this actor on."""
-        every_call = self._mail.timer_calls(is_wall_time, (key, id))
-        calls, _, _ = _take(every_call, lambda call: len(call.payload), LOAD_BYTES)
-        return plain(calls)
-
     @query()
     def summary(self) -> Summary:
         """The numbers for the island's status, and the hosts for the coordinator."""
-        migrations = self._hosts.deployment.get("migration digests")
-        failed = {
-            digest: error
-            for digest, error in self._failed_migrations.items()
-            if type(migrations) is list and digest in migrations
-        }
-        are_alarms_current = self._alarms_version == self._hosts.version
         latest_paused = self.runs([PAUSED], before=maxsize, most=1)
         latest_failed = self.runs([FAILED], before=maxsize, most=1)
         summary: Summary = {
             **self._hosts.summary(),
             **self.backlog(),
-            "actors": len(self._states),
+            "actors": self._states.count(),
             "timers": self._mail.timer_count,
-            "failed migrations": failed,
+            "failed migrations": self._faults.failed_migrations(),
             "held": self._is_held,
-            "alarms": self._alarms.copy() if are_alarms_current else [],
+            "alarms": self._faults.alarms(),
             "dismissed": self._hosts.dismissed.copy(),
             "size": self.size_bytes,
             "runs": self._runs.counts(),
@@ -569,81 +418,53 @@ class ActorStore(HostMethods):
     def apply(self, method: str, arguments: tuple[Any, ...], context: Context) -> Any:
         """See `Standard.apply`."""
         spec = self._changes.get(method)
-        self._check_deployed(spec)
+        if not self._hosts.version:
+            _check_deploys(spec)
         if self._is_held and spec is not None and spec.name not in _WHILE_HELD:
             raise island_held()
         result = super().apply(method, arguments, context)
-        if self._runs.max_runs or self._runs.limits.bounds:  # `tick` would need another entry
+        if self._runs.max_runs or self._permits.bounds:  # `tick` would need another entry
             self._runs.wake_waiting(context)
         return result
 
     def query(self, method: str, arguments: tuple[Any, ...]) -> Any:
         """See `Standard.query`."""
-        self._check_deployed(self._queries.get(method))
+        if not self._hosts.version:
+            _check_deploys(self._queries.get(method))
         return super().query(method, arguments)
 
-    def _check_deployed(self, spec: MethodSpec | None) -> None:
-        if not self._hosts.version and spec is not None and spec.name != "deploy":
-            raise UnknownObject("there are no durable actors of this name: see island.actors")
+    @property
+    def _is_held(self) -> bool:
+        island: IslandServices | None = self.island  # a new store has none yet
+        return island is not None and island.is_held
 
     # -- snapshots ----------------------------------------------------------------------------
 
     def snapshot(self) -> dict[str, Any]:
         """The whole store."""
-        snapshot = {
-            **self._backlog.snapshot(),
-            **self._hosts.snapshot(),
-            **self._mail.snapshot(),
-            "states": Frozen(self._states),
-            **self._items.snapshot(),
-            **self._runs.snapshot(),
-            **self._callers.snapshot(),
-            "failed migrations": self._failed_migrations.copy(),
-        }
-        if self._alarms:  # snapshots of earlier feature levels must not have this key
-            snapshot["alarms"] = self._alarms_version, self._alarms.copy()
-        if self._declared_limits:
-            snapshot["declared limits"] = self._declared_limits.copy()
-        return snapshot
+        head = {name: value for part in self._parts() for name, value in part.snapshot().items()}
+        return self._tables.snapshot(head)
 
     def load(self, snapshot: Any) -> None:
         """See `Standard.load`."""
-        for part in (
-            self._backlog,
-            self._hosts,
-            self._mail,
-            self._items,
-            self._runs,
-            self._callers,
-        ):
-            part.load(snapshot)
-        self._states = load_rows(snapshot["states"], len(StoredState._fields))
-        self._state_bytes = sum(starmap(_size_of_state, self._states.items()))
-        self._failed_migrations = dict(snapshot["failed migrations"])
-        self._alarms_version, alarms = snapshot.get("alarms", (0, []))
-        self._alarms = list(alarms)
-        self._declared_limits = dict(snapshot.get("declared limits", {}))
+        head = self._tables.load(snapshot)
+        for part in self._parts():
+            part.load(head)
+
+    def _parts(self) -> tuple[Any, ...]:
+        """Those that have a part of the head."""
+        turns = self._hosts, self._faults, self._items, self._callers, self._backlog, self._mail
+        return *turns, self._permits, self._runs
 
 
-def _take(values: Iterable[T], size_of: Callable[[T], int], left: int) -> tuple[list[T], bool, int]:
-    """The first values, until their sizes reach `left`; whether these are all; and their size."""
-    found: list[T] = []
-    total = 0
-    for value in values:
-        if total >= left:
-            return found, False, total
-        found.append(value)
-        total += size_of(value) + _ROW_BYTES
-    return found, True, total
-
-
-def _size_of_state(key: str, fields: Fields) -> int:
-    state, _, timers = fields
-    return ITEM_BYTES + len(key) + len(state) + len(timers)
+def _check_deploys(spec: MethodSpec | None) -> None:
+    """Before its first deployment, a store has only one method."""
+    if spec is not None and spec.name != "deploy":
+        raise UnknownObject("there are no durable actors of this name: see island.actors")
 
 
 def _size_of_replies(commit: StoredReplies) -> int:
-    return sum(map(len, commit.replies)) + _ROW_BYTES * len(commit.replies)
+    return sum(map(len, commit.replies)) + ROW_BYTES * len(commit.replies)
 
 
 def _size_of_mail(numbered: tuple[int, Mail]) -> int:

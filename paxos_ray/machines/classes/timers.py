@@ -93,30 +93,38 @@ class TimerOrders:
         self.orders.append((MESSAGE, (operation, delay_ms, size)))
 
 
-class Timers(Schedule[str]):
-    """The timers of one object, by name. Each call is the method and the payload of a `Timer`."""
+class _Row(NamedTuple):
+    """A `Timer` in a `Schedule`."""
+
+    number: int
+    due: int
+    every: int | None
+    method: str
+    payload: bytes
+
+
+class Timers(Schedule[str, _Row]):
+    """The timers of one object, by name."""
 
     __slots__ = ()
 
     def __init__(self, snapshot: Iterable[Any] = ()) -> None:
         """Restore the timers of a `snapshot`. Raises `TypeError` and `ValueError` if it is
         malformed."""
-        super().__init__()
+        super().__init__(_Row)
         for name, fields in snapshot:
             self.set(name, *Timer(*fields))
 
     def __iter__(self) -> Iterator[tuple[str, Timer]]:
         """The names and timers, in the order of setting."""
-        timers = {
-            row.number: (name, Timer(row.due, row.every, *row.call)) for name, row in self.rows()
-        }
+        timers = {row.number: (name, Timer._make(row[1:])) for name, row in self.items()}
         return iter([timers[number] for number in sorted(timers)])
 
     def follow(self, orders: Iterable[TimerOrder]) -> None:
         """Carry out the orders of a call that concern timers."""
         for name, fields in orders:
             if fields is None:
-                self.cancel(name)
+                self.pop(name)
             elif name != MESSAGE:
                 self.set(name, *fields)
 

@@ -17,6 +17,7 @@ from itertools import islice
 from operator import attrgetter, itemgetter, lt
 from typing import Any, Generic, Protocol, TypeVar
 
+from paxos_ray.machines.paging.deferred_free import release
 from paxos_ray.machines.paging.weighing import Weighing, weighing
 
 PAGE = 512
@@ -24,7 +25,6 @@ PAGE = 512
 
 _MERGE_BELOW = PAGE // 4
 _KEYS_PER_STEP = PAGE // 4
-_FEW_KEYS = 4
 _ABSENT: Any = object()
 _keys_of = attrgetter("keys")
 _last_of = itemgetter(-1)
@@ -97,32 +97,41 @@ class Pages(Generic[K, V]):
                 return page.values[offset]
         return default
 
-    def __setitem__(self, key: K, value: V) -> None:
+    def swap(self, key: K, value: V) -> Any:
+        """Set the key's value. Returns its former value, or None."""
         page_index, offset = self._last_hit
         if page_index < len(self._pages):
             page = self._pages[page_index]
             if offset < len(page.keys) and page.keys[offset] == key:
                 if page.owner is not self._owner:
                     page = self._writable(page_index)
+                former = page.values[offset]
                 page.values[offset] = value
                 page.sum = None
-                return
+                return former
         last_keys = self._last_keys
         page_index = bisect_left(last_keys, key)
         if page_index == len(last_keys):
             self._append(key, value)
-            return
-        page = self._writable(page_index)
+            return None
+        page = self._pages[page_index]
+        if page.owner is not self._owner:
+            page = self._writable(page_index)
+        page.sum = None
         offset = bisect_left(page.keys, key)
         if page.keys[offset] == key:
+            former = page.values[offset]
             page.values[offset] = value
-            return
+            return former
         page.keys.insert(offset, key)
         page.values.insert(offset, value)
         self._sizes[page_index] += 1
         self._size += 1
         if len(page.keys) > PAGE:
             self._split(page_index, PAGE // 2)
+        return None
+
+    __setitem__ = swap
 
     def pop(self, key: K, default: Any = _ABSENT) -> Any:
         """Remove the key, and return its value, or `default`. Raises `KeyError` if there is
@@ -145,7 +154,7 @@ class Pages(Generic[K, V]):
             return value
         self._sizes[page_index] -= 1
         self._last_keys[page_index] = page.keys[-1]
-        if len(page.keys) < _MERGE_BELOW:
+        if len(page.keys) < min(_MERGE_BELOW, self._size):  # else it has no neighbour
             self._merge(page_index)
         return value
 
@@ -178,6 +187,15 @@ class Pages(Generic[K, V]):
             last = high[1] if page_index == high[0] else len(page.keys)
             for offset in range(first, last)[::step]:
                 yield page.keys[offset], page.values[offset]
+
+    def slices(self, start: K, end: K | None) -> Iterator[tuple[Sequence[K], Sequence[V]]]:
+        """As `items`, but the keys and the values of each page at once."""
+        (low, first), (high, last) = self._locate(start), self._locate(end, len(self._pages))
+        for page_index in range(low, min(high + 1, len(self._pages))):
+            page = self._pages[page_index]
+            part = slice(first if page_index == low else 0, last if page_index == high else None)
+            if keys := page.keys[part]:
+                yield keys, page.values[part]
 
     def position(self, key: K) -> int:
         """The number of keys below this one."""
@@ -245,17 +263,20 @@ class Pages(Generic[K, V]):
                     self._merge(index)
         return removed
 
-    def discard(self, start: K, end: K) -> None:
-        """As `cut`, and quicker if there are only a few such keys."""
-        for _ in range(_FEW_KEYS):
-            page_index, offset = self._last_hit = self._locate(start)
-            if page_index == len(self._pages):
-                return
-            key = self._pages[page_index].keys[offset]
-            if not key < end:
-                return
-            self.pop(key)
-        self.cut(start, end)
+    def discard(self, start: K, end: K) -> int:
+        """As `cut`, but frees the keys, and returns their number. It is quicker for one."""
+        before = self._size
+        page_index, offset = self._locate(start)
+        if page_index < len(self._pages):
+            keys = self._pages[page_index].keys
+            stop = bisect_left(keys, end, offset)
+            if stop - offset <= 1 and (stop < len(keys) or page_index + 1 == len(self._pages)):
+                if stop > offset:
+                    self._last_hit = page_index, offset
+                    self.pop(keys[offset])
+            elif len(removed := self.cut(start, end)) > PAGE:
+                release(removed)
+        return before - self._size
 
     def paste(self, other: Pages[K, V]) -> None:
         """Put back the keys that `cut` returned. No key here may lie between its keys. `other`

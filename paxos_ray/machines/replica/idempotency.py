@@ -7,9 +7,9 @@
    digest, else `IdempotencyConflict`.
 4. No key is removed to make room. While the stored keys have `CAPACITY_BYTES`, calls with new keys
    get `TooManyKeys`.
-5. The key of a step does not expire while the step holds it: see `actors.holders`. Afterwards, an
-   attempt that was given up may still make the call. So the key stays for `GUARD_MS`, but without
-   its result if that is large.
+5. The key of a step does not expire while the step retains it: see `actors.schema.holders`.
+   Afterwards, an attempt that was given up may still make the call. So the key stays for
+   `GUARD_MS`, but without its result if that is large.
 
 The operation is `(object, KEYED, (key, ttl_ms, digest, method, *arguments))`.
 """
@@ -57,20 +57,20 @@ GUARD_MS: Final = 86_400_000
 """How long a key stays after its step has let go of it."""
 
 _GUARD_BYTES: Final = 2_000  # a key that needs more memory then loses its result
-_HELD: Final = 1 << 62  # in place of the last stamp
+_RETAINED: Final = 1 << 62  # in place of the last stamp
 
 
 class IdempotencyKeys:
     """The stored keys of all objects."""
 
-    __slots__ = ("_calls", "_results", "_size", "held", "next_expiry")
+    __slots__ = ("_calls", "_results", "_size", "holdings", "next_expiry")
 
     def __init__(self) -> None:
         # (object, key) -> (last stamp, digest of the call, digest of the result, size in bytes)
         self._calls: Pages[tuple[str, str], Fields] = Pages()
         # (last stamp, object, key) -> (pickle of the result,). Pickles may differ between citizens.
         self._results: Pages[tuple[int, str, str], Fields] = Pages()
-        self.held = Holdings()
+        self.holdings = Holdings()
         """The keys of steps, by holder, object and key. They are not part of `snapshot`."""
         self._size = 0
         self.next_expiry: float = inf
@@ -142,20 +142,20 @@ class IdempotencyKeys:
         self._size += size
         self.next_expiry = min(self.next_expiry, until)
 
-    def hold(self, name: str, key: str) -> None:
+    def retain(self, name: str, key: str) -> None:
         """Keep the key of a step until `release`, if it is stored."""
         if (name, key) in self._calls:
-            self._set_expiry(name, key, _HELD)
-            self.held.add((holder_in(key), name, key))
+            self._set_expiry(name, key, _RETAINED)
+            self.holdings.add((holder_in(key), name, key))
 
     def release(self, holder: str, stamp: int) -> None:
         """A holder and its parts let go of their keys."""
-        self.held.release(holder)
+        self.holdings.release(holder)
         self.guard_released(stamp)
 
     def guard_released(self, stamp: int) -> None:
         """Go on with the keys of which their holders have let go."""
-        for _, name, key in self.held.take_released():
+        for _, name, key in self.holdings.take_released():
             self.guard(name, key, stamp)
 
     def guard(self, name: str, key: str, stamp: int) -> None:
@@ -195,10 +195,10 @@ class IdempotencyKeys:
         """Remove the keys of an object."""
         removed = self._calls.cut((name, ""), (name + "\0", ""))
         self._size -= sum(call[3] for _, calls in removed.pages() for call in calls)
-        if self.held:
+        if self.holdings:
             for (_, key), (until, *_) in removed.items():
-                if until == _HELD:
-                    self.held.discard((holder_in(key), name, key))
+                if until == _RETAINED:
+                    self.holdings.discard((holder_in(key), name, key))
         if len(removed) <= MAX_ENDED_PER_ENTRY:
             for (_, key), call in removed.items():
                 del self._results[call[0], name, key]
@@ -228,8 +228,8 @@ class IdempotencyKeys:
 
     def _remove(self, until: int, name: str, key: str) -> None:
         del self._results[until, name, key]
-        if until == _HELD:
-            self.held.discard((holder_in(key), name, key))
+        if until == _RETAINED:
+            self.holdings.discard((holder_in(key), name, key))
         self._size -= self._calls.pop((name, key))[3]
         self._find_next_expiry()
 
@@ -241,12 +241,12 @@ class IdempotencyKeys:
             f"the call was not applied: the island's {len(self):,} idempotency keys and their "
             f"results fill the {CAPACITY_BYTES >> 20} MiB that it has for them"
         )
-        if held := self._results.count((_HELD, "", "")):
+        if retained := self._results.count((_RETAINED, "", "")):
             why += (
-                f". {held:,} of them stay while their steps can run again: retry or "
+                f". {retained:,} of them stay while their steps can run again: retry or "
                 "delete the runs that have failed"
             )
-        if self.next_expiry < _HELD:
+        if self.next_expiry < _RETAINED:
             why += (
                 f". The next one expires in {(self.next_expiry - stamp) / 1000:,.1f} s. Call again "
                 "later, and pass a shorter idempotency_ttl_ms"

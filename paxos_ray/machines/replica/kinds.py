@@ -34,6 +34,12 @@ KINDS: dict[str, Callable[[], Machine]] = {
 }
 """All kinds, by name."""
 
+NEED_DEPLOYMENT = frozenset({ActorStore.kind})
+"""The kinds whose objects only the deployment of a class creates. A held island refuses that."""
+
+NEED_ROOM = frozenset({"counter", Sequence.kind, ActorStore.kind})
+"""The kinds whose objects a full island does not create. The others check in their methods."""
+
 _LEVEL_BY_KIND = {machine.kind: machine.since for machine in _DECLARED}
 
 

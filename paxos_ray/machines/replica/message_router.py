@@ -10,8 +10,10 @@ from collections import deque
 from collections.abc import Callable, Iterator, Mapping, Sequence
 from typing import Any, Final
 
-from paxos_ray.machines.actors.runs.families import ParentId
 from paxos_ray.machines.actors.runs.values import RunValues
+from paxos_ray.machines.actors.schema.family_rows import (
+    ParentId,
+)
 from paxos_ray.machines.actors.schema.holders import TAG_LENGTH, holder_in
 from paxos_ray.machines.actors.store import ActorStore
 from paxos_ray.machines.classes.results import failure_of
@@ -64,10 +66,20 @@ class MessageRouter:
         self.values = RunValues(objects)
         self.waiting = ObjectMessages()
 
-    def add_store(self, name: str, store: ActorStore) -> None:
-        """Serve the store of the actors called `name`."""
-        self.stores[name] = store
-        store.connect(self, name)
+    def note_created(self, name: str, machine: object) -> None:
+        """There is an object called `name` now. A store of actors is served from now on."""
+        self.waiting.note_created(name)
+        if isinstance(machine, ActorStore):
+            self.stores[name] = machine
+            machine.connect(self, name)
+
+    def end_runs(self, context: Context, name: str) -> None:
+        """The object `name` is about to be retired. If it is a store, its runs pass on their
+        cancellations, and let go of all that they retain."""
+        if (store := self.stores.get(name)) is not None:
+            store.pass_on_orders()
+            self.release(context, store.holder)
+            self.values.drop(context, store.holder)
 
     def send(self, operation: Operation, delay_ms: int, size: int) -> None:
         """See `IslandServices.send`."""
@@ -101,13 +113,13 @@ class MessageRouter:
         """See `IdempotencyKeys.drop`."""
         return self._keys.drop(name, key)
 
-    def hold_result(self, context: Context, name: str, key: str) -> None:
-        """See `IslandServices.hold_result`."""
+    def retain_result(self, context: Context, name: str, key: str) -> None:
+        """See `IslandServices.retain_result`."""
         holder = holder_in(key)
         if not holder or context.level < Feature.JOURNALS_2:
             return
         if self.is_open(holder):
-            self._keys.hold(name, key)
+            self._keys.retain(name, key)
         elif any(store.holder == holder[:TAG_LENGTH] for store in self.stores.values()):
             self._keys.guard(name, key, context.stamp)
         # Otherwise the step may be of another island, and then needs the result until it expires.
@@ -115,21 +127,21 @@ class MessageRouter:
     def note_key(self, holder: str, name: str, key: str) -> None:
         """See `IslandServices.note_key`."""
         if self.is_open(holder):
-            self._keys.held.add((holder, name, key))
+            self._keys.holdings.add((holder, name, key))
 
     def keys_of(self, holder: str) -> Iterator[tuple[str, str]]:
         """See `IslandServices.keys_of`."""
-        return self._keys.held.of(holder)
+        return self._keys.holdings.of(holder)
 
     def is_open(self, holder: str) -> bool:
         """See `IslandServices.is_open`."""
-        if self._keys.held.is_closed(holder):
+        if self._keys.holdings.is_closed(holder):
             return False
         return any(store.is_open(holder) for store in self.stores.values())
 
     def close(self, holder: str) -> None:
         """See `IslandServices.close`."""
-        self._keys.held.close(holder)
+        self._keys.holdings.close(holder)
 
     def cancel_children(self, parent: ParentId, force: bool) -> None:
         """See `IslandServices.cancel_children`."""

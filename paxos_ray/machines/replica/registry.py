@@ -9,7 +9,6 @@ from functools import partial
 from typing import Any
 
 from paxos_ray.core.position import Position
-from paxos_ray.machines.actors.store import ActorStore
 from paxos_ray.machines.classes.call_shapes import shapes_of
 from paxos_ray.machines.classes.class_cache import ClassCache
 from paxos_ray.machines.classes.deployed_class import DeployedClass
@@ -34,7 +33,7 @@ from paxos_ray.machines.level import Feature
 from paxos_ray.machines.machine import Change, Machine
 from paxos_ray.machines.operations import KEYED, REGISTRY, Operation, kind_in_name, runs_code
 from paxos_ray.machines.replica.idempotency import IdempotencyKeys
-from paxos_ray.machines.replica.kinds import KINDS, new
+from paxos_ray.machines.replica.kinds import KINDS, NEED_DEPLOYMENT, NEED_ROOM, new
 from paxos_ray.machines.replica.message_router import MessageRouter
 from paxos_ray.machines.replica.scheduling import Alarms, HookContexts
 from paxos_ray.machines.replies import ERROR, OK, Reply
@@ -127,7 +126,7 @@ class ObjectRegistry:
             apply = partial(self._apply_keyed, context)
             reply = self.keys.call((name, method, arguments), context.stamp, apply)
             if reply.status is not ERROR:
-                self.messages.hold_result(context, name, key=arguments[0])
+                self.messages.retain_result(context, name, key=arguments[0])
             return reply
         deployed = self._deployed.get(name)
         if deployed is not None and kind_in_name(method) is None:
@@ -214,9 +213,9 @@ class ObjectRegistry:
             kind = "counter" if kind is None else kind
             machine = new(kind, context.level)
             value = machine.apply(method, arguments, context)
-            if self.messages.is_held and isinstance(machine, ActorStore):
+            if self.messages.is_held and kind in NEED_DEPLOYMENT:
                 raise island_held()
-            if kind in ("counter", "sequence", "actors"):  # the others check in their methods
+            if kind in NEED_ROOM:
                 check_quota(context)
         except (MemoryError, RecursionError):
             raise
@@ -296,11 +295,8 @@ class ObjectRegistry:
             ):
                 return self._upgrade(name, present, Successor.checked(tuple(successor)), context)
             case "retire", (str(name),):
-                has_code = name in self._deployed or name in self.messages.stores
-                if (store := self.messages.stores.get(name)) is not None:
-                    store.pass_on_orders()
-                    self.messages.release(context, store.holder)
-                    self.messages.values.drop(context, store.holder)
+                has_code = self._has_code(name)
+                self.messages.end_runs(context, name)
                 self._retire(name)
                 self.keys.retire(name)
                 if context.level >= Feature.RETIRED_TARGETS:
@@ -328,7 +324,7 @@ class ObjectRegistry:
         if present is not None and present != kind:
             raise _wrong_kind(name, present, kind)
         machine = new(kind, level)
-        if present is None and isinstance(machine, ActorStore):
+        if present is None and kind in NEED_DEPLOYMENT:
             raise InvalidArguments("durable actors are created by deploying their class")
         if present is None:
             self._add(name, kind, machine)
@@ -470,7 +466,6 @@ class ObjectRegistry:
     def _add(self, name: str, kind: str, machine: Machine | DeployedObject) -> None:
         self._kinds[name] = kind
         self._note_change(name)
-        self.messages.waiting.note_created(name)
         if isinstance(machine, DeployedObject):
             machine.failures = self.failures
             self.messages.sent.extend(machine.sent)  # by its constructor
@@ -478,8 +473,7 @@ class ObjectRegistry:
             self._deployed[name] = machine
         else:
             self._machines[name] = machine
-        if isinstance(machine, ActorStore):
-            self.messages.add_store(name, machine)
+        self.messages.note_created(name, machine)
         if _has_hook(machine, "session_ended"):
             insort(self._listeners, name)
             owned = getattr(machine, "owned", None)
@@ -489,6 +483,10 @@ class ObjectRegistry:
                 owned.tell(self._owners, name)
         if _has_hook(machine, "due") or getattr(machine, "timers", None):
             self._set_alarm(name)
+
+    def _has_code(self, name: str) -> bool:
+        """Whether an object is of a user's class, or a store of durable actors."""
+        return name in self._deployed or name in self.messages.stores
 
     def _machine(self, name: str) -> Any:
         return self._deployed.get(name) or self._machines[name]
@@ -601,7 +599,7 @@ class ObjectRegistry:
 
     def _set_alarm(self, name: str) -> None:
         # The leases and delays of standard objects follow log time even then, as sessions do.
-        is_held = self.messages.is_held and (name in self._deployed or name in self.messages.stores)
+        is_held = self.messages.is_held and self._has_code(name)
         self._alarms.set(name, None if is_held else self._machine(name).due())
 
     def snapshot(self) -> dict[str, dict[str, Any]]:

@@ -117,7 +117,7 @@ class Replica:
             self._objects.failures.now = {}
         if stamp > self._objects.keys.next_expiry:
             self._objects.keys.expire(stamp)
-        if self._objects.keys.held.released:
+        if self._objects.keys.holdings.released:
             self._objects.keys.guard_released(stamp)
         ended = self._sessions.expire(stamp)
         self.applied, self.last_stamp = position, stamp
@@ -323,7 +323,7 @@ class Replica:
         }
 
     def _held_keys(self) -> dict[str, Any]:
-        held = self._objects.keys.held.snapshot()
+        held = self._objects.keys.holdings.frozen()
         return {"held keys": held} if held else {}
 
     def _messages(self) -> dict[str, Any]:
@@ -365,7 +365,7 @@ class Replica:
             if "keys" in snapshot:
                 restored._objects.keys.restore(snapshot["keys"])
             if "held keys" in snapshot:
-                restored._objects.keys.held.load(snapshot["held keys"])
+                restored._objects.keys.holdings.load(snapshot["held keys"])
             stale = restored.applied < self.applied
         except (AttributeError, LookupError, TypeError, ValueError) as error:
             if isinstance(error, InvalidSnapshot):

@@ -2,7 +2,7 @@
 
 A message whose method raises is tried again after growing pauses, and later messages to the same
 target wait. After its last attempt it is *dead*, as an item of a queue is, until it is revived or
-dropped. `messages` has those for objects, and `actors.mail` those for durable actors.
+dropped. `messages` has those for objects, and `actors.turns.mail` those for durable actors.
 
 The pickled arguments of a message from a replicated method may differ between citizens. So they
 are the last field of each stored row, which digests leave out, and the sender states their size.
@@ -13,9 +13,9 @@ from __future__ import annotations
 from typing import Any, Final, NamedTuple, TypedDict
 
 from paxos_ray.machines.errors import TooManyMessages
-from paxos_ray.machines.paging.paged_map import Pages
 from paxos_ray.machines.standard.base import first, natural
-from paxos_ray.machines.values.paged_snapshot import Fields, Frozen, load_rows
+from paxos_ray.machines.standard.table import Table
+from paxos_ray.machines.values.paged_snapshot import Fields
 
 # These numbers are part of `Feature.DURABLE_ACTORS`: with others, a log would replay differently.
 
@@ -69,14 +69,30 @@ class ListedLetter(NamedTuple):
     content: Any
 
 
+class DeadRow(NamedTuple):
+    """A `DeadLetter` as it is stored. Its error and its content are `opaque`: see `Frozen`."""
+
+    target: str
+    method: str
+    attempts: int
+    size: int
+    opaque: tuple[str, Any]
+
+    @property
+    def letter(self) -> DeadLetter:
+        """With all its fields side by side."""
+        return DeadLetter(self.target, self.method, self.attempts, self.size, *self.opaque)
+
+
 class Backlog:
-    """The number and the size of a store's messages, and its dead messages by id."""
+    """The number and the size of a store's messages, and its `dead` messages by id. That table is
+    not part of its snapshot."""
 
     __slots__ = ("_bytes", "_count", "_dead", "_last_dead")
 
-    def __init__(self) -> None:
+    def __init__(self, dead: Table[int, DeadRow]) -> None:
         self._count = self._bytes = self._last_dead = 0
-        self._dead: Pages[int, Fields] = Pages()  # see `bury`
+        self._dead = dead
 
     def counts(self, max_waiting: int) -> BacklogCounts:
         """The numbers for the status."""
@@ -112,12 +128,12 @@ class Backlog:
         """Keep a message that has died. It still counts towards the limit."""
         self._last_dead += 1
         opaque = letter.error, letter.content
-        row = letter.target, letter.method, letter.attempts, letter.size, opaque
-        self._dead[self._last_dead] = row
+        row = DeadRow(letter.target, letter.method, letter.attempts, letter.size, opaque)
+        self._dead.put(self._last_dead, row)
 
     def list_dead(self, most: int, after: int) -> list[Fields]:
         """The plain `ListedLetter`s of the first `most` dead messages with ids above `after`."""
-        letters = ((id, _letter(row)) for id, row in first(self._dead.items(after + 1), most))
+        letters = ((id, row.letter) for id, row in first(self._dead.items(after + 1), most))
         return [
             tuple(
                 ListedLetter(id, dead.target, dead.method, dead.attempts, dead.error, dead.content)
@@ -127,8 +143,8 @@ class Backlog:
 
     def take_dead(self, id: int | None) -> list[DeadLetter]:
         """Remove and return a dead message, or the first `MAX_REVIVED`. They still count."""
-        ids = list(first(self._dead, MAX_REVIVED)) if id is None else [id]
-        return [_letter(self._dead.pop(id)) for id in ids if id in self._dead]
+        ids = [id for id, _ in first(self._dead.items(), MAX_REVIVED)] if id is None else [id]
+        return [row.letter for row in map(self._dead.pop, ids) if row is not None]
 
     def drop_dead(self, id: int | None) -> int:
         """Delete a dead message, or the first `MAX_REVIVED`. Returns how many there were."""
@@ -139,19 +155,8 @@ class Backlog:
 
     def snapshot(self) -> dict[str, Any]:
         """Its part of the store's snapshot."""
-        counts = self._count, self._bytes, self._last_dead
-        return {"counts": counts, "dead": Frozen(self._dead, opaque=True)}
+        return {"counts": (self._count, self._bytes, self._last_dead)}
 
     def load(self, snapshot: Any) -> None:
         """See `Standard.load`."""
         self._count, self._bytes, self._last_dead = map(natural, snapshot["counts"])
-        self._dead = load_rows(snapshot["dead"], 5)
-
-    def let_go(self) -> bool:
-        """See `Pages.let_go`."""
-        return self._dead.let_go()
-
-
-def _letter(row: Fields) -> DeadLetter:
-    target, method, attempts, size, (error, content) = row
-    return DeadLetter(target, method, attempts, size, error, content)

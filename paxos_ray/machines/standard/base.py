@@ -53,7 +53,9 @@ class Standard:
 
     def __init_subclass__(cls, **arguments: Any) -> None:
         super().__init_subclass__(**arguments)
-        cls.changes, cls.queries = dict(cls.changes), dict(cls.queries)
+        bases = [base for base in cls.__bases__ if issubclass(base, Standard)]
+        cls.changes = {name: spec for base in bases for name, spec in base.changes.items()}
+        cls.queries = {name: spec for base in bases for name, spec in base.queries.items()}
         for name, function in vars(cls).items():
             if hasattr(function, CHANGE_MARK):
                 cls.changes[name] = MethodSpec(

@@ -17,11 +17,13 @@ from paxos_ray.machines.standard.backlog import (
     Backlog,
     BacklogCounts,
     DeadLetter,
+    DeadRow,
     pause_ms,
 )
 from paxos_ray.machines.standard.base import Standard, check_quota, natural
 from paxos_ray.machines.standard.method_spec import change, query
 from paxos_ray.machines.standard.schedule import Schedule
+from paxos_ray.machines.standard.table import Table
 from paxos_ray.machines.values.argument_kinds import (
     DELAY,
     NATURAL,
@@ -56,6 +58,16 @@ class _Waiting(NamedTuple):
     operation: Operation
 
 
+class _Timer(NamedTuple):
+    """A delayed message, or the next attempt at a waiting one: see `Schedule`."""
+
+    number: int
+    due: int
+    every: None
+    size: int
+    operation: Any
+
+
 class _Retired(NamedTuple):
     """A name whose messages up to the number `last` were meant for an object that is retired. It
     `is_vacant` until another object takes it."""
@@ -68,17 +80,18 @@ class ObjectMessages(Standard):
     """The messages to objects that could not be delivered at once: they are delayed, have failed,
     or wait behind one that has. Each replica has one; see `replica.message_router`."""
 
-    __slots__ = ("_backlog", "_last", "_retired", "_timers", "_waiting")
+    __slots__ = ("_backlog", "_dead", "_last", "_retired", "_timers", "_waiting")
 
     kind = "messages"
     since = Feature.DURABLE_ACTORS
 
     def __init__(self) -> None:
-        self._backlog = Backlog()
+        self._dead: Table[int, DeadRow] = Table(DeadRow, opaque=True)
+        self._backlog = Backlog(self._dead)
         self._last = 0
         self._waiting: Pages[tuple[str, int], Fields] = Pages()  # `_Waiting` by object and number
-        # (object, number) -> (size, operation); and the next attempt of each object that has any
-        self._timers: Schedule[tuple[str, int]] = Schedule()
+        # By object and number. Each object with waiting messages has one for its next attempt.
+        self._timers: Schedule[tuple[str, int], _Timer] = Schedule(_Timer)
         self._retired: dict[str, _Retired] = {}  # the oldest first
 
     @property
@@ -189,7 +202,7 @@ class ObjectMessages(Standard):
     def take(self, stamp: int) -> Operation | None:
         """Take the next step that is due, see `due`. Returns the message to deliver now, if there
         is one; the caller must then call `finish`."""
-        (name, number), (size, operation) = self._timers.take(stamp)
+        (name, number), timer = self._timers.take(stamp)
         last_retired = self._retired[name].last if name in self._retired else 0
         if number == _NEXT_ATTEMPT:
             (_, number), message = self._head(name)
@@ -197,9 +210,9 @@ class ObjectMessages(Standard):
                 return message.operation
             self.finish(stamp, name, _RETIRED, final=True)
         elif number > last_retired:
-            self._enqueue(stamp, operation, size)
+            self._enqueue(stamp, timer.operation, timer.size)
         else:
-            self._bury(operation, 1, size, _RETIRED)
+            self._bury(timer.operation, 1, timer.size, _RETIRED)
         return None
 
     def finish(self, stamp: int, name: str, error: str | None, final: bool = False) -> None:
@@ -219,23 +232,24 @@ class ObjectMessages(Standard):
         if self.has_waiting(name):
             self._timers.set((name, _NEXT_ATTEMPT), due, None, 0, None)
         else:
-            self._timers.cancel((name, _NEXT_ATTEMPT))
+            self._timers.pop((name, _NEXT_ATTEMPT))
 
     def targets(self) -> list[str]:
         """The objects for which a message waits, some perhaps repeatedly."""
-        return [name for (name, _), _ in self._timers.rows()]
+        return [name for (name, _), _ in self._timers.items()]
 
     def targets_by(self, stamp: int) -> list[str]:
         """The objects to which a message is due by this stamp."""
         if not self._timers.is_due(stamp):
             return []
-        return [name for (name, _), timer in self._timers.rows() if timer.due <= stamp]
+        return [name for (name, _), timer in self._timers.items() if timer.due <= stamp]
 
     def snapshot(self) -> dict[str, Any]:
         """All messages."""
         retired = [(name, *each) for name, each in self._retired.items()]
         return {
             **self._backlog.snapshot(),
+            "dead": self._dead.frozen(),
             "last": self._last,
             "waiting": Frozen(self._waiting, opaque=True),
             "timers": self._timers.frozen(),
@@ -245,14 +259,15 @@ class ObjectMessages(Standard):
     def load(self, snapshot: Any) -> None:
         """See `Standard.load`."""
         self._backlog.load(snapshot)
+        self._dead.load(snapshot["dead"])
         self._last = natural(snapshot["last"])
         self._waiting = load_rows(snapshot["waiting"], len(_Waiting._fields))
-        self._timers.load(snapshot["timers"], 2)
+        self._timers.load(snapshot["timers"])
         self._retired = {name: _Retired(*each) for name, *each in snapshot.get("retired", ())}
 
     def _has_any(self, name: str) -> bool:
         """Whether a message to this object waits or is delayed."""
-        return any(self._timers.rows((name, 0), (name, self._last + 1)))
+        return any(self._timers.items((name, 0), (name, self._last + 1)))
 
     def _bury(self, operation: Operation, attempts: int, size: int, error: str) -> None:
         name, method, _ = without_key(operation)

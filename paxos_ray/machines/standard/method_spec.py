@@ -56,14 +56,19 @@ class MethodSpec:
         self.signature = signature.replace(parameters=parameters)
         self.most = len(parameters)
         self.least = sum(parameter.default is parameter.empty for parameter in parameters)
-        self._checks = [(name, kind.description, kind.fits) for name, kind in kinds.items()]
+        # Most lists of a commit are empty, so it is noted whether an empty one fits.
+        self._checks = [
+            (name, kind.description, kind.fits, kind.fits([])) for name, kind in kinds.items()
+        ]
 
     def check(self, arguments: tuple[Any, ...]) -> None:
         """Raise `InvalidArguments` unless the method can be called with these arguments."""
         if not self.least <= len(arguments) <= self.most:
             raise self._wrong_count(len(arguments))
-        for (name, description, fits), argument in zip(self._checks, arguments, strict=False):
-            if not fits(argument):
+        for (name, description, fits, takes_empty), argument in zip(
+            self._checks, arguments, strict=False
+        ):
+            if not ((takes_empty and argument == []) or fits(argument)):
                 raise self._wrong_argument(name, description, argument)
 
     def accept(self, arguments: tuple[Any, ...]) -> tuple[tuple[Any, ...], bool]:
@@ -79,7 +84,7 @@ class MethodSpec:
             raise self._wrong_count(len(arguments))
         accepted, extended = list(arguments), False
         for index, argument in enumerate(arguments):
-            name, description, fits = self._checks[index]
+            name, description, fits, _ = self._checks[index]
             if type(argument) not in ATOMS:
                 depth = self.parameters[name].depth
                 if depth:

@@ -5,7 +5,7 @@ from __future__ import annotations
 import pytest
 
 from paxos_ray import check_runs
-from paxos_ray.machines.actors import store
+from paxos_ray.machines.actors.methods import inspection_methods
 from paxos_ray.machines.level import LEVEL, Feature
 from tests.durable import outside
 from tests.durable.checking.programs import no_effects
@@ -54,11 +54,11 @@ def listed(check):
     return sorted((call.key, call.method, call.timer or "") for call in check.calls)
 
 
-@pytest.mark.parametrize("page_bytes", [store.LOAD_BYTES, 1])
+@pytest.mark.parametrize("page_bytes", [inspection_methods.LOAD_BYTES, 1])
 def test_a_new_required_argument_fails_every_stored_call(
     island, shops, program, monkeypatch, page_bytes
 ):
-    monkeypatch.setattr(store, "LOAD_BYTES", page_bytes)
+    monkeypatch.setattr(inspection_methods, "LOAD_BYTES", page_bytes)
     new = program(REQUIRED).Shop
     with no_effects(island):
         check = check_runs(shops, new)

@@ -91,8 +91,8 @@ def test_many_runs_are_swept_in_short_steps_that_a_snapshot_does_not_disturb(
         tick(runs, context)
         counts.append(runs.counts().get("completed", 0))
         snapshot = runs.snapshot()
-        runs._expiry = run_expiry.RunExpiry()
-        runs._expiry.load(snapshot, snapshot["runs"][-1])
+        runs._expiry = run_expiry.RunExpiry(runs._tables)
+        runs._expiry.load(snapshot)
 
     monkeypatch.setattr(ActorRuns, "tick", tick_and_reload)
     deploy("pass", keep_runs_s=10)

@@ -236,7 +236,7 @@ def test_the_search_for_the_alarm_ends_early_while_many_children_are_under_way(
     monkeypatch.setattr(limit_methods, "_SEARCHED_GUESTS", 1)
     searched = []
     monkeypatch.setattr(
-        limit_methods.LimitMethods, "_held_descendant", lambda _, run: searched.append(run.key)
+        limit_methods.LimitMethods, "_blocked_descendant", lambda _, run: searched.append(run.key)
     )
     assert alarms() == []
     assert searched == ["se", "sd"]

@@ -17,6 +17,7 @@ from tests.durable.runtime.trainings import (
     checkpoint_of,
     island_map,
     nothing_is_left,
+    size_of_steps,
     started,
     starts,
     states,
@@ -166,7 +167,7 @@ def test_many_checkpoints_take_the_room_of_one(local, jobs, is_detached):
         entries = local._server.query("jobs", "actors.run_page", encode_key("a"), run.id, False, 0)[
             2
         ]
-        sizes.append((entries, steps_of(local).size_bytes))
+        sizes.append((entries, size_of_steps(local)))
         run.delete()
     assert sizes[0] == sizes[1]
 

@@ -48,9 +48,18 @@ def steps_of(local):
     return local._server._replica.standard("jobs", ActorStore)._runs.steps
 
 
+def tables_of_steps(local):
+    tables = steps_of(local)._tables
+    return tables.attempts, tables.progress, tables.step_deaths
+
+
+def size_of_steps(local):
+    return sum(table.size_bytes for table in tables_of_steps(local))
+
+
 def nothing_is_left(local):
-    until(lambda: not local._hosts.processes.clients and not steps_of(local).snapshot())
-    return steps_of(local).size_bytes == 0
+    until(lambda: not local._hosts.processes.clients and not any(tables_of_steps(local)))
+    return size_of_steps(local) == 0
 
 
 def states(run):

@@ -8,9 +8,10 @@ from typing import Any
 import pytest
 
 from paxos_ray.machines import InvalidArguments, InvalidSnapshot, Replica, UnknownMethod, value_of
+from paxos_ray.machines.actors.methods.answer_size import LOAD_BYTES
 from paxos_ray.machines.actors.schema.keys import SLOTS, encode_key
 from paxos_ray.machines.actors.schema.rows import AFTER, DEAD, HANDLED
-from paxos_ray.machines.actors.store import LOAD_BYTES, ActorStore
+from paxos_ray.machines.actors.store import ActorStore
 from paxos_ray.machines.errors import AlreadyDeployed, TooManyMessages, UnknownObject
 from paxos_ray.machines.operations import encode_clock, encode_close
 from paxos_ray.machines.standard.backlog import MAX_WAITING_BYTES

@@ -5,10 +5,13 @@ from __future__ import annotations
 from collections.abc import Iterator, Mapping, Sequence
 from typing import Any, Final
 
-from paxos_ray.machines.actors.methods.run_methods import STARTS, RunMethods
-from paxos_ray.machines.actors.runs.families import Link, ParentId, RunKey
-from paxos_ray.machines.actors.runs.records import ActorRuns
-from paxos_ray.machines.actors.schema.family_rows import FamilyPage, Parent
+from paxos_ray.machines.actors.methods.base import StoreBase
+from paxos_ray.machines.actors.schema.family_rows import (
+    FamilyPage,
+    Link,
+    Parent,
+    ParentId,
+)
 from paxos_ray.machines.actors.schema.keys import slot_of
 from paxos_ray.machines.actors.schema.rows import FAILED, AttemptRow
 from paxos_ray.machines.actors.schema.run_rows import (
@@ -18,11 +21,13 @@ from paxos_ray.machines.actors.schema.run_rows import (
     ENDED,
     FOR_RUNS,
     PAUSED,
+    STARTS,
+    RunKey,
     RunRecord,
     RunRow,
 )
 from paxos_ray.machines.actors.schema.run_rows import FAILED as RUN_FAILED
-from paxos_ray.machines.actors.turns.mail import ActorMail, FiredMessage
+from paxos_ray.machines.actors.turns.mail import FiredMessage
 from paxos_ray.machines.context import Context
 from paxos_ray.machines.level import Feature
 from paxos_ray.machines.standard.base import first
@@ -49,12 +54,10 @@ _MAX_ANCESTORS: Final = 100  # that are searched for an owner; part of `Feature.
 _for_families = since(Feature.FAMILIES)
 
 
-class FamilyMethods(RunMethods):
+class FamilyMethods(StoreBase):
     """A base of `ActorStore`. It reads the other stores of its island, but never changes them."""
 
-    __slots__ = ("_mail",)
-
-    _mail: ActorMail
+    __slots__ = ()
 
     @_for_families
     @change(parent=_PARENT, method=_CHANGE, arguments=_ARGUMENTS)
@@ -103,7 +106,7 @@ class FamilyMethods(RunMethods):
         self, context: Context, key: str, id: str, force: bool, is_committed: bool
     ) -> bool:
         """Cancel a run as `notify_run` does, and then its descendants, even if it has ended."""
-        is_open = self.notify_run(context, key, id, _order_for(force), b"", is_committed)
+        is_open = self._notify_run(context, key, id, _order_for(force), b"", is_committed)
         if (run := self._runs.get(key, id)) is not None:
             self._runs.families.order((key, id), force)
             if run.state in ENDED or run.state == PAUSED:
@@ -239,9 +242,6 @@ class FamilyMethods(RunMethods):
     @property
     def _stores(self) -> Mapping[str, FamilyMethods]:
         return self.island.stores
-
-    def _runs_of_all_groups(self) -> list[ActorRuns]:
-        return [store._runs for _, store in sorted(self._stores.items())]  # noqa: SLF001
 
     def _nearest_in_group(self, parent: Parent) -> RunRecord | None:
         """This run if it is of this group, or else its nearest ancestor that is."""

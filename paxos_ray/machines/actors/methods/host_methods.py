@@ -2,14 +2,10 @@
 
 from __future__ import annotations
 
-from typing import Final
-
-from paxos_ray.machines.actors.methods.limit_methods import LimitMethods
-from paxos_ray.machines.actors.runs.island_services import IslandServices
+from paxos_ray.machines.actors.methods.base import StoreBase
 from paxos_ray.machines.actors.schema.keys import SLOTS
 from paxos_ray.machines.actors.schema.rows import plain
 from paxos_ray.machines.actors.turns.hosts import DEPLOYMENT, SLOT, StoredDeployment
-from paxos_ray.machines.actors.turns.items import ActorItems
 from paxos_ray.machines.context import Context
 from paxos_ray.machines.level import Feature
 from paxos_ray.machines.standard.method_spec import change, query
@@ -25,23 +21,15 @@ from paxos_ray.machines.values.argument_kinds import (
 )
 from paxos_ray.machines.values.paged_snapshot import Fields
 
-MAX_ALARMS: Final = 10
-"""The most alarms that hosts can raise about one deployment."""
-
 _HOSTS = ArgumentKind(
     f"an integer from 1 to {SLOTS}", lambda value: type(value) is int and 0 < value <= SLOTS
 )
 
 
-class HostMethods(LimitMethods):
+class HostMethods(StoreBase):
     """A base of `ActorStore`. `ActorHosts` describes most of these methods."""
 
-    __slots__ = ("_alarms", "_alarms_version", "_failed_migrations", "_items")
-
-    _alarms: list[str]
-    _alarms_version: int  # of the deployment that they are about
-    _failed_migrations: dict[str, str]  # the first error, by the function's digest
-    _items: ActorItems
+    __slots__ = ()
 
     @change(id=TEXT, replaces=NATURAL, deployment=DEPLOYMENT, hosts=_HOSTS)
     def deploy(
@@ -115,7 +103,7 @@ class HostMethods(LimitMethods):
         self._items.drop_drafts([each.slot for each in claimed])
         for each in claimed:
             self._runs.resume(context, each.slot)
-        self._runs.limits.renew_offers([each.slot for each in claimed])
+        self._runs.queues.renew_offers([each.slot for each in claimed])
         self._runs.wake_waiting(context)
         # Resuming runs adds messages, so `last_message` may have grown since the claim.
         now = self._hosts.slots
@@ -129,7 +117,7 @@ class HostMethods(LimitMethods):
     @change(digest=TEXT, error=TEXT)
     def note_failed_migration(self, context: Context, digest: str, error: str) -> None:
         """Remember that the migration with this digest has failed for some actor."""
-        self._failed_migrations.setdefault(digest, error)
+        self._faults.note_failed_migration(digest, error)
 
     def drop_hosts(self) -> None:
         """The island is held from now on."""
@@ -139,19 +127,8 @@ class HostMethods(LimitMethods):
         """The island is released."""
         self._hosts.resume(context)
 
-    @property
-    def _is_held(self) -> bool:
-        island: IslandServices | None = self.island  # a new store has none yet
-        return island is not None and island.is_held
-
     @since_level(Feature.HOST_ALARMS)
     @change(version=POSITIVE, text=TEXT)
     def note_alarm(self, context: Context, version: int, text: str) -> None:
         """Remember a problem that a host has found in its code, until another deployment."""
-        if version != self._hosts.version:
-            return
-        if version != self._alarms_version:
-            self._alarms = []
-            self._alarms_version = version
-        if text not in self._alarms and len(self._alarms) < MAX_ALARMS:
-            self._alarms.append(text)
+        self._faults.note_alarm(version, text)

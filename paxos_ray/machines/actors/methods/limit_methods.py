@@ -8,12 +8,13 @@ from collections.abc import Iterable
 from sys import maxsize
 from typing import Any, Final
 
-from paxos_ray.machines.actors.limits.queues import PROCESSES
-from paxos_ray.machines.actors.methods.step_methods import StepMethods
+from paxos_ray.machines.actors.methods.base import StoreBase
+from paxos_ray.machines.actors.runs.records import ActorRuns
 from paxos_ray.machines.actors.schema.answers import Blockage, LimitsSummary
 from paxos_ray.machines.actors.schema.limit_rows import (
     MAX_LIMITS,
     NO_BOUND,
+    PROCESSES,
     Bounds,
     LimitUse,
     PermitRow,
@@ -58,12 +59,10 @@ _LIMITS: Final = ArgumentKind(
 _for_limits = since(Feature.LIMITS)
 
 
-class LimitMethods(StepMethods):
+class LimitMethods(StoreBase):
     """A base of `ActorStore`."""
 
-    __slots__ = ("_declared_limits",)
-
-    _declared_limits: dict[str, Any]  # what programs have last passed with the class
+    __slots__ = ()
 
     @_for_limits
     @change(max_runs=maybe(NATURAL), limits=_LIMITS, is_declared=FLAG)
@@ -78,24 +77,23 @@ class LimitMethods(StepMethods):
         if a program passes it with the class. Then it has an effect only if it is new, so that a
         program which restarts does not undo what an operator has set."""
         given: dict[str, Any] = limits if max_runs is None else {_MAX_RUNS: max_runs, **limits}
-        declared = self._declared_limits
+        permits = self._permits
+        declared = permits.declared
         if is_declared:
             given = {
                 n: each for n, each in given.items() if each is None or each != declared.get(n)
             }
-        named = self._runs.limits
-        after = {**named.bounds, **given, _MAX_RUNS: None}
+        after = {**permits.bounds, **given, _MAX_RUNS: None}
         if sum(each is not None for each in after.values()) > MAX_LIMITS:
             raise InvalidArguments(f"a group of actors can have at most {MAX_LIMITS} limits")
         for name, value in given.items():
             if value is None:
-                named.remove(name)
-                declared.pop(name, None)
+                permits.remove(name)
                 continue
             if name == _MAX_RUNS:
                 self._runs.max_runs = value
             else:
-                named.bounds[name] = value
+                permits.bounds[name] = value
             if is_declared:
                 declared[name] = value
 
@@ -104,21 +102,22 @@ class LimitMethods(StepMethods):
     def free_permits(self, context: Context, host: str) -> None:
         """The supervisor has seen that the process of a departed host is gone."""
         if host in self._departed_hosts():
-            self._runs.limits.free(host, context.stamp)
+            self._permits.free(host, context.stamp)
 
     @_for_limits
     @query(keys=list_of(TEXT))
     def held_runs(self, keys: list[str]) -> list[str] | None:
-        """Those of these actors whose runs wait for `max_runs`; None if there is no such limit."""
+        """Those of these actors whose runs wait for `max_runs`; None if there is no such limit.
+        The name is part of the protocol."""
         if self._runs.max_runs == NO_BOUND:
             return None
-        return [key for key in keys if self._runs.held_run(key) is not None]
+        return [key for key in keys if self._runs.blocked_run(key) is not None]
 
     @since(Feature.QUEUED_ACTORS)
     @query(limit=TEXT, keys=list_of(TEXT))
     def queued_actors(self, limit: str, keys: list[str]) -> list[str]:
         """Those of these actors that a limit `blocks`."""
-        return [key for key in keys if self._runs.limits.blocks(limit, key)]
+        return [key for key in keys if self._runs.queues.blocks(limit, key)]
 
     @_for_limits
     @change(keys=list_of(TEXT))
@@ -131,53 +130,54 @@ class LimitMethods(StepMethods):
     ) -> None:
         """A host reports on its permits whether it still has their slots or not."""
         for permit in begun:
-            self._runs.limits.note_begun(host, permit, context.stamp)
+            self._permits.note_begun(host, permit, context.stamp)
         for permit in ended:
-            self._runs.limits.give_back(host, permit)
+            self._permits.give_back(host, permit)
 
     def _apply_permits(self, context: Context, host: str, rows: Iterable[PermitRow]) -> Refusals:
         """Apply the accepted rows of a commit."""
-        limits = self._runs.limits
+        queues = self._runs.queues
+        bounds = self._permits.bounds
         queued = []
         unknown = []
         for row in rows:
             name = row.key, row.id, row.step
             if not row.limit:
-                limits.withdraw(name)
+                queues.withdraw(name)
             elif not row.permit:
-                limits.wait(name, row.limit)
-            elif row.limit not in limits.bounds:
-                limits.withdraw(name)
+                queues.wait(name, row.limit)
+            elif row.limit not in bounds:
+                queues.withdraw(name)
                 unknown.append(row.permit)
-            elif not limits.take(PROCESSES if row.is_detached else host, row, context.stamp):
+            elif not queues.take(PROCESSES if row.is_detached else host, row, context.stamp):
                 queued.append(row.permit)
-        return Refusals(queued, unknown, sorted(limits.bounds) if unknown else [])
+        return Refusals(queued, unknown, sorted(bounds) if unknown else [])
 
     def _departed_hosts(self) -> list[str]:
         """Those that the group has given up or let go, and whose attempts may still be running."""
-        return [host for host in self._runs.limits.owners() if self._hosts.view(host) is None]
+        return [host for host in self._permits.hosts() if self._hosts.view(host) is None]
 
     def _blockage(self) -> Blockage | None:
         """None unless runs with queued descendants fill `max_runs` by themselves."""
         runs = self._runs
         spare = min(runs.begun_count - runs.max_runs, _SEARCHED_GUESTS)
-        if spare < 0 or not runs.held_count:
+        if spare < 0 or not runs.blocked_count:
             return None
         families = []
         since_ms = 0
         for parent in runs.listed(list(BEGUN), before=maxsize):
-            if (found := self._held_descendant(parent)) is not None:
-                child, held = found
+            if (found := self._blocked_descendant(parent)) is not None:
+                child, blocked = found
                 families.append((parent.key, parent.id, child.key, child.id))
-                since_ms = max(since_ms, held.changed_ms)
+                since_ms = max(since_ms, blocked.changed_ms)
             elif spare:
                 spare -= 1
             else:
                 return None
         return Blockage(len(families), families[-_NAMED_PARENTS:][::-1], since_ms)
 
-    def _held_descendant(self, parent: RunRecord) -> tuple[RunRecord, RunRecord] | None:
-        """A descendant in this group that `max_runs` holds back, and the held run of its actor. The
+    def _blocked_descendant(self, parent: RunRecord) -> tuple[RunRecord, RunRecord] | None:
+        """A descendant in this group that `max_runs` blocks, and the blocked run of its actor. The
         limit admits the earliest first, so only the latest descendants are searched."""
         left = _SEARCHED_DESCENDANTS
         ancestors = deque([self._runs.parent_id(parent)])
@@ -188,23 +188,26 @@ class LimitMethods(StepMethods):
                     child = runs.get(*name)
                     if child is None or child.state in ENDED:
                         continue
-                    if runs is self._runs and (held := runs.held_run(child.key)) is not None:
-                        return child, held
+                    if runs is self._runs and (blocked := runs.blocked_run(child.key)) is not None:
+                        return child, blocked
                     if left:
                         left -= 1
                         ancestors.append(runs.parent_id(child))
         return None
 
+    def _runs_of_all_groups(self) -> list[ActorRuns]:
+        return [store._runs for _, store in sorted(self.island.stores.items())]  # noqa: SLF001
+
     def _limits_summary(self) -> LimitsSummary:
         summary: LimitsSummary = {}
         runs = self._runs
         if runs.max_runs:
-            use = LimitUse(runs.max_runs, NO_BOUND, runs.begun_count, 0, runs.held_count)
+            use = LimitUse(runs.max_runs, NO_BOUND, runs.begun_count, 0, runs.blocked_count)
             summary["max_runs"] = tuple(use)
             if (blockage := self._blockage()) is not None:
                 summary["blockage"] = tuple(blockage)
-        if runs.limits.bounds:
-            summary["limits"] = {name: tuple(runs.limits.use(name)) for name in runs.limits.bounds}
+        if bounds := self._permits.bounds:
+            summary["limits"] = {name: tuple(runs.queues.use(name)) for name in bounds}
         if departed := self._departed_hosts():
             summary["departed"] = departed
         return summary

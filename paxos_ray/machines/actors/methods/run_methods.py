@@ -6,8 +6,7 @@ from collections.abc import Sequence
 from itertools import chain
 from typing import Any, Final
 
-from paxos_ray.machines.actors.runs.island_services import IslandServices
-from paxos_ray.machines.actors.runs.records import ActorRuns
+from paxos_ray.machines.actors.methods.base import StoreBase
 from paxos_ray.machines.actors.schema.family_rows import FOR_PARENT, IN_PARENTS_PLACE
 from paxos_ray.machines.actors.schema.holders import (
     RUN_HOLDER_LENGTH,
@@ -17,7 +16,6 @@ from paxos_ray.machines.actors.schema.holders import (
     tag_of,
 )
 from paxos_ray.machines.actors.schema.item_rows import are_pairs
-from paxos_ray.machines.actors.schema.keys import decode_key
 from paxos_ray.machines.actors.schema.rows import NO_TIMER, Delivery, ResultRow
 from paxos_ray.machines.actors.schema.run_rows import (
     CANCEL_RUN,
@@ -25,27 +23,20 @@ from paxos_ray.machines.actors.schema.run_rows import (
     END_RUN,
     ENDED,
     FAILED,
-    HELD,
-    HELD_NOTE,
     PAUSED,
-    QUEUED,
     RESUME_RUN,
-    RUNNING,
     SIGNAL_RUN,
-    WAITING,
+    STARTS,
     OutputPage,
     RunRecord,
     RunRow,
     RunsWithOutput,
 )
-from paxos_ray.machines.actors.schema.step_phases import describe_attempts, whereabouts_of
-from paxos_ray.machines.actors.turns.hosts import ActorHosts
 from paxos_ray.machines.context import Context
-from paxos_ray.machines.errors import IdempotencyConflict, UnknownMethod, UnknownRun, WrongRunState
+from paxos_ray.machines.errors import IdempotencyConflict, WrongRunState
 from paxos_ray.machines.level import Feature
 from paxos_ray.machines.operations import is_same_call
-from paxos_ray.machines.standard.backlog import OVER_QUOTA, Backlog
-from paxos_ray.machines.standard.base import Standard, check_quota, first
+from paxos_ray.machines.standard.base import first
 from paxos_ray.machines.standard.method_spec import change, query, since
 from paxos_ray.machines.standard.page_limit import PAGE_BYTES, PAGE_ENTRIES
 from paxos_ray.machines.values.argument_kinds import (
@@ -59,9 +50,6 @@ from paxos_ray.machines.values.argument_kinds import (
     list_of,
 )
 from paxos_ray.machines.values.paged_snapshot import Fields
-from paxos_ray.machines.values.reprs import last_exception
-
-STARTS: Final = "actors.start_run", "actors.start_child"
 
 _ORDER: Final = ArgumentKind(
     "a signal or a cancellation", lambda value: value in (SIGNAL_RUN, CANCEL_RUN, END_RUN)
@@ -78,17 +66,10 @@ _PAGE_OUTPUT_BYTES: Final = 4 << 20  # the runs of a page get equal shares
 _for_runs = since(Feature.WORKFLOWS)
 
 
-class RunMethods(Standard):
-    """A base of `ActorStore`. An operation that `is_committed` is the message of a method, and is
-    never refused: where a program would get an error, it has no effect."""
+class RunMethods(StoreBase):
+    """A base of `ActorStore`."""
 
-    __slots__ = ("_backlog", "_hosts", "_runs", "island", "name")
-
-    _backlog: Backlog
-    _hosts: ActorHosts
-    _runs: ActorRuns
-    island: IslandServices
-    name: str
+    __slots__ = ()
 
     @_for_runs
     @change(key=TEXT, id=TEXT, method=TEXT, payload=BYTES, digest=BYTES, is_committed=FLAG)
@@ -131,13 +112,13 @@ class RunMethods(Standard):
         is_committed: bool,
         holder: str,
     ) -> int:
-        """As `start_run`, for another run, which holds this one. If the `holder` is a step, the id
-        serves as one of its keys."""
+        """As `start_run`, for another run, which retains this one. If the `holder` is a step, the
+        id serves as one of its keys."""
         number = self.start_run(context, key, id, method, payload, digest, is_committed)
         if context.level >= Feature.NEW_KEYS and len(holder) > RUN_HOLDER_LENGTH:
             self.island.note_key(holder, self.name, f"{len(key)}:{key}{id}")
             holder = holder[:RUN_HOLDER_LENGTH]
-        self._hold_run(holder, key, id)
+        self._retain_run(holder, key, id)
         return number
 
     @_for_runs
@@ -146,31 +127,7 @@ class RunMethods(Standard):
         self, context: Context, key: str, id: str, order: str, payload: bytes, is_committed: bool
     ) -> bool:
         """Signal or cancel a run. Returns whether it has not ended yet."""
-        if not is_committed:
-            state = self._known(key, id).state
-            if order == SIGNAL_RUN:
-                if state in ENDED:
-                    raise WrongRunState(
-                        f"the signal was not sent: the run {id!r} has ended ({state})"
-                    )
-                if state in (RUNNING, WAITING):
-                    check_quota(context)  # the messages that fill the backlog may wait for this run
-                else:
-                    self._check_room(context)
-            elif order == CANCEL_RUN and state == PAUSED:
-                raise WrongRunState(
-                    f"the run {id!r} is paused, so its method cannot be told to stop. Deploy code "
-                    "that fits it, or cancel it by force"
-                )
-        elif order == SIGNAL_RUN and context.level >= Feature.LOST_SIGNALS:
-            self._known(key, id)
-        run = self._runs.get(key, id)
-        if run is None or run.state in ENDED:
-            if run is not None and order == SIGNAL_RUN and context.level >= Feature.JOURNALS_2:
-                self._runs.add_late_signal(context, run, payload)
-            return False
-        self._runs.send(context, key, id, order, payload)
-        return True
+        return self._notify_run(context, key, id, order, payload, is_committed)
 
     @_for_runs
     @change(key=TEXT, id=TEXT)
@@ -266,37 +223,39 @@ class RunMethods(Standard):
     @_for_runs
     @query(key=TEXT, id=TEXT, is_output=FLAG, start=NATURAL)
     def run_page(self, key: str, id: str, is_output: bool, start: int) -> Fields:
-        """See `ActorRuns.page`. Its readers count the rows, so it cannot skip dropped ones."""
+        """See `Journals.page`. Its readers count the rows, so it cannot skip dropped ones."""
         run = self._known(key, id)
-        if is_output and start < (dropped := self._runs.old_output.of(run).start):
+        if is_output and start < (dropped := self._runs.journals.old_output.of(run).start):
             raise WrongRunState(
                 f"the run {id!r} has dropped its oldest output: follow it with after={dropped}, or "
                 "upgrade paxos_ray in this process"
             )
-        return tuple(self._runs.page(run, is_output, start, PAGE_BYTES))
+        return tuple(self._runs.journals.page(run, is_output, start, PAGE_BYTES))
 
     @since(Feature.NEW_KEYS)
     @query(key=TEXT, id=TEXT, tags=list_of(TEXT))
     def held_keys(self, key: str, id: str, tags: list[str]) -> list[tuple[str, str, str]]:
-        """The first idempotency keys that the steps of a run with these `tags` hold, each after its
-        step's tag and its object."""
+        """The first idempotency keys that the steps of a run with these `tags` retain, each after
+        its step's tag and its object."""
         holder = self._runs.holder(key, id)
-        held = ((tag, *each) for tag in tags for each in self.island.keys_of(holder + tag))
-        return list(first(held, _MAX_LISTED_KEYS))
+        found = ((tag, *each) for tag in tags for each in self.island.keys_of(holder + tag))
+        return list(first(found, _MAX_LISTED_KEYS))
 
     @since(Feature.NEW_KEYS)
     @query(key=TEXT, id=TEXT)
     def is_held_by_run(self, key: str, id: str) -> bool:
         """Whether a run or its step has made this one with `start`, and can still wait for it."""
-        return self._runs.is_held_by_run(key, id)
+        return self._runs.retained.is_retained_by_run(key, id)
 
     @since(Feature.DROPPED_OUTPUT)
     @query(key=TEXT, id=TEXT, start=NATURAL)
     def run_output(self, key: str, id: str, start: int) -> Fields:
         """An `OutputPage` with the rows from the index `start` on."""
         run = self._known(key, id)
-        rows = self._runs.page(run, is_output=True, start=start, limit_bytes=PAGE_BYTES).rows
-        dropped = self._runs.old_output.of(run).start
+        rows = self._runs.journals.page(
+            run, is_output=True, start=start, limit_bytes=PAGE_BYTES
+        ).rows
+        dropped = self._runs.journals.old_output.of(run).start
         return tuple(OutputPage(self._for_programs(run, b""), dropped, rows))
 
     # -- holders ------------------------------------------------------------------------------
@@ -311,8 +270,8 @@ class RunMethods(Standard):
         return self._runs.is_open(holder)
 
     def release_runs(self, holder: str, kept: Sequence[str]) -> bool:
-        """See `ActorRuns.release`."""
-        return self._runs.release(holder, kept)
+        """See `RetainedRuns.release`."""
+        return self._runs.retained.release(holder, kept)
 
     def _apply_run(self, context: Context, row: RunRow) -> None:
         """Apply the row of a commit, and free what its run needs no longer."""
@@ -332,14 +291,15 @@ class RunMethods(Standard):
         if row.state == CONTINUED:
             holder = self._runs.holder(row.key, row.id)
             self.island.release(context, holder, row.children)
-            payloads = chain(row.entries, self._runs.waiting_signals(row.key, row.id))
+            signals = self._mail.signals(row.key, row.id)
+            payloads = chain(row.entries, (payload for _, payload in signals))
             self.island.values.drop_unused(context, holder, row.children, payloads)
         self._runs.apply(context, row)
 
-    def _hold_called_runs(
+    def _retain_called_runs(
         self, context: Context, results: Sequence[ResultRow], rows: Sequence[RunRow]
     ) -> None:
-        """A step holds the runs that its calls have started in this commit."""
+        """A step retains the runs that its calls have started in this commit."""
         if context.level < Feature.JOURNALS_2:
             return
         keys = {row.id: row.key for row in rows}
@@ -347,65 +307,20 @@ class RunMethods(Standard):
             if holder := holder_in(result.key):
                 id = id_of_keyed_run(result.key, result.digest)
                 if id in keys:
-                    self._hold_run(holder, keys[id], id)
+                    self._retain_run(holder, keys[id], id)
 
-    def _hold_run(self, holder: str, key: str, id: str) -> None:
+    def _retain_run(self, holder: str, key: str, id: str) -> None:
         if self.island.is_open(holder) and self._runs.get(key, id) is not None:
-            self._runs.hold(holder, key, id)
-
-    def _for_programs(self, run: RunRecord, payload: bytes) -> Fields:
-        run = _as_known_to_programs(run)
-        if run.state == QUEUED and (paused := self._runs.paused_ahead(run)) is not None:
-            run = run._replace(note=_describe_paused(paused, is_of_actor=paused.key == run.key))
-        steps = self._runs.steps
-        if steps.attempt_count and run.state in (RUNNING, WAITING):
-            attempts = list(whereabouts_of(steps.attempts(run.key, run.id)))
-            if attempts:
-                run = run._replace(note=f"{run.note}; {describe_attempts(attempts)}")
-        if run.state in (RUNNING, WAITING) and OVER_QUOTA in self.island.full():
-            held = "no step begins" if run.state == RUNNING else "it may be held up"
-            run = run._replace(note=f"{run.note}; {held} while the island is full")
-        unread: Any = self._runs.unread(run) or ()  # earlier releases expect just so many fields
-        return tuple(run._replace(payload=payload, signals=unread))
+            self._runs.retained.add(holder, key, id)
 
     def _with_output(self, records: list[Fields]) -> Fields:
         limit_bytes = min(_OUTPUT_BYTES, _PAGE_OUTPUT_BYTES // max(len(records), 1))
-        ends = [self._runs.output_end(RunRecord._make(each), limit_bytes) for each in records]
+        ends = [
+            self._runs.journals.output_end(RunRecord._make(each), limit_bytes) for each in records
+        ]
         found = RunsWithOutput(records, ends)
         if any(ends):
             current: Any = self._hosts.deployment
             deployment = {"class": current["class"], "layouts": current.get("layouts", [])[-1:]}
             found = found._replace(deployment=deployment)
         return tuple(found)
-
-    def _known(self, key: str, id: str) -> RunRecord:
-        if (run := self._runs.get(key, id)) is None:
-            raise UnknownRun(
-                f"this actor of {self.name!r} has no run {id!r}: it was not started yet, or was "
-                "deleted, or has expired (see keep_runs_s of island.actors)"
-            )
-        return _as_known_to_programs(run)
-
-    def _check_workflow(self, method: str) -> None:
-        deployment: Any = self._hosts.deployment
-        if method not in deployment.get("workflows", ()):
-            name = f"{deployment['class']}.{method}"
-            raise UnknownMethod(f"{name} is not marked with @paxos_ray.workflow")
-
-    def _check_room(self, context: Context) -> None:
-        """Raises `TooManyMessages`, `IslandFull`."""
-        self._backlog.check_room(self._hosts.deployment["max_waiting"], f"the actors {self.name!r}")
-        check_quota(context)
-
-
-def _describe_paused(run: RunRecord, is_of_actor: bool) -> str:
-    """What a run waits for that is queued behind this one."""
-    why, _, _ = last_exception(run.note).partition("\n")
-    if is_of_actor:
-        return f"its actor, whose run {run.id!r} is paused: {why:.500}"
-    name = f"{run.id!r} of the actor {decode_key(run.key)!r}"
-    return f"{HELD_NOTE}, which paused runs fill, such as {name}: {why:.500}"
-
-
-def _as_known_to_programs(run: RunRecord) -> RunRecord:
-    return run._replace(state=QUEUED) if run.state == HELD else run

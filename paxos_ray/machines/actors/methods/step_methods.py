@@ -5,9 +5,9 @@ from __future__ import annotations
 
 from typing import Final
 
-from paxos_ray.machines.actors.limits.queues import PROCESSES
-from paxos_ray.machines.actors.methods.family_methods import FamilyMethods
+from paxos_ray.machines.actors.methods.base import StoreBase
 from paxos_ray.machines.actors.runs.records import wall_ms
+from paxos_ray.machines.actors.schema.limit_rows import PROCESSES
 from paxos_ray.machines.actors.schema.step_rows import CLAIMED, AttemptName, AttemptView
 from paxos_ray.machines.context import Context
 from paxos_ray.machines.level import Feature
@@ -29,7 +29,7 @@ _NAME: Final = ArgumentKind("the name of an attempt", lambda value: _NAMES.fits(
 _for_steps = since(Feature.LONG_STEPS)
 
 
-class StepMethods(FamilyMethods):
+class StepMethods(StoreBase):
     """A base of `ActorStore`. Each `name` is a plain `AttemptName`.
     A process gets the answer of `attempt` to each of its changes."""
 
@@ -130,4 +130,4 @@ class StepMethods(FamilyMethods):
     def _count_as_begun(self, context: Context, name: AttemptName) -> None:
         """Its process has reported, or is gone. A claim alone is too early for the rule "starts
         counted late", since loading the function can take long."""
-        self._runs.limits.note_begun(PROCESSES, name.process, context.stamp)
+        self._permits.note_begun(PROCESSES, name.process, context.stamp)

@@ -10,11 +10,11 @@ from __future__ import annotations
 from collections.abc import Callable, Iterator
 from typing import Any, Final
 
-from paxos_ray.machines.actors.runs.families import RunKey
+from paxos_ray.machines.actors.schema.run_rows import RunKey
+from paxos_ray.machines.actors.tables import Tables
 from paxos_ray.machines.context import Context
 from paxos_ray.machines.level import Feature
 from paxos_ray.machines.standard.base import first
-from paxos_ray.machines.standard.schedule import Schedule
 
 EXPIRED_PER_ENTRY: Final = 100
 SWEPT_PER_ENTRY: Final = 200
@@ -25,8 +25,8 @@ class RunExpiry:
 
     __slots__ = ("_next_swept", "times")
 
-    def __init__(self) -> None:
-        self.times: Schedule[RunKey] = Schedule()
+    def __init__(self, tables: Tables) -> None:
+        self.times = tables.expiry
         self._next_swept: RunKey | None = None
 
     def set(self, name: RunKey, stamp: int) -> None:
@@ -51,14 +51,14 @@ class RunExpiry:
         for _ in range(EXPIRED_PER_ENTRY):
             if not self.times.is_due(now):
                 break
-            name, _call = self.times.take(now)
+            name, _ = self.times.take(now)
             if context.level >= Feature.CHANGED_KEEPING and (left := left_ms(name)) > 0:
                 self.set(name, now + left)
             else:
                 yield name
 
     def _sweep(self, now: int, left_ms: Callable[[RunKey], int]) -> None:
-        rows = list(first(self.times.rows(self._next_swept), SWEPT_PER_ENTRY + 1))
+        rows = list(first(self.times.items(self._next_swept), SWEPT_PER_ENTRY + 1))
         self._next_swept = None
         if len(rows) > SWEPT_PER_ENTRY:
             self._next_swept, _ = rows.pop()
@@ -67,16 +67,11 @@ class RunExpiry:
                 self.set(name, due)
 
     def snapshot(self) -> dict[str, Any]:
-        """The part of the store's snapshot for a sweep. The `times` are with the runs."""
+        """Its part of the head. There is one only during a sweep."""
         return {} if self._next_swept is None else {"next swept run": self._next_swept}
 
-    def load(self, snapshot: Any, times: Any) -> None:
+    def load(self, head: Any) -> None:
         """See `Standard.load`."""
-        self.times.load(times, 1)
-        if "next swept run" in snapshot:
-            key, id = snapshot["next swept run"]
+        if "next swept run" in head:
+            key, id = head["next swept run"]
             self._next_swept = key, id
-
-    def let_go(self) -> bool:
-        """See `Pages.let_go`."""
-        return self.times.let_go()

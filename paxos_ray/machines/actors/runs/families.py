@@ -22,93 +22,49 @@ from __future__ import annotations
 
 from collections.abc import Iterator
 from sys import maxsize
-from typing import Any, Final, NamedTuple
+from typing import Any, Final
 
-from paxos_ray.machines.actors.schema.item_rows import ITEM_BYTES
-from paxos_ray.machines.paging.paged_map import Pages
+from paxos_ray.machines.actors.schema.family_rows import (
+    Link,
+    Order,
+    ParentId,
+    Retries,
+    Sweep,
+)
+from paxos_ray.machines.actors.schema.run_rows import RunKey
+from paxos_ray.machines.actors.tables import Tables
 from paxos_ray.machines.standard.base import first, natural
-from paxos_ray.machines.values.paged_snapshot import Fields, Frozen, load_rows
+from paxos_ray.machines.standard.table import span
 
 SWEPT_PER_ENTRY: Final = 100
 """The most children that a store cancels in one entry. It is part of `Feature.FAMILIES`."""
-
-_LINK_BYTES: Final = 4 * ITEM_BYTES  # with its index
-
-RunKey = tuple[str, str]
-"""The key of an actor, and the id of one of its runs."""
-
-ParentId = tuple[str, int]
-"""The id of a group, and the number of one of its runs. Unlike names, these are never reused."""
-
-
-class Link(NamedTuple):
-    """The parent of a run, by its names and by its `ParentId`. The `place`s give the order in which
-    the children of a group have arrived. A delayed message has the id of its timer, else 0."""
-
-    group: str
-    key: str
-    id: str
-    group_id: str
-    number: int
-    is_cleanup: bool
-    timer_id: int
-    place: int = 0
-
-    @property
-    def position(self) -> tuple[str, int, int]:
-        """Among the children of all parents."""
-        return self.group_id, self.number, self.place
-
-
-class Order(NamedTuple):
-    """The children of a run are to be cancelled."""
-
-    force: bool
-    has_effect: bool
-
-    def concerns(self, link: Link) -> bool:
-        """Whether it applies to this child now."""
-        return self.has_effect and (self.force or not link.is_cleanup)
-
-
-class Retries(NamedTuple):
-    """A run has had `made` retries. If it has failed, its parent retries it once that has
-    had `due` retries itself."""
-
-    made: int = 0
-    due: int = 1
 
 
 class Families:
     """The links, orders, sweeps and retries of one store."""
 
-    __slots__ = ("_children", "_last_place", "_links", "_orders", "_retries", "_sweeps")
+    __slots__ = (
+        *("_children", "_children_per_parent", "_last_place", "_links", "_orders", "_retries"),
+        "_sweeps",
+    )
 
-    def __init__(self) -> None:
-        self._links: Pages[RunKey, Fields] = Pages()
-        self._orders: Pages[RunKey, Fields] = Pages()
-        # By `ParentId` and force: the last place that is done, and the last that is to be done.
-        self._sweeps: Pages[tuple[str, int, bool], Fields] = Pages()
-        self._retries: Pages[RunKey, Fields] = Pages()  # unless they are the default
+    def __init__(self, tables: Tables) -> None:
+        self._links = tables.links
+        self._children = tables.children
+        self._children_per_parent = tables.children_per_parent
+        self._orders = tables.orders
+        self._sweeps = tables.sweeps
+        self._retries = tables.retries  # unless they are the default
         self._last_place = 0
-        self._children: Pages[tuple[str, int, int], RunKey] = Pages()  # follows from the links
 
     def __bool__(self) -> bool:
-        return bool(self._links or self._orders)
-
-    @property
-    def size_bytes(self) -> int:
-        """About its memory."""
-        return _LINK_BYTES * len(self._links) + ITEM_BYTES * (
-            len(self._orders) + len(self._retries)
-        )
+        return bool(self._children_per_parent or self._orders)
 
     # -- links --------------------------------------------------------------------------------
 
     def link_of(self, child: RunKey) -> Link | None:
         """The link of a child; None if it has no parent."""
-        fields = self._links.get(child)
-        return None if fields is None else Link._make(fields)
+        return self._links.get(child)
 
     def children(self, parent: ParentId, after: int = 0) -> Iterator[tuple[int, RunKey]]:
         """The children of a run with places above `after`, each with its place."""
@@ -117,82 +73,74 @@ class Families:
 
     def latest_children(self, parent: ParentId) -> Iterator[RunKey]:
         """The children of a run, the latest first."""
-        rows = self._children.items((*parent, 0), (*parent, maxsize), reverse=True)
+        rows = self._children.items(*span(*parent), reverse=True)
         return (child for _, child in rows)
 
     def count_children(self, parent: ParentId) -> int:
         """The number of a run's children in this store."""
-        return self._children.count((*parent, 0), (*parent, maxsize))
+        return self._children_per_parent.get(parent, 0)
 
     def add(self, child: RunKey, link: Link) -> None:
         """Give a child its link, at the next place."""
         self._last_place += 1
-        self._set(child, link._replace(place=self._last_place))
+        self._links.put(child, link._replace(place=self._last_place))
 
     def rename(self, delayed: RunKey, child: RunKey) -> None:
         """A delayed message is due, and has got its id."""
-        if (link := self.link_of(delayed)) is not None:
-            del self._links[delayed]
-            self._set(child, link._replace(timer_id=0))
+        if (link := self._links.pop(delayed)) is not None:
+            self._links.put(child, link._replace(timer_id=0))
 
     def remove(self, run: RunKey) -> None:
         """A run is deleted, or a message is gone without having started one."""
-        self._orders.pop(run, None)
-        self._retries.pop(run, None)
-        if (link := self.link_of(run)) is not None:
-            del self._links[run]
-            del self._children[link.position]
-
-    def _set(self, child: RunKey, link: Link) -> None:
-        self._links[child] = tuple(link)
-        self._children[link.position] = child
+        self._orders.pop(run)
+        self._retries.pop(run)
+        self._links.pop(run)
 
     # -- orders -------------------------------------------------------------------------------
 
     def order_of(self, run: RunKey) -> Order | None:
         """The order of a run, if it has one."""
-        fields = self._orders.get(run)
-        return None if fields is None else Order._make(fields)
+        return self._orders.get(run)
 
     def ordered(self) -> list[RunKey]:
         """The runs that have an order."""
-        return list(self._orders)
+        return [run for run, _ in self._orders.items()]
 
     def order(self, run: RunKey, force: bool) -> None:
         """Give a run an order that has no effect yet. One by force stays so."""
         earlier = self.order_of(run)
         force |= earlier is not None and earlier.force
-        self._orders[run] = tuple(Order(force, has_effect=False))
+        self._orders.put(run, Order(force, has_effect=False))
 
     def take_effect(self, run: RunKey) -> Order | None:
         """Let the order of a run take effect, and return it; None if no order waits for that."""
         order = self.order_of(run)
         if order is None or order.has_effect:
             return None
-        self._orders[run] = tuple(order._replace(has_effect=True))
+        self._orders.put(run, order._replace(has_effect=True))
         return order
 
     def lift(self, run: RunKey) -> None:
         """Remove the order of a run, if that has taken effect."""
         order = self.order_of(run)
         if order is not None and order.has_effect:
-            del self._orders[run]
+            self._orders.pop(run)
 
     # -- retries ------------------------------------------------------------------------------
 
     def retries_of(self, run: RunKey) -> Retries:
         """The retries of any run."""
-        return Retries(*self._retries.get(run, ()))
+        return self._retries.get(run) or Retries()
 
     def count_retry(self, run: RunKey) -> None:
         """A run is retried."""
-        self._retries[run] = tuple(Retries(self.retries_of(run).made + 1))
+        self._retries.put(run, Retries(self.retries_of(run).made + 1))
 
     def plan_retry(self, child: RunKey, due: int) -> None:
         """See `Retries`."""
         retries = self.retries_of(child)
         if retries.due != due:
-            self._retries[child] = tuple(retries._replace(due=due))
+            self._retries.put(child, retries._replace(due=due))
 
     # -- sweeps -------------------------------------------------------------------------------
 
@@ -205,7 +153,7 @@ class Families:
         """Have the present children of a run cancelled. Returns whether it has any here."""
         if not self.count_children(parent):
             return False
-        self._sweeps[*parent, force] = 0, self._last_place
+        self._sweeps.put((*parent, force), Sweep(done=0, last=self._last_place))
         return True
 
     def take_swept(self) -> list[tuple[RunKey, bool]]:
@@ -213,15 +161,15 @@ class Families:
         swept = []
         left = SWEPT_PER_ENTRY
         while self._sweeps and left:
-            sweep, (done, last) = self._sweeps.first()
+            sweep, (done, last) = next(self._sweeps.items())
             group_id, number, force = sweep
             rows = self._children.items((group_id, number, done + 1), (group_id, number, last + 1))
             children = [child for _, child in first(rows, left)]
-            links = [Link._make(self._links[child]) for child in children]
+            links = [self._links[child] for child in children]
             if len(children) < left:
-                del self._sweeps[sweep]
+                self._sweeps.pop(sweep)
             else:
-                self._sweeps[sweep] = links[-1].place, last
+                self._sweeps.put(sweep, Sweep(links[-1].place, last))
             left -= max(len(children), 1)
             order = Order(force, has_effect=True)
             pairs = zip(children, links, strict=True)
@@ -231,27 +179,9 @@ class Families:
     # -- snapshots ----------------------------------------------------------------------------
 
     def snapshot(self) -> dict[str, Any]:
-        """Its part of the store's snapshot. Those of earlier feature levels must have none."""
-        retries = {"retries": Frozen(self._retries)} if self._retries else {}
-        if not (self._last_place or self._orders):
-            return retries
-        parts = Frozen(self._links), Frozen(self._orders), Frozen(self._sweeps)
-        return {"families": (self._last_place, *parts), **retries}
+        """Its part of the head."""
+        return {"last place": self._last_place}
 
-    def load(self, snapshot: Any) -> None:
+    def load(self, head: Any) -> None:
         """See `Standard.load`."""
-        if "retries" in snapshot:
-            self._retries = load_rows(snapshot["retries"], len(Retries._fields))
-        if "families" in snapshot:
-            last_place, links, orders, sweeps = snapshot["families"]
-            self._last_place = natural(last_place)
-            self._links = load_rows(links, len(Link._fields))
-            self._orders = load_rows(orders, len(Order._fields))
-            self._sweeps = load_rows(sweeps, 2)
-            rows = ((Link._make(link).position, child) for child, link in self._links.items())
-            self._children = Pages(sorted(rows))
-
-    def let_go(self) -> bool:
-        """See `Pages.let_go`."""
-        parts = self._links, self._orders, self._sweeps, self._retries, self._children
-        return any(part.let_go() for part in parts)
+        self._last_place = natural(head.get("last place", 0))

@@ -5,8 +5,10 @@ from __future__ import annotations
 from collections.abc import Iterator, Sequence
 from typing import Any, Protocol
 
-from paxos_ray.machines.actors.runs.families import ParentId
 from paxos_ray.machines.actors.runs.values import RunValues
+from paxos_ray.machines.actors.schema.family_rows import (
+    ParentId,
+)
 from paxos_ray.machines.context import ClockSetting, Context
 from paxos_ray.machines.operations import Operation
 
@@ -45,7 +47,7 @@ class IslandServices(Protocol):
     def drop_result(self, name: str, key: str) -> bool:
         """See `IdempotencyKeys.drop`."""
 
-    def hold_result(self, context: Context, name: str, key: str) -> None:
+    def retain_result(self, context: Context, name: str, key: str) -> None:
         """A key was just stored. If it is that of a step, let it live as long as that needs it."""
 
     def note_key(self, holder: str, name: str, key: str) -> None:
@@ -59,7 +61,7 @@ class IslandServices(Protocol):
         retried."""
 
     def close(self, holder: str) -> None:
-        """A step that has let go is to hold nothing that its calls leave from now on."""
+        """A step that has let go is to retain nothing that its calls leave from now on."""
 
     def cancel_children(self, parent: ParentId, force: bool) -> None:
         """Have all stores sweep the children of a run: see `families`."""

@@ -9,10 +9,9 @@ from __future__ import annotations
 from collections.abc import Iterator
 from typing import Any
 
-from paxos_ray.machines.actors.limits.queues import PROCESSES, ActorLimits
-from paxos_ray.machines.actors.schema.item_rows import ITEM_BYTES
+from paxos_ray.machines.actors.limits.permits import ActorPermits
+from paxos_ray.machines.actors.schema.limit_rows import PROCESSES
 from paxos_ray.machines.actors.schema.step_rows import (
-    ALARMING_DEATHS,
     ASK,
     ASKED,
     CLAIMED,
@@ -22,7 +21,6 @@ from paxos_ray.machines.actors.schema.step_rows import (
     END,
     FINISHED,
     LOST,
-    MISSING,
     REPLACE,
     RESET,
     SAVE,
@@ -33,25 +31,24 @@ from paxos_ray.machines.actors.schema.step_rows import (
     StepProgress,
     digest_in,
 )
+from paxos_ray.machines.actors.tables import Tables
 from paxos_ray.machines.level import Feature
-from paxos_ray.machines.paging.paged_map import Pages
-from paxos_ray.machines.values.paged_snapshot import Fields, Frozen, load_rows
-
-_RECORD_BYTES = 3 * ITEM_BYTES
+from paxos_ray.machines.standard.table import span
+from paxos_ray.machines.values.paged_snapshot import Fields
 
 
 class ActorSteps:
     """Those of one group. A step is named by its actor's key, its run's id and its tag. A
-    detached attempt has its permit of the `limits` for as long as its function may run."""
+    detached attempt keeps its permit for as long as its function may run."""
 
-    __slots__ = ("_attempts", "_deaths", "_limits", "_progress", "size_bytes")
+    __slots__ = ("_attempts", "_deaths", "_permits", "_progress", "_tables")
 
-    def __init__(self, limits: ActorLimits) -> None:
-        self._limits = limits
-        self._attempts: Pages[tuple[Any, ...], Fields] = Pages()  # `AttemptRecord` by `AttemptName`
-        self._progress: Pages[tuple[str, ...], Fields] = Pages()  # `StepProgress` by step
-        self._deaths: Pages[tuple[str, ...], Fields] = Pages()  # `StepDeaths` by step
-        self.size_bytes = 0
+    def __init__(self, tables: Tables, permits: ActorPermits) -> None:
+        self._tables = tables
+        self._permits = permits
+        self._attempts = tables.attempts
+        self._progress = tables.progress
+        self._deaths = tables.step_deaths
 
     @property
     def attempt_count(self) -> int:
@@ -60,45 +57,38 @@ class ActorSteps:
 
     def get(self, name: AttemptName) -> AttemptRecord | None:
         """The record of an attempt, if it has one."""
-        fields = self._attempts.get(tuple(name))
-        return None if fields is None else AttemptRecord._make(fields)
+        return self._attempts.get(tuple(name))
 
     def attempts(self, *prefix: str) -> Iterator[tuple[AttemptName, AttemptRecord]]:
         """Those of the group, of a run or of a step."""
-        for name, fields in self._attempts.items(*_range_of(prefix)):
-            yield AttemptName._make(name), AttemptRecord._make(fields)
+        for name, record in self._attempts.items(*span(*prefix)):
+            yield AttemptName._make(name), record
 
     def without_node(self) -> tuple[int, Fields, Fields] | None:
         """How many attempts need resources that no node has, and the plain name and record of the
         oldest. None if there is none."""
-        found = [
-            (name, record)
-            for name, record in self.attempts()
-            if record.state == ASKED and record.shortage == MISSING
-        ]
-        if not found:
+        waiting = self._tables.attempts_without_node
+        if not waiting:
             return None
-        name, record = min(found, key=lambda each: each[1].since_ms)
-        return len(found), tuple(name), tuple(record)
+        _, name = waiting.first()
+        return len(waiting), name, tuple(self._attempts[name])
 
     def progress(self, key: str, id: str, tag: str) -> StepProgress:
         """That of a step."""
-        return StepProgress(*self._progress.get((key, id, tag), ()))
+        return self._progress.get((key, id, tag)) or StepProgress()
 
     def losses(self, key: str, id: str, tag: str) -> int:
         """How many processes of a step have died in a row without progress."""
-        fields = self._deaths.get((key, id, tag))
-        return StepDeaths._make(fields).losses if fields else self.progress(key, id, tag).losses
+        return (self._deaths.get((key, id, tag)) or self.progress(key, id, tag)).losses
 
     def dying(self) -> tuple[int, str, str, Fields] | None:
         """How many steps keep dying and have made no progress since; and the actor's key, the run's
         id and the plain `StepDeaths` of the one with the most. None if there is none."""
-        rows = ((step, StepDeaths._make(fields)) for step, fields in self._deaths.items())
+        rows = ((step, self._deaths[step]) for _, step in self._tables.dying_steps.items())
         found = [
             (step, deaths)
             for step, deaths in rows
-            if deaths.losses >= ALARMING_DEATHS
-            and deaths.digest == digest_in(self.progress(*step).checkpoint)
+            if deaths.digest == digest_in(self.progress(*step).checkpoint)
         ]
         if not found:
             return None
@@ -122,9 +112,9 @@ class ActorSteps:
             self._set_progress(name, StepProgress(order.payload))
         elif order.action == CLEAR:
             self._set_progress(name, StepProgress())
-            self._set_deaths(name[:3], None)
+            self._deaths.pop(name[:3])
         elif order.action == END:
-            self._set_deaths(name[:3], None)
+            self._deaths.pop(name[:3])
         elif order.action == DROP:
             self._put(name, None)
         elif (record := self.get(name)) is not None:
@@ -167,11 +157,10 @@ class ActorSteps:
             return
         for name, record in list(self.attempts(key, id)):
             self._stop(name, record, now_ms)
-        for step, fields in list(self._progress.items(*_range_of((key, id)))):
-            kept = StepProgress._make(fields)._replace(losses=0)
+        for step, progress in list(self._progress.items(*span(key, id))):
+            kept = progress._replace(losses=0)
             self._set_progress(step, kept if keeps_checkpoints else StepProgress())
-        for step, _ in list(self._deaths.items(*_range_of((key, id)))):
-            self._set_deaths(step, None)
+        self._deaths.clear(*span(key, id))
 
     # -- for processes --------------------------------------------------------------------------
 
@@ -228,70 +217,23 @@ class ActorSteps:
             self._put(name, record._replace(stop_ms=now_ms + record.grace_ms))
 
     def _put(self, name: AttemptName, record: AttemptRecord | None) -> None:
-        if (old := self.get(name)) is not None:
-            self.size_bytes -= _RECORD_BYTES + len(old.outcome)
         if record is None or record.state in (FINISHED, LOST):
-            self._limits.give_back(PROCESSES, name.process)
+            self._permits.give_back(PROCESSES, name.process)
         if record is None:
-            self._attempts.pop(tuple(name), None)
+            self._attempts.pop(tuple(name))
         else:
-            self._attempts[tuple(name)] = tuple(record)
-            self.size_bytes += _RECORD_BYTES + len(record.outcome)
+            self._attempts.put(tuple(name), record)
 
     def _set_progress(self, name: tuple[Any, ...], progress: StepProgress) -> None:
-        step = name[:3]
-        if (old := self._progress.get(step)) is not None:
-            self.size_bytes -= _RECORD_BYTES + len(StepProgress._make(old).checkpoint)
         if any(progress):
-            self._progress[step] = tuple(progress)
-            self.size_bytes += _RECORD_BYTES + len(progress.checkpoint)
+            self._progress.put(name[:3], progress)
         else:
-            self._progress.pop(step, None)
+            self._progress.pop(name[:3])
 
     def _count_death(self, step: tuple[str, ...], step_key: str) -> None:
         """Only the checkpoints at two deaths are compared: a step that starts over each time saves
         many different ones, and gets no further."""
         digest = digest_in(self.progress(*step).checkpoint)
-        former = StepDeaths._make(self._deaths.get(step) or (step_key, 0, digest))
+        former = self._deaths.get(step) or StepDeaths(step_key, 0, digest)
         losses = former.losses + 1 if former.digest == digest else 1
-        self._set_deaths(step, StepDeaths(step_key, losses, digest))
-
-    def _set_deaths(self, step: tuple[str, ...], deaths: StepDeaths | None) -> None:
-        if self._deaths.pop(step, None) is not None:
-            self.size_bytes -= _RECORD_BYTES
-        if deaths is not None:
-            self._deaths[step] = tuple(deaths)
-            self.size_bytes += _RECORD_BYTES
-
-    # -- snapshots ------------------------------------------------------------------------------
-
-    def snapshot(self) -> dict[str, Any]:
-        """Its part of the store's snapshot. Those of earlier feature levels must not have one."""
-        snapshot: dict[str, Any] = {}
-        if self._attempts or self._progress:
-            snapshot["steps"] = Frozen(self._attempts), Frozen(self._progress)
-        if self._deaths:
-            snapshot["step deaths"] = Frozen(self._deaths)
-        return snapshot
-
-    def load(self, snapshot: Any) -> None:
-        """See `Standard.load`."""
-        if "steps" in snapshot:
-            attempts, progress = snapshot["steps"]
-            self._attempts = load_rows(attempts, len(AttemptRecord._fields))
-            self._progress = load_rows(progress, len(StepProgress._fields))
-            payloads = [record.outcome for _, record in self.attempts()]
-            payloads += [StepProgress._make(each).checkpoint for _, each in self._progress.items()]
-            self.size_bytes = sum(_RECORD_BYTES + len(payload) for payload in payloads)
-        if "step deaths" in snapshot:
-            self._deaths = load_rows(snapshot["step deaths"], len(StepDeaths._fields))
-            self.size_bytes += _RECORD_BYTES * len(self._deaths)
-
-    def let_go(self) -> bool:
-        """See `Pages.let_go`."""
-        return self._attempts.let_go() or self._progress.let_go() or self._deaths.let_go()
-
-
-def _range_of(prefix: tuple[str, ...]) -> tuple[Any, Any]:
-    """The start and the end of the names that begin with these parts."""
-    return (prefix, (*prefix[:-1], prefix[-1] + "\0")) if prefix else (None, None)
+        self._deaths.put(step, StepDeaths(step_key, losses, digest))

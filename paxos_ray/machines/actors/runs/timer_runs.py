@@ -6,12 +6,11 @@ would in the end fill the island. So its oldest failed runs make room for the la
 
 from __future__ import annotations
 
-from sys import maxsize
-from typing import Any, Final
+from typing import Final
 
-from paxos_ray.machines.actors.schema.run_rows import RunRecord
-from paxos_ray.machines.paging.paged_map import Pages
-from paxos_ray.machines.values.paged_snapshot import Fields, Frozen, load_rows
+from paxos_ray.machines.actors.schema.run_rows import FAILED, RunRecord
+from paxos_ray.machines.actors.tables import Tables
+from paxos_ray.machines.standard.table import span
 
 MAX_FAILED_OF_TIMER: Final = 100
 """The most failed runs of one timer. It is part of `Feature.JOURNALS_2`, as the next limit is."""
@@ -23,46 +22,36 @@ MAX_FAILED_OF_GROUP: Final = 10_000
 class TimerRuns:
     """Those runs of periodic timers that have not ended, or have failed and were never retried."""
 
-    __slots__ = ("_failed", "_timers")
+    __slots__ = ("_failed", "_tables", "_timers")
 
-    def __init__(self) -> None:
-        self._timers: Pages[tuple[str, str], Fields] = Pages()  # (timer's name,) by key and id
-        self._failed: Pages[tuple[str, str, int], str] = Pages()  # ids by key, timer and number
+    def __init__(self, tables: Tables) -> None:
+        self._tables = tables
+        self._timers = tables.runs_of_timers
+        self._failed = tables.failed_of_timers
 
     def add(self, run: RunRecord, timer: str) -> None:
         """The timer of this name has started a run."""
-        self._timers[run.key, run.id] = (timer,)
+        self._timers.put((run.key, run.id), (timer,))
 
     def remove(self, run: RunRecord) -> None:
         """Forget a run, if it is one of these."""
-        fields = self._timers.pop((run.key, run.id), None)
-        if fields is not None:
-            (timer,) = fields
-            self._failed.pop((run.key, timer, run.number), None)
+        if (timer := self._timers.pop((run.key, run.id))) is not None:
+            self._failed.pop((run.key, timer.value, run.number))
 
     def note_failure(self, run: RunRecord) -> str | None:
         """Any run has failed. Returns the id of another run of its actor that has to make room."""
-        fields = self._timers.get((run.key, run.id))
-        if fields is None:
+        if (timer := self._timers.get((run.key, run.id))) is None:
             return None
-        (timer,) = fields
-        self._failed[run.key, timer, run.number] = run.id
-        bounds = (run.key, timer, 0), (run.key, timer, maxsize)
+        self._failed.put((run.key, timer.value, run.number), (run.id,))
         most = 1 if len(self._failed) > MAX_FAILED_OF_GROUP else MAX_FAILED_OF_TIMER
-        if self._failed.count(*bounds) <= most:
+        if self._tables.failed_per_timer[run.key, timer.value] <= most:
             return None
-        _, oldest = next(self._failed.items(*bounds))
-        return oldest
+        _, oldest = next(self._failed.items(*span(run.key, timer.value)))
+        return oldest.value
 
-    def snapshot(self) -> dict[str, Any]:
-        """Its part of the store's snapshot. Those of earlier feature levels must have none."""
-        return {"runs of timers": Frozen(self._timers)} if self._timers else {}
-
-    def load(self, snapshot: Any) -> None:
-        """See `Standard.load`. Then call `note_failure` for each failed run."""
-        if "runs of timers" in snapshot:
-            self._timers = load_rows(snapshot["runs of timers"], 1)
-
-    def let_go(self) -> bool:
-        """See `Pages.let_go`."""
-        return self._timers.let_go() or self._failed.let_go()
+    def find_failures(self) -> None:
+        """Fill the table of the failed ones, after the others were loaded."""
+        for (key, id), timer in self._timers.items():
+            run = self._tables.runs.get((key, id))
+            if run is not None and run.state == FAILED:
+                self._failed.put((key, timer.value, run.number), (id,))

@@ -15,6 +15,12 @@ TimerName = tuple[str, int]
 _MARK_IN_ID: Final = re.compile(r"[0-9a-f]*-at([0-9]{1,14})-[0-9]+-[0-9]+")
 
 
+class StoredCron(NamedTuple):
+    """The `packed` expression and zone of a timer."""
+
+    packed: bytes
+
+
 class Question(NamedTuple):
     """Asks for the first time of a packed `cron` after `after_ms` of the wall clock."""
 

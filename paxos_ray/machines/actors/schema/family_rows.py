@@ -1,4 +1,4 @@
-"""The arguments and answers that concern parents and children. See `rows` for their form."""
+"""The rows and answers that concern parents and children. See `rows` for their form."""
 
 from __future__ import annotations
 
@@ -9,6 +9,58 @@ from paxos_ray.machines.values.paged_snapshot import Fields
 
 FOR_PARENT: Final = "actors.for_parent"
 IN_PARENTS_PLACE: Final = "actors.in_parents_place"
+
+
+ParentId = tuple[str, int]
+"""The id of a group, and the number of one of its runs. Unlike names, these are never reused."""
+
+
+class Link(NamedTuple):
+    """The parent of a run, by its names and by its `ParentId`. The `place`s give the order in which
+    the children of a group have arrived. A delayed message has the id of its timer, else 0."""
+
+    group: str
+    key: str
+    id: str
+    group_id: str
+    number: int
+    is_cleanup: bool
+    timer_id: int
+    place: int = 0
+
+
+class Order(NamedTuple):
+    """The children of a run are to be cancelled."""
+
+    force: bool
+    has_effect: bool
+
+    def concerns(self, link: Link) -> bool:
+        """Whether it applies to this child now."""
+        return self.has_effect and (self.force or not link.is_cleanup)
+
+
+class Retries(NamedTuple):
+    """A run has had `made` retries. If it has failed, its parent retries it once that has
+    had `due` retries itself."""
+
+    made: int = 0
+    due: int = 1
+
+
+class Sweep(NamedTuple):
+    """The children up to the place `last` are to be cancelled, and those up to `done` have been."""
+
+    done: int
+    last: int
+
+
+class PlaceOwner(NamedTuple):
+    """A run. Its `number` tells it from a later one with the same names."""
+
+    key: str
+    id: str
+    number: int
 
 
 class Parent(NamedTuple):

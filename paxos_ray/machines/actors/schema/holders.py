@@ -1,8 +1,9 @@
 """The *holders* of idempotency keys and of runs: rule "lifetimes".
 
-A step holds the keys of its calls, and the runs that these calls have started. A run holds those
-that it has started with `start`. What is held does not expire. A holder lets go when the step's
-result is recorded, or when the run completes, is cancelled, is deleted or continues as new.
+A step retains the keys of its calls, and the runs that these calls have started. A run retains
+those that it has started with `start`. Nothing expires while it is retained. A holder lets go when
+the step's result is recorded, or when the run completes, is cancelled, is deleted or continues as
+new.
 
 A holder is a text: the tag of a group, followed by that of a run, and for a step by its own. So the
 holder of a run is a prefix of those of its steps. A key ends with its holder, which therefore
@@ -36,13 +37,18 @@ def tag_of(name: str) -> str:
     return blake2b(name.encode("utf-8", "surrogatepass"), digest_size=TAG_LENGTH // 2).hexdigest()
 
 
+def tag_of_run(key: str, id: str) -> str:
+    """The part of a holder that stands for the run `id` of the actor `key`."""
+    return tag_of(f"{len(key)} {key}{id}")
+
+
 def holder_of_run(group_id: str, key: str, id: str) -> str:
     """The holder that stands for the run `id` of the actor `key`."""
-    return tag_of(group_id) + tag_of(f"{len(key)} {key}{id}")
+    return tag_of(group_id) + tag_of_run(key, id)
 
 
 def with_holder(key: str, holder: str) -> str:
-    """The idempotency key that a step holds. Without a `holder`, it is just `key`."""
+    """The idempotency key that a step retains. Without a `holder`, it is just `key`."""
     return key + _MARK + holder if holder else key
 
 

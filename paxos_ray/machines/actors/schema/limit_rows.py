@@ -11,6 +11,29 @@ MAX_LIMITS: Final = 100
 """The most named limits of one group. It is part of `Feature.LIMITS`."""
 
 
+PROCESSES: Final = ""
+"""In place of a host, as the owner of the permits of detached attempts."""
+
+StepName = tuple[str, str, str]
+"""The key of an actor, the id of its run, and the key of a step."""
+
+
+class Request(NamedTuple):
+    """A step that waits. The lowest `ticket` is served first."""
+
+    limit: str
+    ticket: int
+    is_offered: bool = False
+
+
+class Permit(NamedTuple):
+    """Until it is known that its attempt `has_begun`, that may begin at any later time. So it takes
+    room in each minute: rule "starts counted late"."""
+
+    limit: str
+    has_begun: bool = False
+
+
 class Bounds(NamedTuple):
     """So many attempts may run `at_once`, and so many may begin `per_minute`. Only the simulator
     has another `minute_ms`."""

@@ -248,3 +248,36 @@ class Delivery(NamedTuple):
     method: str
     size: int
     payload: bytes
+
+
+class StoredTimer(NamedTuple):
+    """A timer or a delayed message: the fields of a `Schedule`, and then those of a `Delivery`."""
+
+    number: int
+    due: int
+    every: int | None
+    name: str
+    method: str
+    size: int
+    payload: bytes
+
+    @property
+    def call(self) -> Delivery:
+        """The call that it makes."""
+        return Delivery(self.name, self.method, self.size, self.payload)
+
+
+class Number(NamedTuple):
+    """A row that is one number."""
+
+    value: int
+
+
+class Text(NamedTuple):
+    """A row that is one string."""
+
+    value: str
+
+
+PRESENT: Final = Number(0)
+"""The row of a table whose keys say everything."""

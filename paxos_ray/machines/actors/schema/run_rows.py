@@ -16,14 +16,17 @@ RunState = Literal["queued", "running", "waiting", "paused", "completed", "faile
 STATES: Final[tuple[RunState, ...]] = get_args(RunState)
 QUEUED, RUNNING, WAITING, PAUSED, COMPLETED, FAILED, CANCELLED = STATES
 ENDED: Final = frozenset((COMPLETED, FAILED, CANCELLED))
+FINAL: Final = COMPLETED, CANCELLED
+"""The states that never change. A failed run can be retried."""
+
 BEGUN: Final = RUNNING, WAITING, PAUSED
 """The states that count towards `max_runs`."""
 
-HELD: Final = "held"
+BLOCKED: Final = "held"
 """The state of a run that occupies its actor, but waits for `max_runs` before its method is called.
-Only the store and hosts know it. Programs see such a run as queued."""
+Only the store and hosts know it. Programs see such a run as queued. Its value is stored."""
 
-HELD_NOTE: Final = "the limit max_runs"
+BLOCKED_NOTE: Final = "the limit max_runs"
 """The note of such a run. It is part of the state."""
 
 NOTE: Final = "note"
@@ -32,6 +35,9 @@ CONTINUED: Final = "continued"
 else changes. A run that is continued is running, and its entries replace the journal."""
 
 UNCHANGED: Final = -1
+
+RunKey = tuple[str, str]
+"""The key of an actor, and the id of one of its runs."""
 
 MAX_RUN_BYTES: Final = 256 << 20
 """The limit for the journal and the output of a run together. It is part of
@@ -47,6 +53,9 @@ FOR_RUNS: Final = frozenset((SIGNAL_RUN, CANCEL_RUN, END_RUN, RESUME_RUN, RUN_TI
 """In place of a method, for the messages to a run. Their id is that of the run, except for that of
 its timer, whose payload is the time at which it was due. That of an offer is the key of a step."""
 
+STARTS: Final = "actors.start_run", "actors.start_child"
+"""The changes that create a run."""
+
 RUN_ENDED: Final = "run ended"
 """The key of the event that a run has ended. The event is the run's `topic`."""
 
@@ -60,7 +69,7 @@ class RunRow(NamedTuple):
     """A row of a commit: the run `id` of the actor `key` has more `entries` and `output`. Its timer
     is due at `wake_ms` of the wall clock, unless that is 0. The rest is as in `RunRecord`; the
     `steps` are added. The idempotency keys of their calls are `spent`, each with its object. So
-    many signals in its journal are `unread`. A run that is continued goes on holding the
+    many signals in its journal are `unread`. A run that is continued goes on retaining the
     `children` with these ids, and the large values with these digests. Each of the `orders` is a
     plain `StepOrder`."""
 
@@ -118,10 +127,47 @@ class RunRecord(NamedTuple):
     payload: bytes = b""
     signals: tuple[bytes, ...] = ()
 
+    def after(self, row: RunRow, now_ms: int) -> RunRecord:
+        """The run when the row of a commit has been applied. `_replace` takes twice as long."""
+        return RunRecord(
+            key=self.key,
+            id=self.id,
+            number=self.number,
+            method=self.method,
+            digest=self.digest,
+            created_ms=self.created_ms,
+            changed_ms=now_ms,
+            state=row.state,
+            note=row.note,
+            steps=self.steps + row.steps,
+            entries=self.entries + len(row.entries),
+            outputs=self.outputs + len(row.output),
+            payload=row.reply,
+            signals=self.signals,
+        )
+
 
 def collections_of(run: RunRecord) -> tuple[int, int]:
     """The numbers of its journal and of its output."""
     return -2 * run.number, -2 * run.number - 1
+
+
+class OldRows(NamedTuple):
+    """The rows of a run's output from the index `start` on and below `end`, with `size` bytes. All
+    before them were dropped."""
+
+    start: int = 0
+    end: int = 0
+    size: int = 0
+
+
+class Expiry(NamedTuple):
+    """When a run is removed: see `Schedule`."""
+
+    number: int
+    due: int
+    every: None
+    unused: bytes
 
 
 class RunPage(NamedTuple):

@@ -13,10 +13,10 @@ from typing import Any
 
 from paxos_ray.core.position import Position
 from paxos_ray.machines.actors.schema.rows import RepliesRow, StoredReplies
+from paxos_ray.machines.actors.tables import Tables
 from paxos_ray.machines.context import Context
-from paxos_ray.machines.paging.paged_map import Pages
 from paxos_ray.machines.standard.base import BySession, session_of
-from paxos_ray.machines.values.paged_snapshot import Fields, Frozen, load_rows
+from paxos_ray.machines.standard.table import span
 
 
 class ActorCallers:
@@ -24,13 +24,11 @@ class ActorCallers:
 
     __slots__ = ("_marks", "_replies", "_sessions", "by_session")
 
-    def __init__(self) -> None:
+    def __init__(self, tables: Tables) -> None:
         self.by_session = BySession()
         self._sessions: dict[str, tuple[int, ...]] = {}  # by caller
-        self._marks: Pages[tuple[str, int], Fields] = Pages()  # (mark,) by caller and slot
-        # `StoredReplies` by caller, slot and their highest number: they go when the mark has passed
-        # all of them.
-        self._replies: Pages[tuple[str, int, int], Fields] = Pages()
+        self._marks = tables.marks
+        self._replies = tables.replies
 
     def __contains__(self, caller: str) -> bool:
         return caller in self._sessions
@@ -47,48 +45,37 @@ class ActorCallers:
         for caller in callers:
             self.by_session.remove(session, caller)
             del self._sessions[caller]
-            bounds: Any = (caller,), (caller + "\0",)  # around all keys that begin with the caller
-            self._marks.cut(*bounds)
-            self._replies.cut(*bounds)
+            self._marks.clear(*span(caller))
+            self._replies.clear(*span(caller))
         return callers
 
     def mark(self, caller: str, slot: int) -> int:
         """The number up to which a caller has confirmed its replies in a slot."""
-        mark: int
-        (mark,) = self._marks.get((caller, slot), (0,))
-        return mark
+        mark = self._marks.get((caller, slot))
+        return 0 if mark is None else mark.value
 
     def store(self, row: RepliesRow) -> None:
         """Store the replies to a registered caller, and drop those up to its mark."""
         caller = row.caller
         slot = row.slot
-        if row.mark > self.mark(caller, slot):
+        (mark,) = self._marks.get((caller, slot)) or (0,)
+        if row.mark > mark:
             # The mark takes the place of the confirmed replies: rule "low-water mark".
-            self._marks[caller, slot] = (row.mark,)
-            self._replies.discard((caller, slot, 0), (caller, slot, row.mark + 1))
+            self._marks.put((caller, slot), (row.mark,))
+            self._replies.clear((caller, slot, 0), (caller, slot, row.mark + 1))
         if row.numbers:
-            self._replies[caller, slot, max(row.numbers)] = row.numbers, row.replies
+            self._replies.put((caller, slot, max(row.numbers)), (row.numbers, row.replies))
 
     def replies(self, caller: str, slot: int, after: int) -> Iterator[StoredReplies]:
         """The stored replies of those commits that have any with a number above `after`."""
         rows = self._replies.items((caller, slot, after + 1), (caller, slot, maxsize))
-        return (StoredReplies._make(fields) for _, fields in rows)
+        return (replies for _, replies in rows)
 
     def snapshot(self) -> dict[str, Any]:
-        """Its part of the store's snapshot."""
-        return {
-            "callers": self._sessions.copy(),
-            "marks": Frozen(self._marks),
-            "replies": Frozen(self._replies),
-        }
+        """Its part of the head."""
+        return {"callers": self._sessions.copy()}
 
-    def load(self, snapshot: Any) -> None:
+    def load(self, head: Any) -> None:
         """See `Standard.load`."""
-        self._marks = load_rows(snapshot["marks"], 1)
-        self._replies = load_rows(snapshot["replies"], len(StoredReplies._fields))
-        for caller, session in snapshot["callers"].items():
+        for caller, session in head["callers"].items():
             self.register(caller, session_of(session))
-
-    def let_go(self) -> bool:
-        """See `Pages.let_go`."""
-        return self._marks.let_go() or self._replies.let_go()

@@ -10,33 +10,31 @@ repeats it until it is answered, so no host can end a schedule by not knowing it
 
 from __future__ import annotations
 
-from typing import Any, Final
+from typing import Final
 
 from paxos_ray.machines.actors.schema.cron_rows import PARKED_MS, Question, TimerName
 from paxos_ray.machines.actors.schema.rows import CRON, Delivery, Mail, TimerRow
+from paxos_ray.machines.actors.tables import Tables
 from paxos_ray.machines.context import Context
-from paxos_ray.machines.paging.paged_map import Pages
-from paxos_ray.machines.standard.schedule import Schedule
-from paxos_ray.machines.values.paged_snapshot import Fields, Frozen, load_rows
 
 REPEAT_QUESTION_MS: Final = 60_000
 """It is part of `Feature.CRON`."""
 
 
 class CronTimers:
-    """These timers are among the `wall_timers`, and repeated questions among the `timers`."""
+    """These timers are among those of the wall clock, and repeated questions among the others."""
 
     __slots__ = ("_crons", "_timers", "_wall_timers")
 
-    def __init__(self, timers: Schedule[TimerName], wall_timers: Schedule[TimerName]) -> None:
-        self._timers = timers
-        self._wall_timers = wall_timers
-        self._crons: Pages[TimerName, Fields] = Pages()  # (packed expression and zone,)
+    def __init__(self, tables: Tables) -> None:
+        self._timers = tables.timers
+        self._wall_timers = tables.wall_timers
+        self._crons = tables.cron_timers
 
     def get(self, name: TimerName) -> bytes | None:
         """The packed expression and zone of a timer, if it is one of these."""
-        fields = self._crons.get(name)
-        return None if fields is None else fields[0]
+        cron = self._crons.get(name)
+        return None if cron is None else cron.packed
 
     def order(self, order: TimerRow) -> None:
         """Apply a row whose action is `CRON` or `NEXT`, unless its timer was cancelled."""
@@ -45,13 +43,13 @@ class CronTimers:
         if timer is None:
             return
         if order.action == CRON:
-            self._crons[name] = (order.payload,)
-        self._timers.cancel(name)
+            self._crons.put(name, (order.payload,))
+        self._timers.pop(name)
         self._wall_timers.set(name, order.time_ms, PARKED_MS, *timer.call)
 
     def forget(self, name: TimerName) -> None:
         """Any timer is cancelled or replaced."""
-        self._crons.pop(name, None)
+        self._crons.pop(name)
 
     def finish(self, context: Context, mail: Mail) -> Delivery | None:
         """The message of any timer is gone. Returns the question to send now, if there is one. It
@@ -71,16 +69,3 @@ class CronTimers:
         after_ms = max(context.stamp + offset_ms, timer.due - PARKED_MS)
         payload = Question(after_ms, cron).pack()
         return Delivery(mail.timer_name, "", len(payload), payload)
-
-    def snapshot(self) -> dict[str, Any]:
-        """Its part of the store's snapshot. Those of earlier feature levels must have none."""
-        return {"cron timers": Frozen(self._crons)} if self._crons else {}
-
-    def load(self, snapshot: Any) -> None:
-        """See `Standard.load`."""
-        if "cron timers" in snapshot:
-            self._crons = load_rows(snapshot["cron timers"], 1)
-
-    def let_go(self) -> bool:
-        """See `Pages.let_go`."""
-        return self._crons.let_go()

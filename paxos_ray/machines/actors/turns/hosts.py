@@ -151,7 +151,7 @@ class ActorHosts:
     @property
     def deployment(self) -> StoredDeployment:
         """The current deployment."""
-        return self._deployments[self.version]
+        return self._deployments[max(self._deployments)]
 
     @property
     def deployments(self) -> list[StoredDeployment]:
@@ -413,7 +413,7 @@ class ActorHosts:
     # -- snapshots ----------------------------------------------------------------------------
 
     def snapshot(self) -> dict[str, Any]:
-        """Its part of the store's snapshot."""
+        """Its part of the head."""
         last = (self._last_version, self._last_host)
         error = None if self._error is None else tuple(self._error)
         snapshot: dict[str, Any] = {

@@ -10,7 +10,8 @@ of the slot removes them.
 
 from __future__ import annotations
 
-from collections.abc import Container
+from collections.abc import Container, Iterable, Iterator
+from itertools import chain
 from typing import Any
 
 from paxos_ray.machines.actors.schema.item_rows import (
@@ -25,11 +26,9 @@ from paxos_ray.machines.actors.schema.item_rows import (
     packed_of,
     size_of,
 )
-from paxos_ray.machines.actors.schema.keys import slot_of
-from paxos_ray.machines.actors.schema.rows import named
-from paxos_ray.machines.paging.deferred_free import release
-from paxos_ray.machines.paging.paged_map import PAGE, Pages
-from paxos_ray.machines.values.paged_snapshot import Fields, Frozen, load_rows
+from paxos_ray.machines.actors.schema.keys import encode_key, slot_of
+from paxos_ray.machines.actors.tables import Tables
+from paxos_ray.machines.standard.table import span
 
 _Name = tuple[str, int]
 """The key of an actor, and the number of one of its collections."""
@@ -38,18 +37,17 @@ _Name = tuple[str, int]
 class ActorItems:
     """The collections of all actors of a group."""
 
-    __slots__ = ("_drafts", "_items", "_sizes", "size_bytes")
+    __slots__ = ("_drafts", "_items", "_sizes")
 
-    def __init__(self) -> None:
-        self._items: Pages[str, Fields] = Pages()  # `StoredItem` by `_prefix` and key
-        self._sizes: Pages[_Name, Fields] = Pages()  # the bytes of each that has items
+    def __init__(self, tables: Tables) -> None:
+        self._items = tables.items  # by `_prefix` and key
+        self._sizes = tables.collections  # of each that has items
         self._drafts: dict[_Name, str] = {}  # the key from which on a collection has drafts
-        self.size_bytes = 0
 
     @property
     def content_bytes(self) -> int:
         """The bytes of all items and their keys, without the memory of the rows."""
-        return self.size_bytes - ITEM_BYTES * len(self._items)
+        return self._sizes.content_bytes - ITEM_BYTES * len(self._items)
 
     def apply(self, row: ItemsRow) -> None:
         """Change a collection."""
@@ -60,21 +58,31 @@ class ActorItems:
         elif row.keys:
             self._drafts.setdefault(name, row.keys[0])
         for start, end in row.removed:
-            self._remove(name, start, end)
+            self.remove(name, start, end)
         keys = list(map(_prefix(name).__add__, row.keys))
         growth = size_of(keys, row.items)
         for key, packed in zip(keys, row.items, strict=True):
             if (old := items.get(key)) is not None:
-                growth -= ITEM_BYTES + len(key) + len(packed_of(old))
-            items[key] = row.version, packed
+                growth -= ITEM_BYTES + len(key) + len(old.packed)
+            items.put(key, (row.version, packed))
+        self._resize(name, growth)
+
+    def append(self, name: _Name, count: int, items: Iterable[bytes]) -> None:
+        """Add to a list that has had `count` items so far, without reading any."""
+        prefix = _prefix(name)
+        growth = 0
+        for index, packed in enumerate(items, count):
+            key = prefix + encode_key(index)
+            self._items.add(key, (0, packed))
+            growth += ITEM_BYTES + len(key) + len(packed)
         self._resize(name, growth)
 
     def delete_actor(self, key: str) -> None:
         """Remove all collections of an actor."""
-        if not self.size_bytes:
+        if not self._sizes:
             return
         for collection in self.sizes(key):
-            self._remove((key, collection), *EVERYTHING)
+            self.remove((key, collection), *EVERYTHING)
             self._drafts.pop((key, collection), None)
 
     def drop_drafts(self, slots: Container[int]) -> None:
@@ -83,18 +91,18 @@ class ActorItems:
             key, _ = name
             if slot_of(key) in slots:
                 first_draft = self._drafts.pop(name)
-                self._remove(name, first_draft, END)
+                self.remove(name, first_draft, END)
 
     def sizes(self, key: str) -> dict[int, int]:
         """The bytes of each collection of an actor that has any items. Negative numbers are left
         out: see `runs`."""
-        bounds: Any = (key, 0), (after(key),)
-        return {collection: size for (_, collection), (size,) in self._sizes.items(*bounds)}
+        _, end = span(key)
+        return {number: size.value for (_, number), size in self._sizes.items((key, 0), end)}
 
     def size(self, key: str, collection: int) -> int:
         """The bytes of one collection."""
-        (size,) = self._sizes.get((key, collection), (0,))
-        return int(size)
+        size = self._sizes.get((key, collection))
+        return 0 if size is None else size.value
 
     def page(self, actor: str, request: PageRequest, limit_bytes: int) -> ItemsPage:
         """The answer to a request, with at least one item if there is any."""
@@ -102,79 +110,72 @@ class ActorItems:
         left = min(request.limit_bytes, limit_bytes)
         start = request.start
         end = request.end
-        found: dict[str, Fields] = {}
+        found: dict[str, StoredItem] = {}
         if not request.reverse:  # the gap before the page saves the host a read for each key in it
             earlier, _ = next(self._items.items(prefix, prefix + start, reverse=True), ("", None))
             start = after(earlier.removeprefix(prefix)) if earlier else ""
-        for place, fields in self._items.items(prefix + start, prefix + end, request.reverse):
+        for place, item in self._items.items(prefix + start, prefix + end, request.reverse):
             key = place.removeprefix(prefix)
-            left -= ITEM_BYTES + len(key) + len(packed_of(fields))
+            left -= ITEM_BYTES + len(key) + len(item.packed)
             if left < 0 and found:  # the page is full, so its range stops short of this key
                 if request.reverse:
                     start = after(key)
                 else:
                     end = key
                 break
-            found[key] = fields
+            found[key] = item
         keys = sorted(found)
-        return ItemsPage(start, end, keys, named(StoredItem, map(found.__getitem__, keys)))
+        return ItemsPage(start, end, keys, list(map(found.__getitem__, keys)))
 
-    def _remove(self, name: _Name, start: str, end: str) -> None:
+    def remove(self, name: _Name, start: str, end: str) -> None:
+        """Remove the items from `start` on and below `end`."""
         prefix = _prefix(name)
         if end == after(start):  # the range is a single key
-            old = self._items.pop(prefix + start, None)
-            if old is not None:
-                self._resize(name, -size_of([prefix + start], [packed_of(old)]))
+            if (old := self._items.pop(prefix + start)) is not None:
+                self._resize(name, -size_of([prefix + start], [old.packed]))
             return
-        removed = self._items.cut(prefix + start, prefix + end)
-        is_large = len(removed) > PAGE
-        # Only measuring takes time for each item, so the smaller part is measured.
-        if is_large and len(removed) > self._items.count(prefix, prefix + END):
-            (before,) = self._sizes[name]
-            rest = self._items.cut(prefix, prefix + END)
-            self._resize(name, _measure(rest) - before)
-            self._items.paste(rest)
-        else:
-            self._resize(name, -_measure(removed))
-        if is_large:
-            release(removed)
+        is_all = (start, end) == EVERYTHING
+        self._resize(name, -(self.size(*name) if is_all else self._measure(name, start, end)))
+        self._items.clear(prefix + start, prefix + end)
+
+    def _measure(self, name: _Name, start: str, end: str) -> int:
+        """The bytes of a range. It is read in turn with the rest of its collection, so this takes
+        the time of the smaller part."""
+        before = self._sizes_of_batches(name, "", start)
+        rest = chain(before, self._sizes_of_batches(name, end, END))
+        inside = 0
+        outside = 0
+        for batch, size in enumerate(self._sizes_of_batches(name, start, end)):
+            inside += size
+            if batch >= 2:  # even a small range can lie in two batches
+                if (other := next(rest, None)) is None:
+                    return self.size(*name) - outside
+                outside += other
+        return inside
+
+    def _sizes_of_batches(self, name: _Name, start: str, end: str) -> Iterator[int]:
+        prefix = _prefix(name)
+        for keys, items in self._items.batches(prefix + start, prefix + end):
+            yield size_of(keys, map(packed_of, items))
 
     def _resize(self, name: _Name, growth: int) -> None:
-        (before,) = self._sizes.get(name, (0,))
-        self.size_bytes += growth
-        if before + growth:
-            self._sizes[name] = (before + growth,)
-        elif before:
-            del self._sizes[name]
+        (before,) = self._sizes.get(name) or (0,)
+        if size := before + growth:
+            self._sizes.put(name, (size,))
+        else:
+            self._sizes.pop(name)
 
     def snapshot(self) -> dict[str, Any]:
-        """Its part of the store's snapshot. Without items there is none, as in earlier levels."""
-        if not self.size_bytes:
-            return {}
-        return {
-            "items": Frozen(self._items),
-            "collections": Frozen(self._sizes),
-            "drafts": self._drafts.copy(),
-        }
+        """Its part of the head. Without items there is none, as at earlier feature levels."""
+        return {"drafts": self._drafts.copy()} if self._sizes else {}
 
-    def load(self, snapshot: Any) -> None:
+    def load(self, head: Any) -> None:
         """See `Standard.load`."""
-        if "items" in snapshot:
-            self._items = load_rows(snapshot["items"], len(StoredItem._fields))
-            self._sizes = load_rows(snapshot["collections"], 1)
-            self._drafts = dict(snapshot["drafts"])
-            self.size_bytes = sum(size for _, (size,) in self._sizes.items())
-
-    def let_go(self) -> bool:
-        """See `Pages.let_go`."""
-        return self._items.let_go() or self._sizes.let_go()
+        if self._sizes:
+            self._drafts = dict(head["drafts"])
 
 
 def _prefix(name: _Name) -> str:
     """The length of the actor's key comes first, so that no prefix begins with another."""
     key, collection = name
     return f"{len(key)}{key}{collection}:"
-
-
-def _measure(items: Pages[str, Fields]) -> int:
-    return sum(size_of(keys, map(packed_of, values)) for keys, values in items.pages())

@@ -27,15 +27,14 @@ from paxos_ray.machines.actors.schema.rows import (
     Mail,
     TimerRow,
 )
+from paxos_ray.machines.actors.tables import Tables
 from paxos_ray.machines.actors.turns.cron_timers import CronTimers
 from paxos_ray.machines.actors.turns.hosts import ActorHosts
 from paxos_ray.machines.context import Context
 from paxos_ray.machines.level import Feature
-from paxos_ray.machines.paging.paged_map import Pages
 from paxos_ray.machines.standard.backlog import MAX_WAITING_BYTES, Backlog, DeadLetter
 from paxos_ray.machines.standard.base import MAX_ENDED_PER_ENTRY, natural
-from paxos_ray.machines.standard.schedule import Schedule
-from paxos_ray.machines.values.paged_snapshot import Fields, Frozen, load_rows
+from paxos_ray.machines.standard.table import span
 
 PUBLISHED_BYTES: Final = 2_048
 """The event of a larger message has only its number, and the host reads the rest."""
@@ -57,24 +56,18 @@ class ActorMail:
     """Counts its messages in `backlog`, and tells the owners of the slots in `hosts` of them."""
 
     __slots__ = (
-        "_backlog",
-        "_cron",
-        "_fired",
-        "_hosts",
-        "_last_delayed",
-        "_mail",
-        "_timers",
+        *("_backlog", "_cron", "_hosts", "_last_delayed", "_mail", "_tables", "_timers"),
         "_wall_timers",
     )
 
-    def __init__(self, hosts: ActorHosts, backlog: Backlog) -> None:
+    def __init__(self, tables: Tables, hosts: ActorHosts, backlog: Backlog) -> None:
+        self._tables = tables
         self._hosts = hosts
         self._backlog = backlog
-        self._mail: Pages[tuple[int, int], Fields] = Pages()  # `Mail` by slot and number
-        self._timers: Schedule[TimerName] = Schedule()  # `Delivery`s, in log time
-        self._wall_timers: Schedule[TimerName] = Schedule()
-        self._cron = CronTimers(self._timers, self._wall_timers)
-        self._fired: dict[TimerName, None] = {}  # the timers that have a message waiting
+        self._mail = tables.mail
+        self._timers = tables.timers
+        self._wall_timers = tables.wall_timers
+        self._cron = CronTimers(tables)
         self._last_delayed = 0
 
     # -- messages -----------------------------------------------------------------------------
@@ -100,9 +93,9 @@ class ActorMail:
 
     def withdraw(self, key: str, timer_id: int) -> None:
         """Remove a message whose delay has not passed."""
-        ((name, timer),) = self._timers.rows((key, timer_id), (key, timer_id + 1))
-        self._timers.cancel(name)
-        self._backlog.remove(Delivery._make(timer.call).size)
+        timer = self._timers.pop((key, timer_id))
+        assert timer is not None
+        self._backlog.remove(timer.size)
 
     def add_for_run(self, context: Context, key: str, id: str, call: Delivery) -> int:
         """As `add`, for a message that has the id of a run."""
@@ -111,8 +104,7 @@ class ActorMail:
 
     def get(self, slot: int, number: int) -> Mail | None:
         """A message that waits."""
-        fields = self._mail.get((slot, number))
-        return None if fields is None else Mail._make(fields)
+        return self._mail.get((slot, number))
 
     def revive(self, context: Context, letter: DeadLetter) -> None:
         """Let a dead message wait again."""
@@ -123,14 +115,13 @@ class ActorMail:
     def finish(self, context: Context, attempt: AttemptRow) -> None:
         """Note the outcome of an attempt at a message."""
         place = attempt.slot, attempt.number
-        if (mail := self.get(*place)) is None:
+        if (mail := self._mail.get(place)) is None:
             return
         attempts = mail.attempts + 1
         if attempt.outcome == FAILED:
-            self._mail[place] = tuple(mail._replace(attempts=attempts))
+            self._mail.put(place, mail._replace(attempts=attempts))
             return
-        del self._mail[place]
-        self._fired.pop((mail.key, mail.timer_id), None)
+        self._mail.pop(place)
         if attempt.outcome == DEAD and not self._is_repeated_failure(context, mail):
             content = tuple(DeadMail(mail.id, mail.payload))
             letter = DeadLetter(mail.key, mail.method, attempts, mail.size, attempt.error, content)
@@ -143,9 +134,8 @@ class ActorMail:
     def is_periodic(self, mail: Mail) -> bool:
         """Whether this is the message of a timer that will fire again."""
         name = (mail.key, mail.timer_id)
-        bound = (mail.key, mail.timer_id + 1)
-        timers = (*self._timers.rows(name, bound), *self._wall_timers.rows(name, bound))
-        return any(timer.every for _, timer in timers)
+        timers = self._timers.get(name), self._wall_timers.get(name)
+        return any(timer is not None and timer.every for timer in timers)
 
     def _is_repeated_failure(self, context: Context, mail: Mail) -> bool:
         """Whether this is the message of a periodic timer, and there are many dead ones already.
@@ -161,7 +151,16 @@ class ActorMail:
     def waiting(self, slot: int, after: int = 0) -> Iterator[tuple[int, Mail]]:
         """The messages of a slot with numbers above `after`, each with its number."""
         rows = self._mail.items((slot, after + 1), (slot + 1, 0))
-        return ((number, Mail._make(fields)) for (_, number), fields in rows)
+        return ((number, mail) for (_, number), mail in rows)
+
+    def for_actor(self, key: str) -> Iterator[Mail]:
+        """The messages to an actor in their order, without those to its runs."""
+        return (self._mail[place] for _, place in self._tables.mail_by_actor.items(*span(key)))
+
+    def signals(self, key: str, id: str) -> Iterator[tuple[int, bytes]]:
+        """The number and the payload of each signal that is on its way to a run."""
+        for (_, _, number), place in self._tables.signals_by_run.items(*span(key, id)):
+            yield number, self._mail[place].payload
 
     def _append(
         self,
@@ -183,7 +182,7 @@ class ActorMail:
             id = f"{self._hosts.group_id}{seed[:6].hex()}{mark}-{index}-{number}"
         attempts = 0
         mail = Mail(key, call.method, id, timer_id, call.name, attempts, call.size, call.payload)
-        self._mail[index, number] = tuple(mail)
+        self._mail.add((index, number), tuple(mail))
         if slot.host:
             event = MailEvent(index, number, mail if mail.size <= PUBLISHED_BYTES else None)
             context.publish(event.plain(), slot.host)
@@ -202,9 +201,7 @@ class ActorMail:
             self._cron.order(order)
             return
         name = order.key, order.id
-        self._cron.forget(name)
-        self._timers.cancel(name)
-        self._wall_timers.cancel(name)
+        self.cancel_timer(name)
         if order.action == CANCEL:
             return
         if order.id <= 0:
@@ -218,6 +215,12 @@ class ActorMail:
         every_ms = order.every_ms if order.every_ms > 0 else None
         call = Delivery(order.name, order.method, len(order.payload), order.payload)
         timers.set(name, due, every_ms, *call)
+
+    def cancel_timer(self, name: TimerName) -> None:
+        """Remove a timer, if it is set."""
+        self._cron.forget(name)
+        self._timers.pop(name)
+        self._wall_timers.pop(name)
 
     def due(self, wall_offset_ms: int | None) -> int | None:
         """The stamp at which the next timer is due, or None. The wall time is the stamp plus
@@ -242,32 +245,29 @@ class ActorMail:
                 due = timers.next()
                 if due is None or due > now:
                     break
-                (key, id), fields = timers.take(now)
-                call = Delivery._make(fields)
+                (key, id), timer = timers.take(now)
+                call = timer.call
                 if id < 0:  # a delayed message, which was counted when it was sent
                     number = self._append(context, key, call)
-                    mail = Mail._make(self._mail[slot_of(key), number])
+                    mail = self._mail[slot_of(key), number]
                     delayed.append(FiredMessage(key, id, mail.id))
-                elif (key, id) not in self._fired:
+                elif (key, id) not in self._tables.mail_by_timer:
                     mark = mark_for(due) if call.method and self._cron.get((key, id)) else ""
                     self._fire(context, (key, id), call, mark)
         return delayed
 
     def _fire(self, context: Context, name: TimerName, call: Delivery, mark: str = "") -> None:
         key, id = name
-        self._fired[name] = None
         self._backlog.add(call.size)
         self._append(context, key, call, timer_id=id, mark=mark)
 
     def timers_of(self, key: str) -> Iterator[tuple[ListedTimer, bytes | None]]:
         """The timers and delayed messages of an actor, each with its cron expression, if any. Such
         a timer keeps the time of its last firing until it has the next."""
-        bounds: Any = (key,), (key + "\0",)  # around all names that begin with the key
         for timers in (self._timers, self._wall_timers):
-            for name, timer in timers.rows(*bounds):
-                call = Delivery._make(timer.call)
+            for name, timer in timers.items(*span(key)):
                 is_wall_time = timers is self._wall_timers
-                listed = ListedTimer(call.name, call.method, is_wall_time, timer.due, timer.every)
+                listed = ListedTimer(timer.name, timer.method, is_wall_time, timer.due, timer.every)
                 cron = self._cron.get(name)
                 if cron is None:
                     yield listed, None
@@ -277,33 +277,15 @@ class ActorMail:
     def timer_calls(self, is_wall_time: bool, start: TimerName) -> Iterator[TimerCall]:
         """Those of all actors that follow one of the two clocks, from `start` on."""
         timers = self._wall_timers if is_wall_time else self._timers
-        for (key, id), timer in timers.rows(start):
-            call = Delivery._make(timer.call)
-            yield TimerCall(key, id, call.name, call.method, call.payload)
+        for (key, id), timer in timers.items(start):
+            yield TimerCall(key, id, timer.name, timer.method, timer.payload)
 
     # -- snapshots ----------------------------------------------------------------------------
 
     def snapshot(self) -> dict[str, Any]:
-        """Its part of the store's snapshot."""
-        return {
-            "mail": Frozen(self._mail, opaque=True),
-            "timers": self._timers.frozen(),
-            "wall timers": self._wall_timers.frozen(),
-            "last delayed": self._last_delayed,
-            **self._cron.snapshot(),
-        }
+        """Its part of the head."""
+        return {"last delayed": self._last_delayed}
 
-    def load(self, snapshot: Any) -> None:
+    def load(self, head: Any) -> None:
         """See `Standard.load`."""
-        self._mail = load_rows(snapshot["mail"], len(Mail._fields))
-        waiting = (Mail._make(fields) for _, fields in self._mail.items())
-        self._fired = {(mail.key, mail.timer_id): None for mail in waiting if mail.timer_id}
-        self._timers.load(snapshot["timers"], len(Delivery._fields))
-        self._wall_timers.load(snapshot["wall timers"], len(Delivery._fields))
-        self._last_delayed = natural(snapshot["last delayed"])
-        self._cron.load(snapshot)
-
-    def let_go(self) -> bool:
-        """See `Pages.let_go`."""
-        parts = self._mail, self._timers, self._wall_timers, self._cron
-        return any(part.let_go() for part in parts)
+        self._last_delayed = natural(head["last delayed"])

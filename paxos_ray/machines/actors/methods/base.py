@@ -1,0 +1,147 @@
+"""The parts of the store of durable actors, and what several of its operations share."""
+
+from __future__ import annotations
+
+from typing import Any
+
+from paxos_ray.machines.actors.limits.permits import ActorPermits
+from paxos_ray.machines.actors.runs.island_services import IslandServices
+from paxos_ray.machines.actors.runs.records import ActorRuns
+from paxos_ray.machines.actors.schema.keys import decode_key
+from paxos_ray.machines.actors.schema.run_rows import (
+    BLOCKED,
+    BLOCKED_NOTE,
+    CANCEL_RUN,
+    ENDED,
+    PAUSED,
+    QUEUED,
+    RUNNING,
+    SIGNAL_RUN,
+    WAITING,
+    RunRecord,
+)
+from paxos_ray.machines.actors.schema.step_phases import describe_attempts, whereabouts_of
+from paxos_ray.machines.actors.tables import Tables
+from paxos_ray.machines.actors.turns.callers import ActorCallers
+from paxos_ray.machines.actors.turns.code_faults import CodeFaults
+from paxos_ray.machines.actors.turns.hosts import ActorHosts
+from paxos_ray.machines.actors.turns.items import ActorItems
+from paxos_ray.machines.actors.turns.mail import ActorMail
+from paxos_ray.machines.actors.turns.states import ActorStates
+from paxos_ray.machines.context import Context
+from paxos_ray.machines.errors import UnknownMethod, UnknownRun, WrongRunState
+from paxos_ray.machines.level import Feature
+from paxos_ray.machines.standard.backlog import OVER_QUOTA, Backlog
+from paxos_ray.machines.standard.base import Standard, check_quota
+from paxos_ray.machines.values.paged_snapshot import Fields
+from paxos_ray.machines.values.reprs import last_exception
+
+
+class StoreBase(Standard):
+    """The base of each class of operations. None of these calls another.
+
+    An operation that `is_committed` is the message of a method, and is never refused: where a
+    program would get an error, it has no effect."""
+
+    __slots__ = (
+        *("_backlog", "_callers", "_faults", "_hosts", "_items", "_mail", "_permits", "_runs"),
+        *("_states", "_tables", "island", "name"),
+    )
+
+    since = Feature.DURABLE_ACTORS
+
+    def __init__(self) -> None:
+        self.island: IslandServices = None  # type: ignore[assignment]
+        self.name = ""
+        self._tables = tables = Tables()
+        self._hosts = ActorHosts()
+        self._faults = CodeFaults(self._hosts)
+        self._items = ActorItems(tables)
+        self._states = ActorStates(tables, self._items)
+        self._callers = ActorCallers(tables)
+        self._backlog = Backlog(tables.dead)
+        self._mail = ActorMail(tables, self._hosts, self._backlog)
+        self._permits = ActorPermits(tables)
+        self._runs = ActorRuns(tables, self._hosts, self._mail, self._items, self._permits)
+
+    @property
+    def _wall_offset_ms(self) -> int | None:
+        offset_ms, _ = self.island.clock or (None, b"")
+        return offset_ms
+
+    def _notify_run(
+        self, context: Context, key: str, id: str, order: str, payload: bytes, is_committed: bool
+    ) -> bool:
+        """Signal or cancel a run. Returns whether it has not ended yet."""
+        if not is_committed:
+            state = self._known(key, id).state
+            if order == SIGNAL_RUN:
+                if state in ENDED:
+                    raise WrongRunState(
+                        f"the signal was not sent: the run {id!r} has ended ({state})"
+                    )
+                if state in (RUNNING, WAITING):
+                    check_quota(context)  # the messages that fill the backlog may wait for this run
+                else:
+                    self._check_room(context)
+            elif order == CANCEL_RUN and state == PAUSED:
+                raise WrongRunState(
+                    f"the run {id!r} is paused, so its method cannot be told to stop. Deploy code "
+                    "that fits it, or cancel it by force"
+                )
+        elif order == SIGNAL_RUN and context.level >= Feature.LOST_SIGNALS:
+            self._known(key, id)
+        run = self._runs.get(key, id)
+        if run is None or run.state in ENDED:
+            if run is not None and order == SIGNAL_RUN and context.level >= Feature.JOURNALS_2:
+                self._runs.add_late_signal(context, run, payload)
+            return False
+        self._runs.send(context, key, id, order, payload)
+        return True
+
+    def _for_programs(self, run: RunRecord, payload: bytes) -> Fields:
+        run = _as_known_to_programs(run)
+        if run.state == QUEUED and (paused := self._runs.paused_ahead(run)) is not None:
+            run = run._replace(note=_describe_paused(paused, is_of_actor=paused.key == run.key))
+        steps = self._runs.steps
+        if steps.attempt_count and run.state in (RUNNING, WAITING):
+            attempts = list(whereabouts_of(steps.attempts(run.key, run.id)))
+            if attempts:
+                run = run._replace(note=f"{run.note}; {describe_attempts(attempts)}")
+        if run.state in (RUNNING, WAITING) and OVER_QUOTA in self.island.full():
+            effect = "no step begins" if run.state == RUNNING else "it may be held up"
+            run = run._replace(note=f"{run.note}; {effect} while the island is full")
+        unread: Any = self._runs.unread(run) or ()  # earlier releases expect just so many fields
+        return tuple(run._replace(payload=payload, signals=unread))
+
+    def _known(self, key: str, id: str) -> RunRecord:
+        if (run := self._runs.get(key, id)) is None:
+            raise UnknownRun(
+                f"this actor of {self.name!r} has no run {id!r}: it was not started yet, or was "
+                "deleted, or has expired (see keep_runs_s of island.actors)"
+            )
+        return _as_known_to_programs(run)
+
+    def _check_workflow(self, method: str) -> None:
+        deployment: Any = self._hosts.deployment
+        if method not in deployment.get("workflows", ()):
+            name = f"{deployment['class']}.{method}"
+            raise UnknownMethod(f"{name} is not marked with @paxos_ray.workflow")
+
+    def _check_room(self, context: Context) -> None:
+        """Raises `TooManyMessages`, `IslandFull`."""
+        self._backlog.check_room(self._hosts.deployment["max_waiting"], f"the actors {self.name!r}")
+        check_quota(context)
+
+
+def _describe_paused(run: RunRecord, is_of_actor: bool) -> str:
+    """What a run waits for that is queued behind this one."""
+    why, _, _ = last_exception(run.note).partition("\n")
+    if is_of_actor:
+        return f"its actor, whose run {run.id!r} is paused: {why:.500}"
+    name = f"{run.id!r} of the actor {decode_key(run.key)!r}"
+    return f"{BLOCKED_NOTE}, which paused runs fill, such as {name}: {why:.500}"
+
+
+def _as_known_to_programs(run: RunRecord) -> RunRecord:
+    return run._replace(state=QUEUED) if run.state == BLOCKED else run

@@ -1,0 +1,91 @@
+"""The methods of the store of durable actors with which programs list and inspect them."""
+
+from __future__ import annotations
+
+from typing import Final
+
+from paxos_ray.machines.actors.methods.answer_size import LOAD_BYTES, take
+from paxos_ray.machines.actors.methods.base import StoreBase
+from paxos_ray.machines.actors.schema.answers import (
+    Inspection,
+    ListedMessage,
+)
+from paxos_ray.machines.actors.schema.item_rows import (
+    PAGE_REQUEST,
+    PageRequest,
+)
+from paxos_ray.machines.actors.schema.keys import slot_of
+from paxos_ray.machines.actors.schema.rows import (
+    plain,
+)
+from paxos_ray.machines.actors.schema.run_rows import (
+    FOR_RUNS,
+)
+from paxos_ray.machines.level import Feature
+from paxos_ray.machines.standard.base import first
+from paxos_ray.machines.standard.method_spec import query
+from paxos_ray.machines.standard.method_spec import since as since_level
+from paxos_ray.machines.values.argument_kinds import (
+    FLAG,
+    INTEGER,
+    POSITIVE,
+    TEXT,
+    maybe,
+)
+from paxos_ray.machines.values.paged_snapshot import Fields
+
+_LISTED: Final = 100  # the most messages and timers in the answer of `inspect`
+
+
+class InspectionMethods(StoreBase):
+    """A base of `ActorStore`."""
+
+    __slots__ = ()
+
+    @query(start=TEXT, end=maybe(TEXT), most=POSITIVE)
+    def keys(self, start: str, end: str | None, most: int) -> list[str]:
+        """The first `most` encoded keys from `start` on and below `end`."""
+        return self._states.keys(start, end, most)
+
+    @query(start=TEXT, end=maybe(TEXT))
+    def count(self, start: str, end: str | None) -> int:
+        """The number of encoded keys from `start` on and below `end`."""
+        return self._states.count(start, end)
+
+    @query(key=TEXT)
+    def inspect(self, key: str) -> Inspection:
+        """An actor's state, and its first timers and messages."""
+        actor = self._states.get(key)
+        # A message without a method only ends the pause after a failed one.
+        calls = [mail for mail in first(self._mail.for_actor(key), _LISTED) if mail.method]
+        listed, _, _ = take(calls, lambda mail: len(mail.payload), LOAD_BYTES)
+        messages = [ListedMessage(mail.method, mail.attempts, mail.payload) for mail in listed]
+        every_timer = self._mail.timers_of(key)
+        own = ((timer, cron) for timer, cron in every_timer if timer.method not in FOR_RUNS)
+        timers = list(first(own, _LISTED))
+        return {
+            "state": None if actor is None else actor.state,
+            "version": None if actor is None else actor.version,
+            "host": self._hosts.slots[slot_of(key)].host,
+            "timers": plain(timer for timer, _ in timers),
+            "crons": [cron for _, cron in timers],
+            "clock": self._wall_offset_ms,
+            "messages": plain(messages),
+            "ids": [mail.id for mail in listed],
+            "collections": self._items.sizes(key),
+            "run": self._runs.active(key),
+        }
+
+    @since_level(Feature.ACTOR_ITEMS)
+    @query(key=TEXT, request=PAGE_REQUEST)
+    def items(self, key: str, request: Fields) -> Fields:
+        """The plain `ItemsPage` for a `PageRequest` to a collection of an actor."""
+        return self._items.page(key, PageRequest._make(request), LOAD_BYTES).plain()
+
+    @since_level(Feature.STORED_CALLS)
+    @query(is_wall_time=FLAG, key=TEXT, id=INTEGER)
+    def timer_calls(self, is_wall_time: bool, key: str, id: int) -> list[Fields]:
+        """The first `TimerCall`s of a clock, from this timer of this actor on."""
+        every_call = self._mail.timer_calls(is_wall_time, (key, id))
+        calls, _, _ = take(every_call, lambda call: len(call.payload), LOAD_BYTES)
+        return plain(calls)

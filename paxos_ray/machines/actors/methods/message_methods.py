@@ -1,0 +1,72 @@
+"""The methods of the store of durable actors for waiting and dead messages."""
+
+from __future__ import annotations
+
+from paxos_ray.machines.actors.methods.base import StoreBase
+from paxos_ray.machines.context import Context
+from paxos_ray.machines.errors import UnknownMethod
+from paxos_ray.machines.standard.backlog import BacklogCounts
+from paxos_ray.machines.standard.method_spec import change, query
+from paxos_ray.machines.values.argument_kinds import (
+    BYTES,
+    DELAY,
+    NATURAL,
+    POSITIVE,
+    TEXT,
+    maybe,
+)
+from paxos_ray.machines.values.paged_snapshot import Fields
+
+
+class MessageMethods(StoreBase):
+    """A base of `ActorStore`."""
+
+    __slots__ = ()
+
+    @change(key=TEXT, method=TEXT, payload=BYTES, delay_ms=DELAY, size=NATURAL)
+    def post(
+        self, context: Context, key: str, method: str, payload: bytes, delay_ms: int, size: int
+    ) -> int:
+        """Accept a program's message. Returns its number in its slot; 0 if it is delayed. Raises
+        `UnknownMethod`, `TooManyMessages`."""
+        current = self._hosts.deployment
+        if method not in current["methods"]:
+            listed = ", ".join(map(str, current["methods"]))
+            raise UnknownMethod(f"{current['class']} has no public method {method!r}, but {listed}")
+        self._check_room(context)
+        return self._mail.add(context, key, method, payload, delay_ms, size)
+
+    @change(key=TEXT, method=TEXT, payload=BYTES, delay_ms=DELAY, size=NATURAL)
+    def deliver(
+        self, context: Context, key: str, method: str, payload: bytes, delay_ms: int, size: int
+    ) -> int:
+        """As `post`, for a message from a method: that was committed, so it is never refused."""
+        return self._mail.add(context, key, method, payload, delay_ms, size)
+
+    @property
+    def fullness(self) -> int:
+        """See `Backlog.fullness`."""
+        return self._backlog.fullness(self._hosts.deployment["max_waiting"])
+
+    @query()
+    def backlog(self) -> BacklogCounts:
+        """See `Backlog.counts`."""
+        return self._backlog.counts(self._hosts.deployment["max_waiting"])
+
+    @query(most=POSITIVE, after=NATURAL)
+    def dead(self, most: int, after: int = 0) -> list[Fields]:
+        """See `Backlog.list_dead`."""
+        return self._backlog.list_dead(most, after)
+
+    @change(id=maybe(NATURAL))
+    def revive(self, context: Context, id: int | None = None) -> int:
+        """As `ObjectMessages.revive`."""
+        letters = self._backlog.take_dead(id)
+        for letter in letters:
+            self._mail.revive(context, letter)
+        return len(letters)
+
+    @change(id=maybe(NATURAL))
+    def drop(self, context: Context, id: int | None = None) -> int:
+        """See `Backlog.drop_dead`."""
+        return self._backlog.drop_dead(id)

@@ -1,0 +1,256 @@
+"""The tables of a store of durable actors: all of its state that can grow without a bound.
+
+A table takes one declaration in `Tables`, and so does each of its indexes. It is then counted,
+copied, loaded and freed with the others. A snapshot has it under the name of its attribute, with
+spaces for underscores, unless it is empty: so a new table leaves the digests of earlier feature
+levels as they are. Indexes and counts are no part of a snapshot. The declared sizes decide when an
+island is full.
+
+The rest of the state is the *head*, which the parts of the store have themselves.
+"""
+
+from __future__ import annotations
+
+from collections.abc import Mapping
+from typing import Any, Final
+
+from paxos_ray.machines.actors.holdings import Holdings
+from paxos_ray.machines.actors.schema.cron_rows import StoredCron, TimerName
+from paxos_ray.machines.actors.schema.family_rows import Link, Order, PlaceOwner, Retries, Sweep
+from paxos_ray.machines.actors.schema.holders import tag_of_run
+from paxos_ray.machines.actors.schema.item_rows import ITEM_BYTES, StoredItem
+from paxos_ray.machines.actors.schema.keys import slot_of
+from paxos_ray.machines.actors.schema.limit_rows import Permit, Request, StepName
+from paxos_ray.machines.actors.schema.rows import (
+    Mail,
+    Number,
+    StoredReplies,
+    StoredState,
+    StoredTimer,
+    Text,
+)
+from paxos_ray.machines.actors.schema.run_rows import (
+    BEGUN,
+    BLOCKED,
+    FINAL,
+    FOR_RUNS,
+    PAUSED,
+    RUNNING,
+    SIGNAL_RUN,
+    Expiry,
+    OldRows,
+    RunKey,
+    RunRecord,
+)
+from paxos_ray.machines.actors.schema.step_rows import (
+    ALARMING_DEATHS,
+    ASKED,
+    MISSING,
+    AttemptRecord,
+    StepDeaths,
+    StepProgress,
+)
+from paxos_ray.machines.standard.backlog import DeadRow
+from paxos_ray.machines.standard.schedule import Schedule
+from paxos_ray.machines.standard.table import Table
+
+_ALWAYS: Final = "states", "marks", "replies", "mail", "dead", "timers", "wall timers"
+"""Snapshots have these tables even if they are empty."""
+
+_TOGETHER: Final = {
+    "limits": ("bounds", "last ticket", "requests", "permits", "starts"),
+    "runs": ("last run", "runs", "expiry"),
+    "held runs": ("holdings", "holders"),
+    "steps": ("attempts", "progress"),
+    "families": ("last place", "links", "orders", "sweeps"),
+}
+"""Snapshots have these tables and parts of the head in tuples, unless all of a tuple are empty."""
+
+_DERIVED: Final = ("failed of timers",)
+"""These follow from several other tables, so snapshots do not have them."""
+
+
+class Tables:
+    """Those of one group. The comments name the parts of keys that have no type of their own."""
+
+    def __init__(self) -> None:
+        self._declare_turns()
+        self._declare_limits()
+        self._declare_runs()
+        self._declare_steps()
+        self._declare_families()
+        self._by_name: dict[str, Table[Any, Any] | Holdings] = {
+            name.replace("_", " "): table
+            for name, table in vars(self).items()
+            if isinstance(table, Table | Holdings)
+        }
+
+    def _declare_turns(self) -> None:
+        # by actor
+        self.states: Table[str, StoredState] = Table(
+            StoredState,
+            row_bytes=ITEM_BYTES,
+            size=lambda key, state, timers: len(key) + len(state) + len(timers),
+        )
+
+        # By actor, collection and key, in one string. Their bytes are counted by collection.
+        self.items: Table[str, StoredItem] = Table(StoredItem)
+        self.collections: Table[tuple[str, int], Number] = Table(
+            Number, size=lambda _, value: value
+        )
+
+        # low-water marks by caller and slot
+        self.marks: Table[tuple[str, int], Number] = Table(Number)
+        # By caller, slot and their highest number: they go when the mark has passed all of them.
+        self.replies: Table[tuple[str, int, int], StoredReplies] = Table(StoredReplies)
+
+        # By slot and number. The `Backlog` counts the bytes of messages.
+        self.mail: Table[tuple[int, int], Mail] = Table(Mail, opaque=True)
+        self.mail_by_actor = self.mail.index(
+            lambda place, key: (key, place[1]), where=lambda _, method: method not in FOR_RUNS
+        )
+        self.mail_by_timer = self.mail.index(
+            lambda _, key, timer_id: (key, timer_id), where=lambda _, timer_id: timer_id
+        )
+        self.signals_by_run = self.mail.index(
+            lambda place, key, id: (key, id, place[1]), where=lambda _, method: method == SIGNAL_RUN
+        )
+        self.dead: Table[int, DeadRow] = Table(DeadRow, opaque=True)
+
+        # in log time, and in that of the wall clock
+        self.timers: Schedule[TimerName, StoredTimer] = Schedule(StoredTimer, row_bytes=ITEM_BYTES)
+        self.wall_timers: Schedule[TimerName, StoredTimer] = Schedule(
+            StoredTimer, row_bytes=ITEM_BYTES
+        )
+        self.cron_timers: Table[TimerName, StoredCron] = Table(StoredCron)
+
+    def _declare_limits(self) -> None:
+        self.requests: Table[StepName, Request] = Table(Request, row_bytes=3 * ITEM_BYTES)
+        self.queues = self.requests.index(
+            lambda _, limit, ticket: (limit, ticket), where=lambda _, is_offered: not is_offered
+        )
+        self.offers = self.requests.index(lambda step: step, where=lambda _, is_offered: is_offered)
+        self.requests_per_limit = self.requests.counts(lambda _, limit: limit)
+        self.offers_per_limit = self.requests.counts(
+            lambda _, limit: limit, where=lambda _, is_offered: is_offered
+        )
+
+        # by owner and name
+        self.permits: Table[tuple[str, str], Permit] = Table(Permit, row_bytes=3 * ITEM_BYTES)
+        self.permits_per_owner = self.permits.counts(lambda permit: permit[0])
+        self.permits_per_limit = self.permits.counts(lambda _, limit: limit)
+        self.unbegun_per_limit = self.permits.counts(
+            lambda _, limit: limit, where=lambda _, has_begun: not has_begun
+        )
+
+        # the attempts of the last minute, by limit, stamp and ticket
+        self.starts: Table[tuple[str, int, int], Number] = Table(Number, row_bytes=3 * ITEM_BYTES)
+        self.starts_per_limit = self.starts.counts(lambda start: start[0])
+
+    def _declare_runs(self) -> None:
+        self.runs: Table[RunKey, RunRecord] = Table(
+            RunRecord,
+            row_bytes=5 * ITEM_BYTES,
+            size=lambda _, key, id, note, payload, signals: (
+                len(key) + len(id) + len(note) + len(payload) + sum(map(len, signals))
+            ),
+        )
+        self.runs_by_state = self.runs.index(lambda _, state, number: (state, number))
+        self.runs_per_state = self.runs.counts(lambda _, state: state)
+        # the run that occupies each actor
+        self.active_runs = self.runs.index(
+            lambda _, key: key, where=lambda _, state: state in BEGUN or state == BLOCKED
+        )
+        self.runs_to_resume = self.runs.index(
+            lambda _, key: (slot_of(key), key), where=lambda _, state: state in (RUNNING, PAUSED)
+        )
+        self.open_runs = self.runs.index(
+            lambda _, key, id: tag_of_run(key, id), where=lambda _, state: state not in FINAL
+        )
+
+        self.expiry: Schedule[RunKey, Expiry] = Schedule(Expiry)
+        self.unread_signals: Table[RunKey, Number] = Table(Number)
+        # by the number of the run
+        self.old_output: Table[int, OldRows] = Table(OldRows)
+
+        # by holder, id and key; and the same by key, id and holder
+        self.holdings = Holdings()
+        self.holders: Table[tuple[str, str, str], Number] = Table(Number)
+
+        # the name of the timer of each; and the ids of the failed ones, by actor, timer and number
+        self.runs_of_timers: Table[RunKey, Text] = Table(Text)
+        self.failed_of_timers: Table[tuple[str, str, int], Text] = Table(Text)
+        self.failed_per_timer = self.failed_of_timers.counts(lambda failed: failed[:2])
+
+    def _declare_steps(self) -> None:
+        # by plain `AttemptName`
+        self.attempts: Table[tuple[Any, ...], AttemptRecord] = Table(
+            AttemptRecord, row_bytes=3 * ITEM_BYTES, size=lambda _, outcome: len(outcome)
+        )
+        self.attempts_without_node = self.attempts.index(
+            lambda name, since_ms: (since_ms, *name),
+            where=lambda _, state, shortage: state == ASKED and shortage == MISSING,
+        )
+
+        # both by actor, run and tag
+        self.progress: Table[tuple[str, ...], StepProgress] = Table(
+            StepProgress, row_bytes=3 * ITEM_BYTES, size=lambda _, checkpoint: len(checkpoint)
+        )
+        self.step_deaths: Table[tuple[str, ...], StepDeaths] = Table(
+            StepDeaths, row_bytes=3 * ITEM_BYTES
+        )
+        self.dying_steps = self.step_deaths.index(
+            lambda step: step, where=lambda _, losses: losses >= ALARMING_DEATHS
+        )
+
+    def _declare_families(self) -> None:
+        # by child
+        self.links: Table[RunKey, Link] = Table(Link, row_bytes=4 * ITEM_BYTES)
+        self.children = self.links.index(
+            lambda _, group_id, number, place: (group_id, number, place)
+        )
+        self.children_per_parent = self.links.counts(lambda _, group_id, number: (group_id, number))
+
+        self.orders: Table[RunKey, Order] = Table(Order, row_bytes=ITEM_BYTES)
+        # by `ParentId`, and whether the order is by force
+        self.sweeps: Table[tuple[str, int, bool], Sweep] = Table(Sweep)
+        self.retries: Table[RunKey, Retries] = Table(Retries, row_bytes=ITEM_BYTES)
+
+        # by guest
+        self.shared_places: Table[RunKey, PlaceOwner] = Table(PlaceOwner, row_bytes=2 * ITEM_BYTES)
+        self.guests_by_owner = self.shared_places.index(lambda guest, number: (number, *guest))
+
+    # -- all of them --------------------------------------------------------------------------
+
+    @property
+    def size_bytes(self) -> int:
+        """The sum of their declared sizes."""
+        return sum(each.size_bytes for each in self._by_name.values() if isinstance(each, Table))
+
+    def snapshot(self, head: Mapping[str, Any]) -> dict[str, Any]:
+        """The store's snapshot: its `head`, and a copy of the tables."""
+        parts = {**head, **{name: each.frozen() for name, each in self._by_name.items()}}
+        together = {key: tuple(map(parts.pop, names)) for key, names in _TOGETHER.items()}
+        for name in self._by_name:
+            if name in _DERIVED or (name not in _ALWAYS and not _has_content(parts.get(name))):
+                parts.pop(name, None)
+        return parts | {key: each for key, each in together.items() if _has_content(each)}
+
+    def load(self, snapshot: Any) -> dict[str, Any]:
+        """Fill new tables from the store's snapshot, and return its head. See `Standard.load`."""
+        parts: dict[str, Any] = snapshot.copy()
+        for key, names in _TOGETHER.items():
+            if key in parts:
+                parts.update(zip(names, parts.pop(key), strict=True))
+        for name, table in self._by_name.items():
+            if name in parts or name in _ALWAYS:
+                table.load(parts.pop(name))
+        return parts
+
+    def let_go(self) -> bool:
+        """See `Pages.let_go`."""
+        return any(table.let_go() for table in self._by_name.values())
+
+
+def _has_content(part: object) -> bool:
+    return any(map(_has_content, part)) if type(part) is tuple else bool(part)

@@ -1,0 +1,62 @@
+"""The problems that hosts have found in the code of a group."""
+
+from __future__ import annotations
+
+from typing import Any, Final
+
+from paxos_ray.machines.actors.turns.hosts import ActorHosts
+
+MAX_ALARMS: Final = 10
+"""The most alarms that hosts can raise about one deployment."""
+
+
+class CodeFaults:
+    """Only those that concern the current deployment of `hosts` are reported."""
+
+    __slots__ = ("_alarms", "_alarms_version", "_failed_migrations", "_hosts")
+
+    def __init__(self, hosts: ActorHosts) -> None:
+        self._hosts = hosts
+        self._alarms: list[str] = []
+        self._alarms_version = 0  # of the deployment that they are about
+        self._failed_migrations: dict[str, str] = {}
+
+    def note_alarm(self, version: int, text: str) -> None:
+        """Remember a problem of this version, until another deployment."""
+        if version != self._hosts.version:
+            return
+        if version != self._alarms_version:
+            self._alarms = []
+            self._alarms_version = version
+        if text not in self._alarms and len(self._alarms) < MAX_ALARMS:
+            self._alarms.append(text)
+
+    def alarms(self) -> list[str]:
+        """Those of the current deployment."""
+        return self._alarms.copy() if self._alarms_version == self._hosts.version else []
+
+    def note_failed_migration(self, digest: str, error: str) -> None:
+        """Remember that the migration with this digest has failed for some actor."""
+        self._failed_migrations.setdefault(digest, error)
+
+    def failed_migrations(self) -> dict[str, str]:
+        """The first error of each migration of the current deployment, by its digest."""
+        migrations = self._hosts.deployment.get("migration digests")
+        return {
+            digest: error
+            for digest, error in self._failed_migrations.items()
+            if type(migrations) is list and digest in migrations
+        }
+
+    def snapshot(self) -> dict[str, Any]:
+        """Its part of the head."""
+        head: dict[str, Any] = {"failed migrations": self._failed_migrations.copy()}
+        if self._alarms:  # snapshots of earlier feature levels must not have this key
+            head["alarms"] = self._alarms_version, self._alarms.copy()
+        return head
+
+    def load(self, head: Any) -> None:
+        """See `Standard.load`."""
+        self._failed_migrations = dict(head["failed migrations"])
+        self._alarms_version, alarms = head.get("alarms", (0, []))
+        self._alarms = list(alarms)

@@ -1,0 +1,42 @@
+"""The pickled states of the actors of a group."""
+
+from __future__ import annotations
+
+from paxos_ray.machines.actors.schema.rows import StateRow, StoredState
+from paxos_ray.machines.actors.tables import Tables
+from paxos_ray.machines.actors.turns.items import ActorItems
+from paxos_ray.machines.standard.base import first
+
+
+class ActorStates:
+    """They go by encoded keys. An actor that is deleted loses its `items`, too."""
+
+    __slots__ = ("_items", "_states")
+
+    def __init__(self, tables: Tables, items: ActorItems) -> None:
+        self._states = tables.states
+        self._items = items
+
+    def get(self, key: str) -> StoredState | None:
+        """That of an actor, if it has one."""
+        return self._states.get(key)
+
+    def keys(self, start: str, end: str | None, most: int) -> list[str]:
+        """The first `most` keys from `start` on and below `end`."""
+        return [key for key, _ in first(self._states.items(start, end), most)]
+
+    def count(self, start: str = "", end: str | None = None) -> int:
+        """The number of keys from `start` on and below `end`. No counter can know that for every
+        range, so the keys of a range are read."""
+        if not start and end is None:
+            return len(self._states)
+        return sum(len(keys) for keys, _ in self._states.batches(start, end))
+
+    def store(self, rows: list[StateRow]) -> None:
+        """Apply the rows of a commit."""
+        for _, key, state, version, timers in rows:
+            if state:
+                self._states.put(key, (state, version, timers))
+            else:
+                self._states.pop(key)
+                self._items.delete_actor(key)

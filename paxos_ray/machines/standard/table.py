@@ -1,0 +1,271 @@
+"""Ordered rows of one type, which keep their indexes, counts and size up to date.
+
+A table has only operations that a file can serve cheaply, too: those on one key, reading in order
+from a key on, and removing a range. It cannot count a range, so declare `counts` for that.
+
+An index, a count or a size is declared by functions. Each gets the key of a row, and then the
+fields that its other parameters name. It is called again only when one of these fields changes:
+
+    runs = Table(RunRecord, size=lambda name, payload: len(payload))
+    failed = runs.index(lambda name, number: number, where=lambda name, state: state == FAILED)
+"""
+
+from __future__ import annotations
+
+from collections.abc import Callable, Iterator, Mapping, Sequence
+from functools import cache
+from operator import itemgetter
+from types import CodeType
+from typing import Any, Generic, NamedTuple, Protocol, TypeVar
+
+from paxos_ray.machines.paging.paged_map import PAGE, Ordered, Pages
+from paxos_ray.machines.values.paged_snapshot import Fields, Frozen, load_rows
+
+K = TypeVar("K", bound=Ordered)
+R = TypeVar("R", bound=Fields)
+K_co = TypeVar("K_co", covariant=True)
+J = TypeVar("J", bound=Ordered)
+
+_named = tuple.__new__  # unlike `_make`, it runs no Python code
+
+
+def span(*prefix: Any) -> tuple[Any, Any]:
+    """The start and the end of the keys that are tuples, and begin with these parts."""
+    if not prefix:
+        return None, None
+    last = prefix[-1]
+    return prefix, (*prefix[:-1], last + "\0" if type(last) is str else last + 1)
+
+
+class Index(Protocol[J, K_co]):
+    """The keys of a table's rows, by other keys. `Pages` describes the methods."""
+
+    def __len__(self) -> int: ...
+
+    def __contains__(self, key: J) -> bool: ...
+
+    def get(self, key: J) -> K_co | None: ...  # noqa: D102
+
+    def first(self) -> tuple[J, K_co]: ...  # noqa: D102
+
+    def items(  # noqa: D102
+        self, start: J | None = None, end: J | None = None, reverse: bool = False
+    ) -> Iterator[tuple[J, K_co]]: ...
+
+
+class Table(Generic[K, R]):
+    """Rows of the named tuple `row`. They are stored as plain tuples, and get their names when they
+    are read. Each counts as `row_bytes` plus its `size`. For `opaque`, see `Frozen`."""
+
+    __slots__ = (
+        *("_count", "_derived", "_derived_from", "_opaque", "_row", "_row_bytes", "_rows"),
+        *("_size", "_size_from", "content_bytes"),
+    )
+
+    def __init__(
+        self,
+        row: type[R],
+        *,
+        row_bytes: int = 0,
+        size: Callable[..., int] | None = None,
+        opaque: bool = False,
+    ) -> None:
+        self._row: Any = row
+        self._row_bytes = row_bytes
+        self._size = size
+        self._size_from = self._reader(size)
+        self._opaque = opaque
+        self._rows: Pages[K, Fields] = Pages()
+        self._count = 0
+        self._derived: list[_Derived] = []
+        self._derived_from = self._reader()
+        self.content_bytes = 0
+        """The sum of the `size` of all rows."""
+
+    # -- declarations -------------------------------------------------------------------------
+
+    def index(
+        self, key: Callable[..., J], where: Callable[..., object] | None = None
+    ) -> Index[J, K]:
+        """Declare an index of all rows, or of those `where` a condition holds. If two rows have the
+        same `key`, it has the later one."""
+        index = _Index()
+        self._derive(index, key, where)
+        return index
+
+    def counts(
+        self, group: Callable[..., J], where: Callable[..., object] | None = None
+    ) -> Mapping[J, int]:
+        """Declare the number of rows in each `group`, as `index` does. Empty groups are left out.
+        The order of the others may differ between citizens."""
+        counts = _Counts()
+        self._derive(counts, group, where)
+        return counts
+
+    def _derive(self, entries: _Index | _Counts, key: Any, where: Any) -> None:
+        assert not self._count
+        self._derived.append(_Derived(entries, key, self._reader(key), where, self._reader(where)))
+        functions = [function for each in self._derived for function in (each.key, each.where)]
+        self._derived_from = self._reader(*functions)
+
+    def _reader(self, *functions: Any) -> Callable[[Fields], Fields]:
+        return _reader(self._row, *[each.__code__ for each in functions if each is not None])
+
+    # -- reads --------------------------------------------------------------------------------
+
+    def __len__(self) -> int:
+        return self._count
+
+    @property
+    def size_bytes(self) -> int:
+        """About its memory, as far as that was declared."""
+        return self._row_bytes * self._count + self.content_bytes
+
+    def __contains__(self, key: K) -> bool:
+        return self._rows.get(key) is not None
+
+    def __getitem__(self, key: K) -> R:
+        row: R = _named(self._row, self._rows[key])
+        return row
+
+    def get(self, key: K) -> R | None:
+        """The row with this key, if there is one."""
+        fields = self._rows.get(key) if self._count else None
+        return None if fields is None else _named(self._row, fields)
+
+    def items(
+        self, start: K | None = None, end: K | None = None, reverse: bool = False
+    ) -> Iterator[tuple[K, R]]:
+        """See `Pages.items`."""
+        for key, fields in self._rows.items(start, end, reverse):
+            yield key, _named(self._row, fields)
+
+    def batches(self, start: K, end: K | None) -> Iterator[tuple[Sequence[K], Sequence[Fields]]]:
+        """As `items`, but faster: the keys and the plain rows, some hundred at a time."""
+        return self._rows.slices(start, end)
+
+    # -- changes ------------------------------------------------------------------------------
+
+    def put(self, key: K, row: R | Fields) -> None:
+        """Add or replace a row, with or without its names."""
+        new = tuple(row)
+        old = self._rows.swap(key, new)
+        if old is None or (self._derived and self._derived_from(old) != self._derived_from(new)):
+            self._account(key, old, new)
+        elif (size := self._size) is not None:
+            read = self._size_from
+            self.content_bytes += size(key, *read(new)) - size(key, *read(old))
+
+    def add(self, key: K, fields: Fields) -> None:
+        """Add a plain row whose key is known to be new, so that nothing has to be read."""
+        self._rows[key] = fields
+        self._account(key, None, fields)
+
+    def pop(self, key: K) -> R | None:
+        """Remove a row and return it, if there is one."""
+        old = self._rows.pop(key, None) if self._count else None
+        if old is None:
+            return None
+        self._account(key, old, None)
+        row: R = _named(self._row, old)
+        return row
+
+    def clear(self, start: K, end: K) -> None:
+        """Remove the rows from `start` on and below `end`. That takes time for each of them only if
+        the table has a `size`, indexes or counts."""
+        if not self._count:
+            return
+        if self._derived or self._size is not None:
+            for key, fields in self._rows.cut(start, end).items():
+                self._account(key, fields, None)
+        else:
+            self._count -= self._rows.discard(start, end)
+
+    def _account(self, key: K, old: Fields | None, new: Fields | None) -> None:
+        """Bring all that follows from the rows up to date. None stands for no row."""
+        self._count += (new is not None) - (old is not None)
+        if (size := self._size) is not None:
+            if old is not None:
+                self.content_bytes -= size(key, *self._size_from(old))
+            if new is not None:
+                self.content_bytes += size(key, *self._size_from(new))
+        for entries, key_of, key_from, where, where_from in self._derived:
+            before = None
+            after = None
+            if old is not None and (where is None or where(key, *where_from(old))):
+                before = key_from(old)
+            if new is not None and (where is None or where(key, *where_from(new))):
+                after = key_from(new)
+            if before != after:
+                if before is not None:
+                    entries.remove(key_of(key, *before), key)
+                if after is not None:
+                    entries.add(key_of(key, *after), key)
+
+    # -- snapshots ----------------------------------------------------------------------------
+
+    def frozen(self) -> Any:
+        """A copy of the rows for a snapshot."""
+        return Frozen(self._rows, opaque=self._opaque)
+
+    def load(self, snapshot: Any) -> None:
+        """Fill a new table from the result of `frozen`. Raises `TypeError` and `ValueError`."""
+        self._rows = load_rows(snapshot, len(self._row._fields))
+        if self._derived or self._size is not None:
+            for key, fields in self._rows.items():
+                self._account(key, None, fields)
+        self._count = len(self._rows)
+
+    def let_go(self) -> bool:
+        """See `Pages.let_go`."""
+        return self._rows.let_go() or any(each.entries.let_go() for each in self._derived)
+
+
+@cache
+def _reader(row: Any, *codes: CodeType) -> Callable[[Fields], Fields]:
+    """Takes from a plain row the fields that the functions with these `codes` name."""
+    names = [name for code in codes for name in code.co_varnames[1 : code.co_argcount]]
+    places = list(map(row._fields.index, dict.fromkeys(names)))
+    if len(places) > 1:
+        return itemgetter(*places)
+    return itemgetter(slice(places[0], places[0] + 1) if places else slice(0))
+
+
+class _Derived(NamedTuple):
+    """An index or counts: `entries` for the `key` of each row `where` a condition holds. `key_from`
+    and `where_from` take the arguments of these two from a row."""
+
+    entries: _Index | _Counts
+    key: Callable[..., Any]
+    key_from: Callable[[Fields], Fields]
+    where: Callable[..., object] | None
+    where_from: Callable[[Fields], Fields]
+
+
+class _Index(Pages[Any, Any]):
+    __slots__ = ()
+
+    add = Pages.swap
+
+    def remove(self, key: Any, name: Any) -> None:
+        found = self.pop(key, name)
+        if found != name:  # a later row has taken its place
+            self[key] = found
+
+
+class _Counts(dict[Any, int]):
+    __slots__ = ()
+
+    def add(self, key: Any, name: Any) -> None:
+        self[key] = self.get(key, 0) + 1
+
+    def remove(self, key: Any, name: Any) -> None:
+        self[key] -= 1
+        if not self[key]:
+            del self[key]
+
+    def let_go(self) -> bool:
+        count = min(len(self), PAGE)
+        for _ in range(count):
+            self.popitem()
+        return count > 0
