@@ -14,7 +14,7 @@ from paxos_ray.machines.classes.recorded_failures import (
     FailuresByEntry,
     replay_difference,
 )
-from paxos_ray.machines.replica.event_buffer import HELD
+from paxos_ray.machines.replica.event_buffer import AVAILABLE
 from paxos_ray.machines.replica.replica import Applied
 from paxos_ray.serving.event_feed import EventFeed
 from paxos_ray.serving.log_tail import LogTail
@@ -141,7 +141,7 @@ class AppliedLog:
             Entry(record.position, previous, record.stamp, record.body)
             for record, previous in zip(records, positions, strict=False)
         ]
-        return entries if verdict == HELD else None
+        return entries if verdict == AVAILABLE else None
 
 
 def end_process() -> None:

@@ -13,7 +13,7 @@ from paxos_ray.core.retirement import begins_epoch
 from paxos_ray.machines.context import MISSED, Event
 from paxos_ray.machines.replica.event_buffer import (
     AHEAD,
-    HELD,
+    AVAILABLE,
     EventRing,
     FoundEvents,
     Keys,
@@ -186,4 +186,4 @@ class EventFeed:
 
 def _is_idle(found: Sequence[FoundEvents]) -> bool:
     """Whether there is nothing to return: no events, and no errors."""
-    return not any(answer.events or answer.verdict not in (HELD, AHEAD) for answer in found)
+    return not any(answer.events or answer.verdict not in (AVAILABLE, AHEAD) for answer in found)

@@ -10,7 +10,7 @@ from operator import attrgetter
 
 from paxos_ray.core.log import NOTHING, Entry
 from paxos_ray.core.position import Position
-from paxos_ray.machines.replica.event_buffer import ABSENT, GONE, HELD
+from paxos_ray.machines.replica.event_buffer import ABSENT, GONE, AVAILABLE
 from paxos_ray.wire.messages import UNKNOWN, LogExtract, Record, record_weight
 
 
@@ -71,11 +71,11 @@ class LogTail:
         elif since < self.earliest:
             verdict = GONE
         elif since >= self.top:
-            verdict = HELD
+            verdict = AVAILABLE
         else:
             index = bisect_right(self._records, since, self._head, key=attrgetter("position"))
             previous = self.earliest if index == self._head else self._records[index - 1].position
-            verdict = HELD if previous == since else UNKNOWN
+            verdict = AVAILABLE if previous == since else UNKNOWN
             if previous == since:
                 before = self._weights[index - 1] if index > self._head else self._base
                 end = bisect_right(self._weights, before + size, index)

@@ -173,7 +173,7 @@ class EventRequest(NamedTuple):
 
 
 UNKNOWN = "unknown"
-"""The verdict on a position that no log entry has. The others are `HELD`, `GONE` and `ABSENT`."""
+"""The verdict on a position that no log entry has. The others are `AVAILABLE`, `GONE` and `ABSENT`."""
 
 
 class Record(NamedTuple):
@@ -195,7 +195,7 @@ def record_weight(record: Record) -> int:
 
 class LogExtract(NamedTuple):
     """A citizen's answer to a reader of the log: entries after the requested position, if the
-    verdict on that is `HELD`.
+    verdict on that is `AVAILABLE`.
 
     The citizen has applied the log up to `top`, and can answer for positions from `earliest` on.
     """

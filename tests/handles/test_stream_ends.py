@@ -14,7 +14,7 @@ from paxos_ray import InvalidArgument, IslandShutDown, Position, RayNotInitialis
 from paxos_ray.client.interfaces import ProcessEnded
 from paxos_ray.client.streams.log_reader import LogReader
 from paxos_ray.handles.log_stream import Stream
-from paxos_ray.machines.replica.event_buffer import HELD
+from paxos_ray.machines.replica.event_buffer import AVAILABLE
 from paxos_ray.wire.codec import seal
 from paxos_ray.wire.messages import ClientAnswer, Record
 from tests.client.streams.fake_client import Process
@@ -54,7 +54,7 @@ class Link:
         records = tuple(
             Record(at(n), 0, b"", 0, None) for n in range(since.entry + 1, self.top + 1)
         )
-        return seal((HELD, records[:7], at(0), at(self.top)))
+        return seal((AVAILABLE, records[:7], at(0), at(self.top)))
 
     def check(self) -> None:
         if self.ended is not None:

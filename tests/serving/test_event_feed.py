@@ -10,7 +10,7 @@ import pytest
 from paxos_ray.core.log import NOTHING
 from paxos_ray.core.position import Position
 from paxos_ray.machines.context import MISSED, Event
-from paxos_ray.machines.replica.event_buffer import AHEAD, GONE, HELD, FoundEvents
+from paxos_ray.machines.replica.event_buffer import AHEAD, GONE, AVAILABLE, FoundEvents
 from paxos_ray.serving import event_feed
 from paxos_ray.serving.event_feed import EventFeed
 from paxos_ray.wire.messages import EventRequest
@@ -96,7 +96,7 @@ def test_a_watch_of_a_prefix_returns_only_for_matching_keys(feed: EventFeed) -> 
 def test_a_wait_without_events_returns_the_position_reached(feed: EventFeed) -> None:
     put(feed, 1, "b")
     (found,) = feed.wait("me", [want(0)], 0.01)
-    assert (found.verdict, found.events, found.upto) == (HELD, (), Position(1, 1))
+    assert (found.verdict, found.events, found.upto) == (AVAILABLE, (), Position(1, 1))
     (found,) = feed.wait("me", [want(7)], 0.01)
     assert (found.verdict, found.upto) == (AHEAD, Position(1, 7))
 
@@ -124,7 +124,7 @@ def test_missed_events_are_reported_to_all_watches_of_the_object(feed: EventFeed
     feed.append(Position(1, 1), [Event(Position(1, 1), 0, "a", None, MISSED)])
     assert waiting.values() == [[], []]
     assert waiting.found is not None
-    assert [each.verdict for each in waiting.found] == [GONE, HELD]
+    assert [each.verdict for each in waiting.found] == [GONE, AVAILABLE]
     assert waiting.found[0].earliest == Position(1, 1)
 
 
@@ -212,4 +212,4 @@ def test_other_events_do_not_end_a_waiting_call() -> None:
     put(feed, 50, value=50)
     assert waiting.values() == [[50], []]
     assert waiting.found is not None
-    assert [each.verdict for each in waiting.found] == [HELD, HELD]
+    assert [each.verdict for each in waiting.found] == [AVAILABLE, AVAILABLE]

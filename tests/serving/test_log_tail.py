@@ -8,7 +8,7 @@ from hypothesis import strategies as st
 
 from paxos_ray.core.log import ENTRY_HEFT, NOTHING, Entry
 from paxos_ray.core.position import Position
-from paxos_ray.machines.replica.event_buffer import ABSENT, GONE, HELD
+from paxos_ray.machines.replica.event_buffer import ABSENT, GONE, AVAILABLE
 from paxos_ray.serving.log_tail import LogTail
 from paxos_ray.wire.messages import UNKNOWN
 
@@ -32,7 +32,7 @@ class Writer:
 
     def follows(self, since: Position, entries: int = 1_000, size: int = 1 << 20) -> list[Position]:
         extract = self.tail.after(since, entries, size)
-        assert extract.verdict == HELD
+        assert extract.verdict == AVAILABLE
         return [record.position for record in extract.records]
 
 

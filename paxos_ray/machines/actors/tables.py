@@ -151,9 +151,7 @@ class Tables:
         self.runs: Table[RunKey, RunRecord] = Table(
             RunRecord,
             row_bytes=5 * ITEM_BYTES,
-            size=lambda _, key, id, note, payload, signals: (
-                len(key) + len(id) + len(note) + len(payload) + sum(map(len, signals))
-            ),
+            size=_size_of_run,
         )
         self.runs_by_state = self.runs.index(lambda _, state, number: (state, number))
         self.runs_per_state = self.runs.counts(lambda _, state: state)
@@ -250,6 +248,13 @@ class Tables:
     def let_go(self) -> bool:
         """See `Pages.let_go`."""
         return any(table.let_go() for table in self._by_name.values())
+
+
+def _size_of_run(
+    _name: RunKey, key: str, id: str, note: str, payload: bytes, signals: tuple[bytes, ...]
+) -> int:
+    size = len(key) + len(id) + len(note) + len(payload)
+    return size + sum(map(len, signals)) if signals else size
 
 
 def _has_content(part: object) -> bool:

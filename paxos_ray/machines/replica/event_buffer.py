@@ -16,9 +16,9 @@ from paxos_ray.core.position import Position
 from paxos_ray.machines.context import MISSED, Event
 from paxos_ray.machines.values.sizes import heft_of
 
-HELD, GONE, AHEAD, ABSENT = "held", "gone", "ahead", "absent"
+AVAILABLE, GONE, AHEAD, ABSENT = "held", "gone", "ahead", "absent"
 """The verdicts of a ring on a position: it has all events after it; some of them were dropped; the
-log is not applied up to it here; or there is no state here yet."""
+log is not applied up to it here; or there is no state here yet. Their values are sent."""
 
 MAX_TRACKED_OBJECTS = 1_000
 """The number of objects for which a ring remembers up to where their events were dropped."""
@@ -45,7 +45,7 @@ Keys = Collection[Any] | Prefix
 
 
 class FoundEvents(NamedTuple):
-    """The events of an object after a position, if the verdict is `HELD`: all up to and including
+    """The events of an object after a position, if the verdict is `AVAILABLE`: all up to and including
     the entry `upto`, each as `(position, index, key, event)`, with `weight` bytes in total.
 
     For this object the ring can answer for any position from `earliest` on.
@@ -91,7 +91,7 @@ class RingView(NamedTuple):
         """The events with one of `keys` (None: any): those of whole entries, until they have `size`
         bytes or more, or there is a gap. None are returned if `size` is 0."""
         since, earliest = self.since, self.earliest
-        if self.verdict != HELD:
+        if self.verdict != AVAILABLE:
             return FoundEvents(self.verdict, (), since, earliest)
         events: list[tuple[Position, int, Any, Any]] = []
         weight, upto = 0, since
@@ -99,7 +99,7 @@ class RingView(NamedTuple):
             if group.gap and upto == since:
                 return FoundEvents(GONE, (), since, group.position)
             if group.gap or weight >= size:
-                return FoundEvents(HELD, tuple(events), upto, earliest, weight)
+                return FoundEvents(AVAILABLE, tuple(events), upto, earliest, weight)
             upto = group.position
             if keys is None:
                 events += [(upto, event.index, event.key, event.value) for event in group.events]
@@ -109,7 +109,7 @@ class RingView(NamedTuple):
                 if matches(keys, event.key):
                     events.append((upto, event.index, event.key, event.value))
                     weight += event_size(event.key, event.value)
-        return FoundEvents(HELD, tuple(events), self.top, earliest, weight)
+        return FoundEvents(AVAILABLE, tuple(events), self.top, earliest, weight)
 
 
 class EventRing:
@@ -161,7 +161,7 @@ class EventRing:
         thread."""
         earliest = self._lost.get(object, self._others_lost)
         groups: list[EventBatch] = []
-        verdict = HELD
+        verdict = AVAILABLE
         if not self._has_state:
             verdict = ABSENT
         elif since < earliest:

@@ -303,7 +303,7 @@ class Replica:
         with snapshot_level(self.level):
             objects = self._objects.snapshot()
             keys = {"keys": self._objects.keys.snapshot()} if self._objects.keys else {}
-            keys |= self._held_keys()
+            keys |= self._retained_keys()
             messages = self._messages()
         return {
             "version": _VERSIONS.get(self.level, _VERSION),
@@ -322,9 +322,9 @@ class Replica:
             **messages,
         }
 
-    def _held_keys(self) -> dict[str, Any]:
-        held = self._objects.keys.holdings.frozen()
-        return {"held keys": held} if held else {}
+    def _retained_keys(self) -> dict[str, Any]:
+        holdings = self._objects.keys.holdings.frozen()
+        return {"held keys": holdings} if holdings else {}
 
     def _messages(self) -> dict[str, Any]:
         """The waiting messages to objects, as a part of a snapshot; empty if there never were
@@ -427,7 +427,7 @@ class Replica:
             rest["quota"] = tuple(self.quota)
         if self._objects.keys:
             rest["keys"] = self._objects.keys.snapshot()[0]
-        rest.update(self._held_keys())
+        rest.update(self._retained_keys())
         rest.update(self._messages())
         kinds = self._objects.kinds()
         parts = {name: (kinds[name], self._objects.deterministic_part(name)) for name in names}

@@ -153,13 +153,18 @@ class Table(Generic[K, R]):
         if old is None or (self._derived and self._derived_from(old) != self._derived_from(new)):
             self._account(key, old, new)
         elif (size := self._size) is not None:
-            read = self._size_from
-            self.content_bytes += size(key, *read(new)) - size(key, *read(old))
+            before = self._size_from(old)
+            after = self._size_from(new)
+            if before != after:
+                self.content_bytes += size(key, *after) - size(key, *before)
 
     def add(self, key: K, fields: Fields) -> None:
         """Add a plain row whose key is known to be new, so that nothing has to be read."""
-        self._rows[key] = fields
-        self._account(key, None, fields)
+        self._rows.swap(key, fields)
+        if self._derived or self._size is not None:
+            self._account(key, None, fields)
+        else:
+            self._count += 1
 
     def pop(self, key: K) -> R | None:
         """Remove a row and return it, if there is one."""

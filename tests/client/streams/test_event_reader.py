@@ -17,7 +17,7 @@ from paxos_ray.client.streams import event_reader as module
 from paxos_ray.client.streams.event_buffer import EventBuffer
 from paxos_ray.client.streams.event_reader import EventReader
 from paxos_ray.core import Position
-from paxos_ray.machines.replica.event_buffer import ABSENT, GONE, HELD
+from paxos_ray.machines.replica.event_buffer import ABSENT, GONE, AVAILABLE
 from paxos_ray.procession import END
 from paxos_ray.wire.codec import seal
 from paxos_ray.wire.errors import EventsGone, ProcessForked
@@ -40,9 +40,9 @@ class Citizen(Process):
 
     def _watch(self, who: str, wants: bytes, wait_s: float) -> bytes:
         if not self.news.wait(0.01):
-            return seal([(HELD, (), BEGAN, BEGAN)])
+            return seal([(AVAILABLE, (), BEGAN, BEGAN)])
         event = (Position(1, 2), 0, None, "granted")
-        return seal([(HELD, (event,), Position(1, 2), BEGAN)])
+        return seal([(AVAILABLE, (event,), Position(1, 2), BEGAN)])
 
 
 @pytest.fixture(autouse=True)
@@ -120,7 +120,7 @@ def test_a_reader_that_prefers_the_leader_follows_it_to_the_next_government() ->
     def citizen(id: str) -> Process:
         def watch(*_: Any) -> bytes:
             called.append(id)
-            return seal([(HELD, (), top[0], BEGAN)])
+            return seal([(AVAILABLE, (), top[0], BEGAN)])
 
         return Process(watch=watch)
 

@@ -13,7 +13,7 @@ from ray.exceptions import RpcError
 from paxos_ray import EntryGone, Position, RayNotInitialised
 from paxos_ray.client.streams import cursor
 from paxos_ray.client.streams.log_reader import LogReader
-from paxos_ray.machines.replica.event_buffer import GONE, HELD
+from paxos_ray.machines.replica.event_buffer import GONE, AVAILABLE
 from paxos_ray.transport import citizens
 from paxos_ray.transport.link import RayLink
 from paxos_ray.wire.codec import seal
@@ -62,7 +62,7 @@ class World:
         if since < earliest:
             return seal((GONE, (), earliest, top))
         records = tuple(Record(at(n), 0, b"", 1, b"") for n in range(since.entry + 1, last + 1))
-        return seal((HELD, records, earliest, top))
+        return seal((AVAILABLE, records, earliest, top))
 
 
 @pytest.fixture

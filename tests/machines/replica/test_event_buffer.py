@@ -17,7 +17,7 @@ from paxos_ray.machines.replica.event_buffer import (
     AHEAD,
     EVENT_BYTES,
     GONE,
-    HELD,
+    AVAILABLE,
     EventRing,
     FoundEvents,
     Prefix,
@@ -46,7 +46,7 @@ def found_after(ring: EventRing, since: Position, object: str, keys: Any, size: 
 
 def values(ring: EventRing, entry: int, object: str = "a", keys: Any = None) -> list[Any]:
     found = found_after(ring, Position(1, entry), object, keys, 1 << 20)
-    assert (found.verdict, found.upto) == (HELD, ring.top)
+    assert (found.verdict, found.upto) == (AVAILABLE, ring.top)
     return [value for _, _, _, value in found.events]
 
 
@@ -54,7 +54,7 @@ def test_a_ring_is_absent_before_there_is_a_state() -> None:
     ring = EventRing(1_000)
     assert found_after(ring, NOTHING, "a", None, 1).verdict == ABSENT
     ring.restart(Position(3, 4))
-    assert found_after(ring, Position(3, 4), "a", None, 1).verdict == HELD
+    assert found_after(ring, Position(3, 4), "a", None, 1).verdict == AVAILABLE
     assert found_after(ring, Position(3, 3), "a", None, 1).verdict == GONE
     assert found_after(ring, Position(3, 5), "a", None, 1).verdict == AHEAD
 
@@ -92,7 +92,7 @@ def test_the_earliest_events_are_dropped_and_reported_as_gone() -> None:
     assert (ring.weight, ring.earliest, len(ring.groups())) == (3 * ONE, Position(1, 2), 3)
     assert values(ring, 2) == [3, 4, 5]
     assert found_after(ring, Position(1, 1), "a", None, 9).verdict == GONE
-    assert found_after(ring, Position(1, 1), "another", None, 9).verdict == HELD, "it lacks nothing"
+    assert found_after(ring, Position(1, 1), "another", None, 9).verdict == AVAILABLE, "it lacks nothing"
 
 
 def test_an_entry_beyond_the_limit_leaves_a_gap_and_displaces_no_other() -> None:
@@ -106,7 +106,7 @@ def test_an_entry_beyond_the_limit_leaves_a_gap_and_displaces_no_other() -> None
     assert ring.weight == 4 * ONE + EVENT_BYTES
     assert values(ring, 0, "b") == [2, 3]
     before = found_after(ring, NOTHING, "a", None, 1 << 20)
-    assert (before.verdict, before.upto) == (HELD, Position(1, 1)), "events before the gap are read"
+    assert (before.verdict, before.upto) == (AVAILABLE, Position(1, 1)), "events before the gap are read"
     assert [value for _, _, _, value in before.events] == [1]
     gap = found_after(ring, before.upto, "a", frozenset("another"), 1 << 20)
     assert (gap.verdict, gap.earliest) == (GONE, Position(1, 3))
@@ -133,7 +133,7 @@ def test_an_object_only_lacks_its_own_dropped_events(monkeypatch: pytest.MonkeyP
     ring = filled(ONE, *([event(number, name)] for number, name in enumerate("xyabab", 1)))
     for name, lost in {"b": 4, "a": 5, "y": 2, "x": 2, "never": 2}.items():
         # The last dropped event is remembered for two objects. For all others, that of `y` counts.
-        assert found_after(ring, Position(1, lost), name, None, 9).verdict == HELD
+        assert found_after(ring, Position(1, lost), name, None, 9).verdict == AVAILABLE
         found = found_after(ring, Position(1, lost - 1), name, None, 9)
         assert (found.verdict, found.earliest) == (GONE, Position(1, lost))
     ring.restart(Position(1, 9))
@@ -190,7 +190,7 @@ def test_all_events_since_the_earliest_are_kept(
                     assert sum(event_size(one.key, one.value) for one in gap) > limit
                     assert after < found.earliest <= ring.earliest
                     break
-                assert found.verdict == HELD
+                assert found.verdict == AVAILABLE
                 assert found.upto > after
                 received += [value for _, _, _, value in found.events]
                 after = found.upto

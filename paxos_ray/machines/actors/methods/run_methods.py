@@ -275,6 +275,17 @@ class RunMethods(StoreBase):
 
     def _apply_run(self, context: Context, row: RunRow) -> None:
         """Apply the row of a commit, and free what its run needs no longer."""
+        if row.spent:
+            self._free_spent(context, row)
+        if row.state == CONTINUED:
+            holder = self._runs.holder(row.key, row.id)
+            self.island.release(context, holder, row.children)
+            signals = self._mail.signals(row.key, row.id)
+            payloads = chain(row.entries, (payload for _, payload in signals))
+            self.island.values.drop_unused(context, holder, row.children, payloads)
+        self._runs.apply(context, row)
+
+    def _free_spent(self, context: Context, row: RunRow) -> None:
         # A step lists its keys only if it had one attempt. A missing one may still be on its way.
         is_settled: dict[str, bool] = {}
         for name, key in row.spent:
@@ -288,13 +299,6 @@ class RunMethods(StoreBase):
                 self.island.release(context, holder)
                 if not is_settled.get(holder):
                     self.island.close(holder)
-        if row.state == CONTINUED:
-            holder = self._runs.holder(row.key, row.id)
-            self.island.release(context, holder, row.children)
-            signals = self._mail.signals(row.key, row.id)
-            payloads = chain(row.entries, (payload for _, payload in signals))
-            self.island.values.drop_unused(context, holder, row.children, payloads)
-        self._runs.apply(context, row)
 
     def _retain_called_runs(
         self, context: Context, results: Sequence[ResultRow], rows: Sequence[RunRow]

@@ -267,8 +267,8 @@ class ActorRuns:
         is_start = run.state == QUEUED and row.state == RUNNING
         if is_start and self.max_runs and self._must_wait(run):
             row = row._replace(state=BLOCKED, note=BLOCKED_NOTE)
-        for order in map(StepOrder._make, row.orders):
-            resets = self.steps.apply(run.key, run.id, order, wall_ms(context))
+        for order in row.orders:
+            resets = self.steps.apply(run.key, run.id, StepOrder._make(order), wall_ms(context))
             row = row._replace(output=row.output + resets)
         is_continued = row.state == CONTINUED
         if is_continued:
@@ -283,7 +283,8 @@ class ActorRuns:
         new = run.after(row, wall_ms(context))
         if is_continued and context.level >= Feature.DROPPED_OUTPUT:
             self.journals.old_output.note_continuation(new)
-        self.journals.old_output.make_room(new)
+        if new.outputs:
+            self.journals.old_output.make_room(new)
         self._replace(context, old, new)
         if is_start and self.blocked_count and new.state == RUNNING:
             self.admit(context, self._actors_of_guests(new))

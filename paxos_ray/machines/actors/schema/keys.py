@@ -43,6 +43,11 @@ def encode_key(key: object, subject: str = "an actor's key") -> str:
     )
 
 
+def encode_index(index: int) -> str:
+    """As `encode_key`, but quicker, for the index of a row in a journal or an output."""
+    return f"i1{index:016x}"
+
+
 def decode_key(encoded: str) -> ActorKey:
     """The inverse of `encode_key`."""
     kind = encoded[0]

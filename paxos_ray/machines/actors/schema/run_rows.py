@@ -2,10 +2,10 @@
 
 from __future__ import annotations
 
-from itertools import starmap
 from typing import Any, Final, Literal, NamedTuple, get_args
 
 from paxos_ray.machines.actors.schema.item_rows import are_pairs
+from paxos_ray.machines.actors.schema.rows import named
 from paxos_ray.machines.actors.schema.step_rows import ACTIONS, StepOrder
 from paxos_ray.machines.values.argument_kinds import ArgumentKind, rows_of
 from paxos_ray.machines.values.paged_snapshot import Fields
@@ -128,23 +128,15 @@ class RunRecord(NamedTuple):
     signals: tuple[bytes, ...] = ()
 
     def after(self, row: RunRow, now_ms: int) -> RunRecord:
-        """The run when the row of a commit has been applied. `_replace` takes twice as long."""
-        return RunRecord(
-            key=self.key,
-            id=self.id,
-            number=self.number,
-            method=self.method,
-            digest=self.digest,
-            created_ms=self.created_ms,
-            changed_ms=now_ms,
-            state=row.state,
-            note=row.note,
-            steps=self.steps + row.steps,
-            entries=self.entries + len(row.entries),
-            outputs=self.outputs + len(row.output),
-            payload=row.reply,
-            signals=self.signals,
-        )
+        """The run when the row of a commit has been applied. `_replace` is much slower."""
+        steps = self.steps + row.steps
+        entries = self.entries + len(row.entries)
+        outputs = self.outputs + len(row.output)
+        changed = now_ms, row.state, row.note, steps, entries, outputs, row.reply, self.signals
+        return tuple.__new__(RunRecord, self[:_FIXED] + changed)
+
+
+_FIXED: Final = RunRecord._fields.index("changed_ms")
 
 
 def collections_of(run: RunRecord) -> tuple[int, int]:
@@ -213,9 +205,9 @@ UNKNOWN_RUN: Final = RunPage(method="", state=QUEUED, total=0, size=0, rows=[])
 
 def _is_valid(row: RunRow) -> bool:
     return (
-        row.state in (*STATES, NOTE, CONTINUED)
+        row.state in _ROW_STATES
         and {bytes}.issuperset(map(type, row.entries + row.output))
-        and {str}.issuperset(map(type, row.children))
+        and (not row.children or {str}.issuperset(map(type, row.children)))
         and (not row.spent or are_pairs(row.spent))
         and (not row.orders or _are_orders(row.orders))
     )
@@ -227,16 +219,17 @@ def _are_orders(rows: tuple[Fields, ...]) -> bool:
 
 def run_rows(rows: list[Fields]) -> list[RunRow]:
     """The inverse of `RunRow.plain`."""
-    return list(starmap(RunRow, rows))
+    return named(RunRow, [row + _MISSING.get(len(row), ()) for row in rows])
 
 
 def _are_valid(rows: object) -> bool:
     if not isinstance(rows, list | tuple):
         return False
     whole = [row + _MISSING.get(len(row), ()) if type(row) is tuple else row for row in rows]
-    return _ROWS.fits(whole) and all(map(_is_valid, run_rows(whole)))
+    return _ROWS.fits(whole) and all(map(_is_valid, named(RunRow, whole)))
 
 
+_ROW_STATES = frozenset((*STATES, NOTE, CONTINUED))
 _ROWS = rows_of(RunRow)
 _ORDERS = rows_of(StepOrder)
 RUNS: Final = ArgumentKind("a list of changes of runs", _are_valid)

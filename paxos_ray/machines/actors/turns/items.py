@@ -26,7 +26,7 @@ from paxos_ray.machines.actors.schema.item_rows import (
     packed_of,
     size_of,
 )
-from paxos_ray.machines.actors.schema.keys import encode_key, slot_of
+from paxos_ray.machines.actors.schema.keys import encode_index, slot_of
 from paxos_ray.machines.actors.tables import Tables
 from paxos_ray.machines.standard.table import span
 
@@ -72,7 +72,7 @@ class ActorItems:
         prefix = _prefix(name)
         growth = 0
         for index, packed in enumerate(items, count):
-            key = prefix + encode_key(index)
+            key = prefix + encode_index(index)
             self._items.add(key, (0, packed))
             growth += ITEM_BYTES + len(key) + len(packed)
         self._resize(name, growth)

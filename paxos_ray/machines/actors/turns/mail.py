@@ -218,9 +218,9 @@ class ActorMail:
 
     def cancel_timer(self, name: TimerName) -> None:
         """Remove a timer, if it is set."""
-        self._cron.forget(name)
         self._timers.pop(name)
-        self._wall_timers.pop(name)
+        if self._wall_timers.pop(name) is not None:
+            self._cron.forget(name)
 
     def due(self, wall_offset_ms: int | None) -> int | None:
         """The stamp at which the next timer is due, or None. The wall time is the stamp plus
