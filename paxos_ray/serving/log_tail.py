@@ -10,7 +10,7 @@ from operator import attrgetter
 
 from paxos_ray.core.log import NOTHING, Entry
 from paxos_ray.core.position import Position
-from paxos_ray.machines.replica.event_buffer import ABSENT, GONE, AVAILABLE
+from paxos_ray.machines.replica.event_buffer import ABSENT, AVAILABLE, GONE
 from paxos_ray.wire.messages import UNKNOWN, LogExtract, Record, record_weight
 
 

@@ -173,7 +173,8 @@ class EventRequest(NamedTuple):
 
 
 UNKNOWN = "unknown"
-"""The verdict on a position that no log entry has. The others are `AVAILABLE`, `GONE` and `ABSENT`."""
+"""The verdict on a position that no log entry has. The others are `AVAILABLE`, `GONE` and
+`ABSENT`."""
 
 
 class Record(NamedTuple):

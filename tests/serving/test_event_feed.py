@@ -10,7 +10,7 @@ import pytest
 from paxos_ray.core.log import NOTHING
 from paxos_ray.core.position import Position
 from paxos_ray.machines.context import MISSED, Event
-from paxos_ray.machines.replica.event_buffer import AHEAD, GONE, AVAILABLE, FoundEvents
+from paxos_ray.machines.replica.event_buffer import AHEAD, AVAILABLE, GONE, FoundEvents
 from paxos_ray.serving import event_feed
 from paxos_ray.serving.event_feed import EventFeed
 from paxos_ray.wire.messages import EventRequest

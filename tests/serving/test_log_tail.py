@@ -8,7 +8,7 @@ from hypothesis import strategies as st
 
 from paxos_ray.core.log import ENTRY_HEFT, NOTHING, Entry
 from paxos_ray.core.position import Position
-from paxos_ray.machines.replica.event_buffer import ABSENT, GONE, AVAILABLE
+from paxos_ray.machines.replica.event_buffer import ABSENT, AVAILABLE, GONE
 from paxos_ray.serving.log_tail import LogTail
 from paxos_ray.wire.messages import UNKNOWN
 

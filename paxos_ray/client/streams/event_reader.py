@@ -23,7 +23,7 @@ from paxos_ray.client.streams.event_buffer import EventBuffer
 from paxos_ray.client.streams.event_groups import group_buffers
 from paxos_ray.core.patience import Patience
 from paxos_ray.core.position import Position
-from paxos_ray.machines.replica.event_buffer import ABSENT, GONE, AVAILABLE, FoundEvents
+from paxos_ray.machines.replica.event_buffer import ABSENT, AVAILABLE, GONE, FoundEvents
 from paxos_ray.retry import Backoff, spawn
 from paxos_ray.wire.codec import seal, unseal
 from paxos_ray.wire.errors import EventsGone, NotAdmitted, shut_down_error

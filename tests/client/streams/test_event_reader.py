@@ -17,7 +17,7 @@ from paxos_ray.client.streams import event_reader as module
 from paxos_ray.client.streams.event_buffer import EventBuffer
 from paxos_ray.client.streams.event_reader import EventReader
 from paxos_ray.core import Position
-from paxos_ray.machines.replica.event_buffer import ABSENT, GONE, AVAILABLE
+from paxos_ray.machines.replica.event_buffer import ABSENT, AVAILABLE, GONE
 from paxos_ray.procession import END
 from paxos_ray.wire.codec import seal
 from paxos_ray.wire.errors import EventsGone, ProcessForked

@@ -13,7 +13,7 @@ from ray.exceptions import RpcError
 from paxos_ray import EntryGone, Position, RayNotInitialised
 from paxos_ray.client.streams import cursor
 from paxos_ray.client.streams.log_reader import LogReader
-from paxos_ray.machines.replica.event_buffer import GONE, AVAILABLE
+from paxos_ray.machines.replica.event_buffer import AVAILABLE, GONE
 from paxos_ray.transport import citizens
 from paxos_ray.transport.link import RayLink
 from paxos_ray.wire.codec import seal

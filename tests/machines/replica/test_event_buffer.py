@@ -15,9 +15,9 @@ from paxos_ray.machines.replica import event_buffer as rings
 from paxos_ray.machines.replica.event_buffer import (
     ABSENT,
     AHEAD,
+    AVAILABLE,
     EVENT_BYTES,
     GONE,
-    AVAILABLE,
     EventRing,
     FoundEvents,
     Prefix,
@@ -92,7 +92,9 @@ def test_the_earliest_events_are_dropped_and_reported_as_gone() -> None:
     assert (ring.weight, ring.earliest, len(ring.groups())) == (3 * ONE, Position(1, 2), 3)
     assert values(ring, 2) == [3, 4, 5]
     assert found_after(ring, Position(1, 1), "a", None, 9).verdict == GONE
-    assert found_after(ring, Position(1, 1), "another", None, 9).verdict == AVAILABLE, "it lacks nothing"
+    assert found_after(ring, Position(1, 1), "another", None, 9).verdict == AVAILABLE, (
+        "it lacks nothing"
+    )
 
 
 def test_an_entry_beyond_the_limit_leaves_a_gap_and_displaces_no_other() -> None:
@@ -106,7 +108,9 @@ def test_an_entry_beyond_the_limit_leaves_a_gap_and_displaces_no_other() -> None
     assert ring.weight == 4 * ONE + EVENT_BYTES
     assert values(ring, 0, "b") == [2, 3]
     before = found_after(ring, NOTHING, "a", None, 1 << 20)
-    assert (before.verdict, before.upto) == (AVAILABLE, Position(1, 1)), "events before the gap are read"
+    assert (before.verdict, before.upto) == (AVAILABLE, Position(1, 1)), (
+        "events before the gap are read"
+    )
     assert [value for _, _, _, value in before.events] == [1]
     gap = found_after(ring, before.upto, "a", frozenset("another"), 1 << 20)
     assert (gap.verdict, gap.earliest) == (GONE, Position(1, 3))
