@@ -46,7 +46,8 @@ Keys = Collection[Any] | Prefix
 
 class FoundEvents(NamedTuple):
     """The events of an object after a position, if the verdict is `AVAILABLE`: all up to and
-    including the entry `upto`, each as `(position, index, key, event)`, with `weight` bytes in total.
+    including the entry `upto`, each as `(position, index, key, event)`, with `weight` bytes in
+    total.
 
     For this object the ring can answer for any position from `earliest` on.
     """
