@@ -101,6 +101,16 @@ def test_the_architecture_lists_all_layers_in_order_with_their_rooms() -> None:
     assert list(listed) == [layer for layer in LAYERS if layer in listed]
 
 
+def test_the_folders_of_the_tests_are_those_of_the_package_or_listed_exceptions() -> None:
+    packages = {path.parent.relative_to(PACKAGE) for path in PACKAGE.rglob("__init__.py")}
+    tests = ROOT / "tests"
+    folders = {path.parent.relative_to(tests) for path in tests.rglob("test_*.py")}
+    folders |= {path.parent.relative_to(tests) for path in tests.glob("*/*.py")}
+    sentence = PAGES["CONTRIBUTING.md"].partition("or serve other tests:")[2].partition(".")[0]
+    assert folders - packages == set(map(Path, quoted(sentence)))
+    assert {package for package in packages if len(package.parts) == 1} <= folders
+
+
 def test_the_architecture_names_functions_in_their_files() -> None:
     places = re.findall(r"`([\w.]+)`\sin\s`([\w/]+\.py)`", ARCHITECTURE)
     assert places

@@ -29,7 +29,7 @@ from paxos_ray.testing import CopyLost, Diverged, NotCheckedFirst, Twice, twice,
 from paxos_ray.testing.determinism.fork_server import fork_server
 from paxos_ray.testing.determinism.pair import FORK_SERVERS, RENEWED_EVERY
 from tests.machines.users import Careful, Cellar, Inventory, Item, OutOfStock
-from tests.testing.flawed import (
+from tests.testing.determinism.flawed import (
     Alarm,
     Careless,
     Ends,
@@ -40,7 +40,7 @@ from tests.testing.flawed import (
     Unmade,
 )
 
-ROOT = Path(__file__).resolve().parent.parent.parent
+ROOT = Path(__file__).resolve().parents[3]
 LARGE = 20_000
 """With this many numbers, the state is too large to be pickled after each call."""
 
