@@ -22,12 +22,12 @@ from rich.console import Console
 
 from benchmarks.counted_steps import MARK, PARTIES, STEPS
 from benchmarks.report import Report
-from tests.durable import lockstep
 from tests.released.installed import COMMITS, unpacked
 
 ROOT = Path(__file__).parents[1]
 BASELINE = "0.12.0"
-BASELINE_LOCKSTEP = f"{COMMITS[BASELINE]}:tests/durable/lockstep.py"
+LOCKSTEP = "tests/durable/lockstep.py"
+BASELINE_LOCKSTEP = f"{COMMITS[BASELINE]}:{LOCKSTEP}"
 """It imports private modules, so each release needs its own."""
 
 OPTIONS = "--instr-atstart=no", f"--dump-before={MARK}", "--combine-dumps=yes", "--dump-line=no"
@@ -42,7 +42,7 @@ def measure(console: Console, runs: int) -> Report:
     console.print(f"instructions: {runs} runs of {STEPS} steps", highlight=False)
     with ThreadPoolExecutor() as pool:
         old = pool.submit(count, release, old_lockstep, runs)
-        new = pool.submit(count, ROOT, Path(lockstep.__file__).read_text(), runs)
+        new = pool.submit(count, ROOT, (ROOT / LOCKSTEP).read_text(), runs)
     report = Report()
     for party in PARTIES:
         before, after = old.result()[party], new.result()[party]
