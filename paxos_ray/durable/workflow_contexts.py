@@ -38,6 +38,7 @@ from paxos_ray.durable.workflows.journal import (
     KEEP,
     OUTPUT,
     Entry,
+    Version,
     parse_seed,
 )
 from paxos_ray.durable.workflows.run import noting_runs
@@ -166,7 +167,7 @@ class RunContext(_ContextOfRun):
     ) -> None:
         super().__init__(group, invocation)
         self._execution = execution
-        self._holds = execution.version >= 2
+        self._holds = execution.version >= Version.HOLDERS
         self._uuids = 0
         self._random: Random | None = None
         self.run_id = run_id
@@ -284,7 +285,7 @@ class RunContext(_ContextOfRun):
         digest = digest_of(message.call, execution.version, seen)
         recipient = f"{target}.{unqualified(method)}:{digest}"
         execution.send(recipient, outgoing)
-        if seen.by_type and message.call and execution.version >= 3:
+        if seen.by_type and message.call and execution.version >= Version.CONTENTS:
             execution.arguments.add_message(recipient, message.call)
 
     def id_for(self, call: Call) -> str:
@@ -638,7 +639,7 @@ class StepContext(_ContextOfRun):
             return self._new_id("")
         method, args, kwargs = call
         version, _ = parse_seed(self._attempt.step.seed)
-        digest_call = content_digest if version >= 3 else call_digest
+        digest_call = content_digest if version >= Version.CONTENTS else call_digest
         try:
             with AtHome(self._group.island._client):  # noqa: SLF001 - of this package
                 digest = digest_call(digest_of(method), ([], {}), args, kwargs)

@@ -48,6 +48,7 @@ from paxos_ray.durable.workflows.journal import (
     FAILED_ATTEMPT,
     RESULT,
     Entry,
+    Version,
     parse_seed,
 )
 from paxos_ray.durable.workflows.run import Run
@@ -264,7 +265,8 @@ class StepRunner:
         if entry.kind == CANCEL:
             attempt.failed_children.note_interruption()
         version, _ = parse_seed(attempt.step.seed)
-        has_next_attempt = entry.kind == FAILED_ATTEMPT and not attempt.is_over and version >= 3
+        may_retry = version >= Version.RETRIED_CHILDREN and not attempt.is_over
+        has_next_attempt = may_retry and entry.kind == FAILED_ATTEMPT
         settling = attempt.failed_children.settle(self._client, has_next_attempt)
         return asyncio.run_coroutine_threadsafe(settling, shared_loop())
 

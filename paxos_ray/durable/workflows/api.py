@@ -12,6 +12,7 @@ from paxos_ray.durable.code.code_reader import remote_name
 from paxos_ray.durable.collections.base import DurableCollection
 from paxos_ray.durable.limits import check_name
 from paxos_ray.durable.workflows.execution import current_execution
+from paxos_ray.durable.workflows.journal import Version
 from paxos_ray.durable.workflows.retry_on import RetryOn, checked_retry_on
 from paxos_ray.durable.workflows.step_identity import Seen, checksums_of, digest_of, target_of
 from paxos_ray.durable.workflows.step_orders import check_ray_options
@@ -198,7 +199,7 @@ class StepCaller:
         digest = digest_of(options.key or call, execution.version, seen)
         checksums = b""
         with_contents = None
-        if execution.version >= 3 and not options.key:
+        if execution.version >= Version.CONTENTS and not options.key:
             if len(args) + len(kwargs) > 1:  # an error can name a single one without them
                 checksums = checksums_of(call, execution.version, seen)
             if seen.by_type and execution.arguments.can_read(seen.by_type):

@@ -24,7 +24,7 @@ from paxos_ray.durable.workflows.identity_hints import (
     warn_if_confusable,
 )
 from paxos_ray.durable.workflows.inbox import Inbox
-from paxos_ray.durable.workflows.journal import EMITTED, Entry, OutputRow, name_in
+from paxos_ray.durable.workflows.journal import EMITTED, Entry, OutputRow, Version, name_in
 from paxos_ray.durable.workflows.loop import RunLoop
 from paxos_ray.durable.workflows.queued_steps import QueuedSteps
 from paxos_ray.durable.workflows.step_orders import order_to_begin, order_to_end
@@ -137,7 +137,7 @@ class Execution:
         if version > journal.VERSION:
             raise Misfit("it was begun by a later release of paxos_ray than that of its host")
         self.version = version
-        """That of its journal: see `journal.VERSION`."""
+        """That of its journal: see `Version`."""
         self.loop = RunLoop(int(random_hex[:12], 16), self._report, version)
         self.continuations = start.number
         """How often the run has continued as new."""
@@ -244,7 +244,8 @@ class Execution:
         if self.main is None:
             return
         is_retried = history.entries[-1].kind == journal.RETRY
-        restates_taken = is_retried and self.version >= 2 and self.inbox.total > 0
+        has_taken = self.version >= Version.TAKEN_SIGNALS and self.inbox.total > 0
+        restates_taken = is_retried and has_taken
         if not restates_taken:  # see `Entry.taken`
             self.inbox.newly_taken()
         if self.has_ended and is_retried:
@@ -276,7 +277,7 @@ class Execution:
         """Give the method as many of the `events` as fit into a commit, and its `mail`: signals and
         offers, or one other message. Another thread may add events meanwhile."""
         signals = [entry for entry in mail if entry.kind == journal.SIGNAL]
-        is_batched = self.version >= 2
+        is_batched = self.version >= Version.BATCHED_SIGNALS
         if self.main is None and not is_batched:
             self._record(Entry(journal.BEGIN), now_ms)
         # Signals come first, so that a retry has them if an event fails the run. The method sees
@@ -331,7 +332,7 @@ class Execution:
         future = self.loop.create_future()
         step = Step(key, call, target, options, copy_context(), future, is_new=True)
         step.seed = self.seed
-        step.holds = self.version >= 2
+        step.holds = self.version >= Version.HOLDERS
         step.is_cleanup = self.is_cancelled
         step.checksums = checksums
         contents = with_contents and self.arguments.add_step(key, target.name, with_contents)
@@ -400,7 +401,7 @@ class Execution:
 
     def note_start(self, id: str) -> None:
         """See `Entry.started`."""
-        if self.version >= 3 and not self.is_replaying:
+        if self.version >= Version.STARTED_RUNS and not self.is_replaying:
             self._started.append(id)
 
     def patched(self, name: str) -> bool:
@@ -556,7 +557,7 @@ class Execution:
         for attempt in began:
             if attempt.step.checksums:
                 checksums += [(attempt.step.key, attempt.step.checksums)]
-            if attempt.step.options.undo and self.version >= 3:
+            if attempt.step.options.undo and self.version >= Version.UNDOS:
                 undos.append(attempt.step.key)
         packed = entry._replace(
             time_ms=now_ms,
@@ -744,15 +745,16 @@ class Execution:
     def _check_unfinished_steps(self, history: History) -> None:
         """The code must have asked for each step that was under way. If it still waits for the
         step, the earlier attempts count as lost."""
+        notes_start = self.version >= Version.NOTED_STARTS
         for key, lost in history.unfinished.items():
             identity, _, occurrence = key.rpartition(":")
             if self._occurrences[identity] < int(occurrence):
                 raise self._missing_step(key)
             if key in self._steps and not lost.is_detached:
-                self._steps[key].note_losses(lost, notes_start=self.version >= 2)
+                self._steps[key].note_losses(lost, notes_start)
         for key, earlier in history.queued.items():
             if key in self._steps and earlier is not None:
-                self._steps[key].note_losses(earlier, notes_start=self.version >= 2)
+                self._steps[key].note_losses(earlier, notes_start)
 
     def _adopt_detached(self, history: History, late: Container[str]) -> None:
         """Go on with the attempts that have outlived their host, even if new code does not detach
@@ -796,9 +798,9 @@ class Execution:
         name = name_in(key)
         alike = [step for step in self._steps.values() if step.target.name == name]
         other = ", with other arguments" if alike and not self.has_ended else ""
-        if other and self.version == 1:
+        if other and self.version < Version.NAMED_FIELDS:
             other += new_fields_hint(alike)
-        elif other and self.version >= 3:
+        elif other and self.version >= Version.CONTENTS:
             begun = {each for entry in self._entries for each in entry.began}
             recorded = dict(each for entry in self._entries for each in entry.checksums)
             new = [step for step in alike if step.key not in begun]

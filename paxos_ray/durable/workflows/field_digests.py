@@ -23,6 +23,7 @@ from types import SimpleNamespace
 from typing import Any, Final, NamedTuple
 
 from paxos_ray.durable.workflows.contents import array_content, declared_fields
+from paxos_ray.durable.workflows.journal import Version
 from paxos_ray.durable.workflows.step_identity import Seen, digest_of, parts_of
 from paxos_ray.machines.pickling.array_contents import (
     is_instance,
@@ -32,7 +33,7 @@ from paxos_ray.machines.pickling.array_contents import (
 )
 from paxos_ray.machines.pickling.user_modules import is_user_module
 
-_VERSION: Final = 3
+_VERSION: Final = Version.CONTENTS
 _ATOMS: Final = frozenset((str, bytes, bytearray, int, float, bool, type(None)))
 _LARGE_PARTS: Final = 1_000  # a value with more is not read for each step
 _PART_BYTES: Final = 1_000  # so many of a text count as a part

@@ -8,7 +8,7 @@ from collections.abc import Iterable
 from typing import NamedTuple
 
 from paxos_ray.durable.workflows import journal
-from paxos_ray.durable.workflows.journal import ERROR, FAILED_ATTEMPT, RESULT, Entry
+from paxos_ray.durable.workflows.journal import ERROR, FAILED_ATTEMPT, RESULT, Entry, Version
 
 
 class Unfinished(NamedTuple):
@@ -61,7 +61,7 @@ class History:
         self._void: dict[str, int] = {}  # by step, the last attempt whose result is not to be used
         self._last_errors: set[str] = set()  # the steps after whose failure nothing new was done
         self._after_loss: set[str] = set()  # the steps whose last attempt has followed a lost one
-        self._version = 1
+        self._version: int = Version.FIRST
         for entry in map(Entry.unpack, packed):
             if entry.kind in journal.NOTES:
                 self._add_note(entry)
@@ -151,7 +151,7 @@ class History:
         self._after_loss.discard(key)
         if earlier is not None:
             self._after_loss.add(key)
-            deaths = earlier.deaths if self._version >= 2 else earlier.deaths + 1
+            deaths = earlier.deaths if self._version >= Version.NOTED_STARTS else earlier.deaths + 1
         self.unfinished[key] = Unfinished(deaths, time_ms)
         self.attempts[key] += 1
         self.known.add(key)

@@ -20,7 +20,7 @@ from itertools import islice
 from typing import Any, Final, NamedTuple
 
 from paxos_ray.durable.workflows.futures import RunTask
-from paxos_ray.durable.workflows.journal import Entry
+from paxos_ray.durable.workflows.journal import Entry, Version
 from paxos_ray.durable.workflows.loop import RunLoop
 
 _STRANDED: Final = (
@@ -58,7 +58,7 @@ class Inbox:
     def __init__(self, loop: RunLoop, version: int, warn: Callable[..., None]) -> None:
         self._loop = loop
         self._warn = warn
-        self._avoids_left_tasks = version >= 2
+        self._avoids_left_tasks = version >= Version.LEFT_TASKS
         self._arrived: dict[str, deque[Signal]] = {}  # by name, and never empty
         self._receivers: dict[str, list[_Receiver]] = {}  # likewise
         self._in_left_tasks: list[tuple[RunTask, Signal]] = []

@@ -9,6 +9,28 @@ from typing import Final, NamedTuple, Self
 from paxos_ray.machines.actors.schema.step_rows import name_in as name_in
 from paxos_ray.machines.level import Feature
 
+
+class Version:
+    """For each rule, the version of journals that has introduced it. It is no enum, whose members
+    are slow to look up in Python 3.11."""
+
+    FIRST: Final = 1
+
+    BATCHED_SIGNALS: Final = 2  # see `Entry.is_batched`
+    TAKEN_SIGNALS: Final = 2  # see `Entry.taken`
+    LEFT_TASKS: Final = 2  # a signal avoids a task that a wait has left behind
+    NOTED_STARTS: Final = 2  # see `STARTED`
+    HOLDERS: Final = 2  # a run holds its idempotency keys and its children
+    NAMED_FIELDS: Final = 2  # in a digest, fields count by their names, and arrays by their content
+
+    CONTENTS: Final = 3  # see `Entry.contents` and `Entry.checksums`
+    UNDOS: Final = 3  # see `Entry.undos`
+    STARTED_RUNS: Final = 3  # see `Entry.started`
+    RETRIED_CHILDREN: Final = 3  # a step's next attempt retries the children that have failed
+    FINISHED_IN_ORDER: Final = 3  # `as_completed` keeps the order of tasks that have finished
+    FUTILE_CANCELLATIONS: Final = 3  # see `FUTILE_CANCELLATION_COST`
+
+
 VERSION: Final = 3
 """That of new journals. Whatever changes the digest of a step, or the order in which a method sees
 things, needs another version: a run keeps the rules with which it began."""
@@ -149,20 +171,20 @@ class OutputRow(NamedTuple):
 def version_at(level: int) -> int:
     """That of a new journal, on an island of this feature level."""
     if level < Feature.JOURNALS_2:
-        return 1
+        return Version.FIRST
     return VERSION if level >= Feature.JOURNALS_3 else 2
 
 
 def seed_for(version: int, random_hex: str) -> str:
     """The seed of a new run, which also states the version of its journal. A host of release 0.9.0
     cannot read it as a number, so it pauses a run whose rules it does not know."""
-    return random_hex if version == 1 else f"{version}-{random_hex}"
+    return random_hex if version == Version.FIRST else f"{version}-{random_hex}"
 
 
 def parse_seed(seed: str) -> tuple[int, str]:
     """The inverse of `seed_for`."""
     version, _, random_hex = seed.rpartition("-")
-    return int(version or 1), random_hex
+    return int(version or Version.FIRST), random_hex
 
 
 def started_group(sent: str) -> str:

@@ -13,7 +13,7 @@ from paxos_ray.durable.calling.large_values import RunName
 from paxos_ray.durable.calling.waiters import Waiter
 from paxos_ray.durable.workflows import journal
 from paxos_ray.durable.workflows.history import History
-from paxos_ray.durable.workflows.journal import Entry, name_in
+from paxos_ray.durable.workflows.journal import Entry, Version, name_in
 from paxos_ray.durable.workflows.relatives import read_family
 from paxos_ray.durable.workflows.reports import read_entries
 from paxos_ray.durable.workflows.steps import tag_of_step
@@ -91,7 +91,7 @@ async def _read_failed(waiter: Waiter, name: RunName) -> _FailedRun | None:
 
 async def _calls(run: _FailedRun, history: History, steps: Iterable[str]) -> list[str]:
     """The calls that keep their keys when these steps run again."""
-    if run.version >= 2 and run.waiter.client.level >= Feature.NEW_KEYS:
+    if run.version >= Version.HOLDERS and run.waiter.client.level >= Feature.NEW_KEYS:
         retained = await run.retained_keys((step, history.redone[step]) for step in steps)
     else:  # only the journal knows any keys, and also has those of calls that have failed
         kept = {entry.name: entry.kept_keys for entry in run.entries if entry.kept_keys}
@@ -122,7 +122,8 @@ async def _work_of_children(run: _FailedRun, from_step: str) -> list[str]:
         is_replaced = status.id in replaced or f"{len(actor)}:{actor}{status.id}" in replaced_keys
         if is_replaced or len(listed) > _MAX_LISTED:
             continue
-        if run.version >= 2 and not await run.waiter.ask(group, "is_held_by_run", actor, status.id):
+        holds = run.version >= Version.HOLDERS
+        if holds and not await run.waiter.ask(group, "is_held_by_run", actor, status.id):
             continue  # it belongs to a call or a message, and so to the key of that
         if child := await _read_failed(run.waiter, RunName(group, actor, status.id)):
             whose = f"of the child {status.id!r} of {group}[{status.key!r}]"

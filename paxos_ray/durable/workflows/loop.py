@@ -17,7 +17,7 @@ from threading import get_ident
 from typing import Any, Final, NamedTuple, NoReturn
 
 from paxos_ray.durable.workflows.futures import Future, RunTask, TaskSet, _GatheringFuture
-from paxos_ray.durable.workflows.journal import VERSION
+from paxos_ray.durable.workflows.journal import VERSION, Version
 from paxos_ray.machines.classes.running_method import not_a_step, workflow_threads
 
 MAX_CALLBACKS: Final = 5_000_000
@@ -116,7 +116,7 @@ class RunLoop(_Loop):  # type: ignore[misc]
 
     def note_futile_cancellation(self) -> None:
         """See `FUTILE_CANCELLATION_COST`."""
-        if self.version >= 3:
+        if self.version >= Version.FUTILE_CANCELLATIONS:
             self._callbacks_left -= FUTILE_CANCELLATION_COST
 
     def _on_done(self, task: asyncio.Task[Any]) -> None:
@@ -295,7 +295,9 @@ def _set_for_asyncio(members: Iterable[Any] | None = None) -> Set[Any]:
     futures = (each for each in dict.fromkeys(members) if isinstance(each, asyncio.Future))
     finished = list(filter(asyncio.Future.done, futures))  # that of a `RunTask` would see it
     # The order of tasks in a set varies only with new code. Earlier journals rely on it.
-    if len(finished) > 1 and (loop.version >= 3 or not _are_tasks(finished)):
+    if len(finished) > 1 and (
+        loop.version >= Version.FINISHED_IN_ORDER or not _are_tasks(finished)
+    ):
         loop.keep_order(finished)
     return set(members) if _are_tasks(members) else dict.fromkeys(members).keys()
 

@@ -340,9 +340,9 @@ class _Reader:
             self.events.append(self._add_signal(entry))
         elif entry.kind not in _NO_EVENTS:
             self.events.append(_event(entry, self._deployment))
-        if entry.kind == journal.START:  # the entries of version 1 may not say what was `taken`
+        if entry.kind == journal.START:
             version, _ = journal.parse_seed(entry.name)
-            self._knows_taken = version >= 2
+            self._knows_taken = version >= journal.Version.TAKEN_SIGNALS
             self.has_continued = entry.number > 0
         elif entry.kind == journal.RESUME:
             _end(self.in_host(), time, "lost")

@@ -21,6 +21,7 @@ from uuid import UUID
 
 from paxos_ray.durable.code.code_reader import remote_name
 from paxos_ray.durable.workflows.contents import Field, array_content, fields_of, is_hashed_by_value
+from paxos_ray.durable.workflows.journal import Version
 from paxos_ray.durable.workflows.run import Run, RunFollower
 from paxos_ray.durable.workflows.steps import Target
 from paxos_ray.handles.identified import Identified
@@ -62,7 +63,7 @@ def target_of(function: Callable[..., Any]) -> Target:
     return Target(name, is_remote=is_run, is_repeatable=is_wait, blocks=blocks)
 
 
-def digest_of(value: Any, version: int = 1, seen: Seen | None = None) -> str:
+def digest_of(value: Any, version: int = Version.FIRST, seen: Seen | None = None) -> str:
     """A digest of the plain values within a value, for a journal of this `version`. Of any other,
     only the type counts."""
     encoded = _encode(value, Seen() if seen is None else seen, version)
@@ -99,7 +100,8 @@ def is_default(field: Field, seen: Seen) -> bool:
         return kind in (tuple, list, dict, set, frozenset) and not field.value
     if kind.__name__ != type(field.default).__name__:
         return False
-    return _encode(field.value, seen, 2) == _encode(field.default, Seen(), 2)
+    version = Version.NAMED_FIELDS
+    return _encode(field.value, seen, version) == _encode(field.default, Seen(), version)
 
 
 def _encode(value: Any, seen: Seen, version: int) -> bytes:
@@ -136,7 +138,11 @@ def parts_of(value: Any, seen: Seen, version: int) -> Any:
         return value
     if kind is FunctionType:
         return _held_by(value)
-    if version >= 2 and isinstance(value, tuple) and (fields := fields_of(value)):
+    if (
+        version >= Version.NAMED_FIELDS
+        and isinstance(value, tuple)
+        and (fields := fields_of(value))
+    ):
         return _parts_by_name(value, fields, seen)
     if isinstance(value, _COLLECTIONS):
         return value
@@ -158,7 +164,7 @@ def parts_of(value: Any, seen: Seen, version: int) -> Any:
         return [each for each in identifiers if isinstance(each, str | int | UUID)]
     if isinstance(value, type):
         return [value.__name__]
-    if version == 1:
+    if version < Version.NAMED_FIELDS:
         return _parts_by_position(value)
     if (fields := fields_of(value)) is not None:
         return _parts_by_name(value, fields, seen)
