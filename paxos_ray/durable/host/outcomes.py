@@ -203,6 +203,7 @@ def _add_items(batch: Batch, row: ItemsRow) -> int:
 
 
 def _add_run(batch: Batch, turn: Turn, update: RunUpdate) -> None:
+    effects = update.effects
     row = RunRow(
         turn.actor.slot.index,
         turn.actor.key,
@@ -212,16 +213,16 @@ def _add_run(batch: Batch, turn: Turn, update: RunUpdate) -> None:
         update.note,
         update.reply,
         update.wake_ms,
-        update.steps,
+        effects.steps,
         tuple(update.entries),
-        tuple(update.output),
-        tuple(update.spent_keys),
+        tuple(effects.output),
+        tuple(effects.spent_keys),
         update.unread,
         tuple(update.children),
-        tuple(map(tuple, update.orders)),
+        tuple(map(tuple, effects.orders)),
     )
     batch.runs.append(row)
-    items = *row.entries, *row.output, *map(attrgetter("payload"), update.orders)
+    items = *row.entries, *row.output, *map(attrgetter("payload"), effects.orders)
     batch.size += ITEM_BYTES * (len(items) + len(row.spent))
     batch.size += sum(map(len, (row.note, row.reply, *items, *row.children)))
     if turn.kind is TurnKind.ACTIVATION and (turn.number or turn.signals):

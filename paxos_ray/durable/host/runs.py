@@ -35,6 +35,7 @@ from paxos_ray.durable.host.step_queue import StepQueue
 from paxos_ray.durable.host.store_client import StoreClient
 from paxos_ray.durable.host.waits import Wait
 from paxos_ray.durable.workflows import journal
+from paxos_ray.durable.workflows.effects import Effects
 from paxos_ray.durable.workflows.journal import Entry
 from paxos_ray.durable.workflows.steps import Attempt, error_entry
 from paxos_ray.machines.actors.schema.item_rows import ITEM_BYTES
@@ -205,45 +206,48 @@ class Runs:
         if run is None:
             self._on_started(turn)
             return
-        if update.entries or update.output:
+        effects = update.effects
+        if update.entries or effects.output:
             self.growing.note(actor, run)
-        for attempt in update.recorded:
+        for attempt in effects.recorded:
             if run.unrecorded.pop(attempt, None) is not None:
                 attempt.context = None  # this cycle would keep large values in memory
-        for attempt in update.saved:
+        for attempt in effects.saved:
             actor.after_commits(partial(self.steps.note_saved, attempt))
-        run.has_begun_steps = bool(update.begin)
-        for attempt in update.begin:
+        run.has_begun_steps = bool(effects.begin)
+        for attempt in effects.begin:
             attempt.actor = actor
             attempt.run_id = run.id
             run.attempts[attempt] = None
             if attempt.is_adopted:  # it may be stopped below, and has to be followed then
                 self.steps.adopt(attempt)
-        self._ask_for_permits(actor, run, update)
+        self._ask_for_permits(actor, run, effects)
         if update.is_put_off or update.state not in (RUNNING, WAITING):
             self._unload(turn, run, update)
         else:
-            for attempt in update.stop:
+            for attempt in effects.stop:
                 self.steps.stop(run, attempt)
-            if new := [attempt for attempt in update.begin if not attempt.is_adopted]:
+            if new := [attempt for attempt in effects.begin if not attempt.is_adopted]:
                 # If this commit is lost, no step may have had effects: rule "commit before step".
                 actor.after_commits(partial(self.steps.add, new))
 
-    def _ask_for_permits(self, actor: Actor, run: ActiveRun, update: RunUpdate) -> None:
+    def _ask_for_permits(self, actor: Actor, run: ActiveRun, effects: Effects) -> None:
         """In the very commit that begins the attempts: rule "permit before attempt"."""
-        limited = [each for each in update.begin if each.step.options.limit and not each.is_adopted]
+        limited = [
+            each for each in effects.begin if each.step.options.limit and not each.is_adopted
+        ]
         if self.level < Feature.LIMITS:
             for attempt in limited:
                 error = UpgradeNeeded("a step's limit needs a newer paxos_ray: renew the island")
                 attempt.refusal = error_entry(attempt.step, error, is_final=True)
-        elif limited or update.waits:
+        elif limited or effects.waits:
             slot = actor.slot
             batch = slot.batches[actor.commit - slot.committed - 1]
             limited = to_ask_for(limited)
             rows = list(map(self._store.permits.row_for, limited))
             batch.asking += zip((row.permit for row in rows), limited, strict=True)
             rows += [
-                PermitRow(slot.index, actor.key, run.id, *each) for each in update.waits.items()
+                PermitRow(slot.index, actor.key, run.id, *each) for each in effects.waits.items()
             ]
             batch.permits += rows
             batch.size += ITEM_BYTES * len(rows)

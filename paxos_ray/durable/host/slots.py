@@ -12,6 +12,7 @@ from paxos_ray.durable.collections.table import ItemChanges
 from paxos_ray.durable.data.effects import ActiveTimer, FiredTimer, Outgoing, TimerOrder
 from paxos_ray.durable.data.protocol import HostResponse, Keyed, Origin, WireCall
 from paxos_ray.durable.host.waits import Wait
+from paxos_ray.durable.workflows.effects import Effects
 from paxos_ray.durable.workflows.journal import Entry
 from paxos_ray.durable.workflows.steps import Attempt, Event
 from paxos_ray.machines.actors.schema.cron_rows import Question
@@ -36,7 +37,6 @@ from paxos_ray.machines.actors.schema.run_rows import (
     RunPage,
     RunRow,
 )
-from paxos_ray.machines.actors.schema.step_rows import StepOrder
 
 
 class HostedCode(NamedTuple):
@@ -65,25 +65,17 @@ class HostedCode(NamedTuple):
 
 
 class RunUpdate(NamedTuple):
-    """What a turn does to a run: see `RunRow` and `Effects`. A run that `is_put_off` is
-    unloaded, and gets the message of this turn after its next replay."""
+    """What a turn does to a run: see `RunRow`. Only an activation has `effects`. A run that
+    `is_put_off` is unloaded, and gets the message of this turn after its next replay."""
 
     state: str
     note: str = ""
     reply: bytes = b""
     wake_ms: int = 0
-    steps: int = 0
     entries: Sequence[bytes] = ()
-    output: Sequence[bytes] = ()
-    spent_keys: Sequence[tuple[str, str]] = ()
     unread: int = UNCHANGED
     children: Sequence[str] = ()
-    orders: Sequence[StepOrder] = ()
-    saved: Sequence[Attempt] = ()
-    waits: Mapping[str, str] = {}
-    recorded: Sequence[Attempt] = ()
-    begin: Sequence[Attempt] = ()
-    stop: Sequence[Attempt] = ()
+    effects: Effects = Effects()  # the default is shared, so nothing may change it
     is_put_off: bool = False
 
 

@@ -31,7 +31,8 @@ from paxos_ray.durable.runtime.storing import CACHE_SHARE, Instance
 from paxos_ray.durable.workflow_contexts import RunContext
 from paxos_ray.durable.workflows import journal
 from paxos_ray.durable.workflows.argument_check import ArgumentCheck
-from paxos_ray.durable.workflows.execution import POLLING, ContinueAsNew, Effects, Execution, Misfit
+from paxos_ray.durable.workflows.effects import Effects
+from paxos_ray.durable.workflows.execution import POLLING, ContinueAsNew, Execution, Misfit
 from paxos_ray.durable.workflows.history import History
 from paxos_ray.durable.workflows.journal import Entry
 from paxos_ray.durable.workflows.run import noting_runs
@@ -271,10 +272,9 @@ class Activations:
             turn.item_bytes = min(loaded.memory_bytes, self._most_bytes)
             try:
                 self._check(turn, loaded, effects)
-                outcome = self._outcome(turn, loaded)
+                outcome = self._outcome(turn, loaded, effects)
             except BaseException as error:  # noqa: BLE001 - the run's callers get it
-                outcome = self._failed(turn, loaded, error)
-        outcome = _with_effects(outcome, effects)
+                outcome = _with_effects(self._failed(turn, loaded, error), effects)
         has_signals = loaded.execution.inbox.total and self._runner.level() >= Feature.JOURNALS_2
         return self._with_unread(turn, loaded.execution, outcome) if has_signals else outcome
 
@@ -320,22 +320,11 @@ class Activations:
     def _check(self, turn: Turn, loaded: LoadedRun, effects: Effects) -> None:
         """A test island raises an error here to fail the run."""
 
-    def _outcome(self, turn: Turn, loaded: LoadedRun) -> Outcome:
+    def _outcome(self, turn: Turn, loaded: LoadedRun, effects: Effects) -> Outcome:
         """Raises the error with which the run ends."""
         execution = loaded.execution
         if execution.main is not None and execution.main.done():
-            if (order := _continuation(execution.main)) is not None:
-                if turn.continuations >= MAX_CONTINUATIONS:
-                    return Outcome(NO_RESULT, run=RunUpdate(CANCELLED, "it was cancelled"))
-                return self._continued(turn, loaded, order)
-            result = self._runner.pack_result(execution.main.result(), LARGE_BYTES)
-            update = RunUpdate(COMPLETED, reply=self._payload_for(turn, result, is_call=False))
-            if loaded.context.deletes:
-                return Outcome(NO_RESULT, state=b"", run=update)
-            outcome = self._runner.states.outcome(
-                turn, loaded.instance, loaded.context, reply=NO_RESULT, before=None
-            )
-            return outcome._replace(run=update)
+            return _with_effects(self._ended(turn, loaded, execution.main), effects)
         assert turn.run is not None
         if loaded.size + turn.run.noted_bytes > MAX_RUN_BYTES:
             raise TooLarge(
@@ -353,7 +342,25 @@ class Activations:
             )
         # The slot's next owner loads only the runs that are running: rule "resumed steps".
         state = RUNNING if execution.under_way else WAITING
-        return Outcome(NO_RESULT, run=RunUpdate(state, waits_for, wake_ms=execution.wake_ms))
+        update = RunUpdate(
+            state, waits_for, wake_ms=execution.wake_ms, entries=effects.entries, effects=effects
+        )
+        return Outcome(NO_RESULT, messages=effects.messages, run=update)
+
+    def _ended(self, turn: Turn, loaded: LoadedRun, main: asyncio.Task[Any]) -> Outcome:
+        """Raises the error of the method, or that of storing its result."""
+        if (order := _continuation(main)) is not None:
+            if turn.continuations >= MAX_CONTINUATIONS:
+                return Outcome(NO_RESULT, run=RunUpdate(CANCELLED, "it was cancelled"))
+            return self._continued(turn, loaded, order)
+        result = self._runner.pack_result(main.result(), LARGE_BYTES)
+        update = RunUpdate(COMPLETED, reply=self._payload_for(turn, result, is_call=False))
+        if loaded.context.deletes:
+            return Outcome(NO_RESULT, state=b"", run=update)
+        outcome = self._runner.states.outcome(
+            turn, loaded.instance, loaded.context, reply=NO_RESULT, before=None
+        )
+        return outcome._replace(run=update)
 
     def _continued(self, turn: Turn, loaded: LoadedRun, order: ContinueAsNew) -> Outcome:
         """Store the actor, and begin another journal. Raises `TooLarge`, `UpgradeNeeded`."""
@@ -424,26 +431,9 @@ def _continuation(main: asyncio.Task[Any]) -> ContinueAsNew | None:
 
 
 def _with_effects(outcome: Outcome, effects: Effects) -> Outcome:
-    run = outcome.run
-    assert run is not None
-    update = RunUpdate(
-        run.state,
-        run.note,
-        run.reply,
-        run.wake_ms,
-        effects.steps,
-        run.entries or effects.entries,  # a continuation has a new journal
-        effects.output,
-        effects.spent_keys,
-        run.unread,
-        run.children,
-        effects.orders,
-        effects.saved,
-        effects.waits,
-        effects.recorded,
-        effects.begin,
-        effects.stop,
-    )
+    assert outcome.run is not None
+    entries = outcome.run.entries or effects.entries  # a continuation has a new journal
+    update = outcome.run._replace(entries=entries, effects=effects)
     return outcome._replace(messages=effects.messages, run=update)
 
 

@@ -8,7 +8,6 @@ from collections import Counter, deque
 from collections.abc import Callable, Collection, Container, Coroutine, Iterable, Sequence
 from contextlib import suppress
 from contextvars import ContextVar, copy_context
-from dataclasses import dataclass, field
 from itertools import islice
 from typing import Any, Final, Protocol
 
@@ -17,6 +16,7 @@ from paxos_ray.durable.data.protocol import BATCH_BYTES
 from paxos_ray.durable.data.values import MESSAGE_BYTES
 from paxos_ray.durable.workflows import journal
 from paxos_ray.durable.workflows.argument_check import ArgumentCheck
+from paxos_ray.durable.workflows.effects import Effects, size_of
 from paxos_ray.durable.workflows.history import History
 from paxos_ray.durable.workflows.identity_hints import (
     new_fields_hint,
@@ -94,34 +94,6 @@ class Workflow(Protocol):
 
     def warn(self, text: str, *values: object) -> None:
         """See `Notices.run_mistake`. For any thread."""
-
-
-@dataclass(slots=True)
-class Effects:
-    """What an activation adds to its commit, which has `size` bytes and this many completed
-    `steps`; the attempts whose outcomes it has `recorded`; and those to `begin` after the commit,
-    and to `stop`. The checkpoints of the `saved` attempts are among its `orders`. For `waits`,
-    see `QueuedSteps.take_changes`."""
-
-    entries: list[bytes] = field(default_factory=list)
-    output: list[bytes] = field(default_factory=list)
-    messages: list[Outgoing] = field(default_factory=list)
-    recorded: list[Attempt] = field(default_factory=list)
-    begin: list[Attempt] = field(default_factory=list)
-    stop: list[Attempt] = field(default_factory=list)
-    spent_keys: list[tuple[str, str]] = field(default_factory=list)
-    orders: list[StepOrder] = field(default_factory=list)
-    saved: list[Attempt] = field(default_factory=list)
-    waits: dict[str, str] = field(default_factory=dict)
-    steps: int = 0
-    size: int = 0
-    passing_bytes: int = 0  # the part of its size that does not stay in the journal
-
-    def order(self, order: StepOrder) -> None:
-        """Add an order."""
-        self.orders.append(order)
-        self.size += _size_of(order.payload)
-        self.passing_bytes += _size_of(order.payload)
 
 
 class Execution:
@@ -391,7 +363,7 @@ class Execution:
     def send(self, recipient: str, content: Outgoing | bytes) -> None:
         """Send a message, or emit a pickled value. Raises `TooLarge`."""
         self.check_loop()
-        size = self._sent_bytes + _size_of(content)
+        size = self._sent_bytes + size_of(content)
         if size > 2 * MESSAGE_BYTES:
             raise TooLarge(
                 "a workflow can send and emit 8 MiB before it waits for a step or a timer"
@@ -548,7 +520,7 @@ class Execution:
                 self._add_output(OutputRow("", content))
             else:
                 effects.messages.append(content)
-                effects.size += _size_of(content)
+                effects.size += size_of(content)
                 effects.passing_bytes += content.size
         if entry.number:  # the journal has this result already
             entry = entry._replace(payload=b"")
@@ -581,7 +553,7 @@ class Execution:
         self._sent = []
         self._new_patches = []
         effects.entries.append(packed)
-        effects.size += _size_of(packed)
+        effects.size += size_of(packed)
 
     def _apply(self, entry: Entry, now_ms: int = 0) -> None:
         """Give the method one entry, and run it until it waits again: rule "journal order". Only a
@@ -701,7 +673,7 @@ class Execution:
     def _add_output(self, row: OutputRow) -> None:
         packed = row.pack()
         self._effects.output.append(packed)
-        self._effects.size += _size_of(packed)
+        self._effects.size += size_of(packed)
 
     # -- replays --------------------------------------------------------------------------------
 
@@ -838,7 +810,3 @@ class Execution:
         error = details.get("exception")
         if not self.is_replaying and error:
             log.warning("in a workflow: %s", details["message"], exc_info=error)
-
-
-def _size_of(content: Outgoing | bytes) -> int:
-    return ITEM_BYTES + (len(content) if isinstance(content, bytes) else content.size)

@@ -22,7 +22,8 @@ from paxos_ray.durable.runtime.step_changes import (
     shared_contents,
     stored_attributes,
 )
-from paxos_ray.durable.workflows.execution import Effects, Misfit
+from paxos_ray.durable.workflows.effects import Effects
+from paxos_ray.durable.workflows.execution import Misfit
 from paxos_ray.durable.workflows.history import History
 from paxos_ray.durable.workflows.journal import Entry, ends_with_retry
 from paxos_ray.machines.actors.schema.run_rows import WAITING
@@ -99,7 +100,8 @@ class LocalActivations(WatchedActivations):
     def run(self, turn: Turn) -> Outcome:
         outcome = super().run(turn)
         update = outcome.run
-        if self._plan.reload and (update is None or (update.state == WAITING and not update.stop)):
+        is_at_rest = update is None or (update.state == WAITING and not update.effects.stop)
+        if self._plan.reload and is_at_rest:
             turn.instance, turn.item_bytes = None, 0
         return outcome
 

@@ -1,0 +1,43 @@
+"""What an activation of a run asks of its host."""
+
+from __future__ import annotations
+
+from dataclasses import dataclass, field
+
+from paxos_ray.durable.data.effects import Outgoing
+from paxos_ray.durable.workflows.steps import Attempt
+from paxos_ray.machines.actors.schema.item_rows import ITEM_BYTES
+from paxos_ray.machines.actors.schema.step_rows import StepOrder
+
+
+@dataclass(slots=True)
+class Effects:
+    """What an activation adds to its commit, which has `size` bytes and this many completed
+    `steps`; the attempts whose outcomes it has `recorded`; and those to `begin` after the commit,
+    and to `stop`. The checkpoints of the `saved` attempts are among its `orders`. For `waits`,
+    see `QueuedSteps.take_changes`."""
+
+    entries: list[bytes] = field(default_factory=list)
+    output: list[bytes] = field(default_factory=list)
+    messages: list[Outgoing] = field(default_factory=list)
+    recorded: list[Attempt] = field(default_factory=list)
+    begin: list[Attempt] = field(default_factory=list)
+    stop: list[Attempt] = field(default_factory=list)
+    spent_keys: list[tuple[str, str]] = field(default_factory=list)
+    orders: list[StepOrder] = field(default_factory=list)
+    saved: list[Attempt] = field(default_factory=list)
+    waits: dict[str, str] = field(default_factory=dict)
+    steps: int = 0
+    size: int = 0
+    passing_bytes: int = 0  # the part of its size that does not stay in the journal
+
+    def order(self, order: StepOrder) -> None:
+        """Add an order."""
+        self.orders.append(order)
+        self.size += size_of(order.payload)
+        self.passing_bytes += size_of(order.payload)
+
+
+def size_of(content: Outgoing | bytes) -> int:
+    """The bytes that a message or a row takes in a commit."""
+    return ITEM_BYTES + (len(content) if isinstance(content, bytes) else content.size)
