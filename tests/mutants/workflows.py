@@ -144,6 +144,7 @@ def step_known_by_its_position(patch: pytest.MonkeyPatch) -> None:
     """Step identity: the arguments of a step do not count, so only its position tells it from
     others."""
     patch.setattr(api, "digest_of", lambda *_: "")
+    patch.setattr(api, "digest_of_call", lambda *_: "")
 
 
 @mutant(RECORDED, run=workflows)

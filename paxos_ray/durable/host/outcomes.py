@@ -10,7 +10,6 @@ import pickle
 from bisect import bisect_left
 from collections.abc import Iterator
 from functools import partial
-from operator import attrgetter
 from typing import Final
 
 from paxos_ray.durable.collections.table import ItemChanges
@@ -219,12 +218,14 @@ def _add_run(batch: Batch, turn: Turn, update: RunUpdate) -> None:
         tuple(effects.spent_keys),
         update.unread,
         tuple(update.children),
-        tuple(map(tuple, effects.orders)),
+        tuple(map(tuple, effects.orders)) if effects.orders else (),
     )
     batch.runs.append(row)
-    items = *row.entries, *row.output, *map(attrgetter("payload"), effects.orders)
-    batch.size += ITEM_BYTES * (len(items) + len(row.spent))
-    batch.size += sum(map(len, (row.note, row.reply, *items, *row.children)))
+    items = row.entries + row.output
+    if effects.orders:
+        items += tuple([order.payload for order in effects.orders])
+    batch.size += ITEM_BYTES * (len(items) + len(row.spent)) + len(row.note) + len(row.reply)
+    batch.size += sum(map(len, items + row.children))
     if turn.kind is TurnKind.ACTIVATION and (turn.number or turn.signals):
         untaken = turn.untaken(update)  # they must survive the loss of this host
         # If the run is ended without its method, the store keeps the signals, as of any ended run.

@@ -215,19 +215,26 @@ class Runs:
         for attempt in effects.saved:
             actor.after_commits(partial(self.steps.note_saved, attempt))
         run.has_begun_steps = bool(effects.begin)
+        new = []
+        has_limits = bool(effects.waits)
         for attempt in effects.begin:
             attempt.actor = actor
             attempt.run_id = run.id
             run.attempts[attempt] = None
             if attempt.is_adopted:  # it may be stopped below, and has to be followed then
                 self.steps.adopt(attempt)
-        self._ask_for_permits(actor, run, effects)
+            else:
+                new.append(attempt)
+            if attempt.step.options.limit:
+                has_limits = True
+        if has_limits:
+            self._ask_for_permits(actor, run, effects)
         if update.is_put_off or update.state not in (RUNNING, WAITING):
             self._unload(turn, run, update)
         else:
             for attempt in effects.stop:
                 self.steps.stop(run, attempt)
-            if new := [attempt for attempt in effects.begin if not attempt.is_adopted]:
+            if new:
                 # If this commit is lost, no step may have had effects: rule "commit before step".
                 actor.after_commits(partial(self.steps.add, new))
 
@@ -396,7 +403,7 @@ class Runs:
         turn.method = run.method
         turn.journal = run.journal
         leads_signals = turn.entry is None or turn.entry.kind in _BATCHED
-        if leads_signals and not (turn.suspicious or turn.actor.slot.draining):
+        if run.mail and leads_signals and not (turn.suspicious or turn.actor.slot.draining):
             turn.signals = _take_signals(run)
         has_begun = self._turns.begin_first(turn)
         if has_begun:

@@ -57,7 +57,9 @@ class StepThreads:
     def add(self, attempt: Attempt, depth: int) -> None:
         """An attempt needs a thread."""
         self.waiting[attempt] = depth
-        self._queues.setdefault(depth, OrderedDict())[attempt] = None
+        if depth not in self._queues:
+            self._queues[depth] = OrderedDict()
+        self._queues[depth][attempt] = None
 
     def hurry(self, attempt: Attempt, depth: int) -> None:
         """Raise the depth of an attempt, if it waits here."""

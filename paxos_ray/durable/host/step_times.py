@@ -31,10 +31,11 @@ class StepTimes:
 
     def add(self, name: str, time_s: float) -> None:
         """An attempt has succeeded after this time."""
-        results = self._results.setdefault(name, _Results())
+        if (results := self._results.get(name)) is None:
+            results = self._results[name] = _Results()
+            if len(self._results) > MAX_NAMES:
+                self._results.popitem(last=False)
         self._results.move_to_end(name)
-        if len(self._results) > MAX_NAMES:
-            self._results.popitem(last=False)
         results.count += 1
         results.longest_s = max(results.longest_s, time_s)
 

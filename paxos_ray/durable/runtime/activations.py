@@ -18,7 +18,7 @@ from typing import Any, Final
 
 from paxos_ray.durable.calling import large_values
 from paxos_ray.durable.calling.large_values import LARGE_BYTES, RunName
-from paxos_ray.durable.collections.owner import current_collections
+from paxos_ray.durable.collections.owner import ActorCollections, current_collections
 from paxos_ray.durable.data.effects import Outgoing
 from paxos_ray.durable.data.invocation import DetachedInvocation
 from paxos_ray.durable.data.protocol import NO_RESULT, encode_run_id
@@ -106,6 +106,39 @@ class _UserWorkflow:
         return value
 
 
+class _Active:
+    """Within this, a turn can read these collections, and run the method of a `run` if it has one.
+    Unlike `contextmanager`, a class needs no generator for each activation."""
+
+    __slots__ = ("_collections", "_collections_token", "_context_token", "_reader", "_run", "_turn")
+
+    def __init__(
+        self,
+        runner: WorkflowRunner,
+        turn: Turn,
+        collections: ActorCollections,
+        run: LoadedRun | None = None,
+    ) -> None:
+        self._turn = turn
+        self._collections = collections
+        self._reader = partial(runner.read_items, turn)
+        self._run = run
+
+    def __enter__(self) -> None:
+        self._collections.reader = self._reader
+        self._collections_token = current_collections.set(self._collections)
+        if self._run is not None:
+            self._run.workflow.turn = self._turn
+            self._context_token = current_context.set(self._run.context)
+
+    def __exit__(self, *_: object) -> None:
+        self._collections.reader = None
+        current_collections.reset(self._collections_token)
+        if self._run is not None:
+            self._run.workflow.turn = None
+            current_context.reset(self._context_token)
+
+
 class LoadedRun:
     """A run in memory. It has a copy of its actor that nothing else uses."""
 
@@ -115,12 +148,12 @@ class LoadedRun:
         self.contents: dict[tuple[str, str], str] = {}
         """For `step_changes`: what its steps could reach after its last activation."""
         self._runner = runner
-        with self._reading(turn):
+        with _Active(runner, turn, self.instance.collections):
             runner.load(turn, self.instance)
         warn = partial(runner.report_mistake, turn.actor.key, turn.run_id)
-        self._workflow = _UserWorkflow(runner.code, turn.method, self.instance.object, warn)
+        self.workflow = _UserWorkflow(runner.code, turn.method, self.instance.object, warn)
         arguments = ArgumentCheck(self.instance.object, runner.code.version, warn)
-        self.execution = Execution(self._workflow, start, arguments)
+        self.execution = Execution(self.workflow, start, arguments)
         invocation = DetachedInvocation(
             turn.actor.key,
             id=self.execution.seed,
@@ -133,34 +166,15 @@ class LoadedRun:
     @property
     def memory_bytes(self) -> int:
         """About its memory, if the method has kept all that it has got."""
-        return RUN_BYTES + self.size + self._workflow.value_bytes
+        return RUN_BYTES + self.size + self.workflow.value_bytes
 
     def note_given(self) -> None:
         """Show the check of arguments all that the method gets from its journal."""
-        self._workflow.on_read = self.execution.arguments.note_given
+        self.workflow.on_read = self.execution.arguments.note_given
 
-    @contextmanager
-    def active(self, turn: Turn) -> Iterator[None]:
+    def active(self, turn: Turn) -> _Active:
         """Within this, the method can run."""
-        token = current_context.set(self.context)
-        self._workflow.turn = turn
-        try:
-            with self._reading(turn):
-                yield
-        finally:
-            self._workflow.turn = None
-            current_context.reset(token)
-
-    @contextmanager
-    def _reading(self, turn: Turn) -> Iterator[None]:
-        collections = self.instance.collections
-        collections.reader = partial(self._runner.read_items, turn)
-        token = current_collections.set(collections)
-        try:
-            yield
-        finally:
-            collections.reader = None
-            current_collections.reset(token)
+        return _Active(self._runner, turn, self.instance.collections, self)
 
 
 class _RunInstance:
@@ -228,7 +242,7 @@ class Activations:
         if content is not None:  # a caller only lends it
             keeping = Outgoing(self._name_of(turn).keeping(content), 0, len(entry.payload))
             outcome = outcome._replace(messages=[*outcome.messages, keeping])
-        packed = entry._replace(time_ms=self._runner.now_ms()).pack()
+        packed = entry.pack({"time_ms": self._runner.now_ms()})
         update = RunUpdate(RUNNING, entries=[packed])
         return outcome._replace(reply=encode_run_id(turn.actor.key, turn.run_id), run=update)
 

@@ -63,6 +63,7 @@ from paxos_ray.wire.errors import UpgradeNeeded
 
 _THREADS_STUCK_S: Final = 10.0
 _KILL_S: Final = 5.0  # how long Ray may take to kill a task
+_PLAIN_RESULTS: Final = frozenset((type(None), bool, int, float, str, bytes, tuple, list, dict))
 _FUTILE: Final = "\nThere is no further attempt, because a retry of the child would run no step."
 
 
@@ -175,7 +176,8 @@ class StepRunner:
             return error_entry(attempt.step, refusal, is_final=True)
         try:
             result = _call(self._values.call_of(attempt))
-            if inspect.isawaitable(result) and not isinstance(result, Run):
+            is_plain = type(result) in _PLAIN_RESULTS
+            if not is_plain and inspect.isawaitable(result) and not isinstance(result, Run):
                 self._pass_to_loop(attempt, result)
                 return None
         except BaseException as error:  # noqa: BLE001 - the method gets it, whatever it is
@@ -259,6 +261,7 @@ class StepRunner:
             await asyncio.gather(*map(asyncio.wrap_future, threads), return_exceptions=True)
             attempt.has_late_thread = any(not (t.cancelled() or t.exception()) for t in threads)
         self._report(attempt, self._ended(attempt, entry))
+        _awaiting.set(None)  # it refers to this task, and the cycle would keep the whole run
 
     def _settle_children(self, attempt: Attempt, entry: Entry) -> Future[bool]:
         """See `FailedChildren.settle`."""
@@ -323,10 +326,10 @@ class StepRunner:
 
     def _success(self, attempt: Attempt, result: Any) -> Entry:
         code = self._runner.code
-        subject = f"the result of the step {attempt.method}"
         try:
             payload = self._values.pack(attempt, result)
         except BaseException as error:  # noqa: BLE001 - pickling can raise anything
+            subject = f"the result of the step {attempt.method}"
             refusal = OperationFailed(f"{subject} cannot be pickled: {format_error(error)}")
             return error_entry(attempt.step, refusal, is_final=True)
         return Entry(RESULT, attempt.step.key, payload, code.generation)

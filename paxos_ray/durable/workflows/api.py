@@ -14,7 +14,13 @@ from paxos_ray.durable.limits import check_name
 from paxos_ray.durable.workflows.execution import current_execution
 from paxos_ray.durable.workflows.journal import Version
 from paxos_ray.durable.workflows.retry_on import RetryOn, checked_retry_on
-from paxos_ray.durable.workflows.step_identity import Seen, checksums_of, digest_of, target_of
+from paxos_ray.durable.workflows.step_identity import (
+    Seen,
+    checksums_of,
+    digest_of,
+    digest_of_call,
+    target_of,
+)
 from paxos_ray.durable.workflows.step_orders import check_ray_options
 from paxos_ray.durable.workflows.steps import StepOptions
 from paxos_ray.durable.workflows.stored import Stored
@@ -179,7 +185,8 @@ class StepCaller:
                 "step can only be used in a durable actor's method that is marked with "
                 "@paxos_ray.workflow, and not within another step. Call the function directly"
             )
-        if inspect.isawaitable(function) or not callable(function):
+        is_function = type(function) is FunctionType
+        if not is_function and (inspect.isawaitable(function) or not callable(function)):
             if inspect.iscoroutine(function):
                 function.close()  # or Python would warn that it was never awaited
             raise InvalidArgument(
@@ -187,7 +194,8 @@ class StepCaller:
                 "step(f, x) instead of step(f(x))"
             )
         args = tuple(map(_detached, args))
-        kwargs = {keyword: _detached(value) for keyword, value in kwargs.items()}
+        if kwargs:
+            kwargs = {keyword: _detached(value) for keyword, value in kwargs.items()}
         options = self._options
         target = target_of(function)
         if options.ray_options and not options.detached:
@@ -196,7 +204,10 @@ class StepCaller:
         name = (options.key or target.name)[:_MAX_NAME_LENGTH]
         call = function, args, kwargs
         seen = Seen()
-        digest = digest_of(options.key or call, execution.version, seen)
+        if options.key:
+            digest = digest_of(options.key, execution.version)
+        else:
+            digest = digest_of_call(call, execution.version, seen)
         checksums = b""
         with_contents = None
         if execution.version >= Version.CONTENTS and not options.key:

@@ -5,11 +5,11 @@ from __future__ import annotations
 import asyncio
 import logging
 from collections import Counter, deque
-from collections.abc import Callable, Collection, Container, Coroutine, Iterable, Sequence
+from collections.abc import Callable, Collection, Container, Coroutine, Iterable, Mapping, Sequence
 from contextlib import suppress
 from contextvars import ContextVar, copy_context
 from itertools import islice
-from typing import Any, Final, Protocol
+from typing import Any, Final, Protocol, TypeVar
 
 from paxos_ray.durable.data.effects import Outgoing
 from paxos_ray.durable.data.protocol import BATCH_BYTES
@@ -36,7 +36,7 @@ from paxos_ray.durable.workflows.steps import (
     StepOptions,
     Target,
     decided,
-    labels_of,
+    fields_for_began,
     tag_of_step,
 )
 from paxos_ray.durable.workflows.undo_steps import UndoSteps
@@ -47,6 +47,8 @@ from paxos_ray.machines.actors.schema.keys import decode_key
 from paxos_ray.machines.actors.schema.step_rows import CLEAR, END, RESET, SAVE, STOP, StepOrder
 from paxos_ray.machines.errors import NoContext, TooLarge, format_error
 from paxos_ray.machines.level import FIRST, Feature
+
+T = TypeVar("T")
 
 log = logging.getLogger("paxos_ray")
 
@@ -133,10 +135,10 @@ class Execution:
         self._queued = QueuedSteps()
         self._undos = UndoSteps(self._steps)
         self._may_have_processes = False  # of stopped attempts, which this host does not follow
-        self._occurrences: Counter[str] = Counter()  # how often each identity was asked for
-        self._attempts: Counter[str] = Counter()  # see `History`
-        self._taken_back: Counter[str] = Counter()
-        self._redone: Counter[str] = Counter()
+        self._occurrences: dict[str, int] = {}  # how often each identity was asked for
+        self._attempts: dict[str, int] = {}  # see `History`
+        self._taken_back: Mapping[str, int] = {}
+        self._redone: Mapping[str, int] = {}
         self._patches: dict[str, bool] = {}
         self._with_output: set[str] = set()  # the steps whose last attempt has emitted something
         self._with_checkpoint: set[str] = set()  # those that have saved one in a host
@@ -160,13 +162,14 @@ class Execution:
     @property
     def wake_ms(self) -> int:
         """When its next timer or attempt is due; 0 if there is none."""
-        due = [each.due_ms for each in (self.loop.next_timer(), self._due.first()) if each]
-        return min(due, default=0)
+        timer = self.loop.next_timer()
+        step = self._due.first()
+        return min([each.due_ms for each in (timer, step) if each]) if timer or step else 0
 
     @property
     def waits_for(self) -> str:
         """Says what the method waits for; empty if nothing could ever let it go on."""
-        waits = [f"the signal {name!r}" for name in self.inbox.awaited(3)]
+        waits = self.inbox.describe_waits()
         if (step := self._due.first()) is not None:
             waits.append(f"the next attempt at {step.target.name}")
         elif self._steps:
@@ -190,14 +193,17 @@ class Execution:
         self._may_have_processes = bool(history.ever_detached) or (
             self.continuations > 0 and self.level >= Feature.LONG_STEPS
         )
-        self._attempts = history.attempts.copy()
+        self._attempts = dict(history.attempts)
         self._taken_back = history.taken_back
         self._redone = history.redone
         self.undone_starts = history.undone_starts
         self._entries = history.entries
         self.arguments.begin_replay(history.contents, history.changing)
         self.is_replaying = True
-        self._replay_entries(history)
+        if len(history.entries) == 1:  # the run has only been started
+            self._apply(history.entries[0])
+        else:
+            self._replay_entries(history)
         self._undos.restore(history.callees)
 
     def replay(
@@ -248,7 +254,7 @@ class Execution:
     def activate(self, mail: Sequence[Entry], events: deque[Event], now_ms: int) -> Effects:
         """Give the method as many of the `events` as fit into a commit, and its `mail`: signals and
         offers, or one other message. Another thread may add events meanwhile."""
-        signals = [entry for entry in mail if entry.kind == journal.SIGNAL]
+        signals = [entry for entry in mail if entry.kind == journal.SIGNAL] if mail else []
         is_batched = self.version >= Version.BATCHED_SIGNALS
         if self.main is None and not is_batched:
             self._record(Entry(journal.BEGIN), now_ms)
@@ -263,11 +269,11 @@ class Execution:
             if self.has_ended or self.loop.is_spinning or self._effects.size >= BATCH_BYTES:
                 break
             self._take_event(events.popleft(), now_ms)
-        offers = [entry.name for entry in mail if entry.kind == journal.NEXT_ATTEMPT]
-        if offers and not self.has_ended:
-            self._take_offers(offers, now_ms)
-        elif mail and not signals and not self.has_ended:
-            self._take_mail(mail[0], now_ms)
+        if mail and not self.has_ended:
+            if offers := [entry.name for entry in mail if entry.kind == journal.NEXT_ATTEMPT]:
+                self._take_offers(offers, now_ms)
+            elif not signals:
+                self._take_mail(mail[0], now_ms)
         effects = self._effects
         effects.waits = self._queued.take_changes()
         self._effects = Effects()
@@ -279,6 +285,9 @@ class Execution:
         self.is_closed = True
         self.is_replaying = True
         self.loop.unwind()
+        # Both refer back to this object. The cycles would leave each run to the garbage collector.
+        self.main = None
+        self.loop.call_exception_handler = _ignore
 
     # -- for the method -------------------------------------------------------------------------
 
@@ -299,8 +308,8 @@ class Execution:
         if self.continuations:  # its output and its late outcomes must not be taken for another's
             identity += f".{self.continuations}"
         # Equal steps are told apart by their order: rule "step identity".
-        self._occurrences[identity] += 1
-        key = f"{identity}:{self._occurrences[identity]}"
+        occurrence = self._occurrences[identity] = self._occurrences.get(identity, 0) + 1
+        key = f"{identity}:{occurrence}"
         future = self.loop.create_future()
         step = Step(key, call, target, options, copy_context(), future, is_new=True)
         step.seed = self.seed
@@ -310,8 +319,8 @@ class Execution:
         contents = with_contents and self.arguments.add_step(key, target.name, with_contents)
         if self._attempts:
             step.begun = self._attempts.pop(key, 0)
-            step.redone = self._redone[key]
-            step.is_new = step.begun == self._taken_back[key]
+            step.redone = self._redone.get(key, 0)
+            step.is_new = step.begun == self._taken_back.get(key, 0)
         step.task = asyncio.current_task(self.loop)
         if self.loop.orphans:
             self.loop.overtake_orphans(step.task, target.name)
@@ -321,7 +330,7 @@ class Execution:
         if not self.is_replaying:
             if not options.undo:
                 self._due.add(step)
-            if earlier := self._steps.get(f"{identity}:{self._occurrences[identity] - 1}"):
+            if occurrence > 1 and (earlier := self._steps.get(f"{identity}:{occurrence - 1}")):
                 warn_if_confusable(earlier, step, self.version)
         try:
             result, error = await future
@@ -522,38 +531,31 @@ class Execution:
                 effects.messages.append(content)
                 effects.size += size_of(content)
                 effects.passing_bytes += content.size
+        fields = fields_for_began(began, self.version)
+        fields["time_ms"] = now_ms
         if entry.number:  # the journal has this result already
-            entry = entry._replace(payload=b"")
-        checksums = []
-        undos = []
-        for attempt in began:
-            if attempt.step.checksums:
-                checksums += [(attempt.step.key, attempt.step.checksums)]
-            if attempt.step.options.undo and self.version >= Version.UNDOS:
-                undos.append(attempt.step.key)
-        packed = entry._replace(
-            time_ms=now_ms,
-            began=tuple([attempt.step.key for attempt in began]),
-            detached=tuple([attempt.step.key for attempt in began if attempt.is_detached]),
-            labels=labels_of(began) if began else (),
-            stopped=tuple(self._stopped),
-            sent=tuple([recipient for recipient, _ in self._sent]),
-            patches=tuple(self._new_patches),
-            taken=self.inbox.newly_taken(),
-            checksums=tuple(checksums),
-            contents=tuple(self.arguments.unrecorded),
-            undos=tuple(undos),
-            started=tuple(self._started),
-            callees=tuple(self._undos.unrecorded),
-        ).pack()
-        self._started = []
-        self._undos.unrecorded = []
-        self.arguments.unrecorded = []
-        self._stopped = []
-        self._sent = []
-        self._new_patches = []
+            fields["payload"] = b""
+        self._take_response(fields)
+        packed = entry.pack(fields)
         effects.entries.append(packed)
-        effects.size += size_of(packed)
+        effects.size += ITEM_BYTES + len(packed)
+
+    def _take_response(self, fields: dict[str, object]) -> None:
+        """Add to the fields of an entry what else the method has done in response to it."""
+        if self._stopped:
+            fields["stopped"] = _take_all(self._stopped)
+        if self._sent:
+            fields["sent"] = tuple([recipient for recipient, _ in _take_all(self._sent)])
+        if self._new_patches:
+            fields["patches"] = _take_all(self._new_patches)
+        if self.inbox.total:
+            fields["taken"] = self.inbox.newly_taken()
+        if self.arguments.unrecorded:
+            fields["contents"] = _take_all(self.arguments.unrecorded)
+        if self._started:
+            fields["started"] = _take_all(self._started)
+        if self._undos.unrecorded:
+            fields["callees"] = _take_all(self._undos.unrecorded)
 
     def _apply(self, entry: Entry, now_ms: int = 0) -> None:
         """Give the method one entry, and run it until it waits again: rule "journal order". Only a
@@ -720,7 +722,7 @@ class Execution:
         notes_start = self.version >= Version.NOTED_STARTS
         for key, lost in history.unfinished.items():
             identity, _, occurrence = key.rpartition(":")
-            if self._occurrences[identity] < int(occurrence):
+            if self._occurrences.get(identity, 0) < int(occurrence):
                 raise self._missing_step(key)
             if key in self._steps and not lost.is_detached:
                 self._steps[key].note_losses(lost, notes_start)
@@ -737,7 +739,7 @@ class Execution:
             if key in self._steps and key not in late:
                 attempt = self._add_attempt(self._steps[key])
                 attempt.is_detached = attempt.is_adopted = True
-                attempt.step.is_new = attempt.number == 1 + self._taken_back[key]
+                attempt.step.is_new = attempt.number == 1 + self._taken_back.get(key, 0)
             else:
                 tag = tag_of_step(self.seed, key, history.redone[key])
                 self._effects.order(StepOrder(STOP, tag, history.attempts[key]))
@@ -793,13 +795,15 @@ class Execution:
 
     def _open_steps(self) -> str:
         undos = self._undos.waiting
-        steps = (step for key, step in self._steps.items() if key not in undos)
-        first = list(islice(steps if undos else self._steps.values(), 5))
-        listed = ", ".join(dict.fromkeys(step.target.name for step in first))
-        count = len(self._steps) - len(undos)
+        steps: Collection[Step] = self._steps.values()
+        count = len(steps) - len(undos)
+        if undos:
+            steps = list(islice((step for step in steps if step.key not in undos), 5))
         if count != 1:
-            return f"{count:,} steps ({listed})"
-        (only,) = first
+            names = dict.fromkeys(step.target.name for step in islice(steps, 5))
+            return f"{count:,} steps ({', '.join(names)})"
+        (only,) = steps
+        listed = only.target.name
         if only.options.label:
             listed += f" {only.options.label!r}"
         if only.target.actor:
@@ -810,3 +814,13 @@ class Execution:
         error = details.get("exception")
         if not self.is_replaying and error:
             log.warning("in a workflow: %s", details["message"], exc_info=error)
+
+
+def _take_all(items: list[T]) -> tuple[T, ...]:
+    taken = tuple(items)
+    items.clear()
+    return taken
+
+
+def _ignore(details: dict[str, Any]) -> None:
+    """Nobody is told of the errors of a run that is unwound."""

@@ -86,7 +86,7 @@ class RunTask(asyncio.Task[Any]):
         return super().cancel(msg)
 
     def done(self) -> bool:
-        is_done = super().done()
+        is_done = asyncio.Task.done(self)  # quicker than `super`, and each entry needs it
         self.is_left &= not is_done
         self.is_overlooked = False
         return is_done

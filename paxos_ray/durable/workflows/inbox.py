@@ -67,9 +67,11 @@ class Inbox:
         self.total = 0
         """The number of signals that it has got."""
 
-    def awaited(self, most: int) -> list[str]:
-        """The first names of the signals that the method waits for."""
-        return list(islice(self._receivers, most))
+    def describe_waits(self) -> list[str]:
+        """Names the first signals that the method waits for."""
+        if not self._receivers:
+            return []
+        return [f"the signal {name!r}" for name in islice(self._receivers, 3)]
 
     def awaited_since_ms(self, name: str) -> int:
         """Since when the method has waited for this signal; 0 if it does not."""

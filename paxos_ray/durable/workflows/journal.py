@@ -3,7 +3,7 @@
 from __future__ import annotations
 
 import pickle
-from collections.abc import Sequence
+from collections.abc import Mapping, Sequence
 from typing import Final, NamedTuple, Self
 
 from paxos_ray.machines.actors.schema.step_rows import name_in as name_in
@@ -136,15 +136,16 @@ class Entry(NamedTuple):
 
     def plain(self) -> tuple[object, ...]:
         """Its fields as a tuple, without the empty ones at its end from `labels` on."""
-        end = len(self)
-        while end > _LABELS and not self[end - 1]:
-            end -= 1
-        return self[:end]
+        return _trimmed(self)
 
-    def pack(self) -> bytes:
-        """As it is stored."""
-        has_later_fields = any(self[_DETACHED:])
-        return pickle.dumps(self.plain() if has_later_fields else self[:_DETACHED], 5)
+    def pack(self, changes: Mapping[str, object] = {}) -> bytes:
+        """As it is stored, with other values for the fields named in `changes`. That costs far less
+        than `_replace`, which visits all fields."""
+        fields: list[object] = list(self)
+        for name, value in changes.items():
+            fields[_PLACES[name]] = value
+        has_later_fields = any(fields[_DETACHED:])
+        return pickle.dumps(_trimmed(fields) if has_later_fields else tuple(fields[:_DETACHED]), 5)
 
     @classmethod
     def unpack(cls, packed: bytes) -> Self:
@@ -152,8 +153,16 @@ class Entry(NamedTuple):
         return cls(*pickle.loads(packed)[: len(cls._fields)])
 
 
-_DETACHED: Final = Entry._fields.index("detached")
-_LABELS: Final = Entry._fields.index("labels")
+_PLACES: Final = {name: place for place, name in enumerate(Entry._fields)}
+_DETACHED: Final = _PLACES["detached"]
+_LABELS: Final = _PLACES["labels"]
+
+
+def _trimmed(fields: Sequence[object]) -> tuple[object, ...]:
+    end = len(fields)
+    while end > _LABELS and not fields[end - 1]:
+        end -= 1
+    return tuple(fields[:end])
 
 
 class OutputRow(NamedTuple):

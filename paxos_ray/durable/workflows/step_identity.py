@@ -6,13 +6,13 @@ from __future__ import annotations
 import dataclasses
 import dis
 from binascii import crc_hqx
-from collections.abc import Callable, Iterator
+from collections.abc import Callable, Iterable, Iterator
 from datetime import date, time, timedelta
 from decimal import Decimal
 from enum import Enum
 from functools import lru_cache, partial
 from hashlib import blake2b
-from inspect import iscoroutinefunction
+from inspect import CO_COROUTINE, iscoroutinefunction
 from operator import attrgetter
 from pathlib import PurePath
 from types import CodeType, FunctionType, MethodType
@@ -32,6 +32,7 @@ from paxos_ray.machines.values.checks import native
 
 _UNORDERED: Final = (dict, set, frozenset)
 _MAX_CHECKSUMS: Final = 32
+_CACHED: Final = 1024  # the size of each cache
 _COLLECTIONS: Final = (list, tuple, set, frozenset)
 _BY_TEXT: Final = (date, time, timedelta, Decimal, UUID, PurePath, range, complex)
 
@@ -45,6 +46,8 @@ class Seen(dict[int, tuple[bytes, Any]]):
 
 def target_of(function: Callable[..., Any]) -> Target:
     """The target of a step with this function."""
+    if _counts_by_name(function) and not remote_name(function):
+        return _target_named(function.__name__, function.__code__.co_flags & CO_COROUTINE)
     while type(function) is partial:
         function = function.func
     owner = getattr(function, "__self__", function)
@@ -61,6 +64,39 @@ def target_of(function: Callable[..., Any]) -> Target:
     is_wait = is_run and name in ("result", "result_async")
     blocks = not (is_wait or iscoroutinefunction(function))
     return Target(name, is_remote=is_run, is_repeatable=is_wait, blocks=blocks)
+
+
+def _counts_by_name(function: Any) -> bool:
+    """Whether it is a plain function that hides no arguments. Only its name counts then, so the
+    caches have that as their key: they keep no function alive, and none can make them stale."""
+    return (
+        type(function) is FunctionType
+        and type(function.__name__) is str
+        and "<" not in function.__qualname__
+        and not function.__dict__
+    )
+
+
+@lru_cache(maxsize=_CACHED)
+def _target_named(name: str, is_async: int) -> Target:
+    return Target(name, blocks=not is_async)
+
+
+@lru_cache(maxsize=_CACHED)
+def _encode_function(name: str) -> bytes:
+    return _joined([_encode(name, Seen(), Version.FIRST)])
+
+
+def digest_of_call(call: Call, version: int, seen: Seen) -> str:
+    """The same as `digest_of`, but quicker for the usual call of a step."""
+    function, args, kwargs = call
+    if not _counts_by_name(function):
+        return digest_of(call, version, seen)
+    name = _encode_function(function.__name__)
+    seen[id(function)] = name, function
+    arguments = _joined([_encode(each, seen, version) for each in args])
+    keywords = _encode(kwargs, seen, version) if kwargs else _EMPTY
+    return blake2b(_joined((name, arguments, keywords)), digest_size=8).hexdigest()
 
 
 def digest_of(value: Any, version: int = Version.FIRST, seen: Seen | None = None) -> str:
@@ -124,10 +160,17 @@ def _encode(value: Any, seen: Seen, version: int) -> bytes:
         encoded_parts = [_encode(part, seen, version) for part in parts]
         if isinstance(value, _UNORDERED):
             encoded_parts.sort()
-        digest = blake2b(b"".join(encoded_parts), digest_size=16).digest()
-        seen[id(value)] = b"#" + digest, value
+        seen[id(value)] = _joined(encoded_parts), value
     encoded, _ = seen[id(value)]
     return encoded
+
+
+def _joined(encoded_parts: Iterable[bytes]) -> bytes:
+    """The encoding of an object with these parts."""
+    return b"#" + blake2b(b"".join(encoded_parts), digest_size=16).digest()
+
+
+_EMPTY: Final = _joined(())
 
 
 def parts_of(value: Any, seen: Seen, version: int) -> Any:
@@ -205,7 +248,7 @@ def _held_by(function: FunctionType) -> list[Any]:
     return [name, function.__defaults__, function.__kwdefaults__, *cells]
 
 
-@lru_cache(maxsize=1024)
+@lru_cache(maxsize=_CACHED)
 def _words_in(code: CodeType) -> frozenset[object]:
     """A lambda has no name, so it is known by the names and the constants in it. Its bytecode would
     differ between versions of Python."""

@@ -16,7 +16,7 @@ from zlib import crc32
 
 from paxos_ray.durable.workflows.first_arguments import FirstArguments
 from paxos_ray.durable.workflows.history import Unfinished
-from paxos_ray.durable.workflows.journal import ERROR, FAILED_ATTEMPT, LATE, RESULT, Entry
+from paxos_ray.durable.workflows.journal import ERROR, FAILED_ATTEMPT, LATE, RESULT, Entry, Version
 from paxos_ray.durable.workflows.retry_on import refusal_of
 from paxos_ray.handles.idempotency import StepKeys
 from paxos_ray.machines.actors.schema.holders import tag_of
@@ -244,10 +244,26 @@ def tag_of_step(seed: str, key: str, redone: int) -> str:
     return tag_of(f"{seed} {key} {redone}")
 
 
-def labels_of(began: list[Attempt]) -> tuple[str, ...]:
-    """See `Entry.labels`."""
-    labels = [attempt.step.options.label or "" for attempt in began]
-    return tuple(labels) if any(labels) else ()
+def fields_for_began(began: list[Attempt], version: int) -> dict[str, object]:
+    """The fields of an entry that describe the attempts which begin in response to it."""
+    keys = []
+    checksums = []
+    has_options = False
+    for attempt in began:
+        step = attempt.step
+        keys.append(step.key)
+        if step.checksums:
+            checksums.append((step.key, step.checksums))
+        if attempt.is_detached or step.options.label or step.options.undo:
+            has_options = True
+    fields: dict[str, object] = {"began": tuple(keys), "checksums": tuple(checksums)}
+    if has_options:
+        fields["detached"] = tuple(each.step.key for each in began if each.is_detached)
+        if any(labels := tuple(each.step.options.label or "" for each in began)):
+            fields["labels"] = labels
+        if version >= Version.UNDOS:
+            fields["undos"] = tuple(each.step.key for each in began if each.step.options.undo)
+    return fields
 
 
 def error_entry(step: Step, error: BaseException, text: str = "", is_final: bool = False) -> Entry:
@@ -300,7 +316,7 @@ class DueSteps:
     def first(self) -> Step | None:
         """The next one that the method still waits for."""
         while self._heap:
-            *_, step = self._heap[0]
+            _, _, step = self._heap[0]
             if not step.future.done():
                 return step
             heapq.heappop(self._heap)
@@ -308,6 +324,6 @@ class DueSteps:
 
     def take(self, now_ms: int) -> Iterator[Step]:
         """Remove and yield those that are due."""
-        while (step := self.first()) is not None and step.due_ms <= now_ms:
+        while self._heap and (step := self.first()) is not None and step.due_ms <= now_ms:
             heapq.heappop(self._heap)
             yield step

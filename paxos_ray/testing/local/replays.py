@@ -4,6 +4,7 @@
 
 from __future__ import annotations
 
+from collections import Counter
 from collections.abc import Iterator
 from contextlib import suppress
 from functools import partial
@@ -174,7 +175,8 @@ def _error(turn: Turn, mistake: str) -> NotDeterministic:
 
 
 def _differences(run: _TracedRun, ending: dict[str, Any], replay: _TracedRun) -> Iterator[str]:
-    steps, replayed_steps = run.execution._occurrences, replay.execution._occurrences
+    steps = Counter(run.execution._occurrences)
+    replayed_steps = Counter(replay.execution._occurrences)
     for identity in (steps - replayed_steps) + (replayed_steps - steps):
         yield f"the calls of the step {identity.rpartition(':')[0]} differ"
     # The timestamps and ids that a library makes can be anywhere in the values.

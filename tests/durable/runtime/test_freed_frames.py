@@ -10,7 +10,7 @@ from contextlib import suppress
 
 import pytest
 
-from paxos_ray import IslandShutDown, OperationFailed, query, replicated, testing
+from paxos_ray import IslandShutDown, OperationFailed, query, replicated, step, testing, workflow
 from paxos_ray.client.event_loop import in_thread
 from tests.durable import outside
 from tests.support.garbage import without_gc
@@ -47,6 +47,16 @@ class Work:
 
     def return_unpicklable(self):
         return Unpicklable()
+
+
+class Job:
+    @workflow
+    async def run(self):
+        from tests.durable import outside
+
+        outside.notes.append(weakref.ref(self))
+        outside.notes.append(weakref.ref(asyncio.get_running_loop()))
+        await asyncio.gather(step(abs, -1), step(asyncio.sleep, 0))
 
 
 @replicated
@@ -116,3 +126,9 @@ def test_an_error_that_is_raised_again_keeps_only_its_last_caller():
     until(lambda: copy._follower.ended)
     for read in (lambda: prices.get("rope"), lambda: copy.get("rope"), lambda: answer.value):
         assert count_kept(read) <= 1
+
+
+def test_a_run_that_has_completed_is_freed_with_its_actor():
+    with testing.island(replay=False) as island:
+        island.actors("jobs", Job)["a"].run()
+        await_freed()

@@ -4,8 +4,10 @@ from __future__ import annotations
 
 import pickle
 import threading
+import weakref
 from array import array
 from dataclasses import dataclass, field
+from functools import partial
 
 import numpy
 import pydantic
@@ -13,7 +15,7 @@ import pytest
 
 import paxos_ray
 from paxos_ray.durable.workflows import identity_hints, journal
-from paxos_ray.durable.workflows.step_identity import digest_of
+from paxos_ray.durable.workflows.step_identity import Seen, digest_of, digest_of_call, target_of
 from tests.durable import outside
 from tests.durable.runs import reaches
 from tests.support.soon import SOON_S, until
@@ -251,3 +253,40 @@ def test_records_can_be_deep_and_refer_back_to_themselves():
         node = Node((node,))
         digests.add(digest_of(node, 2))
     assert len(digests) == 40
+
+
+def made(source):
+    """A function like one at the top of a module, which nothing else refers to."""
+    variables = {}
+    exec(source, {}, variables)
+    return variables["work"]
+
+
+@pytest.mark.parametrize("version", [1, 2, 3])
+def test_the_quick_digest_of_a_call_equals_the_general_one(version):
+    work = made("def work(): pass")
+    cycle = []
+    cycle.append(cycle)
+    unread = object()
+    arguments = [(), (1, "a"), (work,), (cycle, [cycle]), (unread, {"a": unread}), ((), {})]
+    for function in work, len, partial(work, 1), lambda: version:
+        for args in arguments:
+            for kwargs in {}, {"b": args, "a": cycle}:
+                call = function, args, kwargs
+                quick, general = Seen(), Seen()
+                assert digest_of_call(call, version, quick) == digest_of(call, version, general)
+                assert quick.by_type == general.by_type
+
+
+def test_the_caches_follow_a_function_that_changes_and_do_not_keep_it():
+    work = made("def work(): pass")
+    before = digest_of_call((work, (), {}), 3, Seen())
+    assert target_of(work).blocks
+    work.__code__ = made("async def work(): pass").__code__
+    assert not target_of(work).blocks
+    work.__name__ = "other"
+    assert target_of(work).name == "other"
+    assert digest_of_call((work, (), {}), 3, Seen()) != before
+    reference = weakref.ref(work)
+    del work
+    assert reference() is None
