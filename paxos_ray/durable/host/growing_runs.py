@@ -32,7 +32,7 @@ class GrowingRuns:
         """Returns whether the messages of a run have to wait. Its actor is advanced later."""
         if self._grown.get(actor.key) != run.id:
             return False
-        if any(each.entry is not None and each.entry.kind == CANCEL for each in run.mail):
+        if any((entry := each.delivery.entry) and entry.kind == CANCEL for each in run.mail):
             return False
         self.postponed[actor] = None
         return True

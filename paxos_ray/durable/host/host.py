@@ -46,7 +46,16 @@ from paxos_ray.durable.data.protocol import (
 )
 from paxos_ray.durable.host.awaited import AwaitedActors
 from paxos_ray.durable.host.handover import Handover
-from paxos_ray.durable.host.slots import Batch, Caller, HostedCode, Slot, Stream, Turn, TurnKind
+from paxos_ray.durable.host.slots import (
+    Batch,
+    Blame,
+    Caller,
+    HostedCode,
+    Slot,
+    Stream,
+    Turn,
+    TurnKind,
+)
 from paxos_ray.durable.host.stopping import stop
 from paxos_ray.durable.host.store_client import StoreClient
 from paxos_ray.durable.host.turns import MAX_REPLY_BYTES, Turns
@@ -301,10 +310,11 @@ class Host:
                 continue
             actor = turns.cache.get(slot, key, turns.now)
             turn = Turn(TurnKind.CALL, actor, number, method, payload, stream, keyed, origin)
-            turn.has_lost_host = lost_hosts > 0
             if lost_hosts >= SUSPICIOUS_AFTER or (caller.id, number) in slot.starts:
-                turn.suspicious = True
-                turn.suspected_losses = lost_hosts - SUSPICIOUS_AFTER
+                since = lost_hosts - SUSPICIOUS_AFTER
+                turn.blame = Blame(lost_hosts > 0, suspicious=True, suspected_losses=since)
+            elif lost_hosts > 0:
+                turn.blame = Blame(has_lost_host=True)
             if method in STOPPING:
                 stop(turns, turn)
             else:
@@ -422,12 +432,14 @@ class Host:
             number,
             mail.method,
             mail.payload,
-            suspicious=number <= slot.suspicious_until or (NO_CALLER, number) in slot.starts,
-            has_lost_host=number <= slot.last_at_crash,
             message_id=mail.id,
             attempts=mail.attempts,
             timer=FiredTimer(mail.timer_id, mail.timer_name) if mail.timer_id else None,
         )
+        has_lost_host = number <= slot.last_at_crash
+        suspicious = number <= slot.suspicious_until or (NO_CALLER, number) in slot.starts
+        if has_lost_host or suspicious:
+            turn.blame = Blame(has_lost_host, suspicious)
         self.turns.enqueue(turn)
 
     # -- slots --------------------------------------------------------------------------------

@@ -9,6 +9,7 @@ from __future__ import annotations
 import pickle
 from bisect import bisect_left
 from collections.abc import Iterator
+from dataclasses import replace
 from functools import partial
 from typing import Final
 
@@ -64,9 +65,9 @@ class OutcomeRecorder:
         actor.commit = batch.number
         batch.size += _TURN_BYTES + len(outcome.reply)
         orders = outcome.timers
-        if turn.counted:
+        if turn.blame.counted:
             actor.slot.starts.pop(turn.name, None)
-            turn.counted = False
+            turn.blame = replace(turn.blame, counted=False)
         if outcome.run is not None:
             _add_run(batch, turn, outcome.run)
         if turn.stream is not None:
@@ -226,11 +227,11 @@ def _add_run(batch: Batch, turn: Turn, update: RunUpdate) -> None:
         items += tuple([order.payload for order in effects.orders])
     batch.size += ITEM_BYTES * (len(items) + len(row.spent)) + len(row.note) + len(row.reply)
     batch.size += sum(map(len, items + row.children))
-    if turn.kind is TurnKind.ACTIVATION and (turn.number or turn.signals):
+    if turn.kind is TurnKind.ACTIVATION and (turn.number or turn.delivery.signals):
         untaken = turn.untaken(update)  # they must survive the loss of this host
         # If the run is ended without its method, the store keeps the signals, as of any ended run.
         used_up = DEAD if update.state in ENDED and not update.entries else HANDLED
-        for message in (turn, *turn.signals):
+        for message in (turn, *turn.delivery.signals):
             if message.number:  # it is in the store
                 outcome = FAILED if message in untaken else used_up
                 batch.handled.append(AttemptRow(row.slot, message.number, outcome))

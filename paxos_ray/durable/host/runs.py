@@ -10,6 +10,7 @@ from __future__ import annotations
 import pickle
 from collections import deque
 from collections.abc import Callable
+from dataclasses import replace
 from functools import partial
 from sys import maxsize
 from typing import Protocol
@@ -24,6 +25,8 @@ from paxos_ray.durable.host.slots import (
     CALLS,
     ActiveRun,
     Actor,
+    Blame,
+    Delivery,
     HostedCode,
     Outcome,
     RunUpdate,
@@ -109,7 +112,7 @@ class Runs:
         """Whether a turn may be the start of a run, even of one that this code does not know."""
         if turn.method in self._workflows:
             return True
-        if turn.kind is not TurnKind.MESSAGE or turn.is_plain:
+        if turn.kind is not TurnKind.MESSAGE or turn.start.is_plain:
             return False
         # A plain message is named after its place, unless it was revived: see `ActorMail`.
         id = turn.message_id
@@ -119,7 +122,7 @@ class Runs:
     def put_off(self, turn: Turn, outcome: Outcome) -> Outcome:
         """A start has failed in outdated code. It is tried until its slot has moved, or the newer
         code is rolled back: rule "starts wait for their code"."""
-        turn.is_outdated = False
+        turn.start = replace(turn.start, is_outdated=False)
         if turn.kind is TurnKind.START_BY_MESSAGE:
             turn.cancel_start()  # so that it is looked up again
         return outcome._replace(retry=True)
@@ -333,7 +336,7 @@ class Runs:
             self.end(actor, "it was cancelled by force")
             self._turns.record(turn, _HANDLED)
         else:
-            turn.entry = _entry_of(turn)
+            turn.delivery = Delivery(_entry_of(turn))
             run.mail.append(turn)
             if turn.method == RESUME_RUN:
                 run.is_paused = False
@@ -341,12 +344,12 @@ class Runs:
                 run.is_blocked = False
 
     def _route_to_queued(self, turn: Turn) -> None:
-        start = _queued_start_for(turn)
-        if start is not None and turn.method == SIGNAL_RUN:
-            start.early_mail = (*start.early_mail, turn)
+        queued = _queued_start_for(turn)
+        if queued is not None and turn.method == SIGNAL_RUN:
+            queued.start = replace(queued.start, early_mail=(*queued.start.early_mail, turn))
             return
-        if start is not None and turn.method in (CANCEL_RUN, END_RUN):
-            self._turns.discard(turn.actor, {start: _HANDLED}.get)
+        if queued is not None and turn.method in (CANCEL_RUN, END_RUN):
+            self._turns.discard(turn.actor, {queued: _HANDLED}.get)
         self._drop(turn)
 
     def _on_record(self, turn: Turn, page: RunPage) -> None:
@@ -358,8 +361,7 @@ class Runs:
                 reply = encode_run_id(actor.key, turn.run_id)
                 self._turns.discard(actor, {turn: Outcome(reply)}.get)
         elif page == UNKNOWN_RUN:
-            turn.is_plain = True
-            turn.is_outdated = False
+            turn.start = replace(turn.start, is_plain=True, is_outdated=False)
         else:  # as a plain method, it would have its effects without a journal
             refusal = Outcome(NO_RESULT, not_a_workflow(turn.method), retry=False)
             self._turns.discard(actor, {turn: refusal}.get)
@@ -402,9 +404,10 @@ class Runs:
         turn.make_activation(run)
         turn.method = run.method
         turn.journal = run.journal
-        leads_signals = turn.entry is None or turn.entry.kind in _BATCHED
-        if run.mail and leads_signals and not (turn.suspicious or turn.actor.slot.draining):
-            turn.signals = _take_signals(run)
+        entry = turn.delivery.entry
+        leads_signals = entry is None or entry.kind in _BATCHED
+        if run.mail and leads_signals and not (turn.blame.suspicious or turn.actor.slot.draining):
+            turn.delivery = Delivery(entry, turn.delivery.continuations, _take_signals(run))
         has_begun = self._turns.begin_first(turn)
         if has_begun:
             run.journal = None
@@ -425,7 +428,8 @@ def not_a_workflow(method: str) -> str:
 
 
 def _note_outdated(turn: Turn, is_outdated: bool) -> None:
-    turn.is_outdated = is_outdated
+    if is_outdated != turn.start.is_outdated:
+        turn.start = replace(turn.start, is_outdated=is_outdated)
 
 
 def _take_signals(run: ActiveRun) -> tuple[Turn, ...]:
@@ -434,29 +438,30 @@ def _take_signals(run: ActiveRun) -> tuple[Turn, ...]:
     size = 0
     while run.mail and size < BATCH_BYTES:
         first = run.mail[0]
-        if first.entry is None and not first.number:  # any activation is a resumption, too
+        entry = first.delivery.entry
+        if entry is None and not first.number:  # any activation is a resumption, too
             run.mail.popleft()
             continue
-        if first.suspicious or first.entry is None or first.entry.kind not in _BATCHED:
+        if first.blame.suspicious or entry is None or entry.kind not in _BATCHED:
             break
         signals.append(run.mail.popleft())
-        size += ITEM_BYTES + len(first.entry.payload)
+        size += ITEM_BYTES + len(entry.payload)
     return tuple(signals)
 
 
 def _again(message: Turn) -> Turn:
     """A copy of a message that an activation has not used up."""
-    method = SIGNAL_RUN if message.entry and message.entry.kind == journal.SIGNAL else RESUME_RUN
+    entry = message.delivery.entry
+    method = SIGNAL_RUN if entry and entry.kind == journal.SIGNAL else RESUME_RUN
     return Turn(
         TurnKind.RUN_MESSAGE,
         message.actor,
         message.number,
         method,
         message.payload,
-        suspicious=message.suspicious,
+        blame=Blame(suspicious=message.blame.suspicious),
         message_id=message.message_id,
-        entry=message.entry,
-        continuations=message.continuations,
+        delivery=Delivery(entry, message.delivery.continuations),
     )
 
 

@@ -308,48 +308,79 @@ STARTS: Final = TurnKind.START_BY_CALL, TurnKind.START_BY_MESSAGE
 """The kinds of turns that start a run."""
 
 
+@dataclass(frozen=True, slots=True)
+class Blame:
+    """What a turn may have to do with the loss of hosts."""
+
+    has_lost_host: bool = False  # that may have run it
+    suspicious: bool = False  # it may have killed hosts
+    suspected_losses: int = 0  # the hosts that its caller has lost since it became suspicious
+    counted: bool = False  # the store knows that it starts
+
+
+@dataclass(frozen=True, slots=True)
+class PossibleStart:
+    """What the host knows of a turn that may start a run."""
+
+    is_plain: bool = False  # the store has said that this message starts no run
+    is_outdated: bool = False  # newer code was deployed when its run was looked up
+    early_mail: tuple[Turn, ...] = ()  # the signals for that run
+
+
+@dataclass(frozen=True, slots=True)
+class Delivery:
+    """What a message brings to a run."""
+
+    entry: Entry | None = None
+    continuations: int = 0  # how often the run has continued as new without taking the entry
+    signals: tuple[Turn, ...] = ()  # the further messages of the same activation
+
+
 @dataclass(slots=True, eq=False)
 class Turn:
     """One use of an actor. Its `number` is that of the call in its `stream`, or that of the message
-    in its slot. It is `suspicious` if it may have killed hosts, and `counted` once the store knows
-    that it starts.
+    in its slot. While it runs, it has the actor's `instance`, so that a cancelled turn shares
+    nothing with the next one.
 
-    While it runs, it has the actor's `instance`, so that a cancelled turn shares nothing with the
-    next one."""
+    What few turns need is in frozen parts. All others share the defaults, and so make no further
+    objects."""
 
     kind: str
     actor: Actor
     number: int
     method: str
     payload: bytes = b""
-    stream: Stream | None = None  # of a call
+
+    # of a call
+    stream: Stream | None = None
     keyed: Keyed | None = None
     origin: Origin | None = None
-    suspicious: bool = False
-    has_lost_host: bool = False  # that may have run it
+    key_checked: bool = False
+    was_overtaken: bool = False  # see `item_reads`
+
+    # of a message
     message_id: str = ""
     timer: FiredTimer | None = None
     attempts: int = 0
-    suspected_losses: int = 0  # the hosts that its caller has lost since it became suspicious
-    key_checked: bool = False
-    is_plain: bool = False  # the store has said that this message starts no run
-    is_outdated: bool = False  # newer code was deployed when its run was looked up
-    counted: bool = False
+
+    # of a turn that starts or activates a run
+    start: PossibleStart = PossibleStart()
+    run: ActiveRun | None = None  # of an activation
+    delivery: Delivery = Delivery()
+    journal: RunPage | None = None  # of the run that it starts or replays
+
+    # for scheduling
+    blame: Blame = Blame()
     began: float = 0.0  # to be ready, and then to run
+    is_awaited: bool = False  # it is in the scheduler's queue for such turns
+    is_cancelled: bool = False
+
+    # for whoever runs it
     timed_from: float = inf  # the start of its time limit; inf while that does not run
     instance: Any = None
     item_bytes: int = 0  # see `Actor`
-    is_awaited: bool = False  # it is in the scheduler's queue for such turns
-    was_overtaken: bool = False  # see `item_reads`
-    is_cancelled: bool = False
     thread: int = 0
     task: Any = None  # that of its coroutine
-    run: ActiveRun | None = None  # of an activation
-    entry: Entry | None = None  # that its message brings to that run
-    continuations: int = 0  # how often that run has continued as new without taking the entry
-    signals: tuple[Turn, ...] = ()  # the further messages that it brings to that run
-    journal: RunPage | None = None  # of the run that it starts or replays
-    early_mail: tuple[Turn, ...] = ()  # the signals for the run that it starts
 
     @classmethod
     def resumption(cls, actor: Actor) -> Self:
@@ -384,10 +415,10 @@ class Turn:
     def untaken(self, update: RunUpdate) -> dict[Turn, None]:
         """The messages of an activation that its run is to get again."""
         if update.is_put_off or update.state == PAUSED:
-            messages = self, *self.signals
+            messages = self, *self.delivery.signals
         else:
             messages = (self,) if update.state == CONTINUED else ()  # see `Activations._continued`
-        return {each: None for each in messages if each.entry is not None}
+        return {each: None for each in messages if each.delivery.entry is not None}
 
     @property
     def is_call(self) -> bool:

@@ -159,8 +159,7 @@ class Turns:
             turn.began = self.now
             turn.instance = turn.actor.instance
             turn.actor.slot.running[turn] = None
-            is_refused = turn.method in self._queries and _is_congested(turn) and not turn.counted
-            if not is_refused:
+            if turn.method not in self._queries or turn.blame.counted or not _is_congested(turn):
                 return turn
             why = f"its caller has not taken its earlier replies for {SILENT_CALLER_S:g} s"
             self.finish(turn, failure(TurnCancelled(f"{turn.method} was not run: {why}")))
@@ -293,7 +292,7 @@ class Turns:
             self.runs.look_up(turn)
 
         # 8. It will run. Only now is a start counted: each without an outcome is held against it.
-        elif turn.suspicious:
+        elif turn.blame.suspicious:
             self._begin_suspicious(turn)
         else:
             self.scheduler.add(self._begin(actor))
@@ -310,7 +309,7 @@ class Turns:
         """Begin an activation, before all that waits. Returns False if it has to wait itself."""
         actor = turn.actor
         actor.queue.appendleft(turn)
-        if not turn.suspicious:
+        if not turn.blame.suspicious:
             self.scheduler.add(self._begin(actor))
             actor.slot.running[turn] = None  # the slot must not leave without its events
             return True
@@ -402,7 +401,7 @@ class Turns:
         """Whether the scheduler has to hold a turn that is ready."""
         if self.isolation.alone_until is not None and turn is not self.isolation.turn:
             return True
-        if turn.counted:  # it would be blamed for a start without an outcome
+        if turn.blame.counted:  # it would be blamed for a start without an outcome
             return False
         if turn.was_overtaken or turn.kind is TurnKind.ACTIVATION:
             return False  # its actor or its slot waits for it
@@ -482,7 +481,7 @@ class Turns:
             return False
         if turn.actor.run is not None:
             return True
-        needs_commit = turn.keyed or turn.suspicious
+        needs_commit = turn.keyed or turn.blame.suspicious
         return self._queries[turn.method] and not needs_commit
 
     def _begin_queries(self, actor: Actor) -> None:
@@ -494,7 +493,8 @@ class Turns:
 
     def _begin_on_copy(self, turn: Turn) -> None:
         """Run a query on the state before the actor's present turn."""
-        if turn.suspected_losses >= MAX_STARTS:  # beside a run, the store does not count its starts
+        # Beside a run, the store does not count its starts.
+        if turn.blame.suspected_losses >= MAX_STARTS:
             self.record(turn, _given_up(turn))
             return
         real = turn.actor
@@ -543,7 +543,7 @@ class Turns:
         elif actor.nested:
             # The isolated turn may be waiting for it. It is not alone, so its start is not noted.
             self._begin(actor)
-            turn.counted = True
+            turn.blame = replace(turn.blame, counted=True)
             self.scheduler.add(turn)
         else:
             self.isolation.add_waiting(actor)
@@ -555,7 +555,7 @@ class Turns:
 
         slot = turn.actor.slot
         self._begin(turn.actor)
-        turn.counted = True
+        turn.blame = replace(turn.blame, counted=True)
         slot.running[turn] = None
         batch = self._store.batch(slot)
         batch.starts.append(StartRow(slot.index, *turn.name))
@@ -573,7 +573,7 @@ class Turns:
         actor = turn.actor
         if turn.kind is TurnKind.ACTIVATION and outcome.run is None:  # it was cancelled or given up
             outcome = paused(outcome.error)
-        if turn.is_outdated and outcome.error is not None:
+        if turn.start.is_outdated and outcome.error is not None:
             outcome = self.runs.put_off(turn, outcome)
         if outcome.state is not None:
             actor.version = outcome.version
@@ -583,9 +583,9 @@ class Turns:
         self._recorder.record(turn, outcome)
         if outcome.run is not None:
             self.runs.recorded(turn, outcome.run)
-        if turn.early_mail:  # these signals have arrived before any that wait now
-            actor.run_mail[:0] = turn.early_mail
-            turn.early_mail = ()
+        if turn.start.early_mail:  # these signals have arrived before any that wait now
+            actor.run_mail[:0] = turn.start.early_mail
+            turn.start = replace(turn.start, early_mail=())
         if actor.key in self.items.copies:
             self.items.note(actor.key, outcome)
         if turn.kind not in CALLS:
@@ -614,7 +614,7 @@ class Turns:
             stream.pending_bytes += len(outcome.reply)
             stream.caller.reply_bytes += len(outcome.reply)
         # A query needs no commit, unless the store has to clear its start or to keep its result.
-        is_read = actor.is_copy or (outcome.is_query and not (turn.counted or turn.keyed))
+        is_read = actor.is_copy or (outcome.is_query and not (turn.blame.counted or turn.keyed))
         if is_read and stream is not None:
             answer = partial(self._answer, stream, turn.number, outcome.reply)
             actor.after_commits(partial(self._confirm, actor.slot, answer))

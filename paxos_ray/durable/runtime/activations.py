@@ -24,7 +24,7 @@ from paxos_ray.durable.data.invocation import DetachedInvocation
 from paxos_ray.durable.data.protocol import NO_RESULT, encode_run_id
 from paxos_ray.durable.data.values import MESSAGE_BYTES
 from paxos_ray.durable.host.runs import paused
-from paxos_ray.durable.host.slots import STARTS, Outcome, RunUpdate, Turn, TurnKind
+from paxos_ray.durable.host.slots import STARTS, Delivery, Outcome, RunUpdate, Turn, TurnKind
 from paxos_ray.durable.runtime.interfaces import WorkflowClass, WorkflowRunner
 from paxos_ray.durable.runtime.misuse import encode_raised, for_user
 from paxos_ray.durable.runtime.storing import CACHE_SHARE, Instance
@@ -280,7 +280,8 @@ class Activations:
         loaded: LoadedRun = turn.instance.loaded
         with loaded.active(turn):
             loaded.execution.level = self._runner.level()
-            mail = [each.entry for each in (turn, *turn.signals) if each.entry is not None]
+            messages = turn, *turn.delivery.signals
+            mail = [each.delivery.entry for each in messages if each.delivery.entry is not None]
             effects = loaded.execution.activate(mail, turn.run.events, self._runner.now_ms())
             loaded.size += effects.size - effects.passing_bytes
             turn.item_bytes = min(loaded.memory_bytes, self._most_bytes)
@@ -364,7 +365,7 @@ class Activations:
     def _ended(self, turn: Turn, loaded: LoadedRun, main: asyncio.Task[Any]) -> Outcome:
         """Raises the error of the method, or that of storing its result."""
         if (order := _continuation(main)) is not None:
-            if turn.continuations >= MAX_CONTINUATIONS:
+            if turn.delivery.continuations >= MAX_CONTINUATIONS:
                 return Outcome(NO_RESULT, run=RunUpdate(CANCELLED, "it was cancelled"))
             return self._continued(turn, loaded, order)
         result = self._runner.pack_result(main.result(), LARGE_BYTES)
@@ -397,10 +398,11 @@ class Activations:
                 turn, loaded.instance, loaded.context, reply=NO_RESULT, before=None
             )
         # If the method has ended before it got a cancellation, that one stays for the next.
-        is_cancellation = turn.entry is not None and turn.entry.kind == journal.CANCEL
+        entry = turn.delivery.entry
+        is_cancellation = entry is not None and entry.kind == journal.CANCEL
         if execution.is_cancelled or not is_cancellation:
-            turn.entry = None
-        turn.continuations += 1
+            entry = None
+        turn.delivery = Delivery(entry, turn.delivery.continuations + 1, turn.delivery.signals)
         return outcome._replace(
             run=RunUpdate(CONTINUED, entries=entries, children=sorted(children))
         )

@@ -151,7 +151,7 @@ class Runner:
         turn.thread = get_ident()
         context = ActorContext(self, turn)
         self.running[turn] = context
-        is_repeat = turn.attempts or turn.has_lost_host or turn.suspicious
+        is_repeat = turn.attempts or turn.blame.has_lost_host or turn.blame.suspicious
         if is_repeat:
             repeats[context] = Repeat(turn.method, False, self._client.core, self.warn)
         collections = instance.collections
