@@ -8,8 +8,8 @@ from paxos_ray.durable.host.runs import Runs
 from paxos_ray.durable.runtime.attempt_reports import AttemptReports
 from paxos_ray.durable.runtime.attempt_watch import AttemptWatch
 from paxos_ray.durable.runtime.step_processes import ProcessSweeper
-from paxos_ray.durable.workflows.execution import Execution
 from paxos_ray.durable.workflows.history import History
+from paxos_ray.durable.workflows.replay import Replay
 from paxos_ray.machines.actors.runs.records import ActorRuns
 from paxos_ray.machines.actors.runs.steps import ActorSteps
 from paxos_ray.simulation.workloads.step_ledger import (
@@ -69,7 +69,7 @@ def process_waits_for_a_host(patch: pytest.MonkeyPatch) -> None:
 @mutant(WATCHED, run=workflows)
 def healthy_step_begins_again(patch: pytest.MonkeyPatch) -> None:
     """Watched processes: a replay takes a detached attempt for lost with its host."""
-    patch.setattr(Execution, "_adopt_detached", lambda *_: None)
+    patch.setattr(Replay, "_adopt_detached", lambda *_: None)
 
 
 @mutant(WATCHED, run=workflows)

@@ -14,6 +14,8 @@ from paxos_ray.durable.workflows import api
 from paxos_ray.durable.workflows.execution import Execution
 from paxos_ray.durable.workflows.history import History
 from paxos_ray.durable.workflows.inbox import Inbox
+from paxos_ray.durable.workflows.replay import Replay
+from paxos_ray.durable.workflows.step_attempts import StepAttempts
 from paxos_ray.machines.actors.runs.journals import Journals
 from paxos_ray.machines.actors.runs.records import ActorRuns
 from paxos_ray.machines.actors.store import ActorStore
@@ -68,13 +70,13 @@ def step_before_its_commit(patch: pytest.MonkeyPatch) -> None:
 @mutant(PROGRESS, run=workflows)
 def steps_under_way_not_stored(patch: pytest.MonkeyPatch) -> None:
     """Resumed steps: the store is told that a run only waits, although its steps are under way."""
-    plant(patch, Activations, "_outcome", "if execution.under_way", "if False")
+    plant(patch, Activations, "_outcome", "if execution.attempts.under_way", "if False")
 
 
 @mutant(SENT, run=workflows)
 def replay_sends_again(patch: pytest.MonkeyPatch) -> None:
     """Messages sent once: a replay sends the messages of the journal's last entry again."""
-    plant(patch, Execution, "_drop_repeated", "if seen[", "if recipient or seen[")
+    plant(patch, Replay, "_drop_repeated", "if seen[", "if recipient or seen[")
 
 
 @mutant(PATH, SENT, run=workflows)
@@ -124,7 +126,7 @@ def late_outcome_dropped(patch: pytest.MonkeyPatch) -> None:
 @mutant(LATE, run=workflows)
 def retry_ignores_late_results(patch: pytest.MonkeyPatch) -> None:
     """Late outcomes: a retry runs a step again that has completed after the run's failure."""
-    plant(patch, Execution, "_late_results", "if key in self._steps", "if False")
+    plant(patch, Replay, "_late_results", "if key in self._steps", "if False")
 
 
 @mutant(LATE, run=workflows)
@@ -171,7 +173,7 @@ def replay_forgets_failed_attempts(patch: pytest.MonkeyPatch) -> None:
 @mutant(OUTPUT, run=workflows)
 def output_of_a_lost_attempt_stays(patch: pytest.MonkeyPatch) -> None:
     """Followers are not told that a step runs again on another host."""
-    plant(patch, Execution, "rehearse", "history.with_output", "set()")
+    plant(patch, StepAttempts, "restore", "history.with_output", "set()")
 
 
 @mutant(HANDOVER, run=workflows)
@@ -184,7 +186,7 @@ def handover_ignores_steps(patch: pytest.MonkeyPatch) -> None:
 def misfit_goes_on(patch: pytest.MonkeyPatch) -> None:
     """A replay skips the outcome of a step that the code does not ask for."""
     plant(patch, Execution, "_apply_outcome", "raise self._missing_step(entry.name)", "return")
-    patch.setattr(Execution, "_check_new_steps", lambda *_: None)
+    patch.setattr(Replay, "_check_new_steps", lambda *_: None)
 
 
 @mutant(PROGRESS, run=workflows)

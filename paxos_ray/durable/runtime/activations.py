@@ -35,6 +35,7 @@ from paxos_ray.durable.workflows.effects import Effects
 from paxos_ray.durable.workflows.execution import POLLING, ContinueAsNew, Execution, Misfit
 from paxos_ray.durable.workflows.history import History
 from paxos_ray.durable.workflows.journal import Entry
+from paxos_ray.durable.workflows.replay import Replay
 from paxos_ray.durable.workflows.run import noting_runs
 from paxos_ray.machines.actors.runs.values import PLACEHOLDER
 from paxos_ray.machines.actors.schema.run_rows import (
@@ -279,7 +280,7 @@ class Activations:
             self._replay(turn)
         loaded: LoadedRun = turn.instance.loaded
         with loaded.active(turn):
-            loaded.execution.level = self._runner.level()
+            loaded.execution.attempts.level = self._runner.level()
             messages = turn, *turn.delivery.signals
             mail = [each.delivery.entry for each in messages if each.delivery.entry is not None]
             effects = loaded.execution.activate(mail, turn.run.events, self._runner.now_ms())
@@ -310,21 +311,21 @@ class Activations:
         loaded = self._load(turn, history)
         turn.instance = self._instance_of(loaded)
         loaded.size = turn.journal.size
-        loaded.execution.level = self._runner.level()
+        loaded.execution.attempts.level = self._runner.level()
         with loaded.active(turn):
             again = partial(self._rehearse, turn, history, loaded.execution.arguments)
-            loaded.execution.replay(history, self._runner.now_ms(), again)
+            Replay(loaded.execution, history).complete(self._runner.now_ms(), again)
 
     def _rehearse(self, turn: Turn, history: History, first: ArgumentCheck) -> ArgumentCheck:
         """Replay a copy of a run, which has no effects: rule "same content"."""
         turn.timed_from = time.monotonic()  # a run that fitted the time limit must still do so
         copy = LoadedRun(self._runner, turn, history.entries[0])
-        copy.execution.level = self._runner.level()
+        copy.execution.attempts.level = self._runner.level()
         if first.is_unsure:
             copy.note_given()
         with copy.active(turn):
             try:
-                copy.execution.rehearse(history)
+                Replay(copy.execution, history).rehearse()
             finally:
                 copy.execution.unwind()
         return copy.execution.arguments
@@ -356,7 +357,7 @@ class Activations:
                 "method or program, use context().receive(name) and run.signal(name)"
             )
         # The slot's next owner loads only the runs that are running: rule "resumed steps".
-        state = RUNNING if execution.under_way else WAITING
+        state = RUNNING if execution.attempts.under_way else WAITING
         update = RunUpdate(
             state, waits_for, wake_ms=execution.wake_ms, entries=effects.entries, effects=effects
         )

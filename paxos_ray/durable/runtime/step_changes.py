@@ -52,7 +52,7 @@ class WatchedActivations(Activations):
         outcome = super()._activate(turn)
         if self._samples[turn.method] < _SAMPLES and turn.instance is not None:
             loaded = turn.instance.loaded
-            if loaded.execution.under_way:
+            if loaded.execution.attempts.under_way:
                 self._samples[turn.method] += 1
                 loaded.contents = self._read(turn, loaded)
         return outcome

@@ -5,6 +5,7 @@ from __future__ import annotations
 from dataclasses import dataclass, field
 
 from paxos_ray.durable.data.effects import Outgoing
+from paxos_ray.durable.workflows.journal import OutputRow
 from paxos_ray.durable.workflows.steps import Attempt
 from paxos_ray.machines.actors.schema.item_rows import ITEM_BYTES
 from paxos_ray.machines.actors.schema.step_rows import StepOrder
@@ -30,6 +31,12 @@ class Effects:
     steps: int = 0
     size: int = 0
     passing_bytes: int = 0  # the part of its size that does not stay in the journal
+
+    def add_output(self, row: OutputRow) -> None:
+        """Add a row to the run's output."""
+        packed = row.pack()
+        self.output.append(packed)
+        self.size += size_of(packed)
 
     def order(self, order: StepOrder) -> None:
         """Add an order."""

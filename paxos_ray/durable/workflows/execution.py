@@ -4,9 +4,8 @@ from __future__ import annotations
 
 import asyncio
 import logging
-from collections import Counter, deque
-from collections.abc import Callable, Collection, Container, Coroutine, Iterable, Mapping, Sequence
-from contextlib import suppress
+from collections import deque
+from collections.abc import Callable, Collection, Coroutine, Iterable, Mapping, Sequence
 from contextvars import ContextVar, copy_context
 from itertools import islice
 from typing import Any, Final, Protocol, TypeVar
@@ -17,19 +16,17 @@ from paxos_ray.durable.data.values import MESSAGE_BYTES
 from paxos_ray.durable.workflows import journal
 from paxos_ray.durable.workflows.argument_check import ArgumentCheck
 from paxos_ray.durable.workflows.effects import Effects, size_of
-from paxos_ray.durable.workflows.history import History
 from paxos_ray.durable.workflows.identity_hints import (
     new_fields_hint,
     other_arguments_hint,
     warn_if_confusable,
 )
 from paxos_ray.durable.workflows.inbox import Inbox
-from paxos_ray.durable.workflows.journal import EMITTED, Entry, OutputRow, Version, name_in
+from paxos_ray.durable.workflows.journal import Entry, OutputRow, Version, name_in
 from paxos_ray.durable.workflows.loop import RunLoop
 from paxos_ray.durable.workflows.queued_steps import QueuedSteps
-from paxos_ray.durable.workflows.step_orders import order_to_begin, order_to_end
+from paxos_ray.durable.workflows.step_attempts import StepAttempts
 from paxos_ray.durable.workflows.steps import (
-    Attempt,
     DueSteps,
     Event,
     Step,
@@ -37,16 +34,12 @@ from paxos_ray.durable.workflows.steps import (
     Target,
     decided,
     fields_for_began,
-    tag_of_step,
 )
 from paxos_ray.durable.workflows.undo_steps import UndoSteps
 from paxos_ray.handles.sending import Call
-from paxos_ray.machines.actors.schema.holders import STEP
 from paxos_ray.machines.actors.schema.item_rows import ITEM_BYTES
 from paxos_ray.machines.actors.schema.keys import decode_key
-from paxos_ray.machines.actors.schema.step_rows import CLEAR, END, RESET, SAVE, STOP, StepOrder
 from paxos_ray.machines.errors import NoContext, TooLarge, format_error
-from paxos_ray.machines.level import FIRST, Feature
 
 T = TypeVar("T")
 
@@ -99,8 +92,9 @@ class Workflow(Protocol):
 
 
 class Execution:
-    """The run whose journal begins with `start`. Call `replay` once, then `activate` for each
-    activation, and `unwind` in the end. The method runs in a copy of the caller's context."""
+    """The run whose journal begins with `start`. It needs a `Replay` first. Then call
+    `activate` for each activation, and `unwind` in the end. The method runs in a copy of the
+    caller's context."""
 
     def __init__(self, workflow: Workflow, start: Entry, arguments: ArgumentCheck) -> None:
         self._workflow = workflow
@@ -121,10 +115,6 @@ class Execution:
         self.is_closed = False
         self.is_cancelled = False
         self._is_cancellation_due = False  # it waits for the open undos
-        self.level = FIRST
-        """The island's feature level."""
-        self.under_way = 0
-        """The number of attempts that have no outcome yet."""
         self.futile_retry = ""
         """The key of a step whose recorded error the method has got again, if a retry has ended
         without running any step."""
@@ -134,15 +124,12 @@ class Execution:
         self._due = DueSteps()
         self._queued = QueuedSteps()
         self._undos = UndoSteps(self._steps)
-        self._may_have_processes = False  # of stopped attempts, which this host does not follow
+        self.attempts = StepAttempts(self._undos)
         self._occurrences: dict[str, int] = {}  # how often each identity was asked for
-        self._attempts: dict[str, int] = {}  # see `History`
+        self._begun: dict[str, int] = {}  # these three are from `History`
         self._taken_back: Mapping[str, int] = {}
         self._redone: Mapping[str, int] = {}
         self._patches: dict[str, bool] = {}
-        self._with_output: set[str] = set()  # the steps whose last attempt has emitted something
-        self._with_checkpoint: set[str] = set()  # those that have saved one in a host
-        self._ever_detached: set[str] = set()  # see `History`
         self._had_ended = False  # when it was unwound
         self._entries: Sequence[Entry] = ()  # during a replay
         self._effects = Effects()
@@ -183,73 +170,6 @@ class Execution:
         return ", ".join(waits)
 
     # -- for the host ---------------------------------------------------------------------------
-
-    def rehearse(self, history: History) -> None:
-        """The first part of `replay`, which only gives the method its entries."""
-        self._patches = dict.fromkeys(history.patches, True)
-        self._with_output = history.with_output
-        self._with_checkpoint = history.with_checkpoint
-        self._ever_detached = history.ever_detached
-        self._may_have_processes = bool(history.ever_detached) or (
-            self.continuations > 0 and self.level >= Feature.LONG_STEPS
-        )
-        self._attempts = dict(history.attempts)
-        self._taken_back = history.taken_back
-        self._redone = history.redone
-        self.undone_starts = history.undone_starts
-        self._entries = history.entries
-        self.arguments.begin_replay(history.contents, history.changing)
-        self.is_replaying = True
-        if len(history.entries) == 1:  # the run has only been started
-            self._apply(history.entries[0])
-        else:
-            self._replay_entries(history)
-        self._undos.restore(history.callees)
-
-    def replay(
-        self, history: History, now_ms: int, again: Callable[[], ArgumentCheck] | None = None
-    ) -> None:
-        """Bring the method to the end of its journal. If the content of an argument differs,
-        `again` has to `rehearse` a copy of the run. Raises `Misfit`."""
-        self.rehearse(history)
-        if again and self.arguments.differences and (why := self.arguments.misfit(again())):
-            raise self._misfit(why)
-        self._check_unfinished_steps(history)
-        self._check_new_steps(history)
-        self._entries = ()
-        self.arguments.end_replay()
-        self.is_replaying = False
-        if self.main is None:
-            return
-        is_retried = history.entries[-1].kind == journal.RETRY
-        has_taken = self.version >= Version.TAKEN_SIGNALS and self.inbox.total > 0
-        restates_taken = is_retried and has_taken
-        if not restates_taken:  # see `Entry.taken`
-            self.inbox.newly_taken()
-        if self.has_ended and is_retried:
-            errors = (each.name for each in reversed(history.entries) if each.kind == journal.ERROR)
-            self.futile_retry = next(errors, "")
-        late = self._late_results(history)
-        self._adopt_detached(history, late)
-        for key, step in self._steps.items():
-            if key in late or step.attempt is not None:
-                self._undos.waiting.pop(key, None)
-            elif key in history.queued and step.options.limit:
-                self._undos.waiting.pop(key, None)
-                self._queued.add(key, step.options.limit)
-            elif key not in self._undos.waiting:
-                self._due.add(step)
-        # Messages leave and attempts begin only with an entry: rule "resumed steps".
-        unqueued = (step for key, step in self._steps.items() if key not in self._queued)
-        undos = self._undos.waiting
-        is_any_step_due = any(not step.due_ms and step.key not in undos for step in unqueued)
-        if self._sent or history.unfinished or is_any_step_due or restates_taken:
-            self._record(Entry(journal.RESUME), now_ms)
-        for key, result in late.items():
-            if key in self._steps and not self.has_ended:
-                self._effects.steps += 1
-                self._let_go(self._steps[key], has_keys=True)
-                self._record(result, now_ms)
 
     def activate(self, mail: Sequence[Entry], events: deque[Event], now_ms: int) -> Effects:
         """Give the method as many of the `events` as fit into a commit, and its `mail`: signals and
@@ -317,8 +237,8 @@ class Execution:
         step.is_cleanup = self.is_cancelled
         step.checksums = checksums
         contents = with_contents and self.arguments.add_step(key, target.name, with_contents)
-        if self._attempts:
-            step.begun = self._attempts.pop(key, 0)
+        if self._begun:
+            step.begun = self._begun.pop(key, 0)
             step.redone = self._redone.get(key, 0)
             step.is_new = step.begun == self._taken_back.get(key, 0)
         step.task = asyncio.current_task(self.loop)
@@ -350,8 +270,8 @@ class Execution:
                     step.attempt.is_cleaned_up = self._is_cleaning_up
                     self._effects.stop.append(step.attempt)
                     self._undos.give_up(step.attempt)
-                self._end_attempt(step)
-                self._forget_deaths(step)
+                self.attempts.end(step, self._effects)
+                self.attempts.forget_deaths(step, self._effects)
         if error is not None:
             raise error
         return result
@@ -433,19 +353,14 @@ class Execution:
         if entry.kind in (journal.ERROR, journal.FAILED_ATTEMPT):
             self._undos.give_up(attempt)
         if entry.kind == journal.CHECKPOINT:
-            self._effects.order(StepOrder(SAVE, step.tag, attempt.number, entry.payload))
-            self._effects.saved.append(attempt)
-            if step.key not in self._with_checkpoint:
-                self._with_checkpoint.add(step.key)
+            if self.attempts.save(attempt, entry.payload, self._effects):
                 self._record(Entry(journal.CHECKPOINT, step.key), now_ms)
         elif entry.kind == journal.OUTPUT:
-            self._add_output(OutputRow(step.key, entry.payload))
-            if step.key not in self._with_output:
-                self._with_output.add(step.key)
+            if self.attempts.emit(step, entry.payload, self._effects):
                 self._record(Entry(journal.OUTPUT, step.key), now_ms)
         elif entry.kind == journal.PUT_BACK:
             assert step.options.limit is not None
-            self._end_attempt(step)
+            self.attempts.end(step, self._effects)
             self._queued.add(step.key, step.options.limit)
             self._record(entry, now_ms)
         elif entry.kind == journal.FAILED_ATTEMPT:
@@ -459,29 +374,15 @@ class Execution:
                 self._effects.spent_keys += attempt.keys
                 self._effects.size += ITEM_BYTES * len(attempt.keys)
             self._undos.callees.pop(step.key, None)
-            self._let_go(step, has_keys=bool(attempt.keys) or not step.is_new)
+            has_keys = bool(attempt.keys) or not step.is_new
+            self.attempts.let_go(step, has_keys, self._effects)
             self._record(entry, now_ms)
         else:
             # After an error the run may be retried, so the keys stay until `Run.delete`.
             if step.is_new:
                 entry = entry._replace(kept_keys=tuple(attempt.keys))
-            self._forget_deaths(step)
+            self.attempts.forget_deaths(step, self._effects)
             self._record(entry, now_ms)
-
-    def _forget_deaths(self, step: Step) -> None:
-        """A step ends without a result. Its alarm must end, too, even if its run goes on."""
-        if step.key in self._ever_detached and self.level >= Feature.STEP_DEATHS:
-            self._effects.order(StepOrder(END, step.tag))
-
-    def _let_go(self, step: Step, has_keys: bool) -> None:
-        """A step will not run again: rule "lifetimes"."""
-        if has_keys and step.holds:
-            self._effects.spent_keys.append((STEP, step.tag))
-            self._effects.size += ITEM_BYTES
-        if step.key in self._with_checkpoint or step.key in self._ever_detached:
-            self._with_checkpoint.discard(step.key)
-            self._ever_detached.discard(step.key)
-            self._effects.order(StepOrder(CLEAR, step.tag))
 
     def _take_signal(self, entry: Entry, now_ms: int) -> None:
         """After the method's end, it is still recorded: as unread, or for a retry."""
@@ -523,15 +424,18 @@ class Execution:
         effects = self._effects
         now_ms = max(now_ms, self.loop.now_ms)
         self._apply(entry, now_ms)
-        began = [] if self.has_ended else list(map(self._begin, self._due.take(now_ms)))
+        began = []
+        for step in () if self.has_ended else self._due.take(now_ms):
+            self._queued.remove(step.key)
+            began.append(self.attempts.begin(step, effects))
         for _, content in self._sent:
             if isinstance(content, bytes):
-                self._add_output(OutputRow("", content))
+                effects.add_output(OutputRow("", content))
             else:
                 effects.messages.append(content)
                 effects.size += size_of(content)
                 effects.passing_bytes += content.size
-        fields = fields_for_began(began, self.version)
+        fields = fields_for_began(began, self.version) if began else {}
         fields["time_ms"] = now_ms
         if entry.number:  # the journal has this result already
             fields["payload"] = b""
@@ -605,7 +509,7 @@ class Execution:
         step = self._steps.get(entry.name)
         if step is None or self.has_ended:
             raise self._missing_step(entry.name)
-        self._end_attempt(step)
+        self.attempts.end(step, self._effects)
         if entry.kind == journal.FAILED_ATTEMPT:
             step.due_ms = entry.due_ms
             step.is_new = False
@@ -625,146 +529,6 @@ class Execution:
             step.future.set_result((value, None))
         else:
             step.future.set_result((None, value))
-
-    def _begin(self, step: Step) -> Attempt:
-        """Have the host begin an attempt after the commit."""
-        is_detached = step.options.detached and self.level >= Feature.LONG_STEPS
-        self._reset_output(step, is_detached)
-        self._queued.remove(step.key)
-        step.prepare_call()
-        step.begun += 1
-        attempt = self._add_attempt(step)
-        if is_detached:
-            attempt.is_detached = True
-            self._ever_detached.add(step.key)
-            self._effects.order(order_to_begin(attempt))
-        elif (
-            step.key in self._ever_detached
-            or (step.options.undo and self._may_have_processes)
-            or attempt.awaited
-        ):
-            attempt.follows_process = True
-        return attempt
-
-    def _reset_output(self, step: Step, is_detached: bool) -> None:
-        """A step without a checkpoint starts over, so its output is void. Only the store knows what
-        its processes have emitted and saved."""
-        has_output = step.key in self._with_output
-        self._with_output.discard(step.key)
-        if step.key in self._ever_detached:
-            if has_output or not is_detached:
-                self._effects.order(StepOrder(RESET, step.tag, payload=OutputRow(step.key).pack()))
-        elif has_output and step.key not in self._with_checkpoint:
-            self._add_output(OutputRow(step.key))
-
-    def _add_attempt(self, step: Step) -> Attempt:
-        step.attempt = Attempt(step, step.begun)
-        if step.options.undo:
-            step.attempt.awaited = self._undos.awaited()
-        self._effects.begin.append(step.attempt)
-        self.under_way += 1
-        return step.attempt
-
-    def _end_attempt(self, step: Step) -> None:
-        if step.attempt is not None:
-            self.under_way -= 1
-            if step.attempt.is_detached:
-                self._effects.order(order_to_end(step.attempt))
-        step.attempt = None
-
-    def _add_output(self, row: OutputRow) -> None:
-        packed = row.pack()
-        self._effects.output.append(packed)
-        self._effects.size += size_of(packed)
-
-    # -- replays --------------------------------------------------------------------------------
-
-    def _replay_entries(self, history: History) -> None:
-        """Apply all entries. Afterwards, `_sent` has only the messages that are still to leave."""
-        # These count the messages before and since the last entry that has let the method go on.
-        replayed_before = Counter[str]()
-        recorded_since = Counter[str]()
-        for entry in history.entries:
-            lets_go_on = entry.kind in journal.FOR_THE_METHOD and not entry.is_batched
-            if lets_go_on and (self._sent or recorded_since):
-                replayed_before.update(recipient for recipient, _ in self._sent)
-                self._sent = []
-                recorded_since = Counter()
-            self._apply(entry)
-            if self.loop.is_spinning and not self.has_ended:
-                raise self._misfit(POLLING)
-            if entry.sent:
-                recorded_since.update(entry.sent)
-        expected = history.sent - replayed_before
-        self._drop_repeated(recorded_since | expected, expected)
-
-    def _drop_repeated(self, recorded: Counter[str], expected: Counter[str]) -> None:
-        """After a replay, drop what was sent before: rule "messages sent once". But mended code can
-        get further with the last entry than the code that has recorded it.
-
-        Raises `Misfit` unless the response to that entry has all `expected` messages."""
-        replayed = self._sent
-        self._sent = []
-        seen = Counter[str]()
-        for recipient, content in replayed:
-            seen[recipient] += 1
-            if seen[recipient] > recorded[recipient]:
-                self._sent.append((recipient, content))
-        for recipient in expected - seen:
-            if recipient != EMITTED:
-                name, _, _ = recipient.rpartition(":")
-                why = f"the journal has a message to {name} that the code does not send"
-                raise self._misfit(f"{why}; {self._position()}")
-
-    def _check_unfinished_steps(self, history: History) -> None:
-        """The code must have asked for each step that was under way. If it still waits for the
-        step, the earlier attempts count as lost."""
-        notes_start = self.version >= Version.NOTED_STARTS
-        for key, lost in history.unfinished.items():
-            identity, _, occurrence = key.rpartition(":")
-            if self._occurrences.get(identity, 0) < int(occurrence):
-                raise self._missing_step(key)
-            if key in self._steps and not lost.is_detached:
-                self._steps[key].note_losses(lost, notes_start)
-        for key, earlier in history.queued.items():
-            if key in self._steps and earlier is not None:
-                self._steps[key].note_losses(earlier, notes_start)
-
-    def _adopt_detached(self, history: History, late: Container[str]) -> None:
-        """Go on with the attempts that have outlived their host, even if new code does not detach
-        their steps. Stop those for which the method does not wait any more."""
-        for key, unfinished in history.unfinished.items():
-            if not unfinished.is_detached:
-                continue
-            if key in self._steps and key not in late:
-                attempt = self._add_attempt(self._steps[key])
-                attempt.is_detached = attempt.is_adopted = True
-                attempt.step.is_new = attempt.number == 1 + self._taken_back.get(key, 0)
-            else:
-                tag = tag_of_step(self.seed, key, history.redone[key])
-                self._effects.order(StepOrder(STOP, tag, history.attempts[key]))
-                self._stopped.append(key)
-
-    def _late_results(self, history: History) -> dict[str, Entry]:
-        """Those of the steps that the method waits for: rule "late outcomes". A step whose result
-        the present code cannot load runs again."""
-        results = {}
-        for key, result in history.late.items():
-            if key in self._steps:
-                with suppress(Exception):  # unpickling can raise anything
-                    self._workflow.load(result)
-                    results[key] = result
-        return results
-
-    def _check_new_steps(self, history: History) -> None:
-        """A step in a part that the run has passed would make it repeat the waits after it."""
-        # After a retry or a handover, new code is free to ask for other steps.
-        if self.has_ended or history.entries[-1].kind in (journal.RETRY, journal.HANDOVER):
-            return
-        for key in self._steps:
-            if key not in history.known and key not in self._undos.waiting:
-                why = f"the code asks for the step {name_in(key)}, which the journal lacks"
-                raise self._misfit(why)
 
     # -- texts ----------------------------------------------------------------------------------
 

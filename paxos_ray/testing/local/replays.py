@@ -27,6 +27,7 @@ from paxos_ray.durable.workflows.effects import Effects
 from paxos_ray.durable.workflows.execution import Misfit
 from paxos_ray.durable.workflows.history import History
 from paxos_ray.durable.workflows.journal import Entry, ends_with_retry
+from paxos_ray.durable.workflows.replay import Replay
 from paxos_ray.machines.actors.schema.run_rows import WAITING
 from paxos_ray.machines.errors import InvalidArguments
 from paxos_ray.testing.determinism.diff import difference, digest, view
@@ -156,7 +157,7 @@ class LocalActivations(WatchedActivations):
         replay = _TracedRun(self._runner, turn, history.entries[0])
         try:
             with replay.active(turn), replay.watch.watching():
-                replay.execution.replay(history, self._runner.now_ms())
+                Replay(replay.execution, history).complete(self._runner.now_ms())
                 found = next(_differences(run, ending, replay), "")
         except Misfit as misfit:
             found = str(misfit)
