@@ -30,7 +30,7 @@ LOCKSTEP = "tests/durable/lockstep.py"
 BASELINE_LOCKSTEP = f"{COMMITS[BASELINE]}:{LOCKSTEP}"
 """It imports private modules, so each release needs its own."""
 
-OPTIONS = "--instr-atstart=no", f"--dump-before={MARK}", "--combine-dumps=yes", "--dump-line=no"
+OPTIONS = "--instr-atstart=no", f"--dump-before={MARK}", "--combine-dumps=yes"
 
 
 def measure(console: Console, runs: int) -> Report:
