@@ -47,7 +47,7 @@ DURABLE = (
     # what programs use
     *("handles", "typed_methods", "actors", "deploy", "island_actors"),
     # what methods use, and the threads that run them
-    *("context", "workflow_contexts", "runtime"),
+    *("context", "run_context", "step_context", "runtime"),
     # a host's replays in a program
     "checking",
 )
