@@ -237,9 +237,8 @@ class DeployedObject:
         return None if self._muted else self._runner.due()
 
     def _fire_timer(self, context: Context) -> None:
-        name, timer = self.timers.take(context.stamp)
-        method = timer.method
-        record = call_record("call", (method, timer.payload), context)
+        name, (method, payload) = self.timers.take(context.stamp)
+        record = call_record("call", (method, payload), context)
         reply = self._recorded(method, context, partial(self._run, record, context))
         if reply is not None and reply.status is not RESULT:
             method = f"{self.code.name}.{method}"

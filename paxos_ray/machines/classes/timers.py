@@ -19,6 +19,7 @@ from paxos_ray.machines.operations import Operation
 from paxos_ray.machines.paging.weighing import Weighing
 from paxos_ray.machines.pickling.by_value import Catalogue, pack
 from paxos_ray.machines.standard.schedule import Schedule
+from paxos_ray.machines.values.paged_snapshot import Frozen
 from paxos_ray.machines.values.sizes import heft_of
 
 
@@ -93,6 +94,15 @@ class TimerOrders:
         self.orders.append((MESSAGE, (operation, delay_ms, size)))
 
 
+class Scheduled(NamedTuple):
+    """A timer with its method and payload as its `call`. `number`s give the order of setting."""
+
+    number: int
+    due: int
+    every: int | None
+    call: tuple[Any, ...]
+
+
 class _Row(NamedTuple):
     """A `Timer` in a `Schedule`."""
 
@@ -102,35 +112,92 @@ class _Row(NamedTuple):
     method: str
     payload: bytes
 
+    @property
+    def scheduled(self) -> Scheduled:
+        return Scheduled(self.number, self.due, self.every, (self.method, self.payload))
 
-class Timers(Schedule[str, _Row]):
-    """The timers of one object, by name."""
 
-    __slots__ = ()
+class Timers:
+    """The timers of one object, by name. Programs reach this by `Replica.deployed`, so its methods
+    stay as they were released."""
+
+    __slots__ = ("_schedule",)
 
     def __init__(self, snapshot: Iterable[Any] = ()) -> None:
         """Restore the timers of a `snapshot`. Raises `TypeError` and `ValueError` if it is
         malformed."""
-        super().__init__(_Row)
+        self._schedule: Schedule[str, _Row] = Schedule(_Row)
         for name, fields in snapshot:
             self.set(name, *Timer(*fields))
 
+    def __len__(self) -> int:
+        return len(self._schedule)
+
+    def __contains__(self, name: str) -> bool:
+        return name in self._schedule
+
     def __iter__(self) -> Iterator[tuple[str, Timer]]:
         """The names and timers, in the order of setting."""
-        timers = {row.number: (name, Timer._make(row[1:])) for name, row in self.items()}
+        timers = {row.number: (name, Timer._make(row[1:])) for name, row in self._schedule.items()}
         return iter([timers[number] for number in sorted(timers)])
+
+    def get(self, name: str) -> Scheduled | None:
+        """The timer `name`, if there is one."""
+        row = self._schedule.get(name)
+        return None if row is None else row.scheduled
+
+    def rows(
+        self, start: str | None = None, end: str | None = None
+    ) -> Iterator[tuple[str, Scheduled]]:
+        """Each name from `start` on and below `end`, with its timer."""
+        return ((name, row.scheduled) for name, row in self._schedule.items(start, end))
+
+    def set(self, name: str, due: int, every: int | None, *call: Any) -> None:
+        """See `Schedule.set`."""
+        self._schedule.set(name, due, every, *call)
+
+    def cancel(self, name: str) -> None:
+        """Remove the timer `name`, if there is one."""
+        self._schedule.pop(name)
+
+    def next(self) -> int | None:
+        """See `Schedule.next`."""
+        return self._schedule.next()
+
+    def is_due(self, now: int) -> bool:
+        """See `Schedule.is_due`."""
+        return self._schedule.is_due(now)
+
+    def take(self, now: int) -> tuple[str, tuple[str, bytes]]:
+        """As `Schedule.take`, with the method and the payload."""
+        name, row = self._schedule.take(now)
+        return name, (row.method, row.payload)
 
     def follow(self, orders: Iterable[TimerOrder]) -> None:
         """Carry out the orders of a call that concern timers."""
         for name, fields in orders:
             if fields is None:
-                self.pop(name)
+                self.cancel(name)
             elif name != MESSAGE:
                 self.set(name, *fields)
 
     def weighing(self) -> Weighing:
         """The approximate bytes of the timers."""
-        return self._rows.weighing()
+        _, rows = self.frozen()
+        return rows.pages.weighing()
+
+    def frozen(self) -> tuple[int, Frozen[str]]:
+        """See `Schedule.frozen`."""
+        last, rows = self._schedule.frozen()
+        return last, rows
+
+    def load(self, snapshot: Any, call_fields: int) -> None:
+        """See `Schedule.load`. A call always has two fields."""
+        self._schedule.load(snapshot)
+
+    def let_go(self) -> bool:
+        """See `Pages.let_go`."""
+        return self._schedule.let_go()
 
     def snapshot(self) -> list[tuple[str, tuple[Any, ...]]]:
         """All timers, in plain values."""
