@@ -20,6 +20,8 @@ INTENDED = {
     "the environment variable PAXOS_RAY_POLLING is not looked at any more": (
         "it switched polling off, and no process polls any more"
     ),
+    "`paxos_ray.machines.Replica.deployed.timers` is no `typing.Generic` any more: `isinstance "
+    "typing.Generic` misses it": "that base only served type checkers, and had no parameter left",
     "the default of `paxos_ray.simulation.Bounds(changes=…)` is 0, and was 1": SMALLER,
     "the default of `paxos_ray.simulation.Bounds(faults=…)` is 0, and was 1": SMALLER,
     "the default of `paxos-ray explore --changes` is 0, and was 1": SMALLER,
