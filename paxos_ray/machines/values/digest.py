@@ -37,7 +37,7 @@ def digesting(value: Any, level: int) -> Generator[None, None, str]:
     if level < Feature.PAGED_STATE:
         return digest(value)
     hasher = sha256()
-    for piece in (yield from _pieces(value, _STEPPED_DEPTH)):
+    for piece in (yield from _pieces(value, _STEPPED_DEPTH, level)):
         hasher.update(piece)
         yield
     return hasher.hexdigest()
@@ -63,7 +63,8 @@ def hash_entry(key: Any, fields: tuple[Any, ...]) -> int:
     return int.from_bytes(blake2b(encoded, digest_size=16).digest(), "big")
 
 
-def _hash_opaque(key: Any, fields: tuple[Any, ...]) -> int:
+def hash_opaque(key: Any, fields: tuple[Any, ...]) -> int:
+    """As `hash_entry`, without the last field: see `Frozen`."""
     return hash_entry(key, fields[:-1])
 
 
@@ -114,13 +115,13 @@ def _joined(tag: bytes, parts: Iterable[bytes]) -> bytes:
 _TAGS: dict[Any, bytes] = {dict: b"d", list: b"l", tuple: b"t"}
 
 
-def _pieces(value: Any, depth: int) -> Generator[None, None, list[bytes]]:
+def _pieces(value: Any, depth: int, level: int) -> Generator[None, None, list[bytes]]:
     """Make `canonical(value)` in steps. The result is in pieces."""
     kind = type(value)
     if kind is Frozen:
-        total = yield from value.pages.summing(_hash_opaque if value.opaque else hash_entry)
+        total = yield from value.pages.summing(hash_opaque if value.opaque else hash_entry)
         return [_framed(b"m", canonical((len(value), total)))]
-    if not depth or kind not in _TAGS:
+    if kind not in _TAGS or not (depth or _has_mapping(value, level)):
         return [canonical(value)]
     parts: Iterable[tuple[bytes, Any]] = ((b"", part) for part in value)
     if kind is dict:
@@ -128,7 +129,14 @@ def _pieces(value: Any, depth: int) -> Generator[None, None, list[bytes]]:
         parts = sorted(((canonical(key), part) for key, part in value.items()), key=itemgetter(0))
     pieces: list[bytes] = []
     for index, (key, part) in enumerate(parts):
-        pieces += [key, *(yield from _pieces(part, depth - 1))]
+        pieces += [key, *(yield from _pieces(part, max(depth - 1, 0), level))]
         if index % _PARTS_PER_STEP == 0:
             yield
     return [b"%c%d:" % (_TAGS[kind], sum(map(len, pieces))), *pieces]
+
+
+def _has_mapping(value: Any, level: int) -> bool:
+    """Whether a value below the stepped depth is a tuple with a mapping that counts by its sum. At
+    earlier levels, such a mapping counts as a dict, so all its rows are read."""
+    is_searched = type(value) is tuple and level >= Feature.SUMMED_TABLES
+    return is_searched and Frozen in map(type, value)
