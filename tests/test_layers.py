@@ -33,7 +33,16 @@ PUBLIC |= {"paxos_ray.machines.actors.schema.step_phases"}
 
 # The subpackages of a layer, from the lowest up. One may import those before it.
 SUBPACKAGES = {
-    "machines": ("paging", "values", "pickling", "standard", "actors", "classes", "replica"),
+    "machines": (
+        "paging",
+        "values",
+        "pickling",
+        "stored",
+        "standard",
+        "actors",
+        "classes",
+        "replica",
+    ),
     "simulation": ("histories", "world", "schedules", "workloads", "scenario", "exhaustive"),
     "coordinator": ("relaying", "membership", "maintenance"),
 }

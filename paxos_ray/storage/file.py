@@ -165,7 +165,7 @@ class CitizenFile:
         )
         if owner is None and not path.is_file():
             raise StorageError(path, "there is no such file")
-        with _as_storage_error(path):
+        with as_storage_error(path):
             if owner is not None:
                 make_directory(path.parent)
                 os.close(os.open(path, os.O_CREAT | os.O_EXCL | os.O_RDWR, 0o600))
@@ -244,7 +244,7 @@ class CitizenFile:
 
     def write(self, changes: Sequence[DiskChange]) -> None:
         """Write one or more changes in one transaction."""
-        with _as_storage_error(self.path):
+        with as_storage_error(self.path):
             if os.stat(self._name).st_ino != self._inode:
                 raise StorageError(self.path, "it was replaced while it was in use")
             if self._format < FORMAT:
@@ -261,28 +261,28 @@ class CitizenFile:
             self._store_owner(owner._replace(about=seal((settings, target), version=VERSION)))
 
     def _store_owner(self, owner: FileOwner) -> None:
-        with _as_storage_error(self.path):
+        with as_storage_error(self.path):
             self._db.execute("BEGIN")
             self._replace_row("citizen", owner)
             self._db.execute("COMMIT")
 
     def truncate_wal(self) -> None:
         """Move all changes from SQLite's journal into the file itself."""
-        with _as_storage_error(self.path):
+        with as_storage_error(self.path):
             self._db.execute("PRAGMA wal_checkpoint(TRUNCATE)")
 
     # -- checkpoints -------------------------------------------------------------------------
 
     def begin_checkpoint(self) -> int:
         """The number for a new checkpoint. It takes effect with `adopt`."""
-        with _as_storage_error(self.path):
+        with as_storage_error(self.path):
             (last,) = self._db.execute("SELECT max(checkpoint) FROM piece").fetchone()
         self._last_checkpoint = max(self._last_checkpoint, last or 0) + 1
         return self._last_checkpoint
 
     def add_piece(self, checkpoint: int, number: int, content: bytes | memoryview) -> None:
         """Write a piece of a checkpoint. Pieces are numbered from 0."""
-        with _as_storage_error(self.path):
+        with as_storage_error(self.path):
             row = checkpoint, number, content, crc32(content)
             self._db.execute("INSERT INTO piece VALUES (?, ?, ?, ?)", row)
 
@@ -293,7 +293,7 @@ class CitizenFile:
 
         Returns False, and changes nothing, if the log has meanwhile restarted after `reflected`:
         it would not continue the checkpoint."""
-        with _as_storage_error(self.path):
+        with as_storage_error(self.path):
             first = self._db.execute(
                 "SELECT previous_government, previous_number FROM entry ORDER BY place LIMIT 1"
             ).fetchone()
@@ -317,7 +317,7 @@ class CitizenFile:
     def drop_entries(self) -> bool:
         """Delete a batch of the entries that `adopt` has made obsolete. Deleting all at once would
         delay writes. Returns whether there were any."""
-        with _as_storage_error(self.path):
+        with as_storage_error(self.path):
             rows = self._db.execute(
                 "SELECT place, length(body) FROM entry WHERE place < ? ORDER BY place LIMIT 1000",
                 (self._first_needed,),
@@ -343,7 +343,7 @@ class CitizenFile:
         """Delete one piece of an obsolete checkpoint. Deleting all at once would delay writes.
         Returns whether there was one. Checkpoints from the number `before` on are still being
         written, and are kept."""
-        with _as_storage_error(self.path):
+        with as_storage_error(self.path):
             deleted = self._db.execute(
                 "DELETE FROM piece WHERE rowid = (SELECT rowid FROM piece "
                 "WHERE checkpoint NOT IN (SELECT number FROM checkpoint) AND checkpoint < ? "
@@ -356,7 +356,7 @@ class CitizenFile:
 
     def owner(self) -> FileOwner:
         """The citizen that this file belongs to."""
-        with _as_storage_error(self.path):
+        with as_storage_error(self.path):
             row = self._only_row("citizen") or ()
             if tuple(map(type, row)) != (str, str, str, str, bytes, bytes, int):
                 raise self._damaged("citizen")
@@ -364,7 +364,7 @@ class CitizenFile:
 
     def unused_bytes(self) -> int:
         """How much can be written before the file has to grow."""
-        with _as_storage_error(self.path):
+        with as_storage_error(self.path):
             (pages,) = self._db.execute("PRAGMA freelist_count").fetchone()
             (size,) = self._db.execute("PRAGMA page_size").fetchone()
         return int(pages * size)
@@ -378,7 +378,7 @@ class CitizenFile:
     def read(self, since: int = 0) -> StoredLog:
         """The votes, and the log from the place `since` on, see `place_of_tail`. An existing file
         must be read before changes are written."""
-        with _as_storage_error(self.path):
+        with as_storage_error(self.path):
             rows = self._db.execute(
                 "SELECT * FROM entry WHERE place >= ? ORDER BY place", (since,)
             ).fetchall()
@@ -404,7 +404,7 @@ class CitizenFile:
 
     def has_state(self) -> bool:
         """Whether the state can be rebuilt: from a checkpoint, or from the whole log."""
-        with _as_storage_error(self.path):
+        with as_storage_error(self.path):
             first = self._db.execute("SELECT * FROM entry ORDER BY place LIMIT 1").fetchone()
             is_whole = first is not None and self._entry(first).previous == NOTHING
             return is_whole or self._checkpoint() is not None
@@ -414,7 +414,7 @@ class CitizenFile:
         it is shorter."""
         query = "SELECT place, length(body) FROM entry WHERE place <= ? ORDER BY place DESC"
         largest = [0] * _OVERSIZED_ENTRIES
-        with _as_storage_error(self.path):
+        with as_storage_error(self.path):
             for place, size in self._db.execute(query, (self._vote().committed,)):
                 weight -= heappushpop(largest, size + ENTRY_HEFT)
                 if weight <= 0:
@@ -423,7 +423,7 @@ class CitizenFile:
 
     def entries_before(self, end: int, after: Position) -> Iterator[Entry]:
         """The entries between the position `after` and the place `end`, read one at a time."""
-        with _as_storage_error(self.path):
+        with as_storage_error(self.path):
             (first,) = self._db.execute(
                 "SELECT min(place) FROM entry WHERE place < ? AND (government, number) > (?, ?)",
                 (end, *after),
@@ -437,7 +437,7 @@ class CitizenFile:
     def head(self) -> FileSummary:
         """The ends of the log, and the last governments. Raises `StorageError` also if the log has
         lost its end."""
-        with _as_storage_error(self.path):
+        with as_storage_error(self.path):
             vote = self._vote()
             top, reach = self._last_up_to(vote.committed), self._last_up_to(1 << 62)
             if lost := describe_lost_end(self.path, reach):
@@ -453,12 +453,12 @@ class CitizenFile:
 
     def pieces(self) -> Iterator[memoryview]:
         """The content of the current checkpoint."""
-        with _as_storage_error(self.path):
+        with as_storage_error(self.path):
             checkpoint = self._checkpoint()
         if checkpoint is None:
             return
         for number in range(checkpoint.pieces):
-            with _as_storage_error(self.path):
+            with as_storage_error(self.path):
                 content, expected = self._db.execute(
                     "SELECT content, sum FROM piece WHERE checkpoint = ? AND number = ?",
                     (checkpoint.number, number),
@@ -469,7 +469,7 @@ class CitizenFile:
 
     def check_structure(self) -> None:
         """Have SQLite check all its pages. No checksum of a row shows that the row is missing."""
-        with _as_storage_error(self.path):
+        with as_storage_error(self.path):
             (verdict,) = self._db.execute("PRAGMA integrity_check(1)").fetchone()
         if verdict != "ok":
             raise StorageError(self.path, f"it is damaged: {' '.join(str(verdict).split())}")
@@ -572,7 +572,7 @@ class CitizenFile:
         return StorageError(self.path, f"the stored {part} is damaged")
 
 
-class _as_storage_error:  # noqa: N801 - used like a function
+class as_storage_error:  # noqa: N801 - used like a function
     """Turns errors into `StorageError`, and not only those of the database and the system: damage
     that SQLite does not notice can cause nearly any error."""
 

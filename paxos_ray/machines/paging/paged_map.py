@@ -131,7 +131,7 @@ class Pages(Generic[K, V]):
             self._split(page_index, PAGE // 2)
         return None
 
-    __setitem__ = swap
+    __setitem__ = add = swap
 
     def pop(self, key: K, default: Any = _ABSENT) -> Any:
         """Remove the key, and return its value, or `default`. Raises `KeyError` if there is

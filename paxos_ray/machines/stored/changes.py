@@ -1,0 +1,112 @@
+"""The changes of a table that its file does not have yet."""
+
+from __future__ import annotations
+
+from bisect import bisect_left, bisect_right
+from collections.abc import Iterator
+from typing import Any, Final
+
+from paxos_ray.machines.paging.paged_map import Pages
+
+DELETED: Final[Any] = object()
+"""In place of the value of a row that was removed."""
+
+
+class _Bound:
+    """Compares as below or above every key."""
+
+    __slots__ = ("_is_highest",)
+
+    def __init__(self, is_highest: bool) -> None:
+        self._is_highest = is_highest
+
+    def __lt__(self, other: object) -> bool:
+        return not self._is_highest and other is not self
+
+    def __gt__(self, other: object) -> bool:
+        return self._is_highest and other is not self
+
+
+LOWEST: Final[Any] = _Bound(is_highest=False)
+HIGHEST: Final[Any] = _Bound(is_highest=True)
+
+
+class Ranges:
+    """A set of keys, as ranges that do not touch each other. Each includes only its start."""
+
+    __slots__ = ("edges",)
+
+    def __init__(self) -> None:
+        self.edges: list[Any] = []
+        """The start and the end of each, in order. So a key is inside after an odd number."""
+
+    def __contains__(self, key: Any) -> bool:
+        return bisect_right(self.edges, key) % 2 == 1
+
+    def __iter__(self) -> Iterator[tuple[Any, Any]]:
+        return zip(self.edges[::2], self.edges[1::2], strict=True)
+
+    def add(self, start: Any, end: Any) -> None:
+        """Add a range that is not empty."""
+        low = bisect_left(self.edges, start)
+        high = bisect_right(self.edges, end)
+        self.edges[low:high] = [start] * (low % 2 == 0) + [end] * (high % 2 == 0)
+
+    def cut_off(self, key: Any) -> None:
+        """If a range contains this key, let it end there."""
+        index = bisect_right(self.edges, key)
+        if index % 2 == 0:
+            return
+        if self.edges[index - 1] < key:
+            self.edges[index] = key
+        else:
+            del self.edges[index - 1 : index + 1]
+
+    def gaps(self, start: Any, end: Any, reverse: bool) -> Iterator[tuple[Any, Any]]:
+        """The parts of a range that lie outside of these. `add` may be called meanwhile."""
+        edges = self.edges
+        while start < end:
+            if reverse:
+                index = bisect_left(edges, end)
+                edge = edges[index - 1] if index else LOWEST
+                if index % 2 == 0:
+                    yield max(start, edge), end
+                end = edge
+            else:
+                index = bisect_right(edges, start)
+                edge = edges[index] if index < len(edges) else HIGHEST
+                if index % 2 == 0:
+                    yield start, min(end, edge)
+                start = edge
+
+
+class Changes:
+    """The ranges that were `cleared`, and the `rows` that were set or `DELETED` afterwards."""
+
+    __slots__ = ("cleared", "rows")
+
+    def __init__(self) -> None:
+        self.cleared = Ranges()
+        self.rows: Pages[Any, Any] = Pages()
+
+    def __bool__(self) -> bool:
+        return bool(self.rows or self.cleared.edges)
+
+    def clear(self, start: Any, end: Any) -> None:
+        """Remove a range that is not empty."""
+        self.rows.discard(start, end)
+        self.cleared.add(start, end)
+
+    def copy(self) -> Changes:
+        """It may be used in another thread than the original."""
+        duplicate = Changes()
+        duplicate.cleared.edges = self.cleared.edges.copy()
+        duplicate.rows = self.rows.copy()
+        return duplicate
+
+    def update(self, later: Changes) -> None:
+        """Add the changes that followed these."""
+        for start, end in later.cleared:
+            self.clear(start, end)
+        for key, value in later.rows.items():
+            self.rows[key] = value

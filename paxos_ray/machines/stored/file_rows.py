@@ -1,0 +1,153 @@
+"""The rows that one table has in the state file, and how changes are written to them.
+
+A key is the table's number, and then its `key_bytes`. A value is the row's hash for digests, and
+then its pickle.
+"""
+
+from __future__ import annotations
+
+from collections.abc import Callable, Generator, Iterator, Sequence
+from contextlib import contextmanager
+from typing import Any, Final, NamedTuple
+
+from paxos_ray.machines.paging.paged_map import PAGE
+from paxos_ray.machines.stored.changes import DELETED, HIGHEST, LOWEST, Changes
+from paxos_ray.machines.stored.file import Row, StateFile, Transaction, UnreadableState
+from paxos_ray.machines.stored.key_bytes import key_from_bytes, key_to_bytes
+from paxos_ray.machines.values.plain_pickle import dumps, loads
+
+HASH_BYTES: Final = 16
+
+_FIRST_SCAN: Final = 4  # rows. Most readers want only the first, so scans grow from there
+_CHANGED_PER_STEP: Final = 128
+
+Hasher = Callable[[Any, Any], int]
+"""The hash of a row, from its key and its value."""
+
+
+class Totals(NamedTuple):
+    """The number of a table's `rows`, and the sum of their `hashes`."""
+
+    rows: int = 0
+    hashes: int = 0
+
+
+class FileRows:
+    """Those of the table with this `number`. Reads raise `UnreadableState`."""
+
+    __slots__ = ("_file", "_prefix", "number")
+
+    def __init__(self, file: StateFile, number: int) -> None:
+        self._file = file
+        self._prefix = key_to_bytes(number)
+        self.number = number
+
+    def get(self, key: Any) -> tuple[Any, int]:
+        """The value of a key, or None; and the bytes of both."""
+        place = self._place(key)
+        with _reading():
+            content = self._file.get([place]).get(place)
+            if content is None:
+                return None, len(place)
+            return loads(content[HASH_BYTES:]), len(place) + len(content)
+
+    def items(self, start: Any, end: Any, reverse: bool) -> Iterator[tuple[Any, Any]]:
+        """See `Pages.items`. The bounds may be `LOWEST` and `HIGHEST`."""
+        skipped = len(self._prefix)
+        for rows in self._scans(start, end, reverse):
+            with _reading():
+                decoded = [
+                    (key_from_bytes(place[skipped:]), loads(content[HASH_BYTES:]))
+                    for place, content in rows
+                ]
+            yield from decoded
+
+    def totalling(self) -> Generator[None, None, Totals]:
+        """Read all rows in short steps, and return their totals."""
+        return self._totalling(LOWEST, HIGHEST)
+
+    def drop(self, transaction: Transaction) -> None:
+        """Remove all rows."""
+        transaction.clear(self._place(LOWEST), self._place(HIGHEST))
+
+    def applying(
+        self, changes: Changes, before: Totals, hasher: Hasher, transaction: Transaction | None
+    ) -> Generator[None, None, Totals]:
+        """Work out in short steps what the totals are after these changes. With a `transaction`,
+        also write them. Changes that the file has already make no difference."""
+        count, hashes = before
+        for start, end in changes.cleared:
+            removed = yield from self._totalling(start, end)
+            count -= removed.rows
+            hashes -= removed.hashes
+            if removed.rows and transaction is not None:
+                transaction.clear(self._place(start), self._place(end))
+        for keys, values in _in_steps(changes):
+            places = dict(zip(keys, map(self._place, keys), strict=True))
+            with _reading():
+                old = self._file.get([places[key] for key in keys if key not in changes.cleared])
+            new = [
+                (places[key], hasher(key, value), value)
+                for key, value in zip(keys, values, strict=True)
+                if value is not DELETED
+            ]
+            count += len(new) - len(old)
+            hashes += sum(hash for _, hash, _ in new) - sum(map(_hash_in, old.values()))
+            if transaction is not None:
+                rows = {place: hash.to_bytes(HASH_BYTES) + dumps(each) for place, hash, each in new}
+                transaction.delete([place for place in old if place not in rows])
+                transaction.put(list(rows.items()))
+            yield
+        return Totals(count, hashes)
+
+    def _totalling(self, start: Any, end: Any) -> Generator[None, None, Totals]:
+        count = 0
+        hashes = 0
+        for rows in self._scans(start, end, reverse=False):
+            count += len(rows)
+            hashes += sum(_hash_in(content) for _, content in rows)
+            yield
+        return Totals(count, hashes)
+
+    def _scans(self, start: Any, end: Any, reverse: bool) -> Iterator[list[Row]]:
+        low = self._place(start)
+        high = self._place(end)
+        most = _FIRST_SCAN
+        while True:
+            with _reading():
+                rows, may_have_more = self._file.scan(low, high, reverse, most)
+            yield rows
+            if not may_have_more:
+                return
+            last, _ = rows[-1]
+            if reverse:
+                high = last
+            else:
+                low = last + b"\0"
+            most = min(4 * most, PAGE)
+
+    def _place(self, key: Any) -> bytes:
+        if key is LOWEST:
+            return self._prefix
+        return self._prefix + (b"\xff" if key is HIGHEST else key_to_bytes(key))
+
+
+def _in_steps(changes: Changes) -> Iterator[tuple[Sequence[Any], Sequence[Any]]]:
+    for keys, values in changes.rows.slices(LOWEST, None):
+        for start in range(0, len(keys), _CHANGED_PER_STEP):
+            part = slice(start, start + _CHANGED_PER_STEP)
+            yield keys[part], values[part]
+
+
+def _hash_in(content: bytes) -> int:
+    return int.from_bytes(content[:HASH_BYTES])
+
+
+@contextmanager
+def _reading() -> Iterator[None]:
+    try:
+        yield
+    except MemoryError:
+        raise
+    except Exception as error:
+        raise UnreadableState(f"the state file cannot be read: {error}") from error

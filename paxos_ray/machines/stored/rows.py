@@ -1,0 +1,239 @@
+"""An ordered mapping that lies in a state file, with its recent changes in memory.
+
+A key is looked up in the recent changes, then in those that are being written, then in the cache,
+and last in the file. The file may have received the changes that are being written, or not yet:
+they hide it either way.
+"""
+
+from __future__ import annotations
+
+from collections import OrderedDict
+from collections.abc import Iterator, Sequence
+from heapq import merge
+from itertools import chain, groupby
+from operator import itemgetter
+from typing import Any, Final
+
+from paxos_ray.machines.stored.changes import DELETED, HIGHEST, LOWEST, Changes, Ranges
+from paxos_ray.machines.stored.file_rows import FileRows, Hasher
+from paxos_ray.machines.values.paged_snapshot import batches
+
+_CACHED_ROW_BYTES: Final = 500  # the memory of a cached row, besides its bytes in the file
+_FEW_DELETED: Final = 16
+_UNKNOWN: Final[Any] = object()
+_key_of = itemgetter(0)
+
+
+class RowCache:
+    """The rows that were read from a file last, within `limit_bytes`. It also remembers keys that
+    have no row."""
+
+    __slots__ = ("_limit_bytes", "_rows", "size_bytes")
+
+    def __init__(self, limit_bytes: int) -> None:
+        self._limit_bytes = limit_bytes
+        self._rows: OrderedDict[tuple[object, Any], tuple[Any, int]] = OrderedDict()
+        self.size_bytes = 0
+
+    def get(self, owner: object, key: Any, rows: FileRows) -> Any:
+        """The value that was cached for this `owner` and key, or else that in `rows`."""
+        name = owner, key
+        if (cached := self._rows.get(name)) is not None:
+            self._rows.move_to_end(name)
+            return cached[0]
+        value, size = rows.get(key)
+        self._rows[name] = value, size + _CACHED_ROW_BYTES
+        self.size_bytes += size + _CACHED_ROW_BYTES
+        while self.size_bytes > self._limit_bytes:
+            self.forget(*next(iter(self._rows)))
+        return value
+
+    def forget(self, owner: object, key: Any) -> None:
+        """Remove a row, if it is cached."""
+        _, size = self._rows.pop((owner, key), (None, 0))
+        self.size_bytes -= size
+
+
+class StoredRows:
+    """It has those methods of `Pages` that tables use, and no value is None. They may raise
+    `UnreadableState`. The file has `count` rows in `in_file`."""
+
+    __slots__ = (
+        *("_added", "_cache", "_cache_owner", "_count", "_first", "_recent", "_unwritten"),
+        *("_vacant", "has_file_rows", "hasher", "in_file"),
+    )
+
+    def __init__(self, in_file: FileRows, count: int, cache: RowCache) -> None:
+        self.in_file = in_file
+        self.has_file_rows = count > 0
+        """If not, the file need not be read."""
+        self.hasher: Hasher = _no_hash
+        self._count = count
+        self._cache = cache
+        self._cache_owner = object()
+        self._recent = Changes()
+        self._added: dict[Any, None] = {}  # the keys that only the recent changes have
+        self._unwritten: list[Changes] = []  # frozen ones, the latest first
+        self._vacant = Ranges()  # where reads have found many deleted rows, and no others
+        self._first: tuple[Any, Any] | None = None  # the first row, if that is known
+
+    # -- reads --------------------------------------------------------------------------------
+
+    def __len__(self) -> int:
+        """After `discard`, it is only an upper bound."""
+        return self._count
+
+    def __contains__(self, key: Any) -> bool:
+        return self.get(key) is not None
+
+    def __getitem__(self, key: Any) -> Any:
+        if (value := self.get(key)) is None:
+            raise KeyError(key)
+        return value
+
+    def get(self, key: Any, default: Any = None) -> Any:
+        """The key's value, or `default`."""
+        value = self._recent.rows.get(key, _UNKNOWN)
+        if value is _UNKNOWN:
+            value = self._get_unchanged(key)
+        return default if value is DELETED or value is None else value
+
+    def _get_unchanged(self, key: Any) -> Any:
+        if self._recent.cleared.edges and key in self._recent.cleared:
+            return None
+        for changes in self._unwritten:
+            if (value := changes.rows.get(key, _UNKNOWN)) is not _UNKNOWN:
+                return value
+            if key in changes.cleared:
+                return None
+        return self._cache.get(self._cache_owner, key, self.in_file) if self.has_file_rows else None
+
+    def first(self) -> tuple[Any, Any]:
+        """The first key and its value. Raises `IndexError` if there is none."""
+        self._first = self._first or next(self.items(), None)
+        if self._first is None:
+            raise IndexError("the table is empty")
+        return self._first
+
+    def items(
+        self, start: Any = None, end: Any = None, reverse: bool = False
+    ) -> Iterator[tuple[Any, Any]]:
+        """See `Pages.items`. The front of a queue is deleted row by row, and is not read again."""
+        start = LOWEST if start is None else start
+        end = HIGHEST if end is None else end
+        layers = [self._recent, *self._unwritten]
+        gaps = self._vacant.gaps(start, end, reverse)
+        deleted = 0
+        is_at_front = not reverse
+        for key, value in chain.from_iterable(self._merged(layers, *gap, reverse) for gap in gaps):
+            if value is DELETED:
+                deleted += 1
+                continue
+            if is_at_front and deleted > _FEW_DELETED:
+                self._vacant.add(start, key)
+            is_at_front = False
+            yield key, value
+        if is_at_front and deleted > _FEW_DELETED:
+            self._vacant.add(start, end)
+
+    def slices(self, start: Any, end: Any) -> Iterator[tuple[Sequence[Any], Sequence[Any]]]:
+        """See `Pages.slices`."""
+        for batch in batches(self.items(start, end)):
+            keys, values = zip(*batch, strict=True)
+            yield keys, values
+
+    def _merged(
+        self, layers: list[Changes], start: Any, end: Any, reverse: bool
+    ) -> Iterator[tuple[Any, Any]]:
+        """The rows of the file after these changes, including the deleted ones."""
+        if not layers:
+            return self.in_file.items(start, end, reverse) if self.has_file_rows else iter(())
+        latest, *earlier = layers
+        gaps = latest.cleared.gaps(start, end, reverse)
+        below = chain.from_iterable(self._merged(earlier, *gap, reverse) for gap in gaps)
+        if not latest.rows:
+            return below
+        # Of equal keys, `merge` yields that of its first argument first.
+        both = merge(latest.rows.items(start, end, reverse), below, key=_key_of, reverse=reverse)
+        return (next(equal) for _, equal in groupby(both, _key_of))
+
+    # -- changes ------------------------------------------------------------------------------
+
+    def swap(self, key: Any, value: Any) -> Any:
+        """Set the key's value. Returns its former value, or None."""
+        former = self.get(key)
+        if former is None:
+            self.add(key, value)
+        else:
+            self._set(key, value)
+        return former
+
+    __setitem__ = swap
+
+    def add(self, key: Any, value: Any) -> None:
+        """Set a key that has no value, without reading the file."""
+        self._count += 1
+        if self._vacant.edges:
+            self._vacant.cut_off(key)
+        if self._set(key, value) is None:
+            self._added[key] = None
+
+    def pop(self, key: Any, default: Any = None) -> Any:
+        """Remove the key, and return its value, or `default`."""
+        if (former := self.get(key)) is None:
+            return default
+        self._count -= 1
+        if key in self._added:  # so a short-lived row is never written
+            del self._added[key]
+            self._recent.rows.pop(key)
+        else:
+            self._set(key, DELETED)
+        if self._first is not None and self._first[0] == key:
+            self._first = None
+        return former
+
+    def discard(self, start: Any, end: Any) -> None:
+        """Remove the keys from `start` on and below `end`, without reading the file."""
+        if start < end:
+            self._recent.clear(start, end)
+            self._cache_owner = object()  # the cache cannot find the keys of a range
+            self._first = None
+
+    def _set(self, key: Any, value: Any) -> Any:
+        """Returns the key's former recent change, or None."""
+        if self._first is not None and not self._first[0] < key:
+            self._first = key, value
+        change = self._recent.rows.swap(key, value)
+        if change is None and self.has_file_rows:
+            self._cache.forget(self._cache_owner, key)
+        return change
+
+    def let_go(self) -> bool:
+        """There is nothing large to free: checkpoints bound the changes."""
+        return False
+
+    # -- checkpoints --------------------------------------------------------------------------
+
+    def pending(self) -> list[Changes]:
+        """A copy of all changes that the file may lack, the latest first."""
+        return [self._recent.copy(), *self._unwritten]
+
+    def freeze(self) -> list[Changes]:
+        """As `pending`, for a checkpoint. They stay in memory until `note_written`."""
+        if self._recent:
+            self._unwritten = [self._recent, *self._unwritten]
+            self._recent = Changes()
+            self._added = {}
+        return self._unwritten
+
+    def note_written(self, count: int) -> None:
+        """The file has all changes up to the last `freeze`, and with them this many rows."""
+        self._unwritten = []
+        self._vacant = Ranges()
+        if not count:
+            self._cache_owner = object()  # `_set` does not update the cache from now on
+        self.has_file_rows = count > 0
+
+
+def _no_hash(_key: object, _value: object) -> int:
+    return 0

@@ -1,0 +1,80 @@
+"""A state file in memory, whose reads and writes can fail. `machines.stored.file` describes it."""
+
+from __future__ import annotations
+
+from collections.abc import Callable, Iterable, Iterator, Sequence
+from contextlib import contextmanager
+from itertools import islice
+
+from paxos_ray.machines.paging.paged_map import Pages
+from paxos_ray.machines.stored.file import Row, Scan
+
+
+class SimulatedTransaction:
+    """Changes a copy of the `rows` and the `head` of a file."""
+
+    def __init__(self, rows: Pages[bytes, bytes], head: list[bytes]) -> None:
+        self.rows = rows.copy()
+        self.head = head
+
+    def clear(self, start: bytes, end: bytes) -> None:
+        """See `Transaction.clear`."""
+        self.rows.discard(start, end)
+
+    def delete(self, keys: Sequence[bytes]) -> None:
+        """See `Transaction.delete`."""
+        for key in keys:
+            self.rows.pop(key, None)
+
+    def put(self, rows: Sequence[Row]) -> None:
+        """See `Transaction.put`."""
+        for key, value in rows:
+            self.rows[key] = value
+
+    def set_head(self, pieces: Iterable[bytes]) -> None:
+        """See `Transaction.set_head`."""
+        self.head = list(pieces)
+
+
+class SimulatedStateFile:
+    """Before each read and each commit it calls `fails`, and raises `OSError` if that is true. A
+    scan has at most `rows_per_scan`, as if they were large."""
+
+    def __init__(self, fails: Callable[[], bool] = bool, rows_per_scan: int = 1_000) -> None:
+        self.rows: Pages[bytes, bytes] = Pages()
+        self.rows_read = 0
+        """How many keys were looked up, and how many rows were scanned."""
+        self._head: list[bytes] = []
+        self._fails = fails
+        self._rows_per_scan = rows_per_scan
+
+    def get(self, keys: Sequence[bytes]) -> dict[bytes, bytes]:
+        """See `StateFile.get`."""
+        self._access()
+        self.rows_read += len(keys)
+        return {key: value for key in keys if (value := self.rows.get(key)) is not None}
+
+    def scan(self, start: bytes, end: bytes, reverse: bool, most: int) -> Scan:
+        """See `StateFile.scan`."""
+        self._access()
+        most = min(most, self._rows_per_scan)
+        rows = list(islice(self.rows.items(start, end, reverse), most))
+        self.rows_read += len(rows)
+        return Scan(rows, len(rows) == most)
+
+    def head(self) -> Iterator[bytes]:
+        """See `StateFile.head`."""
+        return iter(self._head)
+
+    @contextmanager
+    def transaction(self) -> Iterator[SimulatedTransaction]:
+        """See `StateFile.transaction`."""
+        transaction = SimulatedTransaction(self.rows, self._head)
+        yield transaction
+        self._access()
+        self.rows = transaction.rows
+        self._head = transaction.head
+
+    def _access(self) -> None:
+        if self._fails():
+            raise OSError("the simulated disk has failed")

@@ -1,0 +1,336 @@
+"""The state file of a citizen: an SQLite database with rows, and with the head of the state.
+
+`machines.stored.file` describes its methods, and `docs/state-file.md` how it is copied. Each call
+of `sqlite3` gives up the GIL, so rows are read and written many in one statement.
+"""
+
+from __future__ import annotations
+
+import os
+import sqlite3
+import threading
+from collections import deque
+from collections.abc import Iterable, Iterator, Sequence
+from contextlib import closing, contextmanager
+from itertools import chain, count
+from pathlib import Path
+from typing import Any, Final, NamedTuple
+from zlib import crc32
+
+from paxos_ray.machines.stored.file import Row, Scan
+from paxos_ray.storage.file import as_storage_error
+from paxos_ray.system import sync_to_disk
+from paxos_ray.wire.errors import StorageError
+
+FORMAT: Final = 1
+"""The version of the tables, see `PRAGMA user_version`."""
+
+READ_BYTES: Final = 1 << 20
+"""A scan, or a part of a copy, ends after about this size."""
+
+ROWS_PER_STATEMENT: Final = 1_000
+"""Also the most rows that the removal of a range deletes at once. `purge` deletes the others."""
+
+_APPLICATION_ID: Final = 0x70786F74
+_SCHEMA: Final = """
+CREATE TABLE row (number INTEGER PRIMARY KEY, key BLOB NOT NULL UNIQUE, sum INTEGER, value BLOB);
+CREATE TABLE mark (number INTEGER PRIMARY KEY, start BLOB, stop BLOB);
+CREATE TABLE cleared (number INTEGER PRIMARY KEY, start BLOB, stop BLOB);
+CREATE TABLE head (place INTEGER PRIMARY KEY, sum INTEGER, content BLOB);
+CREATE TABLE numbers (id BLOB, last INTEGER, purged INTEGER, source BLOB, began INTEGER);
+"""
+# A row lies in a `cleared` range with a higher number only until it is purged.
+_IS_LIVE: Final = """NOT EXISTS (SELECT 1 FROM cleared
+    WHERE cleared.number > row.number AND start <= key AND key < stop)"""
+
+
+class Numbers(NamedTuple):
+    """The file `id` has given rows and marks the numbers up to `last`, and has lost the marks up to
+    `purged`. An unfinished copy has the id of its `source`, and the `last` of that when it `began`.
+    """
+
+    id: bytes
+    last: int = 0
+    purged: int = 0
+    source: bytes = b""
+    began: int = 0
+
+
+class SqliteStateFile:
+    """An open file. Raises `StorageError` if it is missing, damaged, from a newer release, or
+    cannot be written. Without `sync`, a transaction survives only the end of the process."""
+
+    def __init__(self, path: Path, create: bool = False, sync: bool = True) -> None:
+        self.path = path
+        self._sync = sync
+        self._idle: deque[sqlite3.Connection] = deque()
+        self._write_lock = threading.Lock()
+        if not create and not path.is_file():
+            raise StorageError(path, "there is no such file")
+        try:
+            if create:
+                self._create()
+            self._check()
+        except BaseException:
+            self.close()
+            raise
+
+    def _create(self) -> None:
+        with as_storage_error(self.path):
+            os.close(os.open(self.path, os.O_CREAT | os.O_EXCL | os.O_RDWR, 0o600))
+        with self.connection() as db:
+            db.execute("PRAGMA journal_mode = WAL")
+            marks = f"PRAGMA application_id = {_APPLICATION_ID}; PRAGMA user_version = {FORMAT};"
+            db.executescript(f"BEGIN; {marks} {_SCHEMA}")
+            db.execute("INSERT INTO numbers VALUES (?, ?, ?, ?, ?)", Numbers(new_id()))
+            SqliteTransaction(db).set_head([])
+            db.execute("COMMIT")
+            sync_to_disk(self.path.parent)  # so that the file's name is on the disk, too
+
+    def _check(self) -> None:
+        with self.connection() as db:
+            (application,) = db.execute("PRAGMA application_id").fetchone()
+            (version,) = db.execute("PRAGMA user_version").fetchone()
+        if application != _APPLICATION_ID:
+            raise StorageError(self.path, "this is not a citizen's state file")
+        if version > FORMAT:
+            reason = f"it has format {version}, and this release reads formats up to {FORMAT}"
+            raise StorageError(
+                self.path, f"{reason}: install the release that wrote it, or a later one"
+            )
+
+    def close(self) -> None:
+        """Close the file. No thread may be using it."""
+        while self._idle:
+            self._idle.pop().close()
+
+    @contextmanager
+    def connection(self) -> Iterator[sqlite3.Connection]:
+        """One that nothing else uses meanwhile. A transaction that is left open is rolled back."""
+        with as_storage_error(self.path):
+            try:
+                db = self._idle.pop()
+            except IndexError:
+                db = self._connect()
+            try:
+                yield db
+            finally:
+                db.rollback()
+                self._idle.append(db)
+
+    def _connect(self) -> sqlite3.Connection:
+        existing = f"{self.path.absolute().as_uri()}?mode=rw"
+        db = sqlite3.connect(existing, isolation_level=None, check_same_thread=False, uri=True)
+        try:
+            db.execute("PRAGMA secure_delete = OFF")  # Debian's SQLite overwrites by default
+            db.execute(f"PRAGMA synchronous = {'FULL' if self._sync else 'OFF'}")
+            db.execute("PRAGMA fullfsync = ON")  # or macOS leaves commits in the drive's cache
+        except BaseException:
+            db.close()
+            raise
+        return db
+
+    # -- reading -----------------------------------------------------------------------------
+
+    def get(self, keys: Sequence[bytes]) -> dict[bytes, bytes]:
+        """See `StateFile.get`."""
+        found: dict[bytes, bytes] = {}
+        with self.connection() as db:
+            for some in _in_statements(keys):
+                query = f"SELECT key, value, sum FROM row WHERE key IN ({_places(len(some))})"
+                found.update(map(self.checked, db.execute(f"{query} AND {_IS_LIVE}", some)))
+        return found
+
+    def scan(self, start: bytes, end: bytes, reverse: bool, most: int) -> Scan:
+        """See `StateFile.scan`."""
+        query = (
+            f"SELECT key, value, sum FROM row WHERE key >= ? AND key < ? AND {_IS_LIVE} "
+            f"ORDER BY key {'DESC' if reverse else 'ASC'} LIMIT ?"
+        )
+        with self.connection() as db:
+            rows, may_have_more = _first_rows(db.execute(query, (start, end, most)), most)
+        return Scan(list(map(self.checked, rows)), may_have_more)
+
+    def head(self) -> Iterator[bytes]:
+        """See `StateFile.head`. The pieces are of one transaction, so read them without delay."""
+        with self.connection() as db:
+            db.execute("BEGIN")
+            if numbers_in(db).source:
+                raise StorageError(self.path, "it is a copy that was not finished")
+            yield from self.head_in(db)
+
+    def head_in(self, db: sqlite3.Connection) -> Iterator[bytes]:
+        """The pieces of the head, as this connection's transaction sees them."""
+        has_ended = False
+        with closing(db.execute("SELECT content, sum FROM head ORDER BY place")) as pieces:
+            for place, (content, checksum) in enumerate(pieces):
+                if checksum != _checksum(b"%d" % place, content or b""):
+                    raise StorageError(self.path, "its head is damaged")
+                has_ended = content is None
+                if not has_ended:
+                    yield content
+        if not has_ended:
+            raise StorageError(self.path, "its head is damaged")
+
+    def rows_after(self, db: sqlite3.Connection, number: int) -> tuple[list[Any], bool]:
+        """The key, value, checksum and number of the first rows with numbers above this one, and
+        whether there may be more."""
+        query = f"SELECT key, value, sum, number FROM row WHERE number > ? AND {_IS_LIVE}"
+        cursor = db.execute(f"{query} ORDER BY number LIMIT ?", (number, ROWS_PER_STATEMENT))
+        return _first_rows(cursor, ROWS_PER_STATEMENT)
+
+    def checked(self, row: Sequence[Any]) -> Row:
+        """The key and the value at the beginning of a row, if the checksum after them fits."""
+        key, value, checksum, *_ = row
+        if type(key) is not bytes or type(value) is not bytes or checksum != _checksum(key, value):
+            raise StorageError(self.path, "a row of the state is damaged")
+        return key, value
+
+    # -- writing -----------------------------------------------------------------------------
+
+    @contextmanager
+    def transaction(self) -> Iterator[SqliteTransaction]:
+        """See `StateFile.transaction`."""
+        with self._write_lock, self.connection() as db:
+            db.execute("BEGIN IMMEDIATE")
+            transaction = SqliteTransaction(db)
+            yield transaction
+            db.execute(
+                f"UPDATE numbers SET ({', '.join(Numbers._fields)}) = ({_places(5)})",
+                transaction.numbers,
+            )
+            db.execute("COMMIT")
+
+    def purge(self, needed_after: int | None = None) -> bool:
+        """Delete some rows of ranges that were removed, and some marks. Returns whether there were
+        any. Marks above the number `needed_after` stay for a copy."""
+        with self.transaction() as transaction:
+            return transaction.purge_rows() | transaction.purge_marks(needed_after)
+
+
+class SqliteTransaction:
+    """See `Transaction`. Each row that is written, and each removal, gets a new number."""
+
+    def __init__(self, db: sqlite3.Connection) -> None:
+        self._db = db
+        self.numbers = numbers_in(db)
+        """They are stored at the end of the transaction."""
+
+    def clear(self, start: bytes, end: bytes) -> None:
+        """See `Transaction.clear`."""
+        (number,) = self._new_numbers(1)
+        self._insert("mark", [(number, start, end)])
+        self.remove(number, start, end)
+
+    def delete(self, keys: Sequence[bytes]) -> None:
+        """See `Transaction.delete`."""
+        numbered = zip(self._new_numbers(len(keys)), keys, strict=True)
+        self._insert("mark", [(number, key, key + b"\0") for number, key in numbered])
+        for some in _in_statements(keys):
+            self._db.execute(f"DELETE FROM row WHERE key IN ({_places(len(some))})", some)
+
+    def put(self, rows: Sequence[Row]) -> None:
+        """See `Transaction.put`."""
+        self.put_numbered(zip(self._new_numbers(len(rows)), rows, strict=True))
+
+    def put_numbered(self, rows: Iterable[tuple[int, Row]]) -> None:
+        """Add or replace rows that have their numbers already."""
+        self._insert("row", [(n, key, _checksum(key, value), value) for n, (key, value) in rows])
+
+    def set_head(self, pieces: Iterable[bytes]) -> None:
+        """See `Transaction.set_head`. A last piece without content shows that none is missing."""
+        self._db.execute("DELETE FROM head")
+        for place, content in zip(count(), chain(pieces, [None])):
+            self._insert("head", [(place, _checksum(b"%d" % place, content or b""), content)])
+
+    def remove(self, number: int, start: bytes, end: bytes) -> None:
+        """Remove the rows of a range whose numbers are below this one, without a mark."""
+        if self._delete_some(number, start, end) is not None:
+            self._insert("cleared", [(number, start, end)])
+
+    def empty(self) -> None:
+        """Remove everything."""
+        for table in ("row", "mark", "cleared", "head"):
+            self._db.execute(f"DELETE FROM {table}")
+
+    def purge_rows(self) -> bool:
+        """Delete some rows of the oldest cleared range. Returns whether there was one."""
+        cleared = self._db.execute("SELECT * FROM cleared ORDER BY number LIMIT 1").fetchone()
+        if cleared is None:
+            return False
+        number, start, end = cleared
+        if (rest := self._delete_some(number, start, end)) is None:
+            self._db.execute("DELETE FROM cleared WHERE number = ?", (number,))
+        else:
+            self._db.execute("UPDATE cleared SET start = ? WHERE number = ?", (rest, number))
+        return True
+
+    def purge_marks(self, needed_after: int | None) -> bool:
+        """Delete the oldest marks. Returns whether there were any."""
+        oldest = "SELECT number FROM mark WHERE number <= ? ORDER BY number LIMIT ?"
+        bound = self.numbers.last if needed_after is None else needed_after
+        arguments = bound, ROWS_PER_STATEMENT
+        (last,) = self._db.execute(f"SELECT max(number) FROM ({oldest})", arguments).fetchone()
+        if last is not None:
+            self._db.execute("DELETE FROM mark WHERE number <= ?", (last,))
+            self.numbers = self.numbers._replace(purged=last)
+        return last is not None
+
+    def _delete_some(self, number: int, start: bytes, end: bytes) -> bytes | None:
+        """Delete those of a range's first rows whose numbers are below this one. Returns the key of
+        the next row in the range, if there is one."""
+        query = "SELECT key FROM row WHERE key >= ? AND key < ? ORDER BY key LIMIT 1 OFFSET ?"
+        following = self._db.execute(query, (start, end, ROWS_PER_STATEMENT)).fetchone()
+        rest: bytes | None = None if following is None else following[0]
+        # The plus keeps SQLite from going through all rows with lower numbers.
+        deletion = "DELETE FROM row WHERE key >= ? AND key < ? AND +number < ?"
+        self._db.execute(deletion, (start, end if rest is None else rest, number))
+        return rest
+
+    def _new_numbers(self, amount: int) -> range:
+        first = self.numbers.last + 1
+        self.numbers = self.numbers._replace(last=self.numbers.last + amount)
+        return range(first, first + amount)
+
+    def _insert(self, table: str, rows: Sequence[tuple[Any, ...]]) -> None:
+        for some in _in_statements(rows):
+            values = ", ".join([f"({_places(len(some[0]))})"] * len(some))
+            self._db.execute(f"REPLACE INTO {table} VALUES {values}", [*chain.from_iterable(some)])
+
+
+def new_id() -> bytes:
+    """The id of a file whose numbers are not those of any other."""
+    return os.urandom(16)
+
+
+def numbers_in(db: sqlite3.Connection) -> Numbers:
+    """Those of a file."""
+    (row,) = db.execute("SELECT * FROM numbers").fetchall()
+    return Numbers._make(row)
+
+
+def _first_rows(cursor: sqlite3.Cursor, most: int) -> tuple[list[Any], bool]:
+    """The rows of a query for at most so many keys and values, up to `READ_BYTES`; and whether
+    there may be more."""
+    rows = []
+    size = 0
+    with closing(cursor):
+        for row in cursor:
+            rows.append(row)
+            size += len(row[0]) + len(row[1])
+            if size >= READ_BYTES:
+                return rows, True
+    return rows, len(rows) == most
+
+
+def _in_statements(values: Sequence[Any]) -> Iterator[Sequence[Any]]:
+    for start in range(0, len(values), ROWS_PER_STATEMENT):
+        yield values[start : start + ROWS_PER_STATEMENT]
+
+
+def _places(amount: int) -> str:
+    return ", ".join("?" * amount)
+
+
+def _checksum(key: bytes, value: bytes) -> int:
+    return crc32(value, crc32(key))

@@ -1,0 +1,358 @@
+"""Tables in a real state file against `Pages`, with checkpoints, copies and reopening between any
+two operations; and damaged files."""
+
+import sqlite3
+import threading
+from contextlib import closing, suppress
+from itertools import count, islice
+from random import Random
+
+import pytest
+
+from paxos_ray import StorageError
+from paxos_ray.machines.paging.paged_map import Pages
+from paxos_ray.machines.stored.file import UnreadableState
+from paxos_ray.machines.stored.tables import StoredTables
+from paxos_ray.machines.values.digest import hash_entry, run_steps
+from paxos_ray.storage import state_copy, state_file
+from paxos_ray.storage.state_copy import position_of, read_part, write_part
+from paxos_ray.storage.state_file import SqliteStateFile
+from tests.core.harness import plant
+
+NAMES = "a", "a\0", "\ud800"
+SEEDS = range(12)
+
+
+class Killed(BaseException):
+    pass
+
+
+class Trial:
+    """Random operations on two tables. `saved` is what the last written checkpoint has."""
+
+    def __init__(self, seed, folder):
+        self.random = Random(seed)
+        self.paths = (folder / f"{seed} ?%{number}.state" for number in count())
+        self.file = self.new_file()
+        self.copy = self.new_file()
+        self.saved = {"one": Pages(), "other": Pages()}
+        self.saved_head = []
+        self.last_part = None
+        self.copies = 0
+        self.reopen()
+
+    def new_file(self):
+        return SqliteStateFile(next(self.paths), create=True, sync=False)
+
+    def run(self, steps):
+        weights = {self.put: 40, self.pop: 14, self.take_first: 3, self.discard: 2, self.read: 10}
+        weights |= {self.checkpoint: 14, self.copy_part: 12, self.purge: 4, self.totals: 2}
+        weights |= {self.reopen: 0.7, self.drop: 0.1}
+        try:
+            for operation in self.random.choices(list(weights), list(weights.values()), k=steps):
+                self.name = self.random.choice(list(self.expected))
+                operation()
+        finally:
+            self.file.close()
+            self.copy.close()
+
+    @property
+    def both(self):
+        rows = self.tables.open(self.name)
+        rows.hasher = hash_entry
+        return rows, self.expected[self.name]
+
+    def key(self):
+        return self.random.choice(NAMES), self.random.randrange(-3, 25)
+
+    def bound(self):
+        return self.key()[: self.random.choice((1, 2, 2, 2))]
+
+    def put(self):
+        rows, expected = self.both
+        key = self.key()
+        value = (self.random.random(),)
+        if key not in expected and self.random.random() < 0.5:
+            rows.add(key, value)
+            expected[key] = value
+        else:
+            assert rows.swap(key, value) == expected.swap(key, value)
+
+    def pop(self):
+        rows, expected = self.both
+        key = self.key()
+        assert rows.pop(key, None) == expected.pop(key, None)
+
+    def take_first(self):
+        rows, expected = self.both
+        for _ in range(min(len(expected), self.random.choice((1, 1, 3, 20)))):
+            assert rows.first() == expected.first()
+            key, _ = expected.first()
+            assert rows.pop(key) == expected.pop(key)
+        if expected:
+            assert rows.first() == expected.first()
+
+    def discard(self):
+        rows, expected = self.both
+        bounds = self.bound(), self.bound()
+        rows.discard(*bounds)
+        expected.discard(*bounds)
+
+    def drop(self):
+        self.tables.drop(self.name)
+        self.expected[self.name] = Pages()
+
+    def read(self):
+        rows, expected = self.both
+        key = self.key()
+        assert rows.get(key) == expected.get(key)
+        start, end = (self.random.choice((None, self.bound())) for _ in range(2))
+        arguments = start, end, self.random.random() < 0.3
+        most = self.random.choice((1, 100))
+        assert list(islice(rows.items(*arguments), most)) == list(expected.items(*arguments))[:most]
+
+    def totals(self):
+        rows, expected = self.both
+        steps = self.tables.totalling(rows)
+        totals = len(expected), run_steps(expected.summing(hash_entry))
+        self.put()
+        assert run_steps(steps) == totals
+        assert run_steps(self.tables.damage()) == []
+
+    def checkpoint(self):
+        next(self.checkpoints)
+
+    def checkpointing(self):
+        while True:
+            checkpoint = self.tables.freeze()
+            frozen = {name: pages.copy() for name, pages in self.expected.items()}
+            head = [self.random.randbytes(3), b""]
+            yield
+            with suppress(Killed):
+                self.tables.write(checkpoint, self.pieces_of(head))
+                self.saved = frozen
+                self.saved_head = head
+                yield
+                if self.random.random() < 0.9:
+                    self.tables.finish(checkpoint)
+            yield
+
+    def pieces_of(self, head):
+        yield from head
+        if self.random.random() < 0.1:
+            raise Killed
+
+    def purge(self):
+        self.file.purge(self.random.choice((None, position_of(self.copy).last)))
+        self.copy.purge()
+
+    def reopen(self):
+        for file in (self.file, self.copy):
+            file.close()
+        self.file = SqliteStateFile(self.file.path, sync=False)
+        self.copy = SqliteStateFile(self.copy.path, sync=False)
+        self.tables = StoredTables(self.file, self.random.choice((0, 3_000, 1 << 20)))
+        self.expected = {name: pages.copy() for name, pages in self.saved.items()}
+        self.checkpoints = self.checkpointing()
+        self.check_saved(self.tables)
+
+    def check_saved(self, tables):
+        assert list(tables.head()) == self.saved_head
+        for name, pages in self.saved.items():
+            assert len(tables.open(name)) == len(pages)
+            assert list(tables.open(name).items()) == list(pages.items())
+
+    def copy_part(self):
+        if self.last_part is not None and self.random.random() < 0.1:
+            assert not write_part(self.copy, self.last_part)  # it arrives again
+        part = read_part(self.file, position_of(self.copy))
+        if not write_part(self.copy, part):
+            self.last_part = self.random.choice((self.last_part or part, part))
+            return
+        self.check_saved(StoredTables(self.copy, 0))
+        self.copies += 1
+        self.last_part = None
+        if self.random.random() < 0.3:  # the citizen goes on with the copy
+            self.file, self.copy = self.copy, self.file
+            self.reopen()
+
+
+@pytest.fixture
+def small_steps(monkeypatch):
+    monkeypatch.setattr(state_file, "ROWS_PER_STATEMENT", 5)
+    monkeypatch.setattr(state_file, "READ_BYTES", 200)
+
+
+@pytest.mark.usefixtures("small_steps")
+@pytest.mark.parametrize("seed", SEEDS)
+def test_a_table_in_a_file_behaves_as_one_in_memory(seed, tmp_path):
+    trial = Trial(seed, tmp_path)
+    trial.run(2_000)
+    assert trial.copies > 1
+
+
+BUGS = {
+    "a deletion leaves no mark": (
+        state_file.SqliteTransaction,
+        "delete",
+        "for number, key in numbered]",
+        "for number, key in ()]",
+    ),
+    "a removed range leaves no mark": (
+        state_file.SqliteTransaction,
+        "clear",
+        "[(number, start, end)]",
+        "[]",
+    ),
+    "a lost mark goes unnoticed": (
+        state_file.SqliteTransaction,
+        "purge_marks",
+        "purged=last",
+        "purged=0",
+    ),
+    "purging deletes later rows": (
+        state_file.SqliteTransaction,
+        "_delete_some",
+        "else rest, number)",
+        "else rest, 1 << 60)",
+    ),
+    "a large range stays until it is purged": (
+        state_file.SqliteTransaction,
+        "remove",
+        "[(number, start, end)]",
+        "[(-number, start, end)]",
+    ),
+}
+
+
+@pytest.mark.usefixtures("small_steps")
+@pytest.mark.parametrize("bug", BUGS)
+def test_a_planted_bug_is_found(bug, tmp_path, monkeypatch):
+    plant(monkeypatch, *BUGS[bug])
+
+    def run_all():
+        for seed in SEEDS:
+            Trial(seed, tmp_path).run(2_000)
+
+    with pytest.raises(AssertionError):
+        run_all()
+
+
+def save(tables, head=(b"head", b"more")):
+    checkpoint = tables.freeze()
+    tables.write(checkpoint, head)
+    tables.finish(checkpoint)
+
+
+@pytest.fixture
+def path(tmp_path):
+    """Of a file whose table `numbers` has 3,000 rows."""
+    with closing(SqliteStateFile(tmp_path / "state", create=True)) as file:
+        tables = StoredTables(file, 0)
+        for number in range(3_000):
+            tables.open("numbers").add(number, (bytes(1_000),))
+        save(tables)
+    return file.path
+
+
+def damage(path, statement):
+    with closing(sqlite3.connect(path)) as db, db:
+        assert db.execute(statement).rowcount
+
+
+@pytest.mark.parametrize("change", ["value = zeroblob(30)", "value = NULL", "sum = sum + 1"])
+def test_a_damaged_row_is_no_answer_and_is_not_copied(path, change):
+    damage(path, f"UPDATE row SET {change} WHERE number = 8")
+    with closing(SqliteStateFile(path)) as file:
+        rows = StoredTables(file, 0).open("numbers")
+        assert rows[6] == (bytes(1_000),)
+        with pytest.raises(UnreadableState):
+            rows.get(7)
+        with pytest.raises(UnreadableState):
+            list(rows.items())
+        with pytest.raises(StorageError):
+            read_part(file, state_copy.CopyPosition(b"", 0, 0))
+
+
+def test_a_missing_row_is_found(path):
+    damage(path, "DELETE FROM row WHERE number = 8")
+    with closing(SqliteStateFile(path)) as file:
+        assert run_steps(StoredTables(file, 0).damage()) == [("numbers",)]
+
+
+@pytest.mark.parametrize(
+    "statement",
+    [
+        *(
+            f"DELETE FROM head WHERE place {which}"
+            for which in ("= 0", "= 2", "= 3", "> 1", ">= 0")
+        ),
+        "UPDATE head SET content = x'00' WHERE place = 1",
+    ],
+)
+def test_a_damaged_head_is_refused(path, statement):
+    damage(path, statement)
+    with closing(SqliteStateFile(path)) as file, pytest.raises(StorageError, match="head is dam"):
+        list(StoredTables(file, 0).head())
+
+
+def test_an_unfinished_copy_does_not_open(path):
+    with (
+        closing(SqliteStateFile(path)) as file,
+        closing(SqliteStateFile(path.with_name("copy"), create=True)) as copy,
+    ):
+        assert not write_part(copy, read_part(file, position_of(copy)))
+        with pytest.raises(StorageError, match="not finished"):
+            StoredTables(copy, 0)
+
+
+def test_other_files_are_refused(path):
+    with pytest.raises(StorageError, match="no such file"):
+        SqliteStateFile(path.with_name("missing"))
+    with pytest.raises(StorageError, match="exists"):
+        SqliteStateFile(path, create=True)
+    with closing(sqlite3.connect(path)) as db:
+        db.execute(f"PRAGMA user_version = {state_file.FORMAT + 1}")
+    with pytest.raises(StorageError, match="install the release"):
+        SqliteStateFile(path)
+    path.write_bytes(b"")
+    with pytest.raises(StorageError, match="not a citizen's state file"):
+        SqliteStateFile(path)
+
+
+def test_removed_rows_give_their_room_back(path):
+    first_bytes = path.stat().st_size
+    with closing(SqliteStateFile(path, sync=False)) as file:
+        tables = StoredTables(file, 0)
+        for _ in range(5):
+            tables.drop("numbers")
+            save(tables)
+            while file.purge():
+                pass
+            for number in range(3_000):
+                tables.open("numbers").add(number, (bytes(1_000),))
+            save(tables)
+    assert path.stat().st_size < 1.2 * first_bytes
+
+
+def test_reads_do_not_wait_for_a_checkpoint_or_see_a_part_of_it(path):
+    is_writing = threading.Event()
+    may_commit = threading.Event()
+
+    def head():
+        is_writing.set()
+        assert may_commit.wait(60)
+        yield b"later"
+
+    with closing(SqliteStateFile(path)) as file:
+        tables = StoredTables(file, 0)
+        rows = tables.open("numbers")
+        rows.discard(10, 3_000)
+        writer = threading.Thread(target=tables.write, args=(tables.freeze(), head()))
+        writer.start()
+        assert is_writing.wait(60)
+        assert len(list(rows.items())) == 10
+        assert len(list(StoredTables(file, 0).open("numbers").items())) == 3_000
+        may_commit.set()
+        writer.join()
+        assert len(list(StoredTables(file, 0).open("numbers").items())) == 10
