@@ -117,6 +117,7 @@ nav:
       - architecture.md
       - protocol.md
       - hosts.md
+      - state-file.md
       - formats.md
       - procession.md
       - how-it-is-tested.md

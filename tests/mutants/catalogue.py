@@ -15,6 +15,7 @@ from tests.mutants import (
     promises,
     reads,
     sessions,
+    state_file,
     workflows,
     writing,
 )
@@ -35,6 +36,7 @@ AREAS = {
     "Workflows": workflows,
     "Detached steps and checkpoints": long_steps,
     "Limits": limits,
+    "Tables in a state file": state_file,
 }
 
 MUTANTS: dict[str, Mutant] = {

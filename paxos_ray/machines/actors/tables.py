@@ -32,6 +32,7 @@ from paxos_ray.machines.actors.schema.rows import (
 from paxos_ray.machines.actors.schema.run_rows import (
     BEGUN,
     BLOCKED,
+    FAILED,
     FINAL,
     FOR_RUNS,
     PAUSED,
@@ -53,6 +54,7 @@ from paxos_ray.machines.actors.schema.step_rows import (
 from paxos_ray.machines.standard.backlog import DeadRow
 from paxos_ray.machines.standard.schedule import Schedule
 from paxos_ray.machines.standard.table import Table
+from paxos_ray.machines.stored.tables import TablePlace
 
 _ALWAYS: Final = "states", "marks", "replies", "mail", "dead", "timers", "wall timers"
 """Snapshots have these tables even if they are empty."""
@@ -71,9 +73,13 @@ _DERIVED: Final = ("failed of timers",)
 
 
 class Tables:
-    """Those of one group. The comments name the parts of keys that have no type of their own."""
+    """Those of one group. The comments name the parts of keys that have no type of their own.
 
-    def __init__(self) -> None:
+    With a `place`, those that grow with the number of actors and runs lie in a state file. Their
+    names there are a stored format."""
+
+    def __init__(self, place: TablePlace | None = None) -> None:
+        self.place = place
         self._declare_turns()
         self._declare_limits()
         self._declare_runs()
@@ -85,18 +91,24 @@ class Tables:
             if isinstance(table, Table | Holdings)
         }
 
+    def _at(self, name: str) -> TablePlace | None:
+        return None if self.place is None else self.place.within(name)
+
     def _declare_turns(self) -> None:
         # by actor
         self.states: Table[str, StoredState] = Table(
             StoredState,
             row_bytes=ITEM_BYTES,
             size=lambda key, state, timers: len(key) + len(state) + len(timers),
+            place=self._at("states"),
         )
 
         # By actor, collection and key, in one string. Their bytes are counted by collection.
-        self.items: Table[str, StoredItem] = Table(StoredItem)
+        self.items: Table[str, StoredItem] = Table(
+            StoredItem, place=self._at("items"), large_ranges=True
+        )
         self.collections: Table[tuple[str, int], Number] = Table(
-            Number, size=lambda _, value: value
+            Number, size=lambda _, value: value, place=self._at("collections")
         )
 
         # low-water marks by caller and slot
@@ -105,24 +117,34 @@ class Tables:
         self.replies: Table[tuple[str, int, int], StoredReplies] = Table(StoredReplies)
 
         # By slot and number. The `Backlog` counts the bytes of messages.
-        self.mail: Table[tuple[int, int], Mail] = Table(Mail, opaque=True)
+        self.mail: Table[tuple[int, int], Mail] = Table(Mail, opaque=True, place=self._at("mail"))
         self.mail_by_actor = self.mail.index(
-            lambda place, key: (key, place[1]), where=lambda _, method: method not in FOR_RUNS
+            lambda place, key: (key, place[1]),
+            where=lambda _, method: method not in FOR_RUNS,
+            name="by actor",
         )
         self.mail_by_timer = self.mail.index(
-            lambda _, key, timer_id: (key, timer_id), where=lambda _, timer_id: timer_id
+            lambda _, key, timer_id: (key, timer_id),
+            where=lambda _, timer_id: timer_id,
+            name="by timer",
         )
         self.signals_by_run = self.mail.index(
-            lambda place, key, id: (key, id, place[1]), where=lambda _, method: method == SIGNAL_RUN
+            lambda place, key, id: (key, id, place[1]),
+            where=lambda _, method: method == SIGNAL_RUN,
+            name="signals",
         )
-        self.dead: Table[int, DeadRow] = Table(DeadRow, opaque=True)
+        self.dead: Table[int, DeadRow] = Table(DeadRow, opaque=True, place=self._at("dead"))
 
         # in log time, and in that of the wall clock
-        self.timers: Schedule[TimerName, StoredTimer] = Schedule(StoredTimer, row_bytes=ITEM_BYTES)
-        self.wall_timers: Schedule[TimerName, StoredTimer] = Schedule(
-            StoredTimer, row_bytes=ITEM_BYTES
+        self.timers: Schedule[TimerName, StoredTimer] = Schedule(
+            StoredTimer, row_bytes=ITEM_BYTES, place=self._at("timers")
         )
-        self.cron_timers: Table[TimerName, StoredCron] = Table(StoredCron)
+        self.wall_timers: Schedule[TimerName, StoredTimer] = Schedule(
+            StoredTimer, row_bytes=ITEM_BYTES, place=self._at("wall timers")
+        )
+        self.cron_timers: Table[TimerName, StoredCron] = Table(
+            StoredCron, place=self._at("cron timers")
+        )
 
     def _declare_limits(self) -> None:
         self.requests: Table[StepName, Request] = Table(Request, row_bytes=3 * ITEM_BYTES)
@@ -152,33 +174,46 @@ class Tables:
             RunRecord,
             row_bytes=5 * ITEM_BYTES,
             size=_size_of_run,
+            place=self._at("runs"),
         )
-        self.runs_by_state = self.runs.index(lambda _, state, number: (state, number))
-        self.runs_per_state = self.runs.counts(lambda _, state: state)
+        self.runs_by_state = self.runs.index(
+            lambda _, state, number: (state, number), name="by state"
+        )
+        self.runs_per_state = self.runs.counts(lambda _, state: state, name="per state")
         # the run that occupies each actor
         self.active_runs = self.runs.index(
-            lambda _, key: key, where=lambda _, state: state in BEGUN or state == BLOCKED
+            lambda _, key: key,
+            where=lambda _, state: state in BEGUN or state == BLOCKED,
+            name="active",
         )
         self.runs_to_resume = self.runs.index(
-            lambda _, key: (slot_of(key), key), where=lambda _, state: state in (RUNNING, PAUSED)
+            lambda _, key: (slot_of(key), key),
+            where=lambda _, state: state in (RUNNING, PAUSED),
+            name="to resume",
         )
         self.open_runs = self.runs.index(
-            lambda _, key, id: tag_of_run(key, id), where=lambda _, state: state not in FINAL
+            lambda _, key, id: tag_of_run(key, id),
+            where=lambda _, state: state not in FINAL,
+            name="open",
         )
 
-        self.expiry: Schedule[RunKey, Expiry] = Schedule(Expiry)
-        self.unread_signals: Table[RunKey, Number] = Table(Number)
+        self.expiry: Schedule[RunKey, Expiry] = Schedule(Expiry, place=self._at("expiry"))
+        self.unread_signals: Table[RunKey, Number] = Table(Number, place=self._at("unread signals"))
         # by the number of the run
-        self.old_output: Table[int, OldRows] = Table(OldRows)
+        self.old_output: Table[int, OldRows] = Table(OldRows, place=self._at("old output"))
 
         # by holder, id and key; and the same by key, id and holder
         self.holdings = Holdings()
-        self.holders: Table[tuple[str, str, str], Number] = Table(Number)
+        self.holders: Table[tuple[str, str, str], Number] = Table(Number, place=self._at("holders"))
 
         # the name of the timer of each; and the ids of the failed ones, by actor, timer and number
-        self.runs_of_timers: Table[RunKey, Text] = Table(Text)
-        self.failed_of_timers: Table[tuple[str, str, int], Text] = Table(Text)
-        self.failed_per_timer = self.failed_of_timers.counts(lambda failed: failed[:2])
+        self.runs_of_timers: Table[RunKey, Text] = Table(Text, place=self._at("runs of timers"))
+        self.failed_of_timers: Table[tuple[str, str, int], Text] = Table(
+            Text, place=self._at("failed of timers")
+        )
+        self.failed_per_timer = self.failed_of_timers.counts(
+            lambda failed: failed[:2], name="per timer"
+        )
 
     def _declare_steps(self) -> None:
         # by plain `AttemptName`
@@ -192,7 +227,10 @@ class Tables:
 
         # both by actor, run and tag
         self.progress: Table[tuple[str, ...], StepProgress] = Table(
-            StepProgress, row_bytes=3 * ITEM_BYTES, size=lambda _, checkpoint: len(checkpoint)
+            StepProgress,
+            row_bytes=3 * ITEM_BYTES,
+            size=lambda _, checkpoint: len(checkpoint),
+            place=self._at("progress"),
         )
         self.step_deaths: Table[tuple[str, ...], StepDeaths] = Table(
             StepDeaths, row_bytes=3 * ITEM_BYTES
@@ -203,20 +241,32 @@ class Tables:
 
     def _declare_families(self) -> None:
         # by child
-        self.links: Table[RunKey, Link] = Table(Link, row_bytes=4 * ITEM_BYTES)
-        self.children = self.links.index(
-            lambda _, group_id, number, place: (group_id, number, place)
+        self.links: Table[RunKey, Link] = Table(
+            Link, row_bytes=4 * ITEM_BYTES, place=self._at("links")
         )
-        self.children_per_parent = self.links.counts(lambda _, group_id, number: (group_id, number))
+        self.children = self.links.index(
+            lambda _, group_id, number, place: (group_id, number, place), name="by parent"
+        )
+        self.children_per_parent = self.links.counts(
+            lambda _, group_id, number: (group_id, number), name="per parent"
+        )
 
-        self.orders: Table[RunKey, Order] = Table(Order, row_bytes=ITEM_BYTES)
+        self.orders: Table[RunKey, Order] = Table(
+            Order, row_bytes=ITEM_BYTES, place=self._at("orders")
+        )
         # by `ParentId`, and whether the order is by force
         self.sweeps: Table[tuple[str, int, bool], Sweep] = Table(Sweep)
-        self.retries: Table[RunKey, Retries] = Table(Retries, row_bytes=ITEM_BYTES)
+        self.retries: Table[RunKey, Retries] = Table(
+            Retries, row_bytes=ITEM_BYTES, place=self._at("retries")
+        )
 
         # by guest
-        self.shared_places: Table[RunKey, PlaceOwner] = Table(PlaceOwner, row_bytes=2 * ITEM_BYTES)
-        self.guests_by_owner = self.shared_places.index(lambda guest, number: (number, *guest))
+        self.shared_places: Table[RunKey, PlaceOwner] = Table(
+            PlaceOwner, row_bytes=2 * ITEM_BYTES, place=self._at("shared places")
+        )
+        self.guests_by_owner = self.shared_places.index(
+            lambda guest, number: (number, *guest), name="by owner"
+        )
 
     # -- all of them --------------------------------------------------------------------------
 
@@ -243,7 +293,15 @@ class Tables:
         for name, table in self._by_name.items():
             if name in parts or name in _ALWAYS:
                 table.load(parts.pop(name))
+        if type(snapshot["states"]) is not int:  # a state file has the derived tables, too
+            self._find_failed_of_timers()
         return parts
+
+    def _find_failed_of_timers(self) -> None:
+        for (key, id), timer in self.runs_of_timers.items():
+            run = self.runs.get((key, id))
+            if run is not None and run.state == FAILED:
+                self.failed_of_timers.put((key, timer.value, run.number), (id,))
 
     def let_go(self) -> bool:
         """See `Pages.let_go`."""

@@ -19,6 +19,7 @@ from paxos_ray.machines.standard.queue import Queue
 from paxos_ray.machines.standard.semaphore import Semaphore
 from paxos_ray.machines.standard.sequence import Sequence
 from paxos_ray.machines.standard.set import Set
+from paxos_ray.machines.stored.tables import TablePlace
 
 STANDARD: tuple[type[Standard], ...] = (
     *(Barrier, Election, Lock, Map, Queue, Semaphore, Sequence),
@@ -43,10 +44,10 @@ NEED_ROOM = frozenset({"counter", Sequence.kind, ActorStore.kind})
 _LEVEL_BY_KIND = {machine.kind: machine.since for machine in _DECLARED}
 
 
-def new(kind: str, level: int = LEVEL) -> Machine:
+def new(kind: str, level: int = LEVEL, place: TablePlace | None = None) -> Machine:
     """A new object of this kind. Raises `InvalidArguments` if there is no such kind at this feature
-    level."""
+    level. With a `place`, a store of actors has its large tables in a state file."""
     known = [name for name in KINDS if _LEVEL_BY_KIND.get(name, FIRST) <= level]
     if kind not in known:
         raise InvalidArguments(f"there is no kind {kind!r}, only {', '.join(known)}")
-    return KINDS[kind]()
+    return ActorStore(place) if kind == ActorStore.kind else KINDS[kind]()

@@ -29,7 +29,7 @@ from paxos_ray.machines.errors import (
     island_held,
     unknown_object,
 )
-from paxos_ray.machines.level import Feature
+from paxos_ray.machines.level import LEVEL, Feature
 from paxos_ray.machines.machine import Change, Machine
 from paxos_ray.machines.operations import KEYED, REGISTRY, Operation, kind_in_name, runs_code
 from paxos_ray.machines.replica.idempotency import IdempotencyKeys
@@ -44,6 +44,7 @@ from paxos_ray.machines.standard.base import (
     check_quota,
     session_of,
 )
+from paxos_ray.machines.stored.tables import StoredTables, TablePlace
 
 DEPLOYED = "object"
 """The kind of objects that users have deployed."""
@@ -65,10 +66,11 @@ class ObjectRegistry:
     __slots__ = (
         *("_alarms", "_classes", "_always_notified", "_pending_ends", "_deployed", "_kinds"),
         *("_listeners", "_machines", "_owners", "failures", "services", "keys", "messages"),
-        "changed",
+        *("changed", "stored"),
     )
 
-    def __init__(self, services: ObjectServices) -> None:
+    def __init__(self, services: ObjectServices, stored: StoredTables | None) -> None:
+        self.stored = stored
         self._machines: dict[str, Machine] = {}
         self._deployed: dict[str, DeployedObject] = {}
         self._classes = ClassCache()
@@ -211,7 +213,7 @@ class ObjectRegistry:
             if runs_code((name, method, arguments)):
                 raise unknown_object(name)
             kind = "counter" if kind is None else kind
-            machine = new(kind, context.level)
+            machine = self._new(name, kind, context.level)
             value = machine.apply(method, arguments, context)
             if self.messages.is_held and kind in NEED_DEPLOYMENT:
                 raise island_held()
@@ -221,9 +223,18 @@ class ObjectRegistry:
             raise
         except Exception as error:  # noqa: BLE001 - it is the reply, whatever it is
             context.withdraw()
+            if kind in NEED_DEPLOYMENT and name not in self._kinds:
+                self._drop_tables(name)
             return Reply(ERROR, describe(error))
         self._add(name, kind, machine)  # not if the call raised
         return Reply(OK, value)
+
+    def _new(self, name: str, kind: str, level: int = LEVEL) -> Machine:
+        return new(kind, level, None if self.stored is None else TablePlace(self.stored, (name,)))
+
+    def _drop_tables(self, name: str) -> None:
+        if self.stored is not None:
+            self.stored.drop(name)
 
     def query(self, name: str, method: str, arguments: tuple[Any, ...]) -> Any:
         """Ask a standard object or the registry. Raises `UnknownObject`, and whatever the object
@@ -298,6 +309,8 @@ class ObjectRegistry:
                 has_code = self._has_code(name)
                 self.messages.end_runs(context, name)
                 self._retire(name)
+                if has_code:
+                    self._drop_tables(name)
                 self.keys.retire(name)
                 if context.level >= Feature.RETIRED_TARGETS:
                     self.messages.retire(context.stamp, name, has_code)
@@ -635,7 +648,7 @@ class ObjectRegistry:
                     continue
                 if kind not in KINDS:
                     raise InvalidSnapshot(f"there is no kind {kind!r}")
-                machine = KINDS[kind]()
+                machine = self._new(name, kind)
                 machine.restore(state)
                 self._add(name, kind, machine)
 

@@ -43,6 +43,7 @@ from paxos_ray.machines.replica.scheduling import HookContexts
 from paxos_ray.machines.replica.sessions import Sessions
 from paxos_ray.machines.replies import ERROR, EXPIRED, Reply
 from paxos_ray.machines.standard.base import natural
+from paxos_ray.machines.stored.tables import StoredTables
 from paxos_ray.machines.values.digest import digest, digesting, run_steps
 from paxos_ray.machines.values.paged_snapshot import snapshot_level
 
@@ -89,8 +90,11 @@ class Replica:
         "python",
     )
 
-    def __init__(self) -> None:
-        self._objects = ObjectRegistry(ObjectServices())
+    def __init__(self, *, stored: StoredTables | None = None) -> None:
+        """With `stored`, the large tables of durable actors lie in a state file, and a snapshot is
+        only the head of the state. Such a replica can `restore` only once, before its first entry:
+        the head of its own file, or a whole snapshot if the file is new."""
+        self._objects = ObjectRegistry(ObjectServices(), stored)
         self._sessions = Sessions()
         self._citizens: tuple[str, ...] = ()  # those of the last government
         self._acclimated: tuple[str, ...] = ()
@@ -334,7 +338,7 @@ class Replica:
 
     def restore(self, snapshot: Any) -> None:
         """Take the state of `snapshot`, or raise `InvalidSnapshot` and change nothing."""
-        restored = Replica()
+        restored = Replica(stored=self._objects.stored)
         restored._objects.services = self.services
         try:
             restored.level = natural(snapshot.get("level", FIRST))

@@ -10,7 +10,7 @@ from __future__ import annotations
 from collections.abc import Iterable, Iterator
 from itertools import islice
 from sys import maxsize
-from typing import Any, ClassVar, TypeVar, cast
+from typing import Any, ClassVar, Self, TypeVar, cast
 
 from paxos_ray.machines.context import Context
 from paxos_ray.machines.errors import InvalidSnapshot, UnknownMethod, island_full
@@ -95,13 +95,17 @@ class Standard:
 
     def restore(self, snapshot: Any) -> None:
         """See `Machine.restore`. Raises `InvalidSnapshot`."""
-        restored = type(self)()
+        restored = self._blank()
         try:
             restored.load(snapshot)
         except (AssertionError, AttributeError, LookupError, TypeError, ValueError):
             raise InvalidSnapshot(f"the snapshot of a {self.kind} is malformed") from None
         for field in self._attributes():
             setattr(self, field, getattr(restored, field))
+
+    def _blank(self) -> Self:
+        """A new object that can take the place of this one."""
+        return type(self)()
 
     def load(self, snapshot: Any) -> None:
         """Fill a new object from `snapshot`. May raise anything if that is malformed."""

@@ -6,6 +6,7 @@ from typing import Any
 
 from paxos_ray.machines.standard.base import natural
 from paxos_ray.machines.standard.table import K, R, Table
+from paxos_ray.machines.stored.tables import TablePlace
 
 
 class Schedule(Table[K, R]):
@@ -16,9 +17,11 @@ class Schedule(Table[K, R]):
 
     __slots__ = ("_by_time", "_last")
 
-    def __init__(self, row: type[R], *, row_bytes: int = 0) -> None:
-        super().__init__(row, row_bytes=row_bytes, opaque=True)
-        self._by_time = self.index(_time_of)
+    def __init__(
+        self, row: type[R], *, row_bytes: int = 0, place: TablePlace | None = None
+    ) -> None:
+        super().__init__(row, row_bytes=row_bytes, opaque=True, place=place)
+        self._by_time = self.index(_time_of, name="by time")
         self._last = 0
 
     def set(self, name: K, due: int, every: int | None, *call: Any) -> None:

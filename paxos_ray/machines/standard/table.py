@@ -13,13 +13,18 @@ fields that its other parameters name. It is called again only when one of these
 from __future__ import annotations
 
 from collections.abc import Callable, Iterator, Mapping, Sequence
-from functools import cache
+from functools import cache, partial
 from operator import itemgetter
 from types import CodeType
-from typing import Any, Generic, NamedTuple, Protocol, TypeVar
+from typing import Any, Generic, NamedTuple, Protocol, TypeVar, cast
 
+from paxos_ray.machines.paging.deferred_free import Large
 from paxos_ray.machines.paging.paged_map import PAGE, Ordered, Pages
-from paxos_ray.machines.values.paged_snapshot import Fields, Frozen, load_rows
+from paxos_ray.machines.standard.base import natural
+from paxos_ray.machines.stored.rows import StoredRows
+from paxos_ray.machines.stored.tables import TablePlace
+from paxos_ray.machines.values.digest import hash_entry, hash_opaque
+from paxos_ray.machines.values.paged_snapshot import Fields, Frozen, InFile, load_rows
 
 K = TypeVar("K", bound=Ordered)
 R = TypeVar("R", bound=Fields)
@@ -55,11 +60,15 @@ class Index(Protocol[J, K_co]):
 
 class Table(Generic[K, R]):
     """Rows of the named tuple `row`. They are stored as plain tuples, and get their names when they
-    are read. Each counts as `row_bytes` plus its `size`. For `opaque`, see `Frozen`."""
+    are read. Each counts as `row_bytes` plus its `size`. For `opaque`, see `Frozen`.
+
+    With a `place`, the rows lie in a state file, and so do the indexes and counts. Removing a range
+    then takes time for each row, unless the table is declared with `large_ranges`. Such a table has
+    no size, indexes or counts, and its length is only an upper bound."""
 
     __slots__ = (
         *("_count", "_derived", "_derived_from", "_opaque", "_row", "_row_bytes", "_rows"),
-        *("_size", "_size_from", "content_bytes"),
+        *("_large_ranges", "_place", "_size", "_size_from", "content_bytes"),
     )
 
     def __init__(
@@ -69,14 +78,20 @@ class Table(Generic[K, R]):
         row_bytes: int = 0,
         size: Callable[..., int] | None = None,
         opaque: bool = False,
+        place: TablePlace | None = None,
+        large_ranges: bool = False,
     ) -> None:
         self._row: Any = row
         self._row_bytes = row_bytes
         self._size = size
         self._size_from = self._reader(size)
         self._opaque = opaque
-        self._rows: Pages[K, Fields] = Pages()
-        self._count = 0
+        self._place = place
+        self._large_ranges = large_ranges
+        self._rows: Pages[K, Fields] | StoredRows = Pages() if place is None else place.open()
+        if isinstance(self._rows, StoredRows):
+            self._rows.hasher = hash_opaque if opaque else hash_entry
+        self._count = len(self._rows)
         self._derived: list[_Derived] = []
         self._derived_from = self._reader()
         self.content_bytes = 0
@@ -85,26 +100,33 @@ class Table(Generic[K, R]):
     # -- declarations -------------------------------------------------------------------------
 
     def index(
-        self, key: Callable[..., J], where: Callable[..., object] | None = None
+        self, key: Callable[..., J], where: Callable[..., object] | None = None, name: str = ""
     ) -> Index[J, K]:
         """Declare an index of all rows, or of those `where` a condition holds. If two rows have the
-        same `key`, it has the later one."""
-        index = _Index()
-        self._derive(index, key, where)
-        return index
+        same `key`, it has the later one. In a state file, it needs a `name`."""
+        index: Any = Pages() if self._place is None else self._open(self._place, name)
+        self._derive(index, index.swap, partial(_remove_entry, index), key, where)
+        return cast("Index[J, K]", index)
 
     def counts(
-        self, group: Callable[..., J], where: Callable[..., object] | None = None
+        self, group: Callable[..., J], where: Callable[..., object] | None = None, name: str = ""
     ) -> Mapping[J, int]:
         """Declare the number of rows in each `group`, as `index` does. Empty groups are left out.
-        The order of the others may differ between citizens."""
-        counts = _Counts()
-        self._derive(counts, group, where)
-        return counts
+        The order of the others may differ between citizens, and in a state file they cannot be
+        listed."""
+        counts: Any = _Counts() if self._place is None else self._open(self._place, name)
+        self._derive(counts, partial(_count, counts, 1), partial(_count, counts, -1), group, where)
+        return cast("Mapping[J, int]", counts)
 
-    def _derive(self, entries: _Index | _Counts, key: Any, where: Any) -> None:
-        assert not self._count
-        self._derived.append(_Derived(entries, key, self._reader(key), where, self._reader(where)))
+    def _open(self, place: TablePlace, name: str) -> StoredRows:
+        rows = place.within(name).open()
+        assert name and not any(each.entries is rows for each in self._derived)
+        return rows
+
+    def _derive(self, entries: Any, add: Any, remove: Any, key: Any, where: Any) -> None:
+        assert not self._large_ranges
+        readers = key, self._reader(key), where, self._reader(where)
+        self._derived.append(_Derived(entries, add, remove, *readers))
         functions = [function for each in self._derived for function in (each.key, each.where)]
         self._derived_from = self._reader(*functions)
 
@@ -160,7 +182,7 @@ class Table(Generic[K, R]):
 
     def add(self, key: K, fields: Fields) -> None:
         """Add a plain row whose key is known to be new, so that nothing has to be read."""
-        self._rows.swap(key, fields)
+        self._rows.add(key, fields)
         if self._derived or self._size is not None:
             self._account(key, None, fields)
         else:
@@ -176,15 +198,18 @@ class Table(Generic[K, R]):
         return row
 
     def clear(self, start: K, end: K) -> None:
-        """Remove the rows from `start` on and below `end`. That takes time for each of them only if
-        the table has a `size`, indexes or counts."""
+        """Remove the rows from `start` on and below `end`. In memory, that takes time for each of
+        them only if the table has a `size`, indexes or counts."""
+        rows = self._rows
         if not self._count:
             return
-        if self._derived or self._size is not None:
-            for key, fields in self._rows.cut(start, end).items():
-                self._account(key, fields, None)
+        if isinstance(rows, Pages) and not self._derived and self._size is None:
+            self._count -= rows.discard(start, end)
+        elif self._large_ranges:
+            rows.discard(start, end)
         else:
-            self._count -= self._rows.discard(start, end)
+            for key, _ in list(rows.items(start, end)):
+                self.pop(key)
 
     def _account(self, key: K, old: Fields | None, new: Fields | None) -> None:
         """Bring all that follows from the rows up to date. None stands for no row."""
@@ -194,7 +219,7 @@ class Table(Generic[K, R]):
                 self.content_bytes -= size(key, *self._size_from(old))
             if new is not None:
                 self.content_bytes += size(key, *self._size_from(new))
-        for entries, key_of, key_from, where, where_from in self._derived:
+        for _, add, remove, key_of, key_from, where, where_from in self._derived:
             before = None
             after = None
             if old is not None and (where is None or where(key, *where_from(old))):
@@ -203,23 +228,37 @@ class Table(Generic[K, R]):
                 after = key_from(new)
             if before != after:
                 if before is not None:
-                    entries.remove(key_of(key, *before), key)
+                    remove(key_of(key, *before), key)
                 if after is not None:
-                    entries.add(key_of(key, *after), key)
+                    add(key_of(key, *after), key)
 
     # -- snapshots ----------------------------------------------------------------------------
 
     def frozen(self) -> Any:
-        """A copy of the rows for a snapshot."""
-        return Frozen(self._rows, opaque=self._opaque)
+        """A copy of the rows for a snapshot, or what stands for those in a state file."""
+        rows = self._rows
+        if isinstance(rows, Pages):
+            return Frozen(rows, opaque=self._opaque)
+        assert self._place is not None
+        has_rows = any(rows.items()) if self._large_ranges else self._count > 0
+        return InFile(self._place.stored.totalling(rows), has_rows, self.content_bytes)
 
     def load(self, snapshot: Any) -> None:
-        """Fill a new table from the result of `frozen`. Raises `TypeError` and `ValueError`."""
-        self._rows = load_rows(snapshot, len(self._row._fields))
+        """Fill a new table from the pickled result of `frozen`. A table in a state file can also be
+        filled from one in memory. Raises `TypeError` and `ValueError`."""
+        if self._place is not None and type(snapshot) is int:
+            self.content_bytes = natural(snapshot)
+            return
+        rows = load_rows(snapshot, len(self._row._fields))
+        if self._place is not None:
+            for key, fields in rows.items():
+                self.add(key, fields)
+            return
+        self._rows = rows
         if self._derived or self._size is not None:
-            for key, fields in self._rows.items():
+            for key, fields in rows.items():
                 self._account(key, None, fields)
-        self._count = len(self._rows)
+        self._count = len(rows)
 
     def let_go(self) -> bool:
         """See `Pages.let_go`."""
@@ -238,36 +277,33 @@ def _reader(row: Any, *codes: CodeType) -> Callable[[Fields], Fields]:
 
 class _Derived(NamedTuple):
     """An index or counts: `entries` for the `key` of each row `where` a condition holds. `key_from`
-    and `where_from` take the arguments of these two from a row."""
+    and `where_from` take the arguments of these two from a row. `add` and `remove` get that key,
+    and the row's own."""
 
-    entries: _Index | _Counts
+    entries: Large
+    add: Callable[[Any, Any], object]
+    remove: Callable[[Any, Any], object]
     key: Callable[..., Any]
     key_from: Callable[[Fields], Fields]
     where: Callable[..., object] | None
     where_from: Callable[[Fields], Fields]
 
 
-class _Index(Pages[Any, Any]):
-    __slots__ = ()
+def _remove_entry(index: Any, key: Any, name: Any) -> None:
+    found = index.pop(key, name)
+    if found != name:  # a later row has taken its place
+        index[key] = found
 
-    add = Pages.swap
 
-    def remove(self, key: Any, name: Any) -> None:
-        found = self.pop(key, name)
-        if found != name:  # a later row has taken its place
-            self[key] = found
+def _count(counts: Any, change: int, group: Any, _name: object) -> None:
+    if count := counts.get(group, 0) + change:
+        counts[group] = count
+    else:
+        counts.pop(group)
 
 
 class _Counts(dict[Any, int]):
     __slots__ = ()
-
-    def add(self, key: Any, name: Any) -> None:
-        self[key] = self.get(key, 0) + 1
-
-    def remove(self, key: Any, name: Any) -> None:
-        self[key] -= 1
-        if not self[key]:
-            del self[key]
 
     def let_go(self) -> bool:
         count = min(len(self), PAGE)

@@ -10,7 +10,7 @@ from operator import itemgetter
 from typing import Any, TypeVar
 
 from paxos_ray.machines.level import Feature
-from paxos_ray.machines.values.paged_snapshot import Frozen
+from paxos_ray.machines.values.paged_snapshot import Frozen, InFile
 from paxos_ray.machines.values.scalar_types import ATOMS, EXTENDED, equal_text
 
 T = TypeVar("T")
@@ -121,6 +121,9 @@ def _pieces(value: Any, depth: int, level: int) -> Generator[None, None, list[by
     if kind is Frozen:
         total = yield from value.pages.summing(hash_opaque if value.opaque else hash_entry)
         return [_framed(b"m", canonical((len(value), total)))]
+    if kind is InFile:
+        count, total = yield from value.totalling
+        return [_framed(b"m", canonical((count, total)))]
     if kind not in _TAGS or not (depth or _has_mapping(value, level)):
         return [canonical(value)]
     parts: Iterable[tuple[bytes, Any]] = ((b"", part) for part in value)
@@ -139,4 +142,4 @@ def _has_mapping(value: Any, level: int) -> bool:
     """Whether a value below the stepped depth is a tuple with a mapping that counts by its sum. At
     earlier levels, such a mapping counts as a dict, so all its rows are read."""
     is_searched = type(value) is tuple and level >= Feature.SUMMED_TABLES
-    return is_searched and Frozen in map(type, value)
+    return is_searched and not {Frozen, InFile}.isdisjoint(map(type, value))

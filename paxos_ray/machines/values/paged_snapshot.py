@@ -6,7 +6,7 @@ An object with its state in `Pages` puts `Frozen(pages)` into its snapshot, and 
 
 from __future__ import annotations
 
-from collections.abc import Iterable, Iterator, Sequence
+from collections.abc import Generator, Iterable, Iterator, Sequence
 from contextlib import contextmanager
 from contextvars import ContextVar
 from itertools import islice
@@ -92,6 +92,26 @@ class Frozen(Generic[K]):
             return dict, (), None, None, self.items()
         parts = (part for page in self.pages.pages() for part in _pickle_page(*page))
         return list, (), None, map(_FreedWhenWritten, parts) if int(protocol) >= 5 else parts
+
+
+class InFile:
+    """Stands for a mapping whose rows lie in a state file. `totalling` works out the number of its
+    rows and the sum of their hashes. It is pickled as its `content_bytes`."""
+
+    __slots__ = ("_has_rows", "content_bytes", "totalling")
+
+    def __init__(
+        self, totalling: Generator[None, None, tuple[int, int]], has_rows: bool, content_bytes: int
+    ) -> None:
+        self.totalling = totalling
+        self.content_bytes = content_bytes
+        self._has_rows = has_rows
+
+    def __bool__(self) -> bool:
+        return self._has_rows
+
+    def __reduce__(self) -> tuple[Any, ...]:
+        return int, (self.content_bytes,)
 
 
 class _FreedWhenWritten:

@@ -32,6 +32,7 @@ from paxos_ray.machines.operations import SEED_BYTES, Operation, encode_clock, e
 from paxos_ray.machines.standard.backlog import ListedLetter
 from paxos_ray.simulation.workloads.actor_collections import Contents, check_stored
 from paxos_ray.simulation.workloads.actor_ledger import GROUP, STATE, WALL_OFFSET_MS, Ledger
+from paxos_ray.simulation.workloads.stored_twin import StoredTwin
 from paxos_ray.simulation.world.clock import VirtualClock
 from paxos_ray.simulation.world.monitor import Violation
 from paxos_ray.wire.errors import OutcomeUnknown
@@ -55,6 +56,7 @@ class ActorIsland:
         self._delay_ms, self._publish, self._note = delay_ms, publish, note
         self.replica = Replica()
         self._twin: Replica | None = None  # the replica before it was restored from a snapshot
+        self._stored_twin: StoredTwin | None = None
         self._alarm_ms = _NEVER_MS
         self._last_dead = 0
         self.refused: list[str] = []
@@ -84,6 +86,8 @@ class ActorIsland:
         assert applied is not None
         if self._twin is not None:
             self._twin.apply(entry)
+        if self._stored_twin is not None:
+            self._stored_twin.apply(entry, applied, self.replica)
         for event in applied.events:
             self._publish(event)
         due = self.replica.due()
@@ -108,6 +112,8 @@ class ActorIsland:
     def ask(self, method: str, *arguments: Any, name: str = GROUP) -> Any:
         """Read the store at once, or the object `name`."""
         reply = self.replica.ask(name, method, arguments)
+        if self._stored_twin is not None:
+            self._stored_twin.ask((name, method, arguments), reply)
         return reply.value if reply.status is OK else value_of(reply)
 
     def check_commit(self, commit: Commit, accepted: list[int], runs: list[RunRow]) -> None:
@@ -141,8 +147,14 @@ class ActorIsland:
         self._twin, self.replica = self._twin or self.replica, Replica()
         self.replica.restore(snapshot)
 
+    def add_stored_twin(self, random: Random) -> None:
+        """From now on, a replica with a state file runs beside this one."""
+        self._stored_twin = StoredTwin(random, self.replica)
+
     def check_digests(self) -> None:
-        """Check that snapshots have made no difference."""
+        """Check that snapshots and state files have made no difference."""
+        if self._stored_twin is not None:
+            self._stored_twin.check(self.replica)
         if self._twin is not None and self._twin.digest() != self.replica.digest():
             raise Violation(STATE, "the replica that was restored from a snapshot differs")
 

@@ -31,6 +31,9 @@ from paxos_ray.simulation.workloads.actor_ledger import (
 from paxos_ray.simulation.workloads.actor_processes import TICK_MS, CallerProcess, HostProcess
 from paxos_ray.simulation.world.monitor import Violation
 
+STORED_SHARE = 0.25
+"""The share of the schedules that also have a replica with a state file."""
+
 FAULTS_MS: Final = 800
 REST_MS: Final = 60_000
 """For how long there are faults, and how long the actors may then take to come to rest."""
@@ -106,6 +109,7 @@ class ActorSchedule:
         summary = Summary(self.seed)
         try:
             self._plan()
+            self._plan_stored_twin()
             self._clock.run(FAULTS_MS)
             self._heal()
             self._check_end()
@@ -178,6 +182,13 @@ class ActorSchedule:
                 caller.end_session()
             case "snapshot":
                 island.restore()
+
+    def _plan_stored_twin(self) -> None:
+        """Some schedules get one, at once or by converting a later state."""
+        random = Random(f"state file {self.seed}")
+        if random.random() < STORED_SHARE:
+            start_ms = random.choice((0, random.randrange(FAULTS_MS)))
+            self._clock.at(start_ms, self._island.add_stored_twin, random)
 
     def _deploy(self, replaces: int, hosts: int) -> None:
         self._island.change("deploy", GROUP_ID, replaces, self._deployment, hosts)

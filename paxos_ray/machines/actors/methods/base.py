@@ -2,7 +2,7 @@
 
 from __future__ import annotations
 
-from typing import Any
+from typing import Any, Self
 
 from paxos_ray.machines.actors.limits.permits import ActorPermits
 from paxos_ray.machines.actors.runs.island_services import IslandServices
@@ -33,6 +33,7 @@ from paxos_ray.machines.errors import UnknownMethod, UnknownRun, WrongRunState
 from paxos_ray.machines.level import Feature
 from paxos_ray.machines.standard.backlog import OVER_QUOTA, Backlog
 from paxos_ray.machines.standard.base import Standard, check_quota
+from paxos_ray.machines.stored.tables import TablePlace
 from paxos_ray.machines.values.paged_snapshot import Fields
 from paxos_ray.machines.values.reprs import last_exception
 
@@ -50,10 +51,11 @@ class StoreBase(Standard):
 
     since = Feature.DURABLE_ACTORS
 
-    def __init__(self) -> None:
+    def __init__(self, place: TablePlace | None = None) -> None:
+        """With a `place`, its large tables lie in a state file."""
         self.island: IslandServices = None  # type: ignore[assignment]
         self.name = ""
-        self._tables = tables = Tables()
+        self._tables = tables = Tables(place)
         self._hosts = ActorHosts()
         self._faults = CodeFaults(self._hosts)
         self._items = ActorItems(tables)
@@ -63,6 +65,9 @@ class StoreBase(Standard):
         self._mail = ActorMail(tables, self._hosts, self._backlog)
         self._permits = ActorPermits(tables)
         self._runs = ActorRuns(tables, self._hosts, self._mail, self._items, self._permits)
+
+    def _blank(self) -> Self:
+        return type(self)(self._tables.place)
 
     @property
     def _wall_offset_ms(self) -> int | None:

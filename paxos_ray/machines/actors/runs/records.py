@@ -555,7 +555,6 @@ class ActorRuns:
         self.max_runs = natural(head.get("max runs", NO_BOUND))
         self.families.load(head)
         self._expiry.load(head)
-        self._of_timers.find_failures()
 
 
 def _was_retried(context: Context, queued: RunRecord) -> bool:

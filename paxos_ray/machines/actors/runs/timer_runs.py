@@ -8,7 +8,7 @@ from __future__ import annotations
 
 from typing import Final
 
-from paxos_ray.machines.actors.schema.run_rows import FAILED, RunRecord
+from paxos_ray.machines.actors.schema.run_rows import RunRecord
 from paxos_ray.machines.actors.tables import Tables
 from paxos_ray.machines.standard.table import span
 
@@ -48,10 +48,3 @@ class TimerRuns:
             return None
         _, oldest = next(self._failed.items(*span(run.key, timer.value)))
         return oldest.value
-
-    def find_failures(self) -> None:
-        """Fill the table of the failed ones, after the others were loaded."""
-        for (key, id), timer in self._timers.items():
-            run = self._tables.runs.get((key, id))
-            if run is not None and run.state == FAILED:
-                self._failed.put((key, timer.value, run.number), (id,))

@@ -46,7 +46,8 @@ class ActorItems:
 
     @property
     def content_bytes(self) -> int:
-        """The bytes of all items and their keys, without the memory of the rows."""
+        """The bytes of all items and their keys, without the memory of the rows. It is too low if
+        they lie in a state file: see `Table`."""
         return self._sizes.content_bytes - ITEM_BYTES * len(self._items)
 
     def apply(self, row: ItemsRow) -> None:

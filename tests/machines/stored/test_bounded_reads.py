@@ -1,0 +1,177 @@
+"""Rule "nothing scans": how many rows a replica with a state file reads, among many."""
+
+import pickle
+
+import pytest
+
+from paxos_ray.core.log import Entry
+from paxos_ray.core.position import Position
+from paxos_ray.machines import Replica, encode_pass
+from paxos_ray.machines.actors.schema.item_rows import EVERYTHING
+from paxos_ray.machines.stored.changes import DELETED
+from paxos_ray.machines.stored.rows import StoredRows
+from paxos_ray.machines.stored.tables import Outdated, StoredTables
+from paxos_ray.machines.values.digest import run_steps
+from paxos_ray.simulation.world.state_file import SimulatedStateFile
+from tests.machines.actors.group import KEY, NAME, SLOT, Store
+from tests.machines.shop import Shop
+
+MANY = 1_500
+FEW = 30
+
+
+class Twins:
+    """A store in memory with many runs, timers and items, and the same in a file."""
+
+    def __init__(self, shop):
+        self.store = store = Store(shop)
+        store.deploy(hosts=1, max_waiting=MANY)
+        store.join("h-1")
+        self.memory = shop.replica
+        self.commits = 0
+        keys = tuple(f"s{number}" for number in range(MANY))
+        self.commit(
+            items=[(SLOT, KEY, 1, 1, False, (), keys, (b"item",) * MANY)],
+            runs=[
+                (SLOT, KEY, id, "add", "completed", "", b"", 0, 1, (b"entry",), (), ())
+                for id in keys
+            ],
+        )
+        for key in keys:
+            store.change("post", key, "add", b"", 60_000, 0)
+        self.file = SimulatedStateFile()
+        self.open(self.memory.snapshot())
+        self.save()
+
+    def commit(self, items=(), runs=()):
+        self.commits += 1
+        _, epoch = self.store.fetch("epoch", SLOT)
+        commit = "h-1", [(SLOT, epoch, self.commits)], *[[]] * 7
+        assert self.store.change("commit_with_items", commit, list(items), list(runs))[0] == [SLOT]
+
+    def open(self, snapshot=None):
+        self.file.rows_read = 0
+        self.tables = StoredTables(self.file, cache_bytes=0)
+        self.disk = Replica(stored=self.tables)
+        self.disk.restore(snapshot or pickle.loads(b"".join(self.tables.head())))
+
+    def save(self):
+        checkpoint = self.tables.freeze()
+        self.tables.write(checkpoint, [pickle.dumps(self.disk.snapshot())])
+        self.tables.finish(checkpoint)
+
+    def follow(self, monkeypatch):
+        """From now on, the replica with the file gets the entries of the other."""
+        apply = Replica.apply
+
+        def apply_to_both(replica, entry):
+            applied = apply(replica, entry)
+            assert apply(self.disk, entry) == applied
+            return applied
+
+        monkeypatch.setattr(Replica, "apply", apply_to_both)
+
+
+@pytest.fixture
+def twins(log):
+    twins = Twins(Shop(log))
+    twins.open()
+    return twins
+
+
+def test_opening_an_entry_the_status_and_a_digest_read_few_rows(twins):
+    last = twins.memory.applied
+    entry = Entry(
+        Position(last.government, last.entry + 1), last, twins.memory.last_stamp, encode_pass()
+    )
+    assert twins.disk.apply(entry) == twins.memory.apply(entry)
+    assert twins.disk.ask(NAME, "summary") == twins.memory.ask(NAME, "summary")
+    assert twins.disk.digest() == twins.memory.digest()
+    assert twins.file.rows_read < FEW
+    assert len(twins.file.rows) > 5 * MANY
+
+
+def test_clearing_a_collection_reads_few_rows(twins, monkeypatch):
+    twins.follow(monkeypatch)
+    twins.commit(items=[(SLOT, KEY, 1, 1, False, (EVERYTHING,), (), ())])
+    assert twins.file.rows_read < FEW
+    assert twins.disk.digest() == twins.memory.digest()
+
+
+def test_a_retired_group_goes_at_once_and_leaves_nothing_to_its_successor(twins, monkeypatch):
+    twins.follow(monkeypatch)
+    twins.store.shop.send(("", "retire", (NAME,)))
+    twins.store.deploy(hosts=1)
+    assert twins.file.rows_read < FEW
+    assert twins.disk.digest() == twins.memory.digest()
+    twins.save()
+    assert not twins.file.rows
+
+
+def test_calls_of_unknown_groups_leave_no_tables(twins, monkeypatch):
+    twins.follow(monkeypatch)
+    before = twins.tables.freeze().tables.keys()
+    twins.store.shop.send(("nobody", "actors.post", (KEY, "add", b"", 0, 0)))
+    assert twins.tables.freeze().tables.keys() == before
+
+
+def filled(count, cache_bytes=0):
+    file = SimulatedStateFile()
+    tables = StoredTables(file, cache_bytes)
+    rows = tables.open("numbers")
+    for number in range(count):
+        rows.add(number, (number,))
+    save(tables)
+    return file, tables, rows
+
+
+def save(tables):
+    checkpoint = tables.freeze()
+    tables.write(checkpoint, [])
+    tables.finish(checkpoint)
+
+
+def test_the_deleted_front_of_a_queue_is_not_read_again(monkeypatch):
+    file, _, rows = filled(MANY)
+    merged = StoredRows._merged
+    skipped = []
+
+    def counted(*arguments):
+        for row in merged(*arguments):
+            skipped.append(row[1] is DELETED)
+            yield row
+
+    monkeypatch.setattr(StoredRows, "_merged", counted)
+    for number in range(MANY):
+        assert rows.first() == (number, (number,))
+        rows.pop(number)
+    assert sum(skipped) < FEW * MANY
+    assert file.rows_read < 2 * FEW * MANY
+
+
+def test_a_short_lived_row_is_never_written():
+    _, tables, rows = filled(1)
+    rows[5] = (5,)
+    rows.pop(5)
+    assert tables.freeze().tables == {("numbers",): (rows, [])}
+
+
+def test_the_cache_keeps_the_latest_rows_within_its_limit():
+    file, tables, rows = filled(MANY, cache_bytes=10_000)
+    for number in range(MANY):
+        assert (rows[0], rows[number]) == ((0,), (number,))
+    assert 5_000 < tables.cache.size_bytes <= 10_000
+    assert file.rows_read == MANY + MANY  # by the checkpoint, and here
+
+
+@pytest.mark.parametrize("has_begun", [False, True])
+def test_a_digest_is_given_up_if_the_file_gets_later_changes(has_begun):
+    _, tables, rows = filled(3)
+    rows[1] = (7,)
+    steps = tables.totalling(rows)
+    if has_begun:
+        next(steps)
+    rows.pop(2)
+    save(tables)
+    with pytest.raises(Outdated):
+        run_steps(steps)
