@@ -66,13 +66,13 @@ if TYPE_CHECKING:  # the names that `_WHERE` lists, for type checkers
     from paxos_ray.durable.inspection import StoredObject as StoredObject
     from paxos_ray.durable.inspection import WaitingMessage as WaitingMessage
     from paxos_ray.durable.limits import Limit as Limit
-    from paxos_ray.durable.run_context import RunContext as RunContext
     from paxos_ray.durable.status import ActorsStatus as ActorsStatus
     from paxos_ray.durable.status import HostStatus as HostStatus
     from paxos_ray.durable.status import LimitStatus as LimitStatus
-    from paxos_ray.durable.step_context import StepContext as StepContext
     from paxos_ray.durable.transient import transient as transient
     from paxos_ray.durable.typed_methods import typed_method as typed_method
+    from paxos_ray.durable.workflow_contexts import RunContext as RunContext
+    from paxos_ray.durable.workflow_contexts import StepContext as StepContext
     from paxos_ray.durable.workflows.api import StepCaller as StepCaller
     from paxos_ray.durable.workflows.api import step as step
     from paxos_ray.durable.workflows.api import workflow as workflow
@@ -244,13 +244,12 @@ _WHERE = {
     "durable.handles": "ActorHandle",
     "durable.inspection": "ActorInspection ActorTimer StoredCollection StoredObject WaitingMessage",
     "durable.limits": "Limit",
-    "durable.run_context": "RunContext",
     "durable.status": "ActorsStatus HostStatus LimitStatus",
-    "durable.step_context": "StepContext",
     "durable.transient": "transient",
     "durable.typed_methods": "typed_method",
     "durable.workflows.api": "StepCaller step workflow",
     "durable.workflows.stored": "Stored",
+    "durable.workflow_contexts": "RunContext StepContext",
     "durable.workflows.reports": "RunEvent RunHistory RunOutput RunStatus RunStep StepAttempt",
     "durable.workflows.run": "Run RunFollower",
     "handles.messages": "DeadMessage Messages",

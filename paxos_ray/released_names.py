@@ -104,8 +104,7 @@ client.link                 client.interfaces                   CallFailed Conne
 client.link                 client.interfaces                   ProcessEnded ProcessLost
 durable.host.state_pickling durable.states.state_pickling       _NoFinalizer stored_code
 durable.step_processes      durable.runtime.step_processes      StepJob
-durable.workflows.contexts  durable.run_context                 RunContext
-durable.workflows.contexts  durable.step_context                StepContext
+durable.workflows.contexts  durable.workflow_contexts           RunContext StepContext
 handles.waiting             handles.steps                       NotSent
 machines.barrier            machines.standard.barrier           Barrier
 machines.counter            machines.standard.counter           Counter

@@ -56,7 +56,7 @@ DURABLE = (
     # what programs use
     *("handles", "typed_methods", "actors", "deploy", "island_actors"),
     # what methods use, and the threads that run them
-    *("context", "run_context", "step_context", "runtime"),
+    *("context", "workflow_contexts", "runtime"),
     # a host's replays in a program
     "checking",
 )

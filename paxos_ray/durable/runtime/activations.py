@@ -25,10 +25,10 @@ from paxos_ray.durable.data.protocol import NO_RESULT, encode_run_id
 from paxos_ray.durable.data.values import MESSAGE_BYTES
 from paxos_ray.durable.host.runs import paused
 from paxos_ray.durable.host.slots import STARTS, Delivery, Outcome, RunUpdate, Turn, TurnKind
-from paxos_ray.durable.run_context import RunContext
 from paxos_ray.durable.runtime.interfaces import WorkflowClass, WorkflowRunner
 from paxos_ray.durable.runtime.misuse import encode_raised, for_user
 from paxos_ray.durable.runtime.storing import CACHE_SHARE, Instance
+from paxos_ray.durable.workflow_contexts import RunContext
 from paxos_ray.durable.workflows import journal
 from paxos_ray.durable.workflows.argument_check import ArgumentCheck
 from paxos_ray.durable.workflows.effects import Effects

@@ -40,7 +40,7 @@ from paxos_ray.durable.runtime.misuse import (
 from paxos_ray.durable.runtime.runner import Runner
 from paxos_ray.durable.runtime.step_values import StepValues
 from paxos_ray.durable.runtime.turn_loop import new_loop
-from paxos_ray.durable.step_context import StepContext
+from paxos_ray.durable.workflow_contexts import StepContext
 from paxos_ray.durable.workflows.execution import current_execution
 from paxos_ray.durable.workflows.journal import (
     CANCEL,

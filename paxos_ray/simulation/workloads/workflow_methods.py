@@ -8,7 +8,7 @@ from collections.abc import Sequence
 from typing import Any, Final, NamedTuple
 from zlib import crc32
 
-from paxos_ray.durable.run_context import RunContext
+from paxos_ray.durable.workflow_contexts import RunContext
 from paxos_ray.durable.workflows.api import StepCaller, step
 from paxos_ray.durable.workflows.execution import ContinueAsNew
 from paxos_ray.handles.sending import Message
