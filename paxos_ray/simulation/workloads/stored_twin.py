@@ -39,6 +39,9 @@ class StoredTwin:
         self._file = SimulatedStateFile(self._fails, rows_per_scan=random.choice((1, 3, 1_000)))
         self._initial = pickle.dumps(original.snapshot())
         self._log: list[Entry] = []  # since the last checkpoint that was written
+        self._checkpoint: Checkpoint | None = None
+        self._head = b""  # of the checkpoint, until that is written
+        self._entries_in_checkpoint = 0
         self._restart()
 
     def apply(self, entry: Entry, expected: object, original: Replica) -> None:
@@ -114,8 +117,7 @@ class StoredTwin:
     def _restart(self) -> None:
         """Lose all that is not in the file or in the log."""
         self._failure_share = 0.0
-        self._checkpoint: Checkpoint | None = None
-        self._head = b""  # of the checkpoint, until that is written
+        self._checkpoint = None
         self._tables = StoredTables(self._file, self._cache_bytes)
         self._replica = Replica(stored=self._tables)
         self._replica.restore(pickle.loads(b"".join(self._tables.head()) or self._initial))
