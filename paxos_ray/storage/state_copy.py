@@ -15,11 +15,12 @@ from paxos_ray.storage.state_file import Numbers, SqliteStateFile, new_id, numbe
 
 class CopyPosition(NamedTuple):
     """A copy has all changes of the file `source` up to the number `last`. The last number of that
-    file was `began` when the copy began."""
+    file was `began` when the copy began. `receiver` is the id of the file that asks."""
 
     source: bytes
     began: int
     last: int
+    receiver: bytes
 
 
 class CopyPart(NamedTuple):
@@ -37,7 +38,7 @@ def position_of(copy: SqliteStateFile) -> CopyPosition:
     """How far a copy has come. A file that is no unfinished copy has no source."""
     with copy.connection() as db:
         numbers = numbers_in(db)
-    return CopyPosition(numbers.source, numbers.began, numbers.last)
+    return CopyPosition(numbers.source, numbers.began, numbers.last, numbers.id)
 
 
 def read_part(file: SqliteStateFile, position: CopyPosition) -> CopyPart:
@@ -47,7 +48,7 @@ def read_part(file: SqliteStateFile, position: CopyPosition) -> CopyPart:
         numbers = numbers_in(db)
         # A mark from before the copy began concerns no row that the copy has got.
         if position.source != numbers.id or numbers.purged > max(position.last, position.began):
-            position = CopyPosition(numbers.id, began=numbers.last, last=0)
+            position = position._replace(source=numbers.id, began=numbers.last, last=0)
         rows, has_more_rows = file.rows_after(db, position.last)
         last = rows[-1][-1] if has_more_rows else numbers.last
         query = "SELECT * FROM mark WHERE number > ? AND number <= ? ORDER BY number LIMIT ?"
@@ -63,12 +64,12 @@ def read_part(file: SqliteStateFile, position: CopyPosition) -> CopyPart:
 def write_part(copy: SqliteStateFile, part: CopyPart) -> bool:
     """Store a part, unless the copy is not at its position: it may have been sent twice. Returns
     whether the copy is finished with it. A first part replaces all that the file had."""
-    source, began, first = part.before
+    source, began, first, receiver = part.before
     with copy.transaction() as transaction:
         numbers = transaction.numbers
-        if not first:
+        if not first and numbers.id == receiver:  # each part gives the file a new id
             transaction.empty()
-        elif (numbers.source, numbers.began, numbers.last) != part.before:
+        elif not first or (numbers.source, numbers.began, numbers.last) != (source, began, first):
             return False
         for mark in part.marks:
             transaction.remove(*mark)

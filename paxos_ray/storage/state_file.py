@@ -191,7 +191,10 @@ class SqliteStateFile:
     @contextmanager
     def transaction(self) -> Iterator[SqliteTransaction]:
         """See `StateFile.transaction`."""
-        with self._write_lock, self.connection() as db:
+        # It has a connection of its own, since cached statements keep a copy of their last rows.
+        with self._write_lock, as_storage_error(self.path), closing(self._connect()) as db:
+            # SQLite does not wait for reads by itself, so with many its journal grows for ever.
+            db.execute("PRAGMA wal_checkpoint(TRUNCATE)")
             db.execute("BEGIN IMMEDIATE")
             transaction = SqliteTransaction(db)
             yield transaction

@@ -3,7 +3,7 @@ two operations; and damaged files."""
 
 import sqlite3
 import threading
-from contextlib import closing, suppress
+from contextlib import closing, contextmanager, suppress
 from itertools import count, islice
 from random import Random
 
@@ -12,9 +12,9 @@ import pytest
 from paxos_ray import StorageError
 from paxos_ray.machines.paging.paged_map import Pages
 from paxos_ray.machines.stored.file import UnreadableState
-from paxos_ray.machines.stored.tables import StoredTables
+from paxos_ray.machines.stored.tables import Outdated, StoredTables
 from paxos_ray.machines.values.digest import hash_entry, run_steps
-from paxos_ray.storage import state_copy, state_file
+from paxos_ray.storage import state_file
 from paxos_ray.storage.state_copy import position_of, read_part, write_part
 from paxos_ray.storage.state_file import SqliteStateFile
 from tests.core.harness import plant
@@ -271,7 +271,7 @@ def test_a_damaged_row_is_no_answer_and_is_not_copied(path, change):
         with pytest.raises(UnreadableState):
             list(rows.items())
         with pytest.raises(StorageError):
-            read_part(file, state_copy.CopyPosition(b"", 0, 0))
+            read_part(file, position_of(file))
 
 
 def test_a_missing_row_is_found(path):
@@ -304,6 +304,23 @@ def test_an_unfinished_copy_does_not_open(path):
         assert not write_part(copy, read_part(file, position_of(copy)))
         with pytest.raises(StorageError, match="not finished"):
             StoredTables(copy, 0)
+
+
+def test_a_part_that_arrives_again_changes_nothing(path):
+    with (
+        closing(SqliteStateFile(path)) as file,
+        closing(SqliteStateFile(path.with_name("copy"), create=True)) as copy,
+    ):
+        parts = []
+        is_finished = False
+        while not is_finished:
+            parts.append(read_part(file, position_of(copy)))
+            is_finished = write_part(copy, parts[-1])
+            position = position_of(copy)
+            assert not any(write_part(copy, part) for part in parts)
+            assert position_of(copy) == position
+        assert len(parts) > 2
+        assert len(list(StoredTables(copy, 0).open("numbers").items())) == 3_000
 
 
 def test_other_files_are_refused(path):
@@ -356,3 +373,47 @@ def test_reads_do_not_wait_for_a_checkpoint_or_see_a_part_of_it(path):
         may_commit.set()
         writer.join()
         assert len(list(StoredTables(file, 0).open("numbers").items())) == 10
+
+
+@pytest.mark.parametrize("check", ["totalling", "damage"])
+def test_a_check_is_given_up_while_a_checkpoint_commits(path, check, monkeypatch):
+    """Other threads see the new rows before `COMMIT` returns to the one that writes."""
+    with closing(SqliteStateFile(path)) as file:
+        tables = StoredTables(file, 0)
+        rows = tables.open("numbers")
+        rows.pop(7)
+        transaction = file.transaction
+
+        @contextmanager
+        def checked_afterwards():
+            with transaction() as changes:
+                yield changes
+            with pytest.raises(Outdated):
+                run_steps(tables.damage() if check == "damage" else tables.totalling(rows))
+
+        monkeypatch.setattr(file, "transaction", checked_afterwards)
+        save(tables)
+        assert run_steps(tables.totalling(rows)).rows == 2_999
+
+
+def test_a_transaction_leaves_no_statements_behind(path):
+    """SQLite keeps a copy of the values that a prepared statement was last given."""
+    with closing(SqliteStateFile(path)) as file:
+        with file.transaction() as transaction:
+            transaction.put([(b"key", b"value")])
+        with pytest.raises(sqlite3.ProgrammingError, match="closed"):
+            transaction.put([(b"key", b"value")])
+
+
+def test_the_journal_stays_small_although_each_commit_meets_a_read(path):
+    rows = [(b"%d" % number, bytes(1_000)) for number in range(1_000)]
+    sizes = []
+    with closing(SqliteStateFile(path, sync=False)) as file:
+        for _ in range(8):
+            pieces = file.head()
+            with file.transaction() as transaction:
+                transaction.put(rows)
+                next(pieces)
+            pieces.close()
+            sizes.append(path.with_name("state-wal").stat().st_size)
+    assert max(sizes) < 2 * sizes[0]

@@ -54,11 +54,11 @@ class StoredTables:
 
     A checkpoint takes `freeze`, `write` and `finish`. It may be given up after any of them, and the
     next one then includes its changes. Only `write`, `damage` and the steps of a digest may run in
-    another thread than the replica, one at a time."""
+    other threads than the replica. `freeze`, `write` and `finish` must not overlap."""
 
     __slots__ = (
         *("_file", "_last_frozen", "_last_table", "_last_written", "_tables", "_totals"),
-        "cache",
+        *("_is_committing", "cache"),
     )
 
     def __init__(self, file: StateFile, cache_bytes: int) -> None:
@@ -67,6 +67,7 @@ class StoredTables:
         self.cache = RowCache(cache_bytes)
         self._last_frozen = 0
         self._last_written = 0
+        self._is_committing = False  # if so, the file may be ahead of `_totals`
         self._tables: dict[TableName, StoredRows] = {}
         self._totals: dict[int, Totals] = {}  # of the file, by the number of the table
         catalogue = next(file.head(), None)
@@ -105,17 +106,21 @@ class StoredTables:
         self._last_written = checkpoint.number
         totals = {}
         listed = []
-        with self._file.transaction() as transaction:
-            for name, (rows, changes) in checkpoint.tables.items():
-                after = run_steps(self._applying(rows, changes, transaction))
-                if after.rows:
-                    totals[rows.in_file.number] = after
-                    listed.append((name, rows.in_file.number, *after))
-            for number in self._totals:
-                if number not in totals:
-                    FileRows(self._file, number).drop(transaction)
-            transaction.set_head(chain([dumps((checkpoint.last_table, listed))], head))
-        self._totals = totals
+        try:
+            with self._file.transaction() as transaction:
+                for name, (rows, changes) in checkpoint.tables.items():
+                    after = run_steps(self._applying(rows, changes, transaction))
+                    if after.rows:
+                        totals[rows.in_file.number] = after
+                        listed.append((name, rows.in_file.number, *after))
+                for number in self._totals:
+                    if number not in totals:
+                        FileRows(self._file, number).drop(transaction)
+                transaction.set_head(chain([dumps((checkpoint.last_table, listed))], head))
+                self._is_committing = True
+            self._totals = totals
+        finally:
+            self._is_committing = False
 
     def finish(self, checkpoint: Checkpoint) -> None:
         """Free the changes of the latest checkpoint, which was written."""
@@ -148,7 +153,7 @@ class StoredTables:
     ) -> Generator[None, None, Totals]:
         before = self._totals
         totals = yield from self._applying(rows, layers, None)
-        if self._totals is not before or self._last_written > last_frozen:
+        if self._has_changed(before) or self._last_written > last_frozen:
             raise Outdated
         return totals
 
@@ -162,6 +167,10 @@ class StoredTables:
             found = yield from rows.in_file.totalling()
             if found != expected.get(rows.in_file.number, Totals()):
                 damaged.append(name)
-        if self._totals is not expected:
+        if self._has_changed(expected):
             raise Outdated
         return damaged
+
+    def _has_changed(self, totals: dict[int, Totals]) -> bool:
+        """Whether the file may have other totals by now. `write` may run meanwhile."""
+        return self._is_committing or self._totals is not totals
