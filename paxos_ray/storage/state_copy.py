@@ -1,7 +1,7 @@
 """Copies a state file while it changes, in parts. Either side may be killed between two parts.
 
 One long read would let SQLite's journal grow without bound. So the receiver asks for the rows and
-marks after the last number that it has. `docs/state-file.md` has the rules.
+marks after the last number that it has.
 """
 
 from __future__ import annotations

@@ -1,7 +1,7 @@
 """The state file of a citizen: an SQLite database with rows, and with the head of the state.
 
-`machines.stored.file` describes its methods, and `docs/state-file.md` how it is copied. Each call
-of `sqlite3` gives up the GIL, so rows are read and written many in one statement.
+`machines.stored.file` describes its methods, and `state_copy` copies it. Each call of `sqlite3`
+gives up the GIL, so rows are read and written many in one statement.
 """
 
 from __future__ import annotations

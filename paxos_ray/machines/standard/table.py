@@ -251,6 +251,8 @@ class Table(Generic[K, R]):
             return
         rows = load_rows(snapshot, len(self._row._fields))
         if self._place is not None:
+            if self._count:
+                raise ValueError("the state file has rows of this table already")
             for key, fields in rows.items():
                 self.add(key, fields)
             return

@@ -6,7 +6,7 @@ import pytest
 
 from paxos_ray.core.log import Entry
 from paxos_ray.core.position import Position
-from paxos_ray.machines import Replica, encode_pass
+from paxos_ray.machines import InvalidSnapshot, Replica, encode_pass
 from paxos_ray.machines.actors.schema.item_rows import EVERYTHING
 from paxos_ray.machines.stored.changes import DELETED
 from paxos_ray.machines.stored.rows import StoredRows
@@ -113,6 +113,11 @@ def test_calls_of_unknown_groups_leave_no_tables(twins, monkeypatch):
     before = twins.tables.freeze().tables.keys()
     twins.store.shop.send(("nobody", "actors.post", (KEY, "add", b"", 0, 0)))
     assert twins.tables.freeze().tables.keys() == before
+
+
+def test_a_whole_snapshot_is_refused_by_a_file_that_has_rows(twins):
+    with pytest.raises(InvalidSnapshot):
+        twins.open(twins.memory.snapshot())
 
 
 def filled(count, cache_bytes=0):
