@@ -10,7 +10,7 @@ from __future__ import annotations
 
 from collections.abc import Iterable, Iterator
 from inspect import signature
-from typing import Any, NamedTuple
+from typing import Any, Final, NamedTuple
 
 from paxos_ray.machines.classes.decorators import unknown_method
 from paxos_ray.machines.classes.deployed_class import DeployedClass
@@ -117,6 +117,10 @@ class _Row(NamedTuple):
         return Scheduled(self.number, self.due, self.every, (self.method, self.payload))
 
 
+_NO_TIMERS: Final[Schedule[str, _Row]] = Schedule(_Row)
+"""Most objects never set a timer, and share this to save memory. It stays empty."""
+
+
 class Timers:
     """The timers of one object, by name. Programs reach this by `Replica.deployed`, so its methods
     stay as they were released."""
@@ -126,7 +130,7 @@ class Timers:
     def __init__(self, snapshot: Iterable[Any] = ()) -> None:
         """Restore the timers of a `snapshot`. Raises `TypeError` and `ValueError` if it is
         malformed."""
-        self._schedule: Schedule[str, _Row] = Schedule(_Row)
+        self._schedule = _NO_TIMERS
         for name, fields in snapshot:
             self.set(name, *Timer(*fields))
 
@@ -154,6 +158,8 @@ class Timers:
 
     def set(self, name: str, due: int, every: int | None, *call: Any) -> None:
         """See `Schedule.set`."""
+        if self._schedule is _NO_TIMERS:
+            self._schedule = Schedule(_Row)
         self._schedule.set(name, due, every, *call)
 
     def cancel(self, name: str) -> None:
@@ -193,6 +199,7 @@ class Timers:
 
     def load(self, snapshot: Any, call_fields: int) -> None:
         """See `Schedule.load`. A call always has two fields."""
+        self._schedule = Schedule(_Row)
         self._schedule.load(snapshot)
 
     def let_go(self) -> bool:
