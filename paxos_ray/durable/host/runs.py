@@ -26,9 +26,9 @@ from paxos_ray.durable.host.slots import (
     ActiveRun,
     Actor,
     Blame,
-    Delivery,
     HostedCode,
     Outcome,
+    RunDelivery,
     RunUpdate,
     Slot,
     Turn,
@@ -336,7 +336,7 @@ class Runs:
             self.end(actor, "it was cancelled by force")
             self._turns.record(turn, _HANDLED)
         else:
-            turn.delivery = Delivery(_entry_of(turn))
+            turn.delivery = RunDelivery(_entry_of(turn))
             run.mail.append(turn)
             if turn.method == RESUME_RUN:
                 run.is_paused = False
@@ -407,7 +407,7 @@ class Runs:
         entry = turn.delivery.entry
         leads_signals = entry is None or entry.kind in _BATCHED
         if run.mail and leads_signals and not (turn.blame.suspicious or turn.actor.slot.draining):
-            turn.delivery = Delivery(entry, turn.delivery.continuations, _take_signals(run))
+            turn.delivery = RunDelivery(entry, turn.delivery.continuations, _take_signals(run))
         has_begun = self._turns.begin_first(turn)
         if has_begun:
             run.journal = None
@@ -461,7 +461,7 @@ def _again(message: Turn) -> Turn:
         message.payload,
         blame=Blame(suspicious=message.blame.suspicious),
         message_id=message.message_id,
-        delivery=Delivery(entry, message.delivery.continuations),
+        delivery=RunDelivery(entry, message.delivery.continuations),
     )
 
 

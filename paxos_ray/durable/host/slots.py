@@ -328,7 +328,7 @@ class PossibleStart:
 
 
 @dataclass(frozen=True, slots=True)
-class Delivery:
+class RunDelivery:
     """What a message brings to a run."""
 
     entry: Entry | None = None
@@ -366,7 +366,7 @@ class Turn:
     # of a turn that starts or activates a run
     start: PossibleStart = PossibleStart()
     run: ActiveRun | None = None  # of an activation
-    delivery: Delivery = Delivery()
+    delivery: RunDelivery = RunDelivery()
     journal: RunPage | None = None  # of the run that it starts or replays
 
     # for scheduling

@@ -24,7 +24,7 @@ from paxos_ray.durable.data.invocation import DetachedInvocation
 from paxos_ray.durable.data.protocol import NO_RESULT, encode_run_id
 from paxos_ray.durable.data.values import MESSAGE_BYTES
 from paxos_ray.durable.host.runs import paused
-from paxos_ray.durable.host.slots import STARTS, Delivery, Outcome, RunUpdate, Turn, TurnKind
+from paxos_ray.durable.host.slots import STARTS, Outcome, RunDelivery, RunUpdate, Turn, TurnKind
 from paxos_ray.durable.runtime.interfaces import WorkflowClass, WorkflowRunner
 from paxos_ray.durable.runtime.misuse import encode_raised, for_user
 from paxos_ray.durable.runtime.storing import CACHE_SHARE, Instance
@@ -403,7 +403,7 @@ class Activations:
         is_cancellation = entry is not None and entry.kind == journal.CANCEL
         if execution.is_cancelled or not is_cancellation:
             entry = None
-        turn.delivery = Delivery(entry, turn.delivery.continuations + 1, turn.delivery.signals)
+        turn.delivery = RunDelivery(entry, turn.delivery.continuations + 1, turn.delivery.signals)
         return outcome._replace(
             run=RunUpdate(CONTINUED, entries=entries, children=sorted(children))
         )
