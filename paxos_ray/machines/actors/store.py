@@ -70,12 +70,7 @@ from paxos_ray.machines.level import Feature
 from paxos_ray.machines.standard.base import BySession
 from paxos_ray.machines.standard.method_spec import MethodSpec, change, query
 from paxos_ray.machines.standard.method_spec import since as since_level
-from paxos_ray.machines.values.argument_kinds import (
-    TEXT,
-    ArgumentKind,
-    list_of,
-    rows_of,
-)
+from paxos_ray.machines.values.argument_kinds import TEXT, ArgumentKind, list_of, rows_of
 from paxos_ray.machines.values.paged_snapshot import Fields
 
 _WHILE_HELD: Final = frozenset(

@@ -11,9 +11,7 @@ from collections.abc import Callable, Iterator, Mapping, Sequence
 from typing import Any, Final
 
 from paxos_ray.machines.actors.runs.values import RunValues
-from paxos_ray.machines.actors.schema.family_rows import (
-    ParentId,
-)
+from paxos_ray.machines.actors.schema.family_rows import ParentId
 from paxos_ray.machines.actors.schema.holders import TAG_LENGTH, holder_in
 from paxos_ray.machines.actors.store import ActorStore
 from paxos_ray.machines.classes.results import failure_of

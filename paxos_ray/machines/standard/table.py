@@ -4,7 +4,7 @@ A table has only operations that a file can serve cheaply, too: those on one key
 from a key on, and removing a range. It cannot count a range, so declare `counts` for that.
 
 An index, a count or a size is declared by functions. Each gets the key of a row, and then the
-fields that its other parameters name. It is called again only when one of these fields changes:
+fields that its other parameters name. So a change of other fields costs an index nothing:
 
     runs = Table(RunRecord, size=lambda name, payload: len(payload))
     failed = runs.index(lambda name, number: number, where=lambda name, state: state == FAILED)
@@ -81,6 +81,7 @@ class Table(Generic[K, R]):
         place: TablePlace | None = None,
         large_ranges: bool = False,
     ) -> None:
+        assert not (large_ranges and size)
         self._row: Any = row
         self._row_bytes = row_bytes
         self._size = size

@@ -29,7 +29,7 @@ from paxos_ray.machines.actors.turns.items import ActorItems
 from paxos_ray.machines.actors.turns.mail import ActorMail
 from paxos_ray.machines.actors.turns.states import ActorStates
 from paxos_ray.machines.context import Context
-from paxos_ray.machines.errors import UnknownMethod, UnknownRun, WrongRunState
+from paxos_ray.machines.errors import UnknownRun, WrongRunState
 from paxos_ray.machines.level import Feature
 from paxos_ray.machines.standard.backlog import OVER_QUOTA, Backlog
 from paxos_ray.machines.standard.base import Standard, check_quota
@@ -126,12 +126,6 @@ class StoreBase(Standard):
                 "deleted, or has expired (see keep_runs_s of island.actors)"
             )
         return _as_known_to_programs(run)
-
-    def _check_workflow(self, method: str) -> None:
-        deployment: Any = self._hosts.deployment
-        if method not in deployment.get("workflows", ()):
-            name = f"{deployment['class']}.{method}"
-            raise UnknownMethod(f"{name} is not marked with @paxos_ray.workflow")
 
     def _check_room(self, context: Context) -> None:
         """Raises `TooManyMessages`, `IslandFull`."""

@@ -6,12 +6,7 @@ from collections.abc import Iterator, Mapping, Sequence
 from typing import Any, Final
 
 from paxos_ray.machines.actors.methods.base import StoreBase
-from paxos_ray.machines.actors.schema.family_rows import (
-    FamilyPage,
-    Link,
-    Parent,
-    ParentId,
-)
+from paxos_ray.machines.actors.schema.family_rows import FamilyPage, Link, Parent, ParentId
 from paxos_ray.machines.actors.schema.keys import slot_of
 from paxos_ray.machines.actors.schema.rows import FAILED, AttemptRow
 from paxos_ray.machines.actors.schema.run_rows import (

@@ -6,32 +6,16 @@ from typing import Final
 
 from paxos_ray.machines.actors.methods.answer_size import LOAD_BYTES, take
 from paxos_ray.machines.actors.methods.base import StoreBase
-from paxos_ray.machines.actors.schema.answers import (
-    Inspection,
-    ListedMessage,
-)
-from paxos_ray.machines.actors.schema.item_rows import (
-    PAGE_REQUEST,
-    PageRequest,
-)
+from paxos_ray.machines.actors.schema.answers import Inspection, ListedMessage
+from paxos_ray.machines.actors.schema.item_rows import PAGE_REQUEST, PageRequest
 from paxos_ray.machines.actors.schema.keys import slot_of
-from paxos_ray.machines.actors.schema.rows import (
-    plain,
-)
-from paxos_ray.machines.actors.schema.run_rows import (
-    FOR_RUNS,
-)
+from paxos_ray.machines.actors.schema.rows import plain
+from paxos_ray.machines.actors.schema.run_rows import FOR_RUNS
 from paxos_ray.machines.level import Feature
 from paxos_ray.machines.standard.base import first
 from paxos_ray.machines.standard.method_spec import query
 from paxos_ray.machines.standard.method_spec import since as since_level
-from paxos_ray.machines.values.argument_kinds import (
-    FLAG,
-    INTEGER,
-    POSITIVE,
-    TEXT,
-    maybe,
-)
+from paxos_ray.machines.values.argument_kinds import FLAG, INTEGER, POSITIVE, TEXT, maybe
 from paxos_ray.machines.values.paged_snapshot import Fields
 
 _LISTED: Final = 100  # the most messages and timers in the answer of `inspect`

@@ -7,14 +7,7 @@ from paxos_ray.machines.context import Context
 from paxos_ray.machines.errors import UnknownMethod
 from paxos_ray.machines.standard.backlog import BacklogCounts
 from paxos_ray.machines.standard.method_spec import change, query
-from paxos_ray.machines.values.argument_kinds import (
-    BYTES,
-    DELAY,
-    NATURAL,
-    POSITIVE,
-    TEXT,
-    maybe,
-)
+from paxos_ray.machines.values.argument_kinds import BYTES, DELAY, NATURAL, POSITIVE, TEXT, maybe
 from paxos_ray.machines.values.paged_snapshot import Fields
 
 

@@ -33,7 +33,7 @@ from paxos_ray.machines.actors.schema.run_rows import (
     RunsWithOutput,
 )
 from paxos_ray.machines.context import Context
-from paxos_ray.machines.errors import IdempotencyConflict, WrongRunState
+from paxos_ray.machines.errors import IdempotencyConflict, UnknownMethod, WrongRunState
 from paxos_ray.machines.level import Feature
 from paxos_ray.machines.operations import is_same_call
 from paxos_ray.machines.standard.base import first
@@ -316,6 +316,12 @@ class RunMethods(StoreBase):
     def _retain_run(self, holder: str, key: str, id: str) -> None:
         if self.island.is_open(holder) and self._runs.get(key, id) is not None:
             self._runs.retained.add(holder, key, id)
+
+    def _check_workflow(self, method: str) -> None:
+        deployment: Any = self._hosts.deployment
+        if method not in deployment.get("workflows", ()):
+            name = f"{deployment['class']}.{method}"
+            raise UnknownMethod(f"{name} is not marked with @paxos_ray.workflow")
 
     def _with_output(self, records: list[Fields]) -> Fields:
         limit_bytes = min(_OUTPUT_BYTES, _PAGE_OUTPUT_BYTES // max(len(records), 1))

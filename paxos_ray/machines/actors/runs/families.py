@@ -24,13 +24,7 @@ from collections.abc import Iterator
 from sys import maxsize
 from typing import Any, Final
 
-from paxos_ray.machines.actors.schema.family_rows import (
-    Link,
-    Order,
-    ParentId,
-    Retries,
-    Sweep,
-)
+from paxos_ray.machines.actors.schema.family_rows import Link, Order, ParentId, Retries, Sweep
 from paxos_ray.machines.actors.schema.run_rows import RunKey
 from paxos_ray.machines.actors.tables import Tables
 from paxos_ray.machines.standard.base import first, natural

@@ -6,9 +6,7 @@ from collections.abc import Iterator, Sequence
 from typing import Any, Protocol
 
 from paxos_ray.machines.actors.runs.values import RunValues
-from paxos_ray.machines.actors.schema.family_rows import (
-    ParentId,
-)
+from paxos_ray.machines.actors.schema.family_rows import ParentId
 from paxos_ray.machines.context import ClockSetting, Context
 from paxos_ray.machines.operations import Operation
 

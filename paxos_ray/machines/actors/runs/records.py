@@ -25,10 +25,7 @@ from paxos_ray.machines.actors.runs.retained import RetainedRuns
 from paxos_ray.machines.actors.runs.shared_places import SharedPlaces
 from paxos_ray.machines.actors.runs.steps import ActorSteps
 from paxos_ray.machines.actors.runs.timer_runs import TimerRuns
-from paxos_ray.machines.actors.schema.family_rows import (
-    ParentId,
-    PlaceOwner,
-)
+from paxos_ray.machines.actors.schema.family_rows import ParentId, PlaceOwner
 from paxos_ray.machines.actors.schema.holders import (
     RUN_HOLDER_LENGTH,
     TAG_LENGTH,

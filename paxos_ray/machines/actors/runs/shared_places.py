@@ -9,9 +9,7 @@ from __future__ import annotations
 
 from collections.abc import Iterator
 
-from paxos_ray.machines.actors.schema.family_rows import (
-    PlaceOwner,
-)
+from paxos_ray.machines.actors.schema.family_rows import PlaceOwner
 from paxos_ray.machines.actors.schema.run_rows import RunKey
 from paxos_ray.machines.actors.tables import Tables
 from paxos_ray.machines.standard.table import span
