@@ -32,6 +32,7 @@ from paxos_ray.core import government as core
 from paxos_ray.core.messages import THROTTLED, Outcome, Receipt
 from paxos_ray.machines import LEVEL, encode_pass, encode_raise, encode_runs
 from paxos_ray.machines.classes.deployed_class import PYTHON
+from paxos_ray.machines.operations import encode_stored
 from paxos_ray.serving.applied_log import AppliedLog
 from paxos_ray.serving.leader_reads import LeaderReads, ReplicaAccess
 from paxos_ray.serving.queries import ReplicaQueries
@@ -290,6 +291,9 @@ class Citizen:
                 replica = state.applied_log.replica  # a restored one may name another Python
                 if (is_durable or replica.python) and replica.must_say_python:
                     legislator.enqueue(self._now, republic, encode_runs(PYTHON))
+                    self._apply()
+                if replica.must_say_stored(self._disk is not None):
+                    legislator.enqueue(self._now, republic, encode_stored(self._disk is not None))
                     self._apply()
                 if replica.needs_clock(payload) and self._wall_clock.correct(self._now):
                     self._apply()

@@ -114,8 +114,9 @@ class Method(Identified, Generic[T]):
         - `idempotency_key`: for calls that change the object. Of all calls of the object with this
           key, from any process, one is applied, and the others return its result. They raise
           `IdempotencyConflict` if their method or arguments differ. A call that raises does not use
-          up the key. Calls raise `TooManyKeys` if the island has no room for the key, and
-          `InvalidArgument` if their effect ends with the session, as that of acquiring a lock does.
+          up the key. If the island has no room for the key, calls raise `IslandFull` if it is
+          stored, and else `TooManyKeys`. They raise `InvalidArgument` if their effect ends with the
+          session, as that of acquiring a lock does.
         - `idempotency_ttl_ms`: how long the island remembers the key after the call was applied; by
           default an hour, at most a week.
         - `delay_ms`: for `send` only. The message is delivered after this much log time.

@@ -117,7 +117,7 @@ class IdempotencyConflict(MachineError, ValueError):
 
 
 class TooManyKeys(MachineError):
-    """The island has no room for another idempotency key until some have expired.
+    """An island without storage has no room for another idempotency key until some have expired.
 
     Each key counts 700 bytes, plus its own length, the object's name and the result. Each class of
     your own in the result counts 4 KiB."""

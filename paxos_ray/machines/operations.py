@@ -159,7 +159,19 @@ class SetFull(NamedTuple):
     is_full: bool
 
 
+class SetStored(NamedTuple):
+    """From here on, the citizens have storage, or have none. That can change when a backup is
+    restored. From `Feature.STORED_KEYS` on."""
+
+    is_stored: bool
+
+
 SEED_BYTES = 16
+
+
+def encode_stored(is_stored: bool) -> bytes:
+    """The body that says whether the island is stored, see `SetStored`."""
+    return dumps(("stored", is_stored))
 
 
 def encode_full(limit: int, is_full: bool) -> bytes:
@@ -226,7 +238,7 @@ def encode_batch(
 _SIMPLE_TYPES: frozenset[type] = frozenset({int, str, bytes, bool, type(None)})
 
 
-Body = Open | Batch | Pass | Close | Raise | Runs | SetClock | SetFull
+Body = Open | Batch | Pass | Close | Raise | Runs | SetClock | SetFull | SetStored
 
 
 def decode(body: object, level: int = LEVEL) -> Body:
@@ -256,6 +268,8 @@ def decode(body: object, level: int = LEVEL) -> Body:
             return SetClock(offset_ms, seed)
         case ("full", int(limit), bool(is_full)) if level >= Feature.QUOTA:
             return SetFull(limit, is_full)
+        case ("stored", bool(is_stored)) if level >= Feature.STORED_KEYS:
+            return SetStored(is_stored)
         case ("raise", int(higher), tuple(citizens)) if all(type(id) is str for id in citizens):
             return Raise(higher, citizens)
         case _:

@@ -6,13 +6,14 @@ import os
 import signal
 from pathlib import Path
 from typing import Any
+from uuid import uuid4
 
 import pytest
 import ray
 
 import paxos_ray
 from paxos_ray import Island, launch, restore
-from tests.support.soon import SOON_S, await_status, is_whole
+from tests.support.soon import SOON_S, await_status, is_whole, until
 
 pytestmark = [
     pytest.mark.slow,
@@ -65,3 +66,37 @@ def test_a_retried_task_counts_once_whatever_happens_to_the_island(
         restored = restore(f"{name}-restored", tmp_path / "backup", citizens=1)
     assert sell(restored) == (3, 2, 4)
     assert restored.counter("sold").increment() == 4
+
+
+def test_only_the_quota_bounds_keys_until_the_island_loses_its_storage(
+    name: str, tmp_path: Path
+) -> None:
+    class Echo:
+        def echo(self, value: int) -> int:
+            return value
+
+    def is_refused(call: Any) -> bool:
+        try:
+            call.options(idempotency_key=uuid4().hex)(1)
+        except paxos_ray.IslandFull:
+            return True
+        return False
+
+    with pytest.warns(paxos_ray.FewCitizens):
+        island = launch(name, citizens=1, storage=tmp_path / "islands")
+    echo = island.actors("echoes", Echo, hosts=1)["a"].echo
+    increment = island.counter("sold").increment
+    assert echo.options(idempotency_key="known")(7) == 7
+    assert not is_refused(increment)
+    island.set_quota(1)
+    until(lambda: is_refused(increment))
+    assert is_refused(echo)
+    assert echo.options(idempotency_key="known")(7) == echo(7) == 7
+
+    island.backup(tmp_path / "backup")
+    island.shutdown()
+    with pytest.warns(paxos_ray.FewCitizens):
+        restored = restore(f"{name}-restored", tmp_path / "backup", citizens=1)
+    assert not is_refused(restored.counter("sold").increment)
+    with pytest.raises(paxos_ray.IslandFull):
+        restored.list("lines").append(1)

@@ -4,12 +4,15 @@ from __future__ import annotations
 
 import pytest
 
+from paxos_ray.machines.replica.idempotency import IdempotencyKeys
+from paxos_ray.machines.replica.retired_keys import RetiredKeys
 from paxos_ray.machines.standard.table import Table
 from paxos_ray.machines.stored import file_rows
 from paxos_ray.machines.stored.changes import Ranges
 from paxos_ray.machines.stored.file_rows import FileRows
 from paxos_ray.machines.stored.rows import StoredRows
 from paxos_ray.machines.stored.tables import StoredTables
+from paxos_ray.simulation.workloads.key_bursts import KEYS_HOLD
 from paxos_ray.simulation.workloads.stored_twin import BAD_READ, SAME_STATE, SOUND_FILE
 from paxos_ray.simulation.world.state_file import SimulatedTransaction
 from tests.core.harness import plant
@@ -63,3 +66,21 @@ def bad_read_becomes_a_reply(patch: pytest.MonkeyPatch) -> None:
 def removed_range_stays_in_the_totals(patch: pytest.MonkeyPatch) -> None:
     """Damage is found: the stored sum of a table still has the rows of a range that was removed."""
     plant(patch, FileRows, "applying", "hashes -= removed.hashes", "pass")
+
+
+@mutant(SAME_STATE, run=workflows)
+def keys_do_not_expire_after_a_restart(patch: pytest.MonkeyPatch) -> None:
+    """Same state anywhere: a replica that opens its file does not look for keys that expire."""
+    plant(patch, IdempotencyKeys, "restore", "-inf", "inf if type(calls) is int else -inf")
+
+
+@mutant(KEYS_HOLD, run=workflows)
+def keys_of_a_successor_removed(patch: pytest.MonkeyPatch) -> None:
+    """Nothing scans: the keys of a new object go with those of a retired one of the same name."""
+    patch.setattr(RetiredKeys, "give_to_successor", lambda *_: None)
+
+
+@mutant(KEYS_HOLD, run=workflows)
+def retired_keys_still_found(patch: pytest.MonkeyPatch) -> None:
+    """Nothing scans: the keys of a retired object hold until they are removed."""
+    plant(patch, IdempotencyKeys, "_find", "name in self.retired.next_keys", "False")

@@ -26,6 +26,7 @@ from paxos_ray.machines.actors.schema.item_rows import ItemsPage, PageRequest
 from paxos_ray.machines.actors.schema.limit_rows import Refusals
 from paxos_ray.machines.actors.schema.rows import Commit, RepliesRow, SlotCommit, plain
 from paxos_ray.machines.actors.schema.run_rows import RunPage, RunRow
+from paxos_ray.machines.level import Feature
 from paxos_ray.machines.values.paged_snapshot import Fields
 from paxos_ray.wire.errors import OutcomeUnknown
 
@@ -154,10 +155,11 @@ class StoreClient:
         self._load(("mail", slot.index, after), slot, MailPage.parse, then)
 
     def load_result(
-        self, slot: Slot, key: str, then: Callable[[StoredResult | bool], None]
+        self, slot: Slot, key: str, level: int, then: Callable[[StoredResult | bool | None], None]
     ) -> None:
-        """Read the result of an idempotency key; if it has none, whether there is room for one."""
-        self._load(("result", key), slot, StoredResult._make, then)
+        """Read the result of an idempotency key: see `IdempotencyKeys.lookup`."""
+        kind = "result or quota" if level >= Feature.STORED_KEYS else "result"
+        self._load((kind, key), slot, StoredResult._make, then)
 
     def load_owner(self, slot: Slot, then: Callable[[Owner], None]) -> None:
         """Read who owns a slot."""

@@ -60,7 +60,7 @@ from paxos_ray.machines.errors import (
     format_error,
 )
 from paxos_ray.machines.operations import is_same_call
-from paxos_ray.machines.replica.idempotency import result_gone
+from paxos_ray.machines.replica.idempotency import no_room_in_quota, result_gone
 
 MAX_STARTS: Final = 2
 """A suspicious turn is given up when it has been started this often without an outcome."""
@@ -443,10 +443,11 @@ class Turns:
     def _look_up_key(self, turn: Turn, key: str) -> None:
         actor = turn.actor
         actor.begin_wait(Wait.IDEMPOTENCY_KEY)
-        read = partial(self._store.load_result, actor.slot, key, partial(self._on_key, turn))
+        then = partial(self._on_key, turn)
+        read = partial(self._store.load_result, actor.slot, key, self.runs.level, then)
         actor.after_commits(read)  # an earlier turn may have the same key
 
-    def _on_key(self, turn: Turn, stored: StoredResult | bool) -> None:
+    def _on_key(self, turn: Turn, stored: StoredResult | bool | None) -> None:
         actor = turn.actor
         actor.end_wait(Wait.IDEMPOTENCY_KEY)
         turn.key_checked = True
@@ -644,10 +645,12 @@ def _is_congested(turn: Turn) -> bool:
     return turn.stream is not None and turn.stream.caller.reply_bytes >= MAX_REPLY_BYTES
 
 
-def _outcome_for_key(turn: Turn, stored: StoredResult | bool) -> Outcome | None:
+def _outcome_for_key(turn: Turn, stored: StoredResult | bool | None) -> Outcome | None:
     """The outcome of a call that must not run, given the answer of `StoreClient.load_result`."""
     if stored is True:
         return None
+    if stored is None:
+        return failure(no_room_in_quota())
     if stored is False:
         why = "the island has no room for another idempotency key. Call again later"
         return failure(TooManyKeys(f"the call was not applied: {why}"))

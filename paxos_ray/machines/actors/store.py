@@ -365,8 +365,10 @@ class ActorStore(
                 messages, is_last, size = take(waiting, _size_of_mail, left)
                 last_message = self._hosts.slots[index].last_message if is_last else None
                 return MailPage(dict(messages), last_message).plain(), size
-            case "result", str(key):
+            case ("result" | "result or quota") as kind, str(key):
                 found = self.island.stored_result(self.name, key)
+                if found is None:  # the island is full, which older hosts cannot be told
+                    return (False if kind == "result" else None), 0
                 if isinstance(found, bool):  # the key is new, and this says whether there is room
                     return found, 0
                 # The key of a message has no reply, but the result of `post`.

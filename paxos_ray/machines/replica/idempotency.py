@@ -6,7 +6,7 @@
 3. A later call with a stored key is not applied. It gets the stored result if it has the same
    digest, else `IdempotencyConflict`.
 4. No key is removed to make room. While the stored keys have `CAPACITY_BYTES`, calls with new keys
-   get `TooManyKeys`.
+   get `TooManyKeys`. A stored island has no such limit, and they get `IslandFull` while it is full.
 5. The key of a step does not expire while the step retains it: see `actors.schema.holders`.
    Afterwards, an attempt that was given up may still make the call. So the key stays for
    `GUARD_MS`, but without its result if that is large.
@@ -19,19 +19,23 @@ from __future__ import annotations
 import pickle
 from collections.abc import Callable
 from hashlib import blake2b
-from itertools import compress
+from itertools import islice
 from math import inf
-from typing import Any, Final
+from typing import Any, Final, NamedTuple
 
 from paxos_ray.machines.actors.holdings import Holdings
 from paxos_ray.machines.actors.schema.holders import RESULT_GONE, holder_in
+from paxos_ray.machines.context import Context
 from paxos_ray.machines.errors import (
     IdempotencyConflict,
     InvalidArguments,
+    IslandFull,
     TooManyKeys,
     TurnCancelled,
     describe,
+    island_full,
 )
+from paxos_ray.machines.level import Feature
 from paxos_ray.machines.operations import (
     KEYED,
     MAX_KEY_LENGTH,
@@ -40,15 +44,17 @@ from paxos_ray.machines.operations import (
     is_same_call,
     without_key,
 )
-from paxos_ray.machines.paging.paged_map import Pages
+from paxos_ray.machines.replica.retired_keys import RETIRED_PER_ENTRY, RetiredKeys
 from paxos_ray.machines.replies import ERROR, OK, REPEATED, RESULT, Reply
 from paxos_ray.machines.standard.base import MAX_ENDED_PER_ENTRY, natural
+from paxos_ray.machines.standard.table import Table
+from paxos_ray.machines.stored.tables import TablePlace
 from paxos_ray.machines.values.digest import canonical
-from paxos_ray.machines.values.paged_snapshot import Fields, Frozen, thaw
+from paxos_ray.machines.values.paged_snapshot import Fields
 
 CAPACITY_BYTES = 256 << 20
-"""The memory for the keys and results of an island. It must be the same on all citizens, so it is
-not a setting."""
+"""The memory for the keys and results of an island without storage. It must be the same on all
+citizens, so it is not a setting."""
 
 KEY_BYTES: Final = 700
 """The memory that a stored key needs besides its text, its object's name and its result."""
@@ -60,21 +66,44 @@ _GUARD_BYTES: Final = 2_000  # a key that needs more memory then loses its resul
 _RETAINED: Final = 1 << 62  # in place of the last stamp
 
 
+class _Call(NamedTuple):
+    until: int
+    """The last stamp at which the key holds."""
+    digest: bytes
+    result_digest: bytes
+    size: int
+
+
+class _Result(NamedTuple):
+    packed: bytes
+    """Its pickle, which may differ between citizens."""
+
+
 class IdempotencyKeys:
-    """The stored keys of all objects."""
+    """The stored keys of all objects. With a `place`, they lie in a state file."""
 
-    __slots__ = ("_calls", "_results", "_size", "holdings", "next_expiry")
+    __slots__ = ("_calls", "_results", "holdings", "is_island_stored", "next_expiry", "retired")
 
-    def __init__(self) -> None:
-        # (object, key) -> (last stamp, digest of the call, digest of the result, size in bytes)
-        self._calls: Pages[tuple[str, str], Fields] = Pages()
-        # (last stamp, object, key) -> (pickle of the result,). Pickles may differ between citizens.
-        self._results: Pages[tuple[int, str, str], Fields] = Pages()
+    def __init__(self, place: TablePlace | None = None) -> None:
+        def at(name: str) -> TablePlace | None:
+            return None if place is None else place.within(name)
+
+        # by object and key
+        self._calls: Table[tuple[str, str], _Call] = Table(
+            _Call, size=lambda _, size: size, place=at("calls")
+        )
+        # By last stamp, object and key. Its size is the number of retained keys.
+        self._results: Table[tuple[int, str, str], _Result] = Table(
+            _Result, size=lambda name: name[0] == _RETAINED, opaque=True, place=at("results")
+        )
         self.holdings = Holdings()
         """The keys of steps, by holder, object and key. They are not part of `snapshot`."""
-        self._size = 0
+        self.retired = RetiredKeys(at("successors"))
+        """Nor are these."""
+        self.is_island_stored = False
+        """As the log says, see `SetStored`. Replies must not depend on the `place`."""
         self.next_expiry: float = inf
-        """The last stamp at which all keys are still valid."""
+        """No key expires up to this stamp. Only `expire` raises it, so other removals read less."""
 
     def __len__(self) -> int:
         return len(self._calls)
@@ -82,30 +111,35 @@ class IdempotencyKeys:
     @property
     def size_bytes(self) -> int:
         """The approximate memory of all keys and results."""
-        return self._size
+        return self._calls.content_bytes
 
-    def call(self, operation: Operation, stamp: int, apply: Callable[[Operation], Reply]) -> Reply:
+    def call(
+        self, operation: Operation, context: Context, apply: Callable[[Operation], Reply]
+    ) -> Reply:
         """The reply to an operation with a key. If the key is new, `apply` gets the operation
         without it; a `RESULT` must have its size as a third field."""
         name, _, arguments = operation
         if not _is_valid(operation):
             return _error(InvalidArguments("the call with an idempotency key is malformed"))
         key, ttl_ms, digest = arguments[:3]
-        stored = self._calls.get((name, key))
+        stamp = context.stamp
+        stored = self._find(name, key)
         if stored is not None:
-            until, first_digest, result_digest, _ = stored
-            if until < stamp:
-                self._remove(until, name, key)
-            elif is_same_call(digest, first_digest):
-                return Reply(RESULT, (result_digest, *self._results[until, name, key], REPEATED))
-            elif first_digest == RESULT_GONE:
+            if stored.until < stamp:
+                self._remove(stored.until, name, key)
+            elif is_same_call(digest, stored.digest):
+                packed = self._results[stored.until, name, key].packed
+                return Reply(RESULT, (stored.result_digest, packed, REPEATED))
+            elif stored.digest == RESULT_GONE:
                 return _error(result_gone())
             else:
                 return _error(conflict(name, key))
-        while self._size >= CAPACITY_BYTES:
-            if self.next_expiry >= stamp:
-                return _error(self._full(stamp))
-            self._remove(*self._results.first()[0])
+        if not self.is_island_stored:
+            while self._calls.content_bytes >= CAPACITY_BYTES:
+                if not self.expire(stamp, most=1):
+                    return _error(self._full(stamp))
+        elif not context.may_grow:
+            return _error(no_room_in_quota())
         reply = apply(without_key(operation))
         if reply.status is RESULT:
             result_digest, packed, size = reply.value
@@ -118,34 +152,46 @@ class IdempotencyKeys:
         self._add(name, key, (stamp + ttl_ms, digest, result_digest, size), packed)
         return reply
 
-    def lookup(self, name: str, key: str) -> tuple[bytes, Any] | bool:
+    def lookup(self, name: str, key: str, is_full: bool) -> tuple[bytes, Any] | bool | None:
         """For a call that runs outside of the log, in a durable actor: the digest and the result of
-        the earlier call with this key. If there was none, whether there is room for the key."""
-        stored = self._calls.get((name, key))
-        if stored is None:
-            return self._size < CAPACITY_BYTES
-        return stored[1], pickle.loads(self._results[stored[0], name, key][0])
+        the earlier call with this key. If there was none, whether there is room for the key; or
+        None if it is refused because the island `is_full`."""
+        stored = self._find(name, key)
+        if stored is not None:
+            return stored.digest, pickle.loads(self._results[stored.until, name, key].packed)
+        if self.is_island_stored:
+            return None if is_full else True
+        return self._calls.content_bytes < CAPACITY_BYTES
 
     def store(self, name: str, key: str, until: int, digest: bytes, result: bytes) -> None:
         """Store the key of such a call. It has run, so this is never refused."""
-        stored = self._calls.get((name, key))
-        if stored is not None:
-            self._remove(stored[0], name, key)
+        self.drop(name, key)
         result_digest = blake2b(result, digest_size=16).digest()
         packed = pickle.dumps(result, protocol=5)
         self._add(name, key, (until, digest, result_digest, len(result)), packed)
 
+    def _find(self, name: str, key: str) -> _Call | None:
+        if name in self.retired.next_keys and not self.retired.is_of_successor(name, key):
+            return None
+        return self._calls.get((name, key))
+
     def _add(self, name: str, key: str, call: Fields, packed: bytes) -> None:
-        until, size = call[0], call[3] + KEY_BYTES + len(name) + len(key)
-        self._calls[name, key] = (*call[:3], size)
-        self._results[until, name, key] = (packed,)
-        self._size += size
-        self.next_expiry = min(self.next_expiry, until)
+        """Add a key that `_find` does not find. The `call` has only the size of its result."""
+        if name in self.retired.next_keys:
+            if (former := self._calls.get((name, key))) is not None:
+                self._remove(former.until, name, key)
+            self.retired.give_to_successor(name, key)
+        until, digest, result_digest, result_size = call
+        size = result_size + KEY_BYTES + len(name) + len(key)
+        self._calls.add((name, key), (until, digest, result_digest, size))
+        self._results.add((until, name, key), (packed,))
+        if until < self.next_expiry:
+            self.next_expiry = until
 
     def retain(self, name: str, key: str) -> None:
         """Keep the key of a step until `release`, if it is stored."""
-        if (name, key) in self._calls:
-            self._set_expiry(name, key, _RETAINED)
+        if (call := self._find(name, key)) is not None:
+            self._set_expiry(name, key, call, _RETAINED)
             self.holdings.add((holder_in(key), name, key))
 
     def release(self, holder: str, stamp: int) -> None:
@@ -160,88 +206,89 @@ class IdempotencyKeys:
 
     def guard(self, name: str, key: str, stamp: int) -> None:
         """Keep the key of a step only so that its call is not repeated, if it is stored."""
-        call = self._calls.get((name, key))
+        call = self._find(name, key)
         if call is None:
             return
-        *_, size = call
-        if size > _GUARD_BYTES:
+        if call.size > _GUARD_BYTES:
             self.store(name, key, stamp + GUARD_MS, RESULT_GONE, result=b"")
         else:
-            self._set_expiry(name, key, stamp + GUARD_MS)
+            self._set_expiry(name, key, call, stamp + GUARD_MS)
 
-    def _set_expiry(self, name: str, key: str, until: int) -> None:
-        former, digest, result_digest, size = self._calls[name, key]
-        (packed,) = self._results[former, name, key]
-        self._remove(former, name, key)
-        result_size = size - KEY_BYTES - len(name) - len(key)
-        self._add(name, key, (until, digest, result_digest, result_size), packed)
+    def _set_expiry(self, name: str, key: str, call: _Call, until: int) -> None:
+        packed = self._results[call.until, name, key].packed
+        self._remove(call.until, name, key)
+        result_size = call.size - KEY_BYTES - len(name) - len(key)
+        self._add(name, key, (until, call.digest, call.result_digest, result_size), packed)
 
-    def expire(self, stamp: int) -> None:
-        """Remove keys whose time is over at `stamp`: at most `MAX_ENDED_PER_ENTRY`, to keep the
-        pause short."""
-        for _ in range(MAX_ENDED_PER_ENTRY):
-            if self.next_expiry >= stamp:
-                return
-            self._remove(*self._results.first()[0])
+    def expire(self, stamp: int, most: int = MAX_ENDED_PER_ENTRY) -> bool:
+        """Remove keys whose time is over at `stamp`: at most so many, to keep the pause short.
+        Returns whether there were any. Afterwards `next_expiry` is exact."""
+        expired: list[tuple[int, str, str]] = []
+        self.next_expiry = inf
+        for (until, name, key), _ in self._results.items():  # noqa: PERF102 - it has no `keys`
+            if until >= stamp or len(expired) == most:
+                self.next_expiry = until
+                break
+            expired.append((until, name, key))
+        for each in expired:
+            self._remove(*each)
+        return bool(expired)
 
     def drop(self, name: str, key: str) -> bool:
         """Remove a key that no call will use again. Returns whether it was stored."""
-        if (call := self._calls.get((name, key))) is not None:
-            until, *_ = call
-            self._remove(until, name, key)
+        if (call := self._find(name, key)) is not None:
+            self._remove(call.until, name, key)
         return call is not None
 
-    def retire(self, name: str) -> None:
-        """Remove the keys of an object."""
-        removed = self._calls.cut((name, ""), (name + "\0", ""))
-        self._size -= sum(call[3] for _, calls in removed.pages() for call in calls)
-        if self.holdings:
-            for (_, key), (until, *_) in removed.items():
-                if until == _RETAINED:
-                    self.holdings.discard((holder_in(key), name, key))
-        if len(removed) <= MAX_ENDED_PER_ENTRY:
-            for (_, key), call in removed.items():
-                del self._results[call[0], name, key]
-        else:  # filtering all pages is much faster than deleting many keys one by one
-            before, self._results = self._results, Pages()
-            for keys, results in before.pages():
-                keep = [key[1] != name for key in keys]
-                self._results.extend(list(compress(keys, keep)), list(compress(results, keep)))
-        self._find_next_expiry()
+    def retire(self, name: str, level: int) -> None:
+        """Remove the keys of an object. From `Feature.RETIRED_KEYS` on, most of many keys only
+        count as gone, until `remove_retired` reaches them."""
+        self.retired.begin(name)
+        self._sweep(name, RETIRED_PER_ENTRY if level >= Feature.RETIRED_KEYS else None)
 
-    def snapshot(self) -> tuple[Frozen[Any], Frozen[Any]]:
+    def remove_retired(self) -> None:
+        """Go on with the keys of retired objects. There must be some."""
+        self._sweep(min(self.retired.next_keys), RETIRED_PER_ENTRY)
+
+    def _sweep(self, name: str, most: int | None) -> None:
+        rest = self._calls.items((name, self.retired.next_keys[name]), (name + "\0", ""))
+        calls = list(islice(rest, most))
+        following = next(rest, None)
+        for (_, key), call in calls:
+            if not self.retired.is_of_successor(name, key):
+                self._remove(call.until, name, key)
+        if following is None:
+            self.retired.finish(name)
+        else:
+            (_, self.retired.next_keys[name]), _ = following
+
+    def snapshot(self) -> tuple[Any, Any]:
         """A copy of the calls and one of the results. Only the first is equal on all citizens."""
-        return Frozen(self._calls), Frozen(self._results)
+        return self._calls.frozen(), self._results.frozen()
 
     def restore(self, snapshot: Any) -> None:
         """Fill a new table from a snapshot. Raises `TypeError` or `ValueError` if that is
         malformed."""
         calls, results = snapshot
-        for keys, columns in thaw(calls, 4):
-            self._calls.extend(keys, list(zip(*columns, strict=True)))
-            self._size += sum(map(natural, columns[3]))
-        for keys, columns in thaw(results, 1):
-            self._results.extend(keys, list(zip(*columns, strict=True)))
+        self._calls.load(calls)
+        self._results.load(results)
+        natural(self.size_bytes)
         if len(self._calls) != len(self._results):
             raise ValueError("idempotency keys and their results differ in number")
-        self._find_next_expiry()
+        self.next_expiry = -inf
 
     def _remove(self, until: int, name: str, key: str) -> None:
-        del self._results[until, name, key]
+        self._results.pop((until, name, key))
+        self._calls.pop((name, key))
         if until == _RETAINED:
             self.holdings.discard((holder_in(key), name, key))
-        self._size -= self._calls.pop((name, key))[3]
-        self._find_next_expiry()
-
-    def _find_next_expiry(self) -> None:
-        self.next_expiry = self._results.first()[0][0] if self._results else inf
 
     def _full(self, stamp: int) -> TooManyKeys:
         why = (
             f"the call was not applied: the island's {len(self):,} idempotency keys and their "
             f"results fill the {CAPACITY_BYTES >> 20} MiB that it has for them"
         )
-        if retained := self._results.count((_RETAINED, "", "")):
+        if retained := self._results.content_bytes:
             why += (
                 f". {retained:,} of them stay while their steps can run again: retry or "
                 "delete the runs that have failed"
@@ -268,6 +315,11 @@ def conflict(name: str, key: str) -> IdempotencyConflict:
         f"the call was not applied: the idempotency key {key!r} of {name!r} was used with another "
         "method or other arguments. Give each call its own key, and each retry the same arguments"
     )
+
+
+def no_room_in_quota() -> IslandFull:
+    """The error for a call with a new key, while a stored island is full."""
+    return island_full("Meanwhile it takes no new idempotency keys, so delete without a key")
 
 
 def result_gone() -> TurnCancelled:

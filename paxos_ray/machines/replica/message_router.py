@@ -99,9 +99,9 @@ class MessageRouter:
         full = {name: fullness for name, store in stores.items() if (fullness := store.fullness)}
         return {**full, OVER_QUOTA: 1} if self.quota.is_full else full
 
-    def stored_result(self, name: str, key: str) -> tuple[bytes, Any] | bool:
+    def stored_result(self, name: str, key: str) -> tuple[bytes, Any] | bool | None:
         """See `IdempotencyKeys.lookup`."""
-        return self._keys.lookup(name, key)
+        return self._keys.lookup(name, key, self.quota.is_full)
 
     def store_result(self, name: str, key: str, until: int, digest: bytes, result: bytes) -> None:
         """See `IdempotencyKeys.store`."""

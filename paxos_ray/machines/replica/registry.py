@@ -82,7 +82,7 @@ class ObjectRegistry:
         self._pending_ends: deque[tuple[Position, str]] = deque()
         self._alarms = Alarms()
         self.failures = Failures()
-        self.keys = IdempotencyKeys()
+        self.keys = IdempotencyKeys(self._place(REGISTRY, "keys"))
         self.messages = MessageRouter(self.keys, self._alarms, self._machines)
         self.services = services
         self.changed: dict[str, None] | None = None
@@ -126,7 +126,7 @@ class ObjectRegistry:
     ) -> Reply:
         if method == KEYED and context.level >= Feature.IDEMPOTENCY_KEYS:
             apply = partial(self._apply_keyed, context)
-            reply = self.keys.call((name, method, arguments), context.stamp, apply)
+            reply = self.keys.call((name, method, arguments), context, apply)
             if reply.status is not ERROR:
                 self.messages.retain_result(context, name, key=arguments[0])
             return reply
@@ -230,10 +230,13 @@ class ObjectRegistry:
         return Reply(OK, value)
 
     def _new(self, name: str, kind: str, level: int = LEVEL) -> Machine:
-        return new(kind, level, None if self.stored is None else TablePlace(self.stored, (name,)))
+        return new(kind, level, self._place(name))
+
+    def _place(self, *name: str) -> TablePlace | None:
+        return None if self.stored is None else TablePlace(self.stored, name)
 
     def _drop_tables(self, name: str) -> None:
-        if self.stored is not None:
+        if self.stored is not None and name != REGISTRY:  # which owns the idempotency keys
             self.stored.drop(name)
 
     def query(self, name: str, method: str, arguments: tuple[Any, ...]) -> Any:
@@ -311,7 +314,7 @@ class ObjectRegistry:
                 self._retire(name)
                 if has_code:
                     self._drop_tables(name)
-                self.keys.retire(name)
+                self.keys.retire(name, context.level)
                 if context.level >= Feature.RETIRED_TARGETS:
                     self.messages.retire(context.stamp, name, has_code)
                 with context.about(name):
@@ -572,7 +575,7 @@ class ObjectRegistry:
 
     def due(self) -> int | None:
         """The least stamp at which there is something to do, or None."""
-        if self._pending_ends:
+        if self._pending_ends or self.keys.retired.next_keys:
             return 0
         alarm = self._alarms.next()
         message = None if self.messages.is_held else self.messages.waiting.due()

@@ -30,6 +30,7 @@ from paxos_ray.machines.operations import (
     Runs,
     SetClock,
     SetFull,
+    SetStored,
     decode,
     may_deploy,
     runs_code,
@@ -119,10 +120,13 @@ class Replica:
         assert stamp >= self.last_stamp, f"{position}: stamp {stamp} after {self.last_stamp}"
         if self._objects.failures.now:
             self._objects.failures.now = {}
-        if stamp > self._objects.keys.next_expiry:
-            self._objects.keys.expire(stamp)
-        if self._objects.keys.holdings.released:
-            self._objects.keys.guard_released(stamp)
+        keys = self._objects.keys
+        if stamp > keys.next_expiry:
+            keys.expire(stamp)
+        if keys.holdings.released:
+            keys.guard_released(stamp)
+        if keys.retired.next_keys:
+            keys.remove_retired()
         ended = self._sessions.expire(stamp)
         self.applied, self.last_stamp = position, stamp
         events: list[Event] = []
@@ -161,6 +165,8 @@ class Replica:
             self.python = decoded.python
         elif isinstance(decoded, SetFull) and decoded.limit == self.quota.limit:
             self._objects.messages.quota = Quota(*decoded)
+        elif isinstance(decoded, SetStored):
+            keys.is_island_stored = decoded.is_stored
         messages = self._objects.messages
         if messages.sent or messages.waiting.was_used:
             self._objects.deliver_messages(stamp, contexts or self._hook_contexts(events))
@@ -189,6 +195,11 @@ class Replica:
         """Whether the next write to a stored island must come after an entry that says which Python
         runs here."""
         return self.level >= Feature.UPGRADES and self.python != PYTHON
+
+    def must_say_stored(self, is_stored: bool) -> bool:
+        """Whether the next write must come after an entry that says if the island `is_stored`."""
+        is_known = is_stored == self._objects.keys.is_island_stored
+        return not is_known and self.level >= Feature.STORED_KEYS
 
     def check(self, entries: Iterable[Entry]) -> None:
         """Raises `ClassNeeded` if only another Python can apply all these entries. Those up to the
@@ -307,7 +318,7 @@ class Replica:
         with snapshot_level(self.level):
             objects = self._objects.snapshot()
             keys = {"keys": self._objects.keys.snapshot()} if self._objects.keys else {}
-            keys |= self._retained_keys()
+            keys |= self._beside_keys()
             messages = self._messages()
         return {
             "version": _VERSIONS.get(self.level, _VERSION),
@@ -326,9 +337,17 @@ class Replica:
             **messages,
         }
 
-    def _retained_keys(self) -> dict[str, Any]:
-        holdings = self._objects.keys.holdings.frozen()
-        return {"held keys": holdings} if holdings else {}
+    def _beside_keys(self) -> dict[str, Any]:
+        """The other parts of a snapshot that concern idempotency keys, unless they are empty."""
+        keys = self._objects.keys
+        parts: dict[str, Any] = {}
+        if holdings := keys.holdings.frozen():
+            parts["held keys"] = holdings
+        if keys.retired.next_keys:
+            parts["retired keys"] = keys.retired.frozen()
+        if keys.is_island_stored:
+            parts["stored"] = True
+        return parts
 
     def _messages(self) -> dict[str, Any]:
         """The waiting messages to objects, as a part of a snapshot; empty if there never were
@@ -370,6 +389,9 @@ class Replica:
                 restored._objects.keys.restore(snapshot["keys"])
             if "held keys" in snapshot:
                 restored._objects.keys.holdings.load(snapshot["held keys"])
+            if "retired keys" in snapshot:
+                restored._objects.keys.retired.load(snapshot["retired keys"])
+            restored._objects.keys.is_island_stored = bool(snapshot.get("stored"))
             stale = restored.applied < self.applied
         except (AttributeError, LookupError, TypeError, ValueError) as error:
             if isinstance(error, InvalidSnapshot):
@@ -431,7 +453,7 @@ class Replica:
             rest["quota"] = tuple(self.quota)
         if self._objects.keys:
             rest["keys"] = self._objects.keys.snapshot()[0]
-        rest.update(self._retained_keys())
+        rest.update(self._beside_keys())
         rest.update(self._messages())
         kinds = self._objects.kinds()
         parts = {name: (kinds[name], self._objects.deterministic_part(name)) for name in names}

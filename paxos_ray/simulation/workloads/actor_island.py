@@ -89,7 +89,8 @@ class ActorIsland:
         if self._stored_twin is not None:
             self._stored_twin.apply(entry, applied, self.replica)
         for event in applied.events:
-            self._publish(event)
+            if event.object == GROUP:
+                self._publish(event)
         due = self.replica.due()
         if due is not None and due < self._alarm_ms:
             self._alarm_ms = due

@@ -29,10 +29,14 @@ from paxos_ray.simulation.workloads.actor_ledger import (
     keys_in_few_slots,
 )
 from paxos_ray.simulation.workloads.actor_processes import TICK_MS, CallerProcess, HostProcess
+from paxos_ray.simulation.workloads.key_bursts import KeyBursts
 from paxos_ray.simulation.world.monitor import Violation
 
 STORED_SHARE = 0.25
 """The share of the schedules that also have a replica with a state file."""
+
+KEY_BURSTS_SHARE: Final = 0.25
+"""The share of those that also have `KeyBursts`."""
 
 FAULTS_MS: Final = 800
 REST_MS: Final = 60_000
@@ -189,6 +193,9 @@ class ActorSchedule:
         if random.random() < STORED_SHARE:
             start_ms = random.choice((0, random.randrange(FAULTS_MS)))
             self._clock.at(start_ms, self._island.add_stored_twin, random)
+            for_keys = Random(f"keys {self.seed}")
+            if for_keys.random() < KEY_BURSTS_SHARE:
+                KeyBursts(self._island, for_keys, FAULTS_MS)
 
     def _deploy(self, replaces: int, hosts: int) -> None:
         self._island.change("deploy", GROUP_ID, replaces, self._deployment, hosts)

@@ -22,16 +22,20 @@ from paxos_ray.machines.errors import (
     IdempotencyConflict,
     InvalidArguments,
     InvalidSnapshot,
+    IslandFull,
     TooManyKeys,
 )
 from paxos_ray.machines.level import Feature
-from paxos_ray.machines.operations import KEYED, encode_runs, with_key
+from paxos_ray.machines.operations import KEYED, encode_full, encode_runs, encode_stored, with_key
 from paxos_ray.machines.pickling.by_value import pack
 from paxos_ray.machines.pickling.result_size import CLASS_BYTES, result_size
 from paxos_ray.machines.replica import idempotency
 from paxos_ray.machines.replica.idempotency import KEY_BYTES
+from paxos_ray.machines.replica.retired_keys import RETIRED_PER_ENTRY
 from paxos_ray.machines.standard.base import MAX_ENDED_PER_ENTRY
+from tests.machines.actors.group import Store
 from tests.machines.conftest import ScriptedLog
+from tests.machines.replica.quotas import new_shop
 from tests.machines.shop import Shop
 
 
@@ -142,15 +146,84 @@ def test_many_keys_expire_over_several_entries_and_count_as_gone_at_once(shop: S
     assert stored(shop) == 1
 
 
-@pytest.mark.parametrize("more", [0, MAX_ENDED_PER_ENTRY])
-def test_retiring_an_object_removes_its_keys_and_no_others(shop: Shop, more: int) -> None:
+@pytest.mark.parametrize(
+    ("level", "more"), [(LEVEL, 0), (Feature.RETIRED_KEYS - 1, MAX_ENDED_PER_ENTRY)]
+)
+def test_retiring_an_object_removes_its_keys_and_no_others(level: int, more: int) -> None:
+    shop = new_shop(level)
     shop.send(*(increment(str(n)) for n in range(more)))
     names = ("b", "c", "c\0", "cc")
     shop.send(*(increment("a", name=name) for name in names), ("", "retire", ("c",)))
     assert stored(shop) == 3
     shop.send(*(increment("a", name=name) for name in names))
     assert [shop.replica.query(name, "value") for name in names] == [1, 1, 1, 1]
-    assert shop.twin()._objects.keys._size == shop.replica._objects.keys._size
+    assert shop.twin()._objects.keys.size_bytes == shop.replica._objects.keys.size_bytes
+
+
+RETIRE = "", "retire", ("c",)
+
+
+def test_many_keys_of_a_retired_object_go_in_steps_and_spare_its_successors(shop: Shop) -> None:
+    count = 6 * RETIRED_PER_ENTRY
+    last = increment(f"{count - 1:05}")
+    shop.send(*(increment(f"{n:05}") for n in range(count)), increment("a", name="d"))
+    replies = shop.send(RETIRE, increment("00000"), increment("z"), last, last)
+    assert list(map(value_of, replies)) == [None, 1, 2, 3, 3]
+    assert stored(shop) == count - RETIRED_PER_ENTRY + 3
+    shop.log.replica = shop.twin()
+    assert send(shop, increment("z")) == 2
+    assert list(map(value_of, shop.send(RETIRE, last, increment("y")))) == [None, 1, 2]
+    while shop.replica.due() is not None:
+        shop.log.append(encode_pass())
+    assert stored(shop) == 3
+    assert [send(shop, each) for each in (last, increment("y"), increment("z"))] == [1, 2, 3]
+    assert "retired keys" not in shop.replica.snapshot()  # type: ignore[operator]
+
+
+def test_only_the_quota_bounds_the_keys_of_a_stored_island(
+    shop: Shop, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    monkeypatch.setattr(idempotency, "CAPACITY_BYTES", KEY_BYTES)
+    assert shop.replica.must_say_stored(True) and not shop.replica.must_say_stored(False)
+    shop.log.append(encode_stored(True))
+    shop.log.replica = shop.twin()
+    assert shop.replica.must_say_stored(False) and not shop.replica.must_say_stored(True)
+    assert [send(shop, increment(key)) for key in "abc"] == [1, 2, 3]
+
+    shop.send(("", "set_quota", (KEY_BYTES,)))
+    shop.log.append(encode_full(KEY_BYTES, True))
+    with pytest.raises(IslandFull, match="no new idempotency keys"):
+        send(shop, increment("d"))
+    assert send(shop, increment("a")) == 1
+    assert send(shop, ("c", "increment", (1,))) == 4
+
+    shop.log.append(encode_stored(False))
+    with pytest.raises(TooManyKeys):
+        send(shop, increment("d"))
+
+
+def test_hosts_learn_whether_a_stored_island_has_room_for_a_key(
+    shop: Shop, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    monkeypatch.setattr(idempotency, "CAPACITY_BYTES", 0)
+    store = Store(shop)
+    store.deploy(hosts=1)
+
+    def answers() -> list[Any]:
+        return [store.fetch(kind, "key") for kind in ("result", "result or quota")]
+
+    assert answers() == [False, False]
+    shop.log.append(encode_stored(True))
+    assert answers() == [True, True]
+    shop.send(("", "set_quota", (1,)))
+    shop.log.append(encode_full(1, True))
+    assert answers() == [False, None]
+
+
+def test_below_its_level_the_log_cannot_say_that_an_island_is_stored() -> None:
+    shop = new_shop(Feature.STORED_KEYS - 1)
+    assert not shop.replica.must_say_stored(True)
+    assert shop.log.append(encode_stored(True)).replies[0].status is ERROR
 
 
 def test_citizens_agree_on_the_size_of_results_whose_pickles_differ(shop: Shop) -> None:

@@ -8,6 +8,8 @@ from paxos_ray.core.log import Entry
 from paxos_ray.core.position import Position
 from paxos_ray.machines import InvalidSnapshot, Replica, encode_pass
 from paxos_ray.machines.actors.schema.item_rows import EVERYTHING
+from paxos_ray.machines.operations import with_key
+from paxos_ray.machines.replica.retired_keys import RETIRED_PER_ENTRY
 from paxos_ray.machines.stored.changes import DELETED
 from paxos_ray.machines.stored.rows import StoredRows
 from paxos_ray.machines.stored.tables import Outdated, StoredTables
@@ -118,6 +120,50 @@ def test_calls_of_unknown_groups_leave_no_tables(twins, monkeypatch):
 def test_a_whole_snapshot_is_refused_by_a_file_that_has_rows(twins):
     with pytest.raises(InvalidSnapshot):
         twins.open(twins.memory.snapshot())
+
+
+def keyed(key, ttl_ms=1_000):
+    return with_key(("counter", "increment", (1,)), f"{key:05}", ttl_ms, b"")
+
+
+@pytest.fixture
+def keys(twins, monkeypatch):
+    """The twins, with many idempotency keys in the file that was just opened."""
+    twins.follow(monkeypatch)
+    twins.store.shop.send(*map(keyed, range(MANY)))
+    twins.save()
+    twins.open()
+    twins.store.shop.send()
+    return twins
+
+
+def test_opening_and_a_digest_read_few_keys_and_a_new_key_one(keys):
+    assert keys.disk.digest() == keys.memory.digest()
+    assert keys.file.rows_read < FEW
+    keys.file.rows_read = 0
+    keys.store.shop.send(keyed(MANY, ttl_ms=1))
+    assert keys.file.rows_read == 1
+
+
+def test_the_keys_of_a_retired_object_go_in_short_steps(keys):
+    shop = keys.store.shop
+    shop.send(("", "retire", ("counter",)), keyed(MANY - 1))
+    while True:
+        assert keys.file.rows_read < 5 * RETIRED_PER_ENTRY
+        keys.save()
+        keys.open()
+        assert keys.disk.digest() == keys.memory.digest()
+        if keys.disk.due() != 0:
+            break
+        shop.send()
+    assert len(keys.disk._objects.keys) == 1
+
+
+def test_a_call_of_the_registry_as_a_group_leaves_the_keys(keys):
+    keys.store.shop.send(("", "actors.post", (KEY, "add", b"", 0, 0)))
+    keys.save()
+    keys.open()
+    assert keys.disk.digest() == keys.memory.digest()
 
 
 def filled(count, cache_bytes=0):

@@ -36,7 +36,7 @@ class IslandServices(Protocol):
     def full(self) -> dict[str, int]:
         """The `fullness` of the stores that are full, by name; empty for `ObjectMessages`."""
 
-    def stored_result(self, name: str, key: str) -> tuple[bytes, Any] | bool:
+    def stored_result(self, name: str, key: str) -> tuple[bytes, Any] | bool | None:
         """See `IdempotencyKeys.lookup`."""
 
     def store_result(self, name: str, key: str, until: int, digest: bytes, result: bytes) -> None:
