@@ -41,21 +41,47 @@ def procession(json: Json = None, trials: int = 7) -> None:
 
 
 @app.command()
-def actors(
-    json: Json = None, trials: int = 5, kills: int = 5, many: int = 1_000_000, large_gb: float = 0.0
-) -> None:
+def actors(json: Json = None, trials: int = 5, kills: int = 5, many: int = 1_000_000) -> None:
     """Durable actors, compared with a plain actor: calls, messages, `--many` of them, pauses
-    when their hosts change, processor time, large states, and a history of `--many` items.
-
-    With `--large-gb`, only a stored island of that size: its memory, a kill and a restart."""
-    from benchmarks import large_island
+    when their hosts change, processor time, large states, and a history of `--many` items."""
     from benchmarks.actors import measure
 
     console = Console(file=sys.stdout)  # still prints while the output of Ray is hidden
-    if large_gb:
-        _finish(large_island.measure(console, large_gb), console, json)
-    else:
-        _finish(measure(console, trials, kills, many), console, json)
+    _finish(measure(console, trials, kills, many), console, json)
+
+
+@app.command()
+def disk(
+    json: Json = None,
+    parts: str = "bytes,runs,overwrite,release",
+    gb: float = 6.0,
+    runs: int = 1_000_000,
+    items: int = 1_000_000,
+    pairs: int = 10,
+    cache_bytes: int | None = None,
+) -> None:
+    """Stored islands with a large state, on the disk of the working directory.
+
+    `bytes` compares `--gb` of runs and collections with a tenth of that, and then clears a
+    collection of `--items`. `runs` compares `--runs` small ended runs with a tenth of them.
+    `overwrite` overwrites a tenth of `--gb` five times. `release` compares the rates of a small
+    state with those of 0.12.0, in `--pairs`, and needs a clone with its history.
+
+    `--cache-bytes` is that of `Limits`: a small one puts a small state on disk."""
+    from benchmarks.disk.parts import Benchmark, Options, Refused
+    from paxos_ray import Limits
+
+    console = Console(file=sys.stdout)  # still prints while the output of Ray is hidden
+    limits = Limits(**({} if cache_bytes is None else {"cache_bytes": cache_bytes}))
+    options = Options(parts.split(","), round(gb * 1e9), runs, items, pairs, limits)
+    benchmark = Benchmark(console, options)
+    try:
+        benchmark.run()
+    except (Refused, SkipTest) as error:
+        typer.echo(str(error), err=True)
+        raise typer.Exit(1) from None
+    finally:
+        _finish(benchmark.report, console, json)  # a late error does not lose the earlier figures
 
 
 @app.command()

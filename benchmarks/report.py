@@ -26,6 +26,28 @@ class Target(NamedTuple):
     bound: float
     at_most: bool
 
+    def format_bound(self) -> str:
+        """Such as `≤ 1.50 ×`."""
+        return f"{'≤' if self.at_most else '≥'} {_number(self.bound)} {self.unit}"
+
+    def format_result(self, value: float | list[float]) -> str:
+        """The value in green or red. For a list, that is the median."""
+        reached = median(value) if isinstance(value, list) else value
+        good = reached <= self.bound if self.at_most else reached >= self.bound
+        return f"[{'green' if good else 'red'}]{_number(reached)} {self.unit}[/]"
+
+
+_OF_A_FILLED_ISLAND = (
+    Target("memory_mb", "a citizen's peak: kill, join, backup", "MB", 600, True),
+    Target("memory_mb_over_tenth", "the same ÷ at a tenth of the size", "×", 1.3, True),
+    Target("kill_s_over_tenth", "all killed → next write ÷ at a tenth", "×", 1.5, True),
+    Target("shutdown_s_over_tenth", "shutdown ÷ at a tenth", "×", 1.5, True),
+    Target("launch_s_over_tenth", "launch ÷ at a tenth", "×", 1.5, True),
+    Target("new_runs_per_s_over_tenth", "new runs ÷ at a tenth, rates", "×", 0.8, False),
+    Target("join_over_copy", "a join ÷ copying and syncing the files", "×", 4, True),
+    Target("join_wait", "longest wait in a join ÷ without", "×", 3, True),
+    Target("files_over_state", "a citizen's files ÷ the state", "×", 1.7, True),
+)
 
 TARGETS = {
     target.key: target
@@ -134,8 +156,20 @@ TARGETS = {
         Target("actors.host_killed_ms", "one of two hosts killed → answers", "ms", 500, True),
         Target("actors.scaling_wait_ms", "longest wait from 2 to 4 hosts", "ms", 500, True),
         Target("actors.new_code_wait_ms", "longest wait during new code", "ms", 500, True),
-        Target("actors.large_memory", "leader killed: a citizen's peak ÷ state", "×", 2, True),
-        Target("actors.large_back_over_restart", "until it is back ÷ a restart", "×", 1.5, True),
+        *(
+            target._replace(key=f"disk.{part}.{target.key}")
+            for part in ("bytes", "runs")
+            for target in _OF_A_FILLED_ISLAND
+        ),
+        Target("disk.cold_over_warm_call", "actor on disk ÷ in its host, p50", "×", 2.5, True),
+        Target("disk.checkpoint_wait", "longest wait in checkpoints ÷ without", "×", 3, True),
+        Target("disk.clear_wait", "the same in clear() of many items", "×", 3, True),
+        Target("disk.overwritten_files", "files ÷ state, overwritten 5 times", "×", 1.7, True),
+        *(
+            Target(f"disk.{where}.{kind}_over_0.12.0", f"{kind} ÷ 0.12.0, rates", "×", bound, False)
+            for where, bound in (("stored", 0.95), ("memory", 1))
+            for kind in ("steps", "runs", "calls")
+        ),
         Target("releases.pipelined_over_0.7.0", "1,000 actors ÷ 0.7.0, rates", "×", 1.5, False),
         Target("releases.hosts_over_0.7.0", "hosts' processor time a call ÷ 0.7.0", "×", 0.7, True),
         Target("trips.beyond_two_ms", "one increment − two round trips", "ms", 2, True),
@@ -158,14 +192,25 @@ class Report:
     def part(self, console: Console, title: str) -> Iterator[None]:
         """A part of a long benchmark. Prints the results that it adds, even if it fails."""
         console.print(title, highlight=False)
-        known, began = {*self.figures, *self.details}, perf_counter()
+        began = perf_counter()
+        with self.printing(console):
+            yield
+        console.print(f"  took {perf_counter() - began:.0f} s", highlight=False)
+
+    @contextmanager
+    def printing(self, console: Console) -> Iterator[None]:
+        """Prints the results that are added in this context, the figures beside their targets."""
+        known = {*self.figures, *self.details}
         try:
             yield
         finally:
-            for key, value in {**self.figures, **self.details}.items():
+            for key, value in {**self.details, **self.figures}.items():
                 if key not in known:
-                    console.print(f"  {key}: {_format_detail(value)}", highlight=False)
-            console.print(f"  took {perf_counter() - began:.0f} s", highlight=False)
+                    line = f"  {key}: {_format_detail(value)}"
+                    if key in self.figures:
+                        result = TARGETS[key].format_result(self.figures[key])
+                        line = f"  {key}: {result} (target {TARGETS[key].format_bound()})"
+                    console.print(line, highlight=False)
 
     def show(self, console: Console) -> None:
         """Print each figure beside its target. For a list, that is the median."""
@@ -176,14 +221,7 @@ class Report:
         table.add_column("reached", justify="right", no_wrap=True)
         for key, value in self.figures.items():
             target = TARGETS[key]
-            reached = median(value) if isinstance(value, list) else value
-            good = reached <= target.bound if target.at_most else reached >= target.bound
-            table.add_row(
-                key,
-                target.what,
-                f"{'≤' if target.at_most else '≥'} {_number(target.bound)} {target.unit}",
-                f"[{'green' if good else 'red'}]{_number(reached)} {target.unit}[/]",
-            )
+            table.add_row(key, target.what, target.format_bound(), target.format_result(value))
         if self.figures:
             console.print(table)
         lists = {key: value for key, value in self.figures.items() if isinstance(value, list)}

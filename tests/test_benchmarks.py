@@ -75,3 +75,10 @@ def test_the_instructions_benchmark_says_what_is_missing() -> None:
     )
     assert (ran.returncode, ran.stdout) == (1, "")
     assert ran.stderr == "valgrind is not installed: apt-get install valgrind\n"
+
+
+def test_the_disk_benchmark_checks_the_free_disk_first() -> None:
+    command = [sys.executable, "-m", "benchmarks", "disk", "--gb", "1e9"]
+    ran = subprocess.run(command, cwd=ROOT, capture_output=True, text=True, timeout=120)
+    assert (ran.returncode, ran.stdout) == (1, "")
+    assert "GB in the working directory, but only" in ran.stderr

@@ -1,7 +1,8 @@
 """A process with its own Ray and island, of the release in its working directory.
 
 Its first line of output lists the kinds of calls. It answers each kind on its input with the median
-time of such calls in ms, and `PIPELINED` with the result of `_pipelined`. It ends with its input.
+time of such calls in ms, `PIPELINED` with the result of `_pipelined`, and each of `RUN_SHAPES` with
+steps a second. It ends with its input. Its argument, if any, is the island's `storage`.
 """
 
 from __future__ import annotations
@@ -10,6 +11,7 @@ import sys
 from functools import cache
 from importlib import import_module
 from pathlib import Path
+from secrets import token_hex
 from statistics import median
 from typing import Any
 
@@ -25,6 +27,9 @@ CALLS = 9
 
 PIPELINED = "pipelined"
 PIPELINED_CALLS, PIPELINED_ACTORS = 20_000, 1_000
+
+RUN_SHAPES = {"steps": (200, 25), "runs": (2_000, 1)}
+"""The number of runs in a turn, and the steps of each."""
 
 
 def tally_class() -> type[object]:
@@ -84,16 +89,43 @@ def _pipelined(actors: Any) -> tuple[float, float]:
     return per_s, 1e6 * (processor_s(pids) - before_s) / PIPELINED_CALLS
 
 
+@cache
+def _jobs(island: Any) -> Any:
+    """Deployed when they are first needed, since the earliest releases have no workflows."""
+
+    def echo(number: int) -> int:
+        return number
+
+    class Job:
+        @paxos_ray.workflow
+        async def chain(self, steps: int) -> None:
+            for number in range(steps):
+                await paxos_ray.step(echo, number)
+
+    return island.actors("jobs", Job)
+
+
+def _steps_per_s(jobs: Any, runs: int, steps: int) -> float:
+    def pipeline(count: int) -> None:
+        for response in [jobs[token_hex(16)].chain.remote(steps) for _ in range(count)]:
+            response.result()
+
+    return steps * rate(pipeline, runs)
+
+
 def main() -> None:
     """Answer the lines of the standard input until it ends."""
     output = sys.stdout  # which `local_ray` replaces
     with local_ray():
-        island = paxos_ray.launch("releases", CITIZENS, progress=False)
+        storage = sys.argv[1] if sys.argv[1:] else None
+        island = paxos_ray.launch("releases", CITIZENS, storage=storage, progress=False)
         calls = _calls(island)
         print(*calls, file=output, flush=True)
         for kind in map(str.strip, sys.stdin):
             if kind == PIPELINED:
                 print(*_pipelined(_many_actors(island)), file=output, flush=True)
+            elif kind in RUN_SHAPES:
+                print(_steps_per_s(_jobs(island), *RUN_SHAPES[kind]), file=output, flush=True)
             else:
                 print(median(each_ms(calls[kind], CALLS)), file=output, flush=True)
 

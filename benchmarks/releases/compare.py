@@ -13,10 +13,11 @@ from pathlib import Path
 from random import sample
 from statistics import median, quantiles
 from subprocess import PIPE, Popen
+from tempfile import TemporaryDirectory
 
 from rich.console import Console
 
-from benchmarks.releases.caller import PIPELINED
+from benchmarks.releases.caller import PIPELINED, RUN_SHAPES
 from benchmarks.report import TARGETS, Report
 from tests.released.installed import unpacked
 
@@ -24,6 +25,9 @@ ROOT = Path(__file__).parents[2]
 
 BASELINE = "0.7.0"
 """The release with which the targets compare the checkout."""
+
+LAST_IN_MEMORY = "0.12.0"
+"""The last release whose stored islands keep all their state in memory."""
 
 Samples = dict[str, list[float]]
 """For each release, its result in each round. The first round is not counted."""
@@ -66,6 +70,27 @@ def measure(console: Console, versions: list[str], rounds: int, pipelined_rounds
     return report
 
 
+def add_rates(report: Report, pairs: int, stored: bool) -> None:
+    """Add the rates of steps, short runs and calls, compared with those of `LAST_IN_MEMORY`."""
+    kinds = {"calls": PIPELINED, **{kind: kind for kind in RUN_SHAPES}}
+    with ExitStack() as stack:
+        directory = Path(stack.enter_context(TemporaryDirectory(dir="."))).resolve()
+        callers = {}
+        for name, folder in {LAST_IN_MEMORY: unpacked(LAST_IN_MEMORY), "checkout": ROOT}.items():
+            arguments = [str(directory / name)] if stored else []
+            callers[name] = stack.enter_context(_start(folder, *arguments))
+            _answer(callers[name])
+        for title, kind in kinds.items():
+            per_s: Samples = defaultdict(list)
+            for _ in range(pairs + 1):
+                for name, (rate, *_) in _in_turn(callers, kind):
+                    per_s[name].append(rate)
+            key = f"disk.{'stored' if stored else 'memory'}.{title}"
+            ratios = _ratios(per_s, LAST_IN_MEMORY, "checkout")
+            report.figures[f"{key}_over_{LAST_IN_MEMORY}"] = ratios
+            report.details[f"{key}_per_s"] = {name: median(per_s[name][1:]) for name in callers}
+
+
 def _in_turn(callers: dict[str, Popen[str]], kind: str) -> Iterator[tuple[str, list[float]]]:
     """Have each release make calls of a kind, in a random order. Yields their answers."""
     for name in sample(list(callers), len(callers)):
@@ -77,8 +102,8 @@ def _ratios(samples: Samples, old: str, new: str) -> list[float]:
     return [after / before for before, after in zip(samples[old], samples[new], strict=True)][1:]
 
 
-def _start(folder: Path) -> Popen[str]:
-    command = [sys.executable, "-m", "benchmarks.releases.caller"]
+def _start(folder: Path, *arguments: str) -> Popen[str]:
+    command = [sys.executable, "-m", "benchmarks.releases.caller", *arguments]
     environment = {**os.environ, "PYTHONPATH": f"{folder}{os.pathsep}{ROOT}"}
     return Popen(command, cwd=folder, env=environment, stdin=PIPE, stdout=PIPE, text=True)
 

@@ -1,0 +1,1 @@
+"""Stored islands whose state is larger than their memory."""

@@ -1,0 +1,141 @@
+"""The island that is measured, and the operations on it that are timed."""
+
+from __future__ import annotations
+
+import os
+import shutil
+import signal
+from collections.abc import Callable, Iterator
+from contextlib import contextmanager, suppress
+from pathlib import Path
+from statistics import median
+from time import perf_counter, sleep
+
+import paxos_ray
+from benchmarks.counters import CITIZENS
+from benchmarks.disk import workload
+from benchmarks.disk.workload import LIMIT_S
+from benchmarks.size.steps import await_whole
+
+POLL_INTERVAL_S = 0.2
+
+
+def seconds(work: Callable[[], object]) -> float:
+    """How long the work takes."""
+    began = perf_counter()
+    work()
+    return perf_counter() - began
+
+
+class Subject:
+    """A new stored island, with its files and its backup in `directory`."""
+
+    def __init__(self, directory: Path, limits: paxos_ray.Limits) -> None:
+        self._directory = directory
+        self._limits = limits
+        self._launch()
+        self.accounts = workload.deploy(self.island)
+
+    def pids(self) -> list[int]:
+        """The processes of the citizens."""
+        return [each.pid for each in self.island.status().citizens if each.pid is not None]
+
+    def checkpoints(self) -> list[paxos_ray.Position | None]:
+        """The position of each citizen's checkpoint."""
+        return [each.checkpoint for each in self.island.status().citizens]
+
+    def sizes_mb(self) -> dict[str, float]:
+        """The state, as the leader has measured it, and the files of the citizen with the most."""
+        while (status := self.island.status()).state_bytes is None:
+            sleep(POLL_INTERVAL_S)
+        files = max(each.storage_bytes or 0 for each in status.citizens)
+        return {"state": status.state_bytes / 1e6, "files": files / 1e6}
+
+    def drop_cache(self) -> None:
+        """Drop the island's files from the system's cache."""
+        for path in self._directory.rglob("*"):
+            with suppress(FileNotFoundError):
+                _sync_and_drop(path)
+
+    def kill_s(self) -> float:
+        """Kill all citizens. Returns the time until the next write is acknowledged."""
+        counter = self.island.counter("kills")
+        counter.increment(1, timeout_s=LIMIT_S)
+        pids = self.pids()
+        self.drop_cache()
+        for pid in pids:
+            os.kill(pid, signal.SIGKILL)  # workers of the Ray that was started here
+        took_s = seconds(lambda: counter.increment(1, timeout_s=LIMIT_S))
+        await_whole(self.island, LIMIT_S)
+        while len(self.pids()) < CITIZENS:
+            sleep(POLL_INTERVAL_S)
+        return took_s
+
+    def join(self) -> None:
+        """Add a citizen."""
+        self.island.scale(CITIZENS + 1, timeout_s=LIMIT_S, progress=False)
+
+    def shrink(self) -> None:
+        """Remove the citizen that has joined last."""
+        newest = list(self.island.government().citizens)[-1]
+        self.island.scale(CITIZENS, leaving=[newest], timeout_s=LIMIT_S, progress=False)
+
+    def copy_s(self) -> float:
+        """The time to copy and sync the files of one citizen."""
+        file = Path(self.island.status().citizens[0].storage_file or "")
+        sources = [path for path in file.parent.glob(f"{file.name}*") if path.is_file()]
+        self.drop_cache()
+        with self._scratch() as folder:
+            began = perf_counter()
+            for source in sources:
+                _sync_and_drop(Path(shutil.copy(source, folder)))
+            return perf_counter() - began
+
+    def backup_s(self) -> float:
+        """The time to write a backup."""
+        self.drop_cache()
+        with self._scratch() as folder:
+            return seconds(lambda: self.island.backup(folder, timeout_s=LIMIT_S, progress=False))
+
+    def restart_s(self) -> tuple[float, float]:
+        """The times to shut down, and to launch again."""
+        shutdown_s = seconds(lambda: self.island.shutdown(progress=False))
+        self.drop_cache()
+        launch_s = seconds(self._launch)
+        self.accounts = self.island.actors("accounts")
+        return shutdown_s, launch_s
+
+    def call_ms(self, keys: list[str]) -> dict[str, float]:
+        """The median times of the first and of the second call of actors that are in no host."""
+        for key in workload.new_keys(100):  # until the hosts have started, and are warm
+            self.accounts[key].visit.remote().result(LIMIT_S)
+        self.drop_cache()
+        visits = [self.accounts[key].visit for key in keys]
+        cold, warm = zip(*((seconds(visit), seconds(visit)) for visit in visits), strict=True)
+        return {"cold": 1e3 * median(cold), "warm": 1e3 * median(warm)}
+
+    def _launch(self) -> None:
+        self.island = paxos_ray.launch(
+            "disk",
+            CITIZENS,
+            storage=self._directory,
+            limits=self._limits,
+            timeout_s=LIMIT_S,
+            progress=False,
+        )
+
+    @contextmanager
+    def _scratch(self) -> Iterator[Path]:
+        folder = self._directory / "scratch"
+        folder.mkdir()
+        yield folder
+        shutil.rmtree(folder)
+
+
+def _sync_and_drop(path: Path) -> None:
+    file = os.open(path, os.O_RDONLY)
+    try:
+        os.fsync(file)
+        os.posix_fadvise(file, 0, 0, os.POSIX_FADV_DONTNEED)
+    finally:
+        os.close(file)
