@@ -17,6 +17,7 @@ from collections.abc import Callable, Sequence
 from typing import Any
 
 from paxos_ray.citizen.archive_duty import start_archiver
+from paxos_ray.citizen.catch_up import CATCHING_UP, CatchUp
 from paxos_ray.citizen.clock import WallClock
 from paxos_ray.citizen.gc_tuning import tune_gc
 from paxos_ray.citizen.pending_calls import PendingCalls
@@ -29,7 +30,7 @@ from paxos_ray.citizen.value_service import ValueService
 from paxos_ray.citizen.watchdog import watchdog
 from paxos_ray.core import Position, Pulse
 from paxos_ray.core import government as core
-from paxos_ray.core.messages import THROTTLED, Outcome, Receipt
+from paxos_ray.core.messages import THROTTLED, Outcome, Receipt, Reply
 from paxos_ray.machines import LEVEL, encode_pass, encode_raise, encode_runs
 from paxos_ray.machines.classes.deployed_class import PYTHON
 from paxos_ray.machines.operations import encode_stored
@@ -41,7 +42,7 @@ from paxos_ray.wire.codec import VERSION, seal, unseal, version_of, write_versio
 from paxos_ray.wire.errors import WrongVersion
 from paxos_ray.wire.fields import BASELINE_VERSION
 from paxos_ray.wire.messages import Bundle, RelayedCall, TurnResult
-from paxos_ray.wire.reports import Identity, InitialState
+from paxos_ray.wire.reports import Identity, InitialState, InstallProgress
 from paxos_ray.wire.settings import Settings, TargetSize
 from paxos_ray.wire.signing import NO_SECRET, Credentials
 
@@ -93,6 +94,9 @@ class Citizen:
             self._disk = None if self.persistence is None else self.persistence.disk
             self._start(initial)
         self.snapshots = SnapshotTransfer(state, self.persistence, self._adopt)
+        self.catch_up = (
+            None if self._disk is None else CatchUp(state, self._disk.kept_log, self.receive)
+        )
         self.large_values = ValueService(
             state, None if self._disk is None else self._disk.file.path
         )
@@ -107,6 +111,7 @@ class Citizen:
             method_watchdog,
             self.persistence,
             self.archiver,
+            self._catch_up_progress,
         )
 
     def _start(self, initial: InitialState | None) -> None:
@@ -157,7 +162,11 @@ class Citizen:
             return None
         with self._lock:
             self._now, self.state.has_coordinator = self._clock.now(), True
-            reply = self._legislator.receive(self._now, unseal(request))
+            unsealed = unseal(request)
+            if self.catch_up is not None and self.catch_up.withholds(unsealed):
+                reply: Reply = CATCHING_UP
+            else:
+                reply = self._legislator.receive(self._now, unsealed)
             sealed = seal(reply, version=version_of(request))
             if self._disk is None:
                 if respond is not None:
@@ -184,6 +193,10 @@ class Citizen:
             pulse = self._pulses.pop(key)
             if pulse is not None:
                 unsealed = {id: _unseal_reply(reply) for id, reply in replies.items()}
+                if self.catch_up is not None and any(
+                    map(self.catch_up.withholds, unsealed.values())
+                ):
+                    unsealed = {}
                 legislator.sent(self._now, pulse, unsealed)
                 self._apply()
             # A leader that has handed over tells its successor, which does not know it yet.
@@ -431,6 +444,11 @@ class Citizen:
             self.large_values.note_references()
         self.snapshots.install(pieces)
         return self._run_turn(owner, known, lambda: self._next_pulse(owner))
+
+    def _catch_up_progress(self) -> InstallProgress | None:
+        if (progress := self.snapshots.installer.progress).doing:
+            return progress
+        return None if self.catch_up is None else self.catch_up.progress
 
     def _adopt(self, applied_log: AppliedLog) -> None:
         """Continue with a state that was installed from a snapshot. The caller holds the lock."""

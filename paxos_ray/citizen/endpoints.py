@@ -168,8 +168,14 @@ class CitizenEndpoints:
     def testify(self, retire_from: str | None) -> Holdings:
         return self.citizen.recovery.report_holdings(retire_from)
 
-    def committed(self, since: Position) -> tuple[Entry, ...] | None:
-        return self.citizen.recovery.committed_entries(since)
+    def committed(
+        self, since: Position, recipient: tuple[str, str] | None = None
+    ) -> tuple[Entry, ...] | bytes | None:
+        """With a `recipient`, this is `CatchUp.request_after`, for the reason in `portray`."""
+        if recipient is None:
+            return self.citizen.recovery.committed_entries(since)
+        catch_up = self.citizen.catch_up
+        return None if catch_up is None else catch_up.request_after(since, *recipient)
 
     def finish_restore(self) -> None:
         self.citizen.recovery.finish_restore()

@@ -65,7 +65,7 @@ class Persistence:
             owner = FileOwner(*identity[:3], unquote(path.parent.name), proof, options)
             file = CitizenFile(path, owner, sync)
             state.legislator.stored(state.clock.now(), NOTHING)
-        self.disk = Disk(file, _end_process)
+        self.disk = Disk(file, _end_process, state.absence_bytes)
         self.record = AppliedRecord(path, sync)
         self.altered = ""
         """How the replay of the log differed from its first run, see `Holdings`."""

@@ -49,7 +49,8 @@ class CitizenState:
         self.applied_log = AppliedLog(new_replica(), tail, event_feed, self.lock.flush)
         """Holds the replica. Installing a snapshot replaces it, so parts must not keep it."""
         self.maintenance.adopt(self.applied_log.replica)
-        absence_bytes = _ABSENCE_SHARE * limits.alarm * limits.log_bytes
+        self.absence_bytes = max(1, int(_ABSENCE_SHARE * limits.alarm * limits.log_bytes))
+        """How much of the log a stored citizen keeps in memory for an absent voter."""
         self.legislator = self.lock.create_legislator(
             settings.record,
             identity.id,
@@ -65,6 +66,6 @@ class CitizenState:
             queue_bytes=limits.queue_bytes,
             log_bytes=limits.log_bytes,
             max_stretch=MAX_STRETCH,
-            absence_bytes=1 if settings.storage is None else max(1, int(absence_bytes)),
+            absence_bytes=1 if settings.storage is None else self.absence_bytes,
             seed=int.from_bytes(os.urandom(6), "big"),
         )

@@ -4,6 +4,7 @@ from __future__ import annotations
 
 import os
 import threading
+from collections.abc import Callable
 
 import ray
 
@@ -18,7 +19,7 @@ from paxos_ray.machines.values.digest import digest
 from paxos_ray.serving.leader_reads import LeaderReads
 from paxos_ray.serving.queries import ReplicaQueries
 from paxos_ray.system import free_memory_bytes, resident_bytes
-from paxos_ray.wire.reports import CitizenReport, Introduction
+from paxos_ray.wire.reports import CitizenReport, InstallProgress, Introduction
 from paxos_ray.wire.settings import TargetSize
 from paxos_ray.wire.version import __version__
 
@@ -34,6 +35,7 @@ class StatusReporter:
         watchdog: Watchdog,
         persistence: Persistence | None,
         archiver: Archiver | None,
+        catch_up: Callable[[], InstallProgress | None],
     ) -> None:
         self._state = state
         self._replica_queries = replica_queries
@@ -41,6 +43,7 @@ class StatusReporter:
         self._watchdog = watchdog
         self._persistence = persistence
         self._archiver = archiver
+        self._catch_up = catch_up
         self.event_copy = EventCopy(None if persistence is None else persistence.disk.file.path)
         self._digest_lock = threading.Lock()  # one digest is computed at a time
 
@@ -132,6 +135,7 @@ class StatusReporter:
             is_full=applied_log.replica.quota.is_full,
             state_bytes=None if meter is None else meter.total,
             object_bytes=None if meter is None else meter.largest,
+            catch_up=self._catch_up(),
             stores={
                 REGISTRY: applied_log.replica.query(REGISTRY, "messages.backlog"),
                 **applied_log.replica.query(REGISTRY, "actors"),

@@ -165,7 +165,7 @@ class IslandStatus:
     - `governments`: the number and the leader of the last thousand governments that this
       coordinator has seen, the oldest first.
     - `citizens`: by seat, the leader first.
-    - `underway`: which citizens are being added or removed, and what each waits for.
+    - `underway`: which citizens are being added or removed, or catch up, and what each waits for.
     - `limits`: the memory limits.
     - `alarms`: a line for each of the problems that are listed below.
     - `divergences`: differences between the states of citizens that audits have found recently, the
@@ -382,6 +382,7 @@ def _citizen(government: Government, id: str, report: CitizenReport | None) -> C
     fields = {_STATUS_NAMES.get(name, name): value for name, value in report._asdict().items()}
     for name in ("stores", "is_held", "quota_bytes", "is_full", "state_bytes", "object_bytes"):
         del fields[name]  # they are about the island
+    del fields["catch_up"]  # it is in `underway`
     return CitizenStatus(seat=own_seat, acclimated=acclimated, alive=True, **fields)
 
 

@@ -20,6 +20,7 @@ from paxos_ray.core.position import Position
 from paxos_ray.storage.disk_space import usable_bytes
 from paxos_ray.storage.file import CitizenFile
 from paxos_ray.storage.journal import DiskChange, Journal
+from paxos_ray.storage.kept_log import KeptLog
 from paxos_ray.wire.errors import StorageError
 from paxos_ray.wire.settings import Settings, TargetSize
 
@@ -67,11 +68,17 @@ class Disk:
     """The file of one citizen. `follow`, and reading the attributes, need the citizen's lock.
 
     `on_failure` is called with the error when the file cannot be written: the citizen's further
-    replies would not be durable, so its process must end."""
+    replies would not be durable, so its process must end. `absence_bytes` is for `KeptLog`."""
 
-    def __init__(self, file: CitizenFile, on_failure: Callable[[StorageError], None]) -> None:
+    def __init__(
+        self,
+        file: CitizenFile,
+        on_failure: Callable[[StorageError], None],
+        absence_bytes: int = 1 << 62,
+    ) -> None:
         self.journal = Journal()
         self.file = file
+        self.kept_log = KeptLog(file.path, absence_bytes)
         self.top: Position = NOTHING
         """The end of the log on the disk."""
         self.checkpoint: Position | None = None
@@ -110,6 +117,8 @@ class Disk:
         self.top, self.checkpoint = legislator.log.top, reflected
         self._due_weight = self._expected_bytes = size
         self._log_weight = log_weight
+        self.kept_log.set_limit(size)
+        self.kept_log.resume(tuple(legislator.log))
 
     def follow(self, legislator: Legislator) -> None:
         """Queue the Legislator's changes for writing. To be called after each call of the
@@ -151,6 +160,7 @@ class Disk:
                 self.top, self._flushed = changes[-1].top, changes[-1].number
                 for change in changes:
                     self._has_garbage |= change.start is not None
+                    self.kept_log.add(change.committed)
                     for entry in change.committed:
                         self._log_weight += heft(entry.body) + ENTRY_HEFT
 
@@ -181,6 +191,10 @@ class Disk:
                 self.flush()
             self._has_space = self._can_write(self._expected_bytes)
             self.full = not (self._has_space or self._can_write(0))
+            if self._has_space:
+                self.kept_log.write()
+            else:
+                self.kept_log.clear()
             began = time.monotonic()
             if self._has_garbage:
                 with self._file_lock:
@@ -254,6 +268,7 @@ class Disk:
         arguments and the result."""
         written.finish()
         self.flush()  # the log must continue from there
+        self.kept_log.flush()
         with self._file_lock:
             self._end_checkpoint(written)
             adopted = self._guarded(self.file.adopt, written.checkpoint, reflected, minimum)
@@ -264,6 +279,7 @@ class Disk:
                     written.state_size or written.size, written.size // MAX_AMPLIFICATION
                 )
                 self._expected_bytes = written.size
+                self.kept_log.set_limit(written.state_size or written.size)
             return bool(adopted)
 
 

@@ -149,7 +149,9 @@ class CitizenReport(NamedTuple):
     and `heft` are its `node_id`, `log_entries` and `log_heft`.
 
     `stores` has the `summary` of each group of durable actors by its name, and the `backlog` of the
-    messages to objects under an empty name. These are plain values, which any release can read."""
+    messages to objects under an empty name. These are plain values, which any release can read.
+
+    `catch_up` is its progress while it reads a kept log or installs a state."""
 
     id: str
     pid: int
@@ -192,6 +194,7 @@ class CitizenReport(NamedTuple):
     is_full: bool = False
     state_bytes: int | None = None
     object_bytes: dict[str, int] | None = None
+    catch_up: InstallProgress | None = None
 
 
 class StateSize(NamedTuple):
@@ -227,7 +230,7 @@ class Progress:
     accepts lines. `samples` has the fields of each `Sample`, `events` all events, and `environment`
     the fields of the coordinator's `Environment`, if they were asked for. `founder_error` is the
     error with which a new island's first citizen has failed to start, else empty; releases up to
-    0.7 leave it None.
+    0.7 leave it None. `copied_bytes` says how far the most advanced copy of the state is.
     """
 
     republic: str
@@ -243,6 +246,7 @@ class Progress:
     events: Rows = ()
     founder_error: str | None = None
     environment: tuple[Any, ...] = field(default=(), repr=False)
+    copied_bytes: int = 0
 
 
 @dataclass(frozen=True, slots=True)
@@ -384,20 +388,39 @@ class Node(NamedTuple):
 
 class InstallProgress(NamedTuple):
     """A citizen's progress in installing a snapshot. `doing` describes the current step; `""` if it
-    installs none. `failures` counts the failed attempts, and `why` is the reason for the last."""
+    installs none. `failures` counts the failed attempts, and `why` is the reason for the last.
+    `read_bytes` grows as long as the copy advances."""
 
     doing: str
     failures: int
     why: str
+    read_bytes: int = 0
 
 
 pickle_by_fields(__name__)
 
 
+def _with_returning_citizens(report: IslandReport) -> Progress:
+    """The progress in this report, with that of the citizens that catch up after an absence. The
+    government still lists them as caught up, so only they know."""
+    progress = report.progress
+    acclimated = () if progress.government is None else progress.government.acclimated
+    for citizen in report.citizen_reports:
+        if citizen.catch_up is not None and citizen.id in acclimated:
+            line = f"{citizen.id} {citizen.catch_up.doing}"
+            progress = replace(
+                progress,
+                shaped=False,
+                underway=tuple(dict.fromkeys((*progress.underway, line))),
+                copied_bytes=max(progress.copied_bytes, citizen.catch_up.read_bytes),
+            )
+    return progress
+
+
 def confirmed_progress(report: IslandReport) -> Progress:
     """The progress in this report, but `shaped` only if every voter has contributed to the report.
     Ray can take a second to report a death, so the coordinator alone may not know of one yet."""
-    progress = report.progress
+    progress = _with_returning_citizens(report)
     if not progress.shaped or progress.government is None:
         return progress
     answered = {citizen.id for citizen in report.citizen_reports}

@@ -56,7 +56,7 @@ def control_with(*answering: str) -> Control:
         if method == "progress":
             return progress
         ids = groups.pop(0) if len(groups) > 1 else groups[0]
-        reports: Any = tuple(SimpleNamespace(id=id) for id in ids)
+        reports: Any = tuple(SimpleNamespace(id=id, catch_up=None) for id in ids)
         return IslandReport(1, "node", progress, (), 0, 0, 0, reports, ())
 
     control: Any = Control(SimpleNamespace(island="shop"))  # type: ignore[arg-type]

@@ -18,9 +18,10 @@ from tests.support.soon import until
 class Stored:
     """The only citizen of an island, with its disk."""
 
-    def __init__(self, folder: Path) -> None:
+    def __init__(self, folder: Path, absence_bytes: int = 1 << 30) -> None:
         self.failures: list[Exception] = []
-        self.disk = Disk(CitizenFile(folder / "a.citizen", OWNER, False), self.failures.append)
+        file = CitizenFile(folder / "a.citizen", OWNER, False)
+        self.disk = Disk(file, self.failures.append, absence_bytes)
         self.legislator = Legislator("a")
         self.legislator.bootstrap(0, "republic", {})
         self.disk.follow(self.legislator)
@@ -104,3 +105,24 @@ def test_a_failed_write_ends_the_citizen_without_a_reply(
         stored.write(10)
     assert stored.failures == [raised.value]
     assert stored.disk.top == top and not stored.disk.may_apply
+
+
+def test_entries_are_in_the_kept_log_before_the_file_drops_them(tmp_path: Path) -> None:
+    stored = Stored(tmp_path, absence_bytes=1)
+    stored.save(PIECE_BYTES)
+    since = stored.legislator.log.top
+    stored.write(10, entries=3)
+    stored.save(PIECE_BYTES)
+    stored.disk.kept_log._batch.clear()  # as by a kill
+    assert len(stored.disk.kept_log.after(since)) == 3
+
+
+def test_the_kept_log_makes_room_for_a_checkpoint(
+    tmp_path: Path, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    stored = Stored(tmp_path, absence_bytes=1)
+    stored.save(10 * PIECE_BYTES)
+    stored.write(PIECE_BYTES // 2)
+    until(stored.disk.kept_log.path.exists)
+    monkeypatch.setattr(module, "usable_bytes", lambda _: PIECE_BYTES)
+    until(lambda: not stored.disk.kept_log.path.exists())

@@ -38,6 +38,7 @@ log = logging.getLogger("paxos_ray")
 _CHECK_INTERVAL_S = 0.5
 _REPLACE_DELAY_S = 1.0  # before a lost citizen is replaced
 _MAX_STARTING = MAX_REQUESTS  # launches at a time: Ray starts few at once, and each can expire
+_MAX_ABSENCE_S = 600.0  # the longest wait for a silent voter, however large its files are
 _LAUNCH_BURST = 4  # this many lost citizens are replaced at once
 _LAUNCH_INTERVAL_S = 5.0  # after that, one citizen is launched per interval
 _FIRST_SEARCH_DELAY_S = 0.5  # between the first two searches for the files of a stored island
@@ -374,14 +375,14 @@ class Membership:
     def _is_alive(self, id: str) -> bool:
         """Whether the citizen is neither dead nor has hung for so long that it should be replaced.
         After a time without a majority, all get the full time again to come back. A stored
-        voter also gets the time to read its file: the log is kept for it, which saves a copy."""
+        voter also gets about the time of a copy of its files, which its return would save."""
         router, member = self._router, self._router.members[id]
         if member.dead or member.hung_at is None:
             return not member.dead
         silent_s = router.scheduler.since(max(member.hung_at, self._no_quorum_at))
         is_voter = router.government is not None and id in router.government.parliament
-        reading_s = self._file_bytes / READ_BYTES_PER_S if is_voter else 0.0
-        return silent_s <= 2 * router.settings.timeout_ms / 1000 + reading_s
+        copy_s = min(self._file_bytes / READ_BYTES_PER_S, _MAX_ABSENCE_S) if is_voter else 0.0
+        return silent_s <= 2 * router.settings.timeout_ms / 1000 + copy_s
 
     def _handle_outsiders(self, government: Government) -> None:
         """Handle actors that are not in the government: stop those that have left, and add those

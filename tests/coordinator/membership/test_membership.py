@@ -227,13 +227,18 @@ def test_a_new_coordinator_knows_the_nodes_before_it_launches_a_citizen() -> Non
     asyncio.run(run())
 
 
-@pytest.mark.parametrize(("size", "waits"), [(None, False), (10**6, False), (10**10, True)])
-def test_a_silent_voter_gets_the_time_to_read_its_file(size: int | None, waits: bool) -> None:
+@pytest.mark.parametrize(
+    ("size", "silent_s", "waits"),
+    [(None, 30, False), (10**6, 30, False), (10**10, 300, True), (10**12, 700, False)],
+)
+def test_a_silent_voter_gets_the_time_of_a_copy_up_to_a_limit(
+    size: int | None, silent_s: float, waits: bool
+) -> None:
     async def run() -> None:
         router = Router("island", Settings())
         membership = membership_of(router, TargetSize(2, 3))
         router.members["a"] = Member("a", Silent())
-        router.members["a"].hung_at = asyncio.get_running_loop().time() - 30
+        router.members["a"].hung_at = asyncio.get_running_loop().time() - silent_s
         report: Any = SimpleNamespace(citizen_reports=[SimpleNamespace(storage_bytes=size)])
         membership.on_report(report)
         router.government = government("bc", "a", "", number=9, acclimated="abc")

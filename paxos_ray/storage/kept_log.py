@@ -1,0 +1,187 @@
+"""A copy of the latest committed entries, for citizens that return after a long absence.
+
+It is a file of its own, so that no start, listing or check of a citizen's file has to read it. No
+promise depends on it. So it is never synced, may have gaps, and is deleted after any error.
+"""
+
+from __future__ import annotations
+
+import logging
+import os
+import sqlite3
+import threading
+from collections import deque
+from collections.abc import Iterator, Sequence
+from contextlib import contextmanager, suppress
+from pathlib import Path
+from zlib import crc32
+
+from paxos_ray.core.log import ENTRY_HEFT, NOTHING, Entry, heft
+from paxos_ray.core.position import Position
+from paxos_ray.wire.codec import VERSION, seal, unseal
+
+log = logging.getLogger("paxos_ray")
+
+STATE_SHARE = 0.1
+"""The kept log may be this share of the state's size."""
+
+BATCH_BYTES = 1 << 18
+"""The weight of the entries in one row. The reader applies them at once, like those of a pulse."""
+
+_SETUP = """
+    PRAGMA locking_mode = EXCLUSIVE;
+    PRAGMA journal_mode = TRUNCATE;
+    PRAGMA synchronous = OFF;
+    PRAGMA secure_delete = OFF;
+    CREATE TABLE IF NOT EXISTS batch (
+        government INTEGER NOT NULL, number INTEGER NOT NULL, content BLOB NOT NULL,
+        sum INTEGER NOT NULL, PRIMARY KEY (government, number)
+    );
+"""
+_USED_BYTES = """
+    SELECT (page_count - freelist_count) * page_size
+    FROM pragma_page_count, pragma_freelist_count, pragma_page_size
+"""
+_DELETE_OLDEST = """
+    DELETE FROM batch WHERE rowid = (SELECT rowid FROM batch ORDER BY government, number LIMIT 1)
+"""
+
+
+class KeptLog:
+    """The kept log beside a citizen's file. Any thread may use it, and it raises no errors.
+
+    Nothing is kept unless that can be more than `absence_bytes`, which the Legislators keep in
+    memory."""
+
+    def __init__(self, citizen_file: Path, absence_bytes: int) -> None:
+        self.path = citizen_file.with_name(f"{citizen_file.name}-log")
+        self.limit = 0
+        """The most bytes to keep; 0 while the state is small."""
+        self._state_file = citizen_file.with_name(f"{citizen_file.name}-state")
+        self._absence_bytes = absence_bytes
+        self._lock = threading.Lock()
+        self._db: sqlite3.Connection | None = None
+        self._added: deque[Sequence[Entry]] = deque()
+        self._batch: list[Entry] = []  # the entries for the next row
+        self._batch_weight = 0
+
+    def set_limit(self, checkpoint_bytes: int) -> None:
+        """Derive the limit from the size of the checkpoint, and that of the state file."""
+        state_bytes = checkpoint_bytes
+        with suppress(OSError):
+            state_bytes += self._state_file.stat().st_size
+        limit = int(STATE_SHARE * state_bytes)
+        self.limit = limit if limit > self._absence_bytes else 0
+
+    def resume(self, entries: Sequence[Entry]) -> None:
+        """Continue after a restart. `entries` are the end of the log in the citizen's file: a kill
+        may have kept them out of this one."""
+        if not self.limit:
+            self.clear()
+            return
+        with self._lock, self._cleared_on_error():
+            db = self._connection()
+            # If the citizen's file was copied back, later entries belong to another history.
+            db.execute(
+                "DELETE FROM batch WHERE (government, number) > (?, ?)", entries[-1].position
+            )
+            query = "SELECT government, number FROM batch ORDER BY 1 DESC, 2 DESC LIMIT 1"
+            top = db.execute(query).fetchone() or NOTHING
+            self.add([entry for entry in entries if entry.position > top])
+
+    def add(self, entries: Sequence[Entry]) -> None:
+        """Queue committed entries for `write`. This never waits."""
+        if self.limit:
+            self._added.append(entries)
+
+    def write(self) -> None:
+        """Write the queued entries that fill a batch, and delete the oldest beyond the limit."""
+        if self._added:
+            with self._lock, self._cleared_on_error():
+                self._write_added()
+        elif not self.limit and self._db is not None:
+            self.clear()
+
+    def flush(self) -> None:
+        """Write all queued entries: the citizen's file is about to drop them."""
+        with self._lock, self._cleared_on_error():
+            self._write_added()
+            if self._batch:
+                self._write_batch()
+
+    def after(self, position: Position) -> tuple[Entry, ...]:
+        """The next entries after `position`, at most a batch; none if they are not kept."""
+        with self._lock, self._cleared_on_error():
+            self._write_added()
+            batch = self._read_batch(position) or self._batch
+            entries = tuple(entry for entry in batch if entry.position > position)
+            if entries and entries[0].previous == position:
+                return entries
+        return ()
+
+    def clear(self) -> None:
+        """Delete all entries, and give their space back to the disk."""
+        with self._lock:
+            self._delete()
+
+    # -- the caller holds the lock -----------------------------------------------------------
+
+    def _connection(self) -> sqlite3.Connection:
+        if self._db is None:
+            os.close(os.open(self.path, os.O_CREAT | os.O_RDWR, 0o600))
+            self._db = sqlite3.connect(self.path, isolation_level=None, check_same_thread=False)
+            self._db.executescript(_SETUP)
+        return self._db
+
+    def _write_added(self) -> None:
+        for _ in range(len(self._added)):
+            for entry in self._added.popleft():
+                if self._batch and entry.previous != self._batch[-1].position:
+                    self._write_batch()
+                self._batch.append(entry)
+                self._batch_weight += heft(entry.body) + ENTRY_HEFT
+                if self._batch_weight >= BATCH_BYTES:
+                    self._write_batch()
+
+    def _write_batch(self) -> None:
+        db, content = self._connection(), seal(self._batch, long=True, version=VERSION)
+        row = *self._batch[-1].position, content, crc32(content)
+        self._batch, self._batch_weight = [], 0
+        db.execute("INSERT INTO batch VALUES (?, ?, ?, ?)", row)
+        while db.execute(_USED_BYTES).fetchone()[0] > self.limit:
+            if not db.execute(_DELETE_OLDEST).rowcount:
+                break
+
+    def _read_batch(self, position: Position) -> Sequence[Entry]:
+        """The first batch in the file that ends after `position`; empty if there is none."""
+        if self._db is None:
+            return ()
+        row = self._db.execute(
+            "SELECT content, sum FROM batch WHERE (government, number) > (?, ?) "
+            "ORDER BY government, number LIMIT 1",
+            position,
+        ).fetchone()
+        if row is None:
+            return ()
+        content, checksum = row
+        if crc32(content) != checksum:
+            raise ValueError("a checksum is wrong")
+        batch: Sequence[Entry] = unseal(content)
+        return batch
+
+    @contextmanager
+    def _cleared_on_error(self) -> Iterator[None]:
+        try:
+            yield
+        except Exception as error:  # noqa: BLE001 - damage can cause nearly any error
+            log.warning("the kept log %s begins anew: %s", self.path, error)
+            self._delete()
+
+    def _delete(self) -> None:
+        if self._db is not None:
+            self._db.close()
+        self._db, self._batch, self._batch_weight = None, [], 0
+        self._added.clear()
+        for path in (self.path, self.path.with_name(f"{self.path.name}-journal")):
+            with suppress(OSError):
+                path.unlink()

@@ -1,0 +1,170 @@
+"""A stored citizen that is sent a log with a gap reads the missing entries from a donor. The
+citizens have no actors."""
+
+from __future__ import annotations
+
+from collections.abc import Callable
+from dataclasses import replace
+from pathlib import Path
+from types import SimpleNamespace
+from typing import Any
+
+import pytest
+
+from paxos_ray.citizen import catch_up, persistence
+from paxos_ray.citizen.catch_up import CATCHING_UP, MAX_ATTEMPTS
+from paxos_ray.citizen.endpoints import CitizenEndpoints
+from paxos_ray.client.interfaces import CallFailed
+from paxos_ray.core import government
+from paxos_ray.core.messages import Behind, Received
+from paxos_ray.machines import encode_open
+from paxos_ray.storage.kept_log import BATCH_BYTES, KeptLog
+from paxos_ray.wire.codec import seal, unseal
+from paxos_ray.wire.messages import EMBARK, WRITE, RelayedCall
+from paxos_ray.wire.reports import Identity
+from paxos_ray.wire.settings import Settings, TargetSize
+from tests.support.soon import attempts, until
+
+pytestmark = [pytest.mark.slow, pytest.mark.usefixtures("cluster")]
+
+OWNER = "coordinator"
+
+
+class Pair:
+    """The leader `a`, and `b`, which has the state but lacks ten batches of entries. `gap` is a
+    request to it with only the last one. `before_read` is called before each call of a donor."""
+
+    def __init__(self, folder: Path) -> None:
+        settings = Settings(storage=str(folder), storage_sync=False, timeout_ms=10**7)
+        self._options = settings, TargetSize(1, 2)
+        self._identity = Identity("b", "republic", "b's cookie", founder=False)
+        self.a = CitizenEndpoints(Identity("a", "republic", "republic", True), *self._options)
+        self.b = CitizenEndpoints(self._identity, *self._options)
+        self.before_read: Callable[[], object] = lambda: None
+        request = self._add_b()
+        for _ in range(10):
+            self.write(encode_open(10**7), bytes(BATCH_BYTES))
+        legislator = self.a.citizen.state.legislator
+        last, start = legislator.log.last, legislator.government
+        self.gap = replace(request, top=last.position, entries=(last,), start=start, written=None)
+
+    def _add_b(self) -> Any:
+        newcomer = government.Citizen(id="b", cookie="b's cookie")
+        self.a.turn(OWNER, 0, seal([RelayedCall(1, EMBARK, newcomer)]), False)
+        for _ in attempts():
+            if bundle := unseal(self.a.turn(OWNER, 0)).bundle:
+                ((_, request),) = bundle.envelopes
+                reply = self.b.receive(request)
+                self.a.sent(OWNER, bundle.key, 0, {"b": reply})
+                if isinstance(unseal(reply), Received):
+                    break
+        number = self.a.freeze()
+        self.b.restore(OWNER, 0, until(lambda: self.a.fetch(number)))
+        until(lambda: self.b.testify(None).stateful)
+        return unseal(request)
+
+    def write(self, *bodies: bytes) -> None:
+        self.a.turn(OWNER, 0, seal([RelayedCall(1, WRITE, body) for body in bodies]), False)
+
+    def read(self, *arguments: Any) -> Any:
+        self.before_read()
+        return SimpleNamespace(wait=lambda _: self.a.committed(*arguments))
+
+    def send_gap(self) -> Any:
+        """Returns the reply, when the attempt that the request has begun is over."""
+        reply = unseal(self.b.receive(seal(self.gap)))
+        until(lambda: self.b.portray(False).catch_up is None)
+        return reply
+
+    def restart_b(self) -> None:
+        disk = self.b.citizen.persistence.disk
+        with disk._file_lock:
+            disk._has_garbage = False
+            disk.file.close()
+        disk.kept_log.clear()
+        self.b = CitizenEndpoints(self._identity._replace(returns=True), *self._options)
+
+    def agree(self) -> bool:
+        a, b = self.a.portray(True), self.b.portray(True)
+        return (a.applied, a.digest) == (b.applied, b.digest)
+
+
+@pytest.fixture
+def pair(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> Pair:
+    monkeypatch.setattr(persistence, "was_restarted", lambda: False)
+    monkeypatch.setattr(persistence.Disk, "is_due", False)
+    monkeypatch.setattr(KeptLog, "set_limit", lambda kept, _: setattr(kept, "limit", 1 << 30))
+    pair = Pair(tmp_path)
+    donor = SimpleNamespace(committed=SimpleNamespace(remote=pair.read))
+    monkeypatch.setattr(catch_up, "named", lambda *_: None)
+    monkeypatch.setattr(catch_up, "Peer", lambda *_: donor)
+    return pair
+
+
+def fail() -> None:
+    raise CallFailed("committed() takes 2 positional arguments but 3 were given")
+
+
+def test_it_keeps_its_state_and_reports_its_progress(pair: Pair) -> None:
+    reports = []
+    pair.before_read = lambda: reports.append(pair.b.portray(False).catch_up)
+    assert pair.send_gap() == CATCHING_UP
+    assert pair.agree()
+    assert isinstance(pair.send_gap(), Received)
+    read = [report.read_bytes for report in reports]
+    assert len(read) >= 10 and read == sorted({*read})
+    assert reports[-1].doing.startswith("catches up from the log: 2 MB")
+
+
+def test_it_holds_only_a_batch_in_memory(pair: Pair, monkeypatch: pytest.MonkeyPatch) -> None:
+    legislator, weights = pair.a.citizen.state.legislator, []
+    monkeypatch.setattr(legislator._state, "minimum", legislator.top)
+    monkeypatch.setattr(legislator._state, "trim", lambda _: None)
+    pair.before_read = lambda: weights.append(pair.b.portray(False).log_weight)
+    pair.send_gap()
+    assert pair.agree() and max(weights) < 3 * BATCH_BYTES
+
+
+def test_a_restart_loses_no_progress(pair: Pair) -> None:
+    reads = iter(range(9))
+    pair.before_read = lambda: next(reads)
+    pair.send_gap()
+    halfway = pair.b.portray(False).applied
+    assert not pair.agree()
+    pair.restart_b()
+    assert pair.b.portray(False).applied == halfway
+    pair.before_read = lambda: None
+    pair.send_gap()
+    assert pair.agree()
+
+
+def test_it_gives_up_its_state_if_no_donor_has_the_entries(pair: Pair) -> None:
+    """The donor runs an earlier release."""
+    pair.before_read = fail
+    assert [pair.send_gap() for _ in range(MAX_ATTEMPTS)] == [CATCHING_UP] * MAX_ATTEMPTS
+    assert pair.b.testify(None).stateful
+    assert isinstance(pair.send_gap(), Received)
+    assert unseal(pair.b.turn(OWNER, 0)).donor == "a"
+
+
+def test_a_small_state_is_given_up_at_once(pair: Pair) -> None:
+    pair.b.citizen.persistence.disk.kept_log.limit = 0
+    assert isinstance(pair.send_gap(), Received)
+    assert not pair.b.testify(None).stateful
+
+
+def test_a_reply_with_a_gap_counts_as_lost(pair: Pair, monkeypatch: pytest.MonkeyPatch) -> None:
+    """A citizen that had a seat in the majority runs for election when it returns."""
+    citizen, gap, taken = pair.b.citizen, pair.gap, []
+    monkeypatch.setattr(citizen._pulses, "pop", lambda _: "a pulse")
+    monkeypatch.setattr(citizen.state.legislator, "sent", lambda *given: taken.append(given[-1]))
+    pair.b.sent(OWNER, "key", 0, {"a": seal(Behind(gap.top, gap.entries, gap.start, gap.top))})
+    assert taken == [{}]
+    until(pair.agree)
+
+
+def test_a_citizen_that_retires_stops_reading(pair: Pair) -> None:
+    holdings = []
+    pair.before_read = lambda: holdings.append(pair.b.testify("republic"))
+    pair.send_gap()
+    assert [each.top for each in holdings] == [pair.b.portray(False).top]

@@ -1,0 +1,82 @@
+"""A stored citizen returns after more was written than the others keep in memory."""
+
+from __future__ import annotations
+
+import os
+from collections.abc import Iterator
+from contextlib import contextmanager
+from pathlib import Path
+from signal import SIGCONT, SIGKILL, SIGSTOP, Signals
+
+import pytest
+
+from paxos_ray import CitizenStatus, Island, Limits, launch
+from tests.support.soon import SOON_S, await_status, is_whole
+
+pytestmark = [
+    pytest.mark.slow,
+    pytest.mark.usefixtures("cluster"),
+    pytest.mark.filterwarnings("ignore::paxos_ray.SharedDisk"),
+]
+
+
+@pytest.fixture
+def secret(monkeypatch: pytest.MonkeyPatch) -> None:
+    monkeypatch.setenv("PAXOS_RAY_SECRET", "the entries are signed with this secret")
+
+
+@pytest.fixture
+def large(secret: None, name: str, tmp_path: Path) -> Island:
+    """An island whose citizens keep 0.4 MB of the log in memory, and 3 MB on disk."""
+    limits = Limits(log_bytes=1 << 20)
+    island = launch(name, storage=tmp_path, limits=limits)
+    write(island, 30, 10**6)
+    island.settled(SOON_S)
+    island.shutdown()  # so each has the whole state in its checkpoint
+    island = launch(name, storage=tmp_path, limits=limits)
+    # A sparse file: the island waits for an absent voter as if its state had this size.
+    for citizen in island.status().citizens:
+        with Path(f"{citizen.storage_file}-padding").open("wb") as padding:
+            padding.truncate(10**10)
+    return island
+
+
+def write(island: Island, count: int, size: int = 100_000) -> None:
+    for key in range(count):
+        island.map("values").put(str(key), os.urandom(size), timeout_s=SOON_S)
+
+
+@contextmanager
+def frozen(citizen: CitizenStatus, ended_by: Signals = SIGCONT) -> Iterator[None]:
+    assert citizen.pid is not None
+    os.kill(citizen.pid, SIGSTOP)
+    try:
+        yield
+    finally:
+        os.kill(citizen.pid, ended_by)
+
+
+def has_copied_the_state(island: Island, before: CitizenStatus) -> bool:
+    """Wait until all have the same state. A copy begins the citizen's log stream anew."""
+    island.settled(SOON_S)
+    citizens = {citizen.id: citizen for citizen in island.status(digests=True).citizens}
+    assert len({citizen.digest for citizen in citizens.values()}) == 1
+    return citizens[before.id].stream_from > before.top
+
+
+def test_it_reads_the_log_while_that_is_kept_and_else_copies_the_state(large: Island) -> None:
+    for ended_by, count, copies in (SIGCONT, 20, False), (SIGKILL, 20, False), (SIGCONT, 50, True):
+        *_, minority = await_status(large, is_whole).citizens
+        with frozen(minority, ended_by):
+            write(large, count)
+        assert has_copied_the_state(large, minority) == copies
+
+
+def test_it_votes_after_it_has_caught_up_from_the_only_other_citizen(large: Island) -> None:
+    leader, _, minority = await_status(large, is_whole).citizens
+    os.kill(minority.pid, SIGSTOP)
+    write(large, 20)
+    with frozen(leader):
+        os.kill(minority.pid, SIGCONT)
+        write(large, 1)
+    assert not has_copied_the_state(large, minority)
