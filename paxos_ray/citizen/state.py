@@ -20,7 +20,7 @@ from paxos_ray.wire.signing import Credentials
 
 _BATCH_BYTES = 1 << 18  # of entries in one pulse: applying this many small calls takes 0.1 s
 _ABSENCE_SHARE = 0.8  # of a log that raises an alarm: so much is kept for a restarting voter
-_ACCLIMATION_MS = 24 * 3_600_000  # for large states; `Joining` notices a lack of progress
+_ACCLIMATION_MS = 365 * 86_400_000  # a copy may take any time; `Joining` notices if it fails
 
 
 class CitizenState:

@@ -229,6 +229,7 @@ class Coordinator:
             news=news,
             line=self._line,
             founder_error=membership.joining.founder_error,
+            copied_bytes=membership.joining.copied_bytes,
         )
 
     async def holders(

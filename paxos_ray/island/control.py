@@ -6,7 +6,6 @@ from __future__ import annotations
 import contextlib
 import time
 from collections.abc import Callable
-from functools import partial
 from typing import Any
 
 import ray
@@ -15,7 +14,7 @@ from paxos_ray.client.client import Client
 from paxos_ray.client.interfaces import CallFailed, NoAnswer, ProcessEnded, ProcessLost
 from paxos_ray.client.progress import display
 from paxos_ray.core.government import Government
-from paxos_ray.island.progress import summary
+from paxos_ray.island.progress import CopyWatch, summary
 from paxos_ray.retry import Deadline
 from paxos_ray.transport.lookup import holds_name
 from paxos_ray.transport.peer import Peer
@@ -149,17 +148,19 @@ class Control:
         timeout_s: float,
         show: bool | None,
         poll: Callable[[int], Progress] | None = None,
+        deadline: Deadline | None = None,
     ) -> Government:
         """Wait until the island has reached `target` and all voters answer. Return its government.
 
         `task` names the task in messages. `show` says whether to show progress on stderr; with
         None, it is shown if that is a terminal. `poll(news)` replaces the call of `progress`.
 
-        Raises `TimedOut` after `timeout_s` seconds, and `Superseded` if there is a later target.
-        """
-        deadline = Deadline(timeout_s)
-        poll = poll or partial(self.progress, with_grace(deadline))
-        news = -1
+        Raises `TimedOut` after `timeout_s` seconds, or at the `deadline` that `poll` uses. That
+        time begins anew whenever a copy of the state advances. Raises `Superseded` if there is a
+        later target."""
+        deadline = deadline or Deadline(timeout_s)
+        poll = poll or (lambda news: self.progress(with_grace(deadline), news))
+        news, copies = -1, CopyWatch()
         with display(task, show) as report:
             while True:
                 progress = self._confirm(poll(news), deadline)
@@ -173,6 +174,8 @@ class Control:
                 if progress.shaped and progress.target == target:
                     assert progress.government is not None
                     return progress.government
+                if copies.has_advanced(progress):
+                    deadline.at = Deadline(timeout_s).at
                 if deadline.expired:
                     raise TimedOut(f"{task}: not done in {timeout_s:g} s; {summary(progress)}")
 

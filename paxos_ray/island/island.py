@@ -175,9 +175,10 @@ class Island(IslandActors):
         leader. This call ends `autoscale`. `progress` says whether to show progress on stderr, by
         default if that is a terminal.
 
-        Raises `TimedOut` after `timeout_s` seconds: the island then continues to scale. Raises
-        `Superseded` if another target size was set meanwhile; `InvalidArgument`,
-        `NotEnoughCitizens`, `ClusterTooSmall`, `IslandShutDown`.
+        Raises `TimedOut` after `timeout_s` seconds: the island then continues to scale. That time
+        begins anew whenever a copy of the state advances. Raises `Superseded` if another target
+        size was set meanwhile; `InvalidArgument`, `NotEnoughCitizens`, `ClusterTooSmall`,
+        `IslandShutDown`.
         """
         from paxos_ray.coordinator.membership.nodes import check_size
         from paxos_ray.island import checks
@@ -226,8 +227,8 @@ class Island(IslandActors):
 
         `progress` is as for `scale`. Raises `TimedOut` after `timeout_s` seconds: the island
         continues to replace its citizens, and another `renew` replaces all that exist by then.
-        The time limit is put off while hosts wait for turns. Raises `InvalidClass`
-        if a new host cannot start.
+        The time limit is put off while a copy of the state advances, and while hosts wait for
+        turns. Raises `InvalidClass` if a new host cannot start.
         Raises `NotEnoughCitizens` if the island has only one voter, as with one or two citizens;
         `Superseded`, `IslandShutDown`, `ClusterTooSmall`, `InvalidArgument`.
         """
@@ -252,7 +253,9 @@ class Island(IslandActors):
             return self._control.progress(with_grace(deadline), news)
 
         task = f"island {self.name!r}: {len(old_ids)} citizens renewed"
-        renewed = self._control.await_target(task, current.target, timeout_s, progress, poll)
+        renewed = self._control.await_target(
+            task, current.target, timeout_s, progress, poll, deadline
+        )
         restart_starters(self.name)
         self._control.restart(Deadline(deadline.left_s(at_least=ATTEMPT_TIMEOUT_S)))
         renew_hosts(self._client, deadline, progress)

@@ -120,7 +120,8 @@ def launch(
       for example because a module has changed. Otherwise that raises `StorageError`.
     - `hold`: whether the restored island runs no hosts, timers and messages. See `restore`.
     - `timeout_s`: how long to wait, in seconds. A stored island waits that long for nodes that have
-      its files. Time to read a stored or restored state is added, according to its size.
+      its files. Time to read a stored or restored state is added, according to its size. The time
+      begins anew whenever a new citizen's copy of the state advances.
     - `progress`: whether to show progress on stderr, by default if that is a terminal.
     - `get_if_exists`: if the island exists, return it as `attach` does, and ignore all other
       arguments except `secret`. So a program can be restarted, or run twice at once. If the island

@@ -245,7 +245,8 @@ class Launcher:
             if new:
                 control.ask("found", self.deadline)
             task = f"launch of island {self.name!r}"
-            control.await_target(task, self.target, self.deadline.left_s(), self.progress, poll)
+            left_s = self.deadline.left_s()
+            control.await_target(task, self.target, left_s, self.progress, poll, self.deadline)
             if then is not None:
                 then()
         except BaseException:

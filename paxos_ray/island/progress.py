@@ -1,4 +1,4 @@
-"""Describes the progress of a long operation in one line."""
+"""Follows the progress of a long operation, and describes it in one line."""
 
 from __future__ import annotations
 
@@ -8,6 +8,22 @@ from paxos_ray.wire.reports import Progress
 
 GROUP_FROM = 4
 """From this number on, citizens with the same progress are counted instead of listed."""
+
+
+class CopyWatch:
+    """Notices that copies of the state advance. One that fails and begins again does not advance
+    until it is further than before, or a wait could last for ever."""
+
+    def __init__(self) -> None:
+        self._acclimated: tuple[str, ...] = ()
+        self._copied_bytes = 0
+
+    def has_advanced(self, progress: Progress) -> bool:
+        """Whether a copy is further than any since a citizen last got the state."""
+        acclimated = () if progress.government is None else progress.government.acclimated
+        before = self._copied_bytes if {*acclimated} <= {*self._acclimated} else 0
+        self._acclimated, self._copied_bytes = acclimated, max(before, progress.copied_bytes)
+        return progress.copied_bytes > before
 
 
 def summary(progress: Progress) -> str:

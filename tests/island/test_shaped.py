@@ -5,6 +5,8 @@ from __future__ import annotations
 import asyncio
 import os
 import signal
+from contextlib import nullcontext
+from dataclasses import replace
 from types import SimpleNamespace
 from typing import Any
 
@@ -16,7 +18,8 @@ from paxos_ray.coordinator.relaying.members import Member
 from paxos_ray.coordinator.relaying.router import Router
 from paxos_ray.island.control import Control
 from paxos_ray.island.status import status_from_report
-from paxos_ray.wire.reports import IslandReport, Progress
+from paxos_ray.retry import Deadline
+from paxos_ray.wire.reports import InstallProgress, IslandReport, Progress, confirmed_progress
 from paxos_ray.wire.settings import Settings, TargetSize
 from tests.coordinator.fake_citizens import Silent
 from tests.core.harness import government
@@ -68,6 +71,45 @@ def test_waiting_for_the_shape_ends_only_when_all_voters_answer() -> None:
     assert control_with("abd", "abc").await_target("scale", TARGET, SOON_S, False) == GOVERNMENT
     with pytest.raises(TimedOut, match="c does not answer"):
         control_with("abd").await_target("scale", TARGET, 0.01, False)
+
+
+def progress_of_copy(copied_bytes: int, acclimated: str = "abc") -> Progress:
+    latest = government("ab", "c", "de", number=9, acclimated=acclimated)
+    return Progress("r", Settings(), TARGET, False, latest, (), (), 1, copied_bytes=copied_bytes)
+
+
+@pytest.mark.parametrize(
+    ("copies", "waits"),
+    [
+        ([(1, "abc"), (2, "abc"), (3, "abc")], True),
+        ([(9, "abc"), (1, "abcd"), (2, "abcd")], True),
+        ([(1, "abc"), (1, "abc")], False),
+        ([(5, "abc"), (0, "abc")], False),
+        ([(5, "abc"), (4, "abc")], False),
+    ],
+    ids=["advances", "next citizen", "stands still", "has failed", "begins again"],
+)
+def test_no_time_limit_ends_the_wait_for_a_copy_that_advances(
+    copies: list[tuple[int, str]], waits: bool
+) -> None:
+    control, deadline = control_with("abc"), Deadline(SOON_S)
+    answers = [*(progress_of_copy(*copy) for copy in copies), control.ask("progress")]
+
+    def poll(_: int) -> Progress:
+        deadline.postpone(-SOON_S)
+        return answers.pop(0)
+
+    with nullcontext() if waits else pytest.raises(TimedOut):
+        control.await_target("launch", TARGET, SOON_S, False, poll, deadline)
+
+
+def test_the_status_is_not_shaped_while_a_citizen_catches_up() -> None:
+    report = control_with("abcd").ask("survey")
+    report.citizen_reports[2].catch_up = InstallProgress("catches up from the log: 2 MB", 0, "", 7)
+    progress = confirmed_progress(report)
+    assert (progress.shaped, progress.copied_bytes) == (False, 7)
+    assert progress.underway == ("c catches up from the log: 2 MB",)
+    assert confirmed_progress(replace(report, progress=progress)) == progress
 
 
 def test_the_status_is_not_shaped_if_voters_have_not_answered() -> None:

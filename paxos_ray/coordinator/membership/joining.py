@@ -53,6 +53,7 @@ class Joining:
         self.errors: list[str] = []  # the latest errors
         self.founder_error = ""  # why the first citizen of a new island has not started
         self.paused_until = 0.0  # no citizen is launched before this time
+        self._copied: dict[str, int] = {}  # id -> the bytes that its copy of the state has reached
         self._router = router
         self._target = target
         self._nodes = nodes
@@ -61,6 +62,11 @@ class Joining:
     def starting(self) -> int:
         """How many joining citizens have no process yet."""
         return sum(state == _STARTING for state in self.pending.values())
+
+    @property
+    def copied_bytes(self) -> int:
+        """How far the most advanced copy of the state is."""
+        return max(self._copied.values(), default=0)
 
     @property
     def founding(self) -> bool:
@@ -109,6 +115,7 @@ class Joining:
 
         def on_done(_: object) -> None:
             self.pending.pop(id, None)
+            self._copied.pop(id, None)
             self._router.changed.notify()
 
         self.pending[id] = state
@@ -192,6 +199,7 @@ class Joining:
                 self.note_error(f"{id} could not install the state: {progress.why}")
                 await router.stop(member)
                 return
+            self._copied[id] = progress.read_bytes or member.snapshot_bytes or 0
             if progress.doing:
                 self.pending[id] = progress.doing
             elif member.snapshot_bytes is not None:

@@ -142,13 +142,15 @@ def test_a_new_citizen_is_waited_for_while_it_may_still_install_the_snapshot(
     ray = FakeKill(monkeypatch)
     progresses = [
         InstallProgress("", 0, ""),
-        InstallProgress("installs the state: 40%", 1, "OSError"),
+        InstallProgress("installs the state: 40%", 1, "OSError", 9),
         InstallProgress("", 5, "OSError"),
     ]
     seen: list[str] = []
+    copied: list[int] = []
 
     async def loading(*_: object) -> bytes:
         seen.append(joining.pending["b"])
+        copied.append(joining.copied_bytes)
         progress = progresses.pop(0) if len(progresses) > 1 else progresses[0]
         return pack_answer(NO_SECRET, "loading", progress)
 
@@ -169,6 +171,7 @@ def test_a_new_citizen_is_waited_for_while_it_may_still_install_the_snapshot(
         await until_async(lambda: not joining.pending)
         waits = "waits for a snapshot of the state: 7 MB"
         assert seen == ["installs the state", waits, "installs the state: 40%"]
+        assert (*copied, joining.copied_bytes) == (0, 7_000_000, 9, 0)
         assert joining.errors == ["b could not install the state: OSError"]
         assert ray.tried == 1
         assert "b" not in router.members
