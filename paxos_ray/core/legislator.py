@@ -198,6 +198,12 @@ class Legislator(LegislatorView):
         state.trim(state.minimum)
         self._advance()
 
+    def release_log(self, now: int) -> None:
+        """Trim the log up to the trim point, even if this citizen lacks the application's state.
+        For a citizen that has not asked for its snapshot yet, which will be newer than that."""
+        state = self._set_time(now)
+        state.trim(state.minimum, needs_log=False)
+
     def emigrate(self, now: int, id: str) -> Receipt:
         """At the leader: remove a citizen, as soon as another can take its seat. If it has to wait,
         the receipt's `why` gives the reason."""

@@ -284,20 +284,20 @@ class State:
         self.note_number(government.position.government)
         self.succession.installed()
 
-    def trim(self, minimum: Position) -> None:
+    def trim(self, minimum: Position, needs_log: bool = True) -> None:
         """Raise the trim point to `minimum`, and trim the log.
 
         Entries that were committed within the present call are kept, as the application has not
         seen them, and so are those that are not on the disk yet, as the application may wait for
         that. A citizen without the application's state keeps all, as it needs them after the
-        snapshot.
+        snapshot, unless `needs_log` is False.
         """
         if minimum > self.minimum:
             self.minimum = minimum
         bound = self.minimum if self.minimum < self.top_before_call else self.top_before_call
         if self.stored is not None and self.stored < bound:
             bound = self.stored
-        if bound > self._trimmed and self.stateful:
+        if bound > self._trimmed and (self.stateful or not needs_log):
             self._trimmed = bound
             self.log.trim(bound)
 

@@ -37,7 +37,7 @@ RECORDED = {
     for name in (
         *("bootstrap", "refound", "join", "resume", "retire", "embark", "acclimate", "emigrate"),
         *("enqueue", "confirm", "hand_over", "outbox", "sent", "receive", "unreachable", "tick"),
-        "stored",
+        *("stored", "release_log"),
     )
 }
 """The methods that may change a Legislator, and their arguments. `outcomes` and `wakeup` are

@@ -141,6 +141,7 @@ def test_a_founding_that_is_refused_changes_nothing(
         lambda legislator, now: legislator.unreachable(now, "b"),
         lambda legislator, now: legislator.hand_over(now, "b"),
         lambda legislator, now: legislator.tick(now),
+        lambda legislator, now: legislator.release_log(now),
     ],
 )
 def test_the_time_must_be_an_integer(call: Callable[[Legislator, Any], Any], now: Any) -> None:

@@ -147,3 +147,20 @@ def test_a_short_log_is_kept_for_a_silent_voter(size: int, keeps_state: bool) ->
     assert island["a"].top == island["b"].top
     assert island["a"].stateful == keeps_state
     assert len(island["b"].log) == 1
+
+
+def test_a_citizen_without_the_state_keeps_its_log_until_it_releases_it() -> None:
+    island = Island("ab", "c", loads=False)
+    newcomer = island.join("d")
+    island.embark("a", "d")
+    island.run(TIMEOUT)
+    for _ in range(10):
+        island.write_through("x")
+    island.run(TIMEOUT)
+    assert len(newcomer.log) > 10
+    newcomer.release_log(island.now)
+    assert (len(newcomer.log), newcomer.stateful) == (1, False)
+    for _ in range(10):
+        island.write_through("x")
+    island.run(TIMEOUT)
+    assert len(newcomer.log) == 11
