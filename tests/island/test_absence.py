@@ -9,8 +9,12 @@ from pathlib import Path
 from signal import SIGCONT, SIGKILL, SIGSTOP, Signals
 
 import pytest
+import ray
 
 from paxos_ray import CitizenStatus, Island, Limits, launch
+from paxos_ray.transport.ray_calls import named
+from paxos_ray.wire.settings import CITIZEN
+from tests.island.stored_files import files
 from tests.support.soon import SOON_S, await_status, is_whole
 
 pytestmark = [
@@ -28,17 +32,15 @@ def secret(monkeypatch: pytest.MonkeyPatch) -> None:
 @pytest.fixture
 def large(secret: None, name: str, tmp_path: Path) -> Island:
     """An island whose citizens keep 0.4 MB of the log in memory, and 3 MB on disk."""
-    limits = Limits(log_bytes=1 << 20)
-    island = launch(name, storage=tmp_path, limits=limits)
+    island = launch(name, storage=tmp_path)
     write(island, 30, 10**6)
     island.settled(SOON_S)
     island.shutdown()  # so each has the whole state in its checkpoint
-    island = launch(name, storage=tmp_path, limits=limits)
-    # A sparse file: the island waits for an absent voter as if its state had this size.
-    for citizen in island.status().citizens:
-        with Path(f"{citizen.storage_file}-padding").open("wb") as padding:
+    # A sparse file: the coordinator treats an absent voter as if its state had this size.
+    for file in files(tmp_path, name):
+        with Path(f"{file}-padding").open("wb") as padding:
             padding.truncate(10**10)
-    return island
+    return launch(name, storage=tmp_path, limits=Limits(log_bytes=1 << 20))
 
 
 def write(island: Island, count: int, size: int = 100_000) -> None:
@@ -72,11 +74,18 @@ def test_it_reads_the_log_while_that_is_kept_and_else_copies_the_state(large: Is
         assert has_copied_the_state(large, minority) == copies
 
 
-def test_it_votes_after_it_has_caught_up_from_the_only_other_citizen(large: Island) -> None:
+def test_it_is_started_again_and_votes_after_it_has_caught_up(large: Island) -> None:
     leader, _, minority = await_status(large, is_whole).citizens
     os.kill(minority.pid, SIGSTOP)
     write(large, 20)
     with frozen(leader):
         os.kill(minority.pid, SIGCONT)
         write(large, 1)
+    assert not has_copied_the_state(large, minority)
+
+    *_, minority = await_status(large, is_whole).citizens
+    with frozen(minority, SIGKILL):
+        write(large, 20)
+        ray.kill(named(CITIZEN + minority.id, large.name))  # Ray gives it up, as with its node
+    await_status(large, lambda status: minority.pid not in {each.pid for each in status.citizens})
     assert not has_copied_the_state(large, minority)

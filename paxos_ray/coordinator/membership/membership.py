@@ -39,6 +39,7 @@ _CHECK_INTERVAL_S = 0.5
 _REPLACE_DELAY_S = 1.0  # before a lost citizen is replaced
 _MAX_STARTING = MAX_REQUESTS  # launches at a time: Ray starts few at once, and each can expire
 _MAX_ABSENCE_S = 600.0  # the longest wait for a silent voter, however large its files are
+_LARGE_FILE_BYTES = 1 << 30  # from this size on, a dead voter's file is worth a search
 _LAUNCH_BURST = 4  # this many lost citizens are replaced at once
 _LAUNCH_INTERVAL_S = 5.0  # after that, one citizen is launched per interval
 _FIRST_SEARCH_DELAY_S = 0.5  # between the first two searches for the files of a stored island
@@ -69,6 +70,7 @@ class Membership:
         self._file_bytes = 0  # of the largest file in the last survey
         self._no_quorum_at = -math.inf  # when a majority was last missing
         self._search_at = clock()  # when to search for files again, if too few citizens are left
+        self._searched: set[tuple[str, str]] = set()  # dead voters, and the nodes searched for them
         self._search_backoff = Backoff(_FIRST_SEARCH_DELAY_S, _MAX_SEARCH_DELAY_S)
 
     # -- the target ---------------------------------------------------------------------------
@@ -198,6 +200,7 @@ class Membership:
         has_majority = 2 * len(missing) < len(government.parliament)
         if has_majority:
             self._search_backoff.reset()
+            await self._avoid_copies(government)
         else:
             self._no_quorum_at = now
             await self._restart_voters(government)
@@ -222,10 +225,26 @@ class Membership:
         if self.shaped:
             self._end_predecessors()
 
+    async def _avoid_copies(self, government: Government) -> None:
+        """Restart the dead voters of a large state if a node has their files, as after a reboot.
+        Each node is searched once for each of them. Their replacements do not wait for that.
+
+        A file that is not synced may have lost its end with the power, so it gets no vote."""
+        router = self._router
+        if self._file_bytes < _LARGE_FILE_BYTES or not router.settings.storage_sync:
+            return
+        living = {member.id for member in router.members.values() if not member.dead}
+        dead = {*government.parliament} - living
+        places = {(id, node.id) for id in dead for node in self.nodes.all}
+        if not places <= self._searched:
+            self._searched |= places
+            self._search_at = -math.inf
+            await self._restart_voters(government)
+
     async def _restart_voters(self, government: Government | None) -> None:
         """Restart the voters of a stored island whose processes have ended for good, where their
-        files are. This is for when there is no majority, or no citizen knows the government. Ray
-        may have tried that elsewhere: after a restart of the whole cluster, nodes have new ids."""
+        files are. `government` is None if no citizen knows it. Ray may have tried that elsewhere:
+        a node has a new id after its restart."""
         router, now = self._router, asyncio.get_running_loop().time()
         storage = router.settings.storage
         living = [member.id for member in router.members.values() if not member.dead]

@@ -248,3 +248,34 @@ def test_a_silent_voter_gets_the_time_of_a_copy_up_to_a_limit(
         router.close()
 
     asyncio.run(run())
+
+
+@pytest.mark.parametrize(
+    ("size", "sync", "searches"), [(10**10, True, 2), (10**6, True, 0), (10**10, False, 0)]
+)
+def test_each_node_is_searched_once_for_the_large_file_of_a_dead_voter(
+    size: int, sync: bool, searches: int, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    listed = []
+
+    def list_files(*_: object, living: list[str]) -> Any:
+        listed.append(living)
+        return {}, []
+
+    async def run() -> None:
+        router = Router("island", Settings(storage="/data", storage_sync=sync))
+        membership = membership_of(router, TargetSize(2, 3))
+        membership._file_bytes = size
+        router.members.update({id: Member(id, Silent()) for id in "abc"})
+        voters = government("bc", "a", "", number=9, acclimated="abc")
+        for is_dead, nodes in (False, "xy"), (True, "xy"), (True, "xy"), (True, "xyz"), (True, "x"):
+            router.members["a"].dead = is_dead
+            membership.nodes = SimpleNamespace(
+                all=[SimpleNamespace(id=id) for id in nodes], needs=None
+            )
+            await membership._avoid_copies(voters)
+        router.close()
+
+    monkeypatch.setattr("paxos_ray.coordinator.membership.membership.list_files", list_files)
+    asyncio.run(run())
+    assert listed == [["b", "c"]] * searches
