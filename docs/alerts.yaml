@@ -127,9 +127,18 @@ groups:
         labels: { severity: warning }
         annotations:
           summary: "Island {{ $labels.island }}: the state has 80 % of its quota or more. `paxos-ray quota` lists the largest objects."
+      - alert: DiskNearlyFull
+        # The second part spares a small island on a large disk that others have filled.
+        expr: >-
+          ray_paxos_ray_free_disk_bytes < 0.2 * ray_paxos_ray_disk_bytes
+          and ray_paxos_ray_free_disk_bytes < ray_paxos_ray_storage_bytes + 0.05 * ray_paxos_ray_disk_bytes
+        for: 1m
+        labels: { severity: warning }
+        annotations:
+          summary: "Island {{ $labels.island }}: the disk of citizen {{ $labels.citizen }} is nearly full. Enlarge it, or free some space, before writes wait."
       - alert: MemoryShort
         expr: ray_paxos_ray_free_memory_bytes < ray_paxos_ray_memory_bytes
         for: 1m
         labels: { severity: warning }
         annotations:
-          summary: "Island {{ $labels.island }}: the node of {{ $labels.citizen }} has less memory left than that citizen uses. Delete data or add memory, and set a quota."
+          summary: "Island {{ $labels.island }}: the node of {{ $labels.citizen }} has less memory left than that citizen uses. `paxos-ray status` says what to do."

@@ -3,8 +3,10 @@
 from __future__ import annotations
 
 import os
+import shutil
 import threading
 from collections.abc import Callable
+from contextlib import suppress
 
 import ray
 
@@ -79,6 +81,10 @@ class StatusReporter:
         """This citizen's part of the island's status. The digest of a large state takes a while,
         and is computed in the background."""
         report = self._locked_report(with_digest)
+        if report.storage_file is not None:
+            with suppress(OSError):  # the next write reports the error
+                total, _, free = shutil.disk_usage(report.storage_file)
+                report = report._replace(disk_bytes=total, free_disk_bytes=free)
         return report._replace(memory_bytes=resident_bytes(), free_memory_bytes=free_memory_bytes())
 
     def _locked_report(self, with_digest: bool) -> CitizenReport:

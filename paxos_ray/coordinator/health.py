@@ -32,6 +32,12 @@ MAX_STALL_S = 8.0
 QUOTA_ALARM = 0.8
 """A state that has this share of its quota causes an alarm."""
 
+DISK_ALARM = 0.2
+"""A disk with less than this share free causes an alarm, unless that is much room for the island:
+the size of its files, plus `DISK_MARGIN` of the disk."""
+
+DISK_MARGIN = 0.05
+
 _MAX_NAMED = 3  # citizens in one reason
 
 
@@ -106,6 +112,7 @@ def alarms_in(island: str, report: IslandReport) -> dict[str, str]:
         *_stuck_alarms(citizens),
         *_divergence_alarms(report.divergences),
         *_quota_alarms(island, report),
+        *_disk_alarms(citizens),
         *_node_memory_alarms(citizens),
         *_memory_alarms(citizens, report),
         *_archive_alarms(citizens),
@@ -226,15 +233,38 @@ def _quota_alarms(island: str, report: IslandReport) -> Iterator[Alarm]:
         yield "the nearly full island", f"{line}. {advice}"
 
 
+def _disk_alarms(citizens: Sequence[CitizenReport]) -> Iterator[Alarm]:
+    """An alarm for each node whose disk is nearly full."""
+    for citizen in citizens:
+        total, free = citizen.disk_bytes, citizen.free_disk_bytes
+        if total is None or free is None:
+            continue
+        files = sum(each.storage_bytes or 0 for each in citizens if each.node == citizen.node)
+        if free < min(DISK_ALARM * total, files + DISK_MARGIN * total):
+            line = (
+                f"the disk of the node at {citizen.address} is nearly full: only {byte_size(free)} "
+                f"of {byte_size(total)} are free, and the island's files take {byte_size(files)}. "
+                "Enlarge it, or free some space. If you delete data, the files reuse its room, "
+                "but do not shrink"
+            )
+            yield f"the disk of the node at {citizen.address}", line
+
+
 def _node_memory_alarms(citizens: Sequence[CitizenReport]) -> Iterator[Alarm]:
     """An alarm for each node on which the citizens could not double, as they may for a snapshot."""
     for node, citizen in {each.node: each for each in citizens}.items():
         used = sum(each.memory_bytes or 0 for each in citizens if each.node == node)
         if citizen.free_memory_bytes is not None and citizen.free_memory_bytes < used:
+            advice = "Delete data or add memory, and limit the state with `paxos-ray quota`"
+            if citizen.state_file_bytes is not None:
+                advice = (
+                    "Durable actors and runs lie on disk, so add memory, delete data of other "
+                    "objects, or lower Limits.cache_bytes"
+                )
             line = (
                 f"the node at {citizen.address} is short of memory: its citizens use "
                 f"{byte_size(used)}, and only {byte_size(citizen.free_memory_bytes)} are left. "
-                "Delete data or add memory, and limit the state with `paxos-ray quota`"
+                f"{advice}"
             )
             yield f"the memory of the node at {citizen.address}", line
 

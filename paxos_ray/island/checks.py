@@ -4,6 +4,7 @@ from __future__ import annotations
 
 import os
 import tempfile
+import time
 import warnings
 from collections import Counter
 from collections.abc import Callable, Iterator, Mapping, Sequence
@@ -11,13 +12,15 @@ from pathlib import Path
 
 import ray
 
-from paxos_ray.coordinator.membership import placement
+from paxos_ray.coordinator.membership import disks, placement
 from paxos_ray.coordinator.membership.nodes import check_size, fitting_nodes
 from paxos_ray.coordinator.membership.placement import Needs
 from paxos_ray.coordinator.membership.stored_files import run_on_nodes
 from paxos_ray.core.government import Government
+from paxos_ray.island.control import Control, with_grace
 from paxos_ray.island.ray_cluster import TaskFailed, start
 from paxos_ray.machines.values.checks import native
+from paxos_ray.retry import Deadline
 from paxos_ray.storage.file import SUFFIX
 from paxos_ray.storage.filesystems import CONTAINER, MEMORY, filesystem_of, is_shared
 from paxos_ray.storage.inventory import NodeDirectory
@@ -38,6 +41,7 @@ from paxos_ray.wire.events import counted
 from paxos_ray.wire.reports import Node
 from paxos_ray.wire.settings import Autoscale, Settings, TargetSize
 
+_SURVEY_S = 1.0  # for the citizens to say the size of their files
 _TEST_TIMEOUT_S = 60.0  # for each node
 
 _IN_CONTAINER = "the files will be deleted with their container"
@@ -114,6 +118,15 @@ def check_leaving(
             f"leaving has {len(ids)} ids, but the island is to shrink by {max(0, surplus)} citizens"
         )
     return ids
+
+
+def check_disks(control: Control, settings: Settings, citizens: int, deadline: Deadline) -> None:
+    """Raise `ClusterTooSmall` if the disks have no room for a stored island to grow to this size.
+    The `deadline` is postponed by the time that this takes."""
+    if settings.storage is not None:
+        began = time.monotonic()
+        disks.check_disks(control.ask("survey", with_grace(deadline), False, _SURVEY_S), citizens)
+        deadline.postpone(time.monotonic() - began)
 
 
 def check_autoscale(autoscale: object, settings: Settings, citizens: int | None = None) -> None:

@@ -192,6 +192,7 @@ class Island(IslandActors):
         checks.check_shrinking(self.name, citizens, seats, settings)
         if citizens > current.target.citizens:
             check_size(citizens, settings)
+            checks.check_disks(self._control, settings, citizens, deadline)
         if leaving:
             leaving = checks.check_leaving(leaving, government, current.target.citizens - citizens)
         target = self._control.set_target(
@@ -233,6 +234,7 @@ class Island(IslandActors):
         `Superseded`, `IslandShutDown`, `ClusterTooSmall`, `InvalidArgument`.
         """
         from paxos_ray.coordinator.membership.nodes import check_size
+        from paxos_ray.island import checks
         from paxos_ray.island.host_renewal import renew_hosts, restart_starters
 
         timeout_s = seconds_of(timeout_s)
@@ -246,6 +248,7 @@ class Island(IslandActors):
                 "island to three citizens first"
             )
         check_size(len(old_ids) + 1, current.settings)
+        checks.check_disks(self._control, current.settings, current.target.citizens + 1, deadline)
 
         def poll(news: int) -> Progress:
             # Repeated each time, because a restarted coordinator has forgotten the request.

@@ -54,6 +54,8 @@ class CitizenStatus:
       such as `Orders.place`, with its object and its seconds so far; None if there is none.
     - `memory_bytes`, `free_memory_bytes`: the memory of its process, and the memory that is left on
       its node or in its container. None on other systems than Linux.
+    - `disk_bytes`, `free_disk_bytes`: the size of the disk that has its files, and the room that is
+      left there. None if the island is not stored, or the citizen runs 0.12 or earlier.
     """
 
     id: str
@@ -94,6 +96,9 @@ class CitizenStatus:
     linearizable_reads: int | None = None
     memory_bytes: int | None = None
     free_memory_bytes: int | None = None
+    state_file_bytes: int | None = None
+    disk_bytes: int | None = None
+    free_disk_bytes: int | None = None
 
 
 @dataclass(frozen=True, slots=True)
@@ -222,6 +227,8 @@ class IslandStatus:
     - Its state has reached 80 % of the quota.
     - A node or its container has less memory left than the citizens use there. After you delete
       data, a citizen's process may keep the freed memory until `Island.renew` replaces it.
+    - The disk of a citizen is nearly full. Less than a fifth of it is free, and also less than the
+      size of the island's files on that node plus a twentieth of the disk.
     - A log, a queue or the calls of clients take half of their limit (`Limits.alarm`).
     - The archive cannot be written, or lacks more than 10 s of writes.
     - A majority of its voters is on spot nodes, and its `label_selector` does not ask for those.

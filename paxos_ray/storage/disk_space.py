@@ -15,3 +15,10 @@ def usable_bytes(path: Path) -> int:
     in use. Raises `OSError`."""
     total, _, free = shutil.disk_usage(path)
     return free - min(RESERVE_BYTES, total // 10)
+
+
+def usable_bytes_for(directory: str) -> int:
+    """The same for a directory that need not exist yet. Other releases run this task by its
+    name."""
+    path = Path(directory)
+    return usable_bytes(next(each for each in (path, *path.parents) if each.exists()))

@@ -119,8 +119,8 @@ class MissingFiles(IslandError, RuntimeError):
 
 
 class ClusterTooSmall(IslandError, RuntimeError):
-    """The cluster does not have enough CPUs for the requested citizens, or no node that
-    `label_selector` accepts."""
+    """The cluster does not have enough CPUs for the requested citizens, no node that
+    `label_selector` accepts, or no room on its disks for further copies of a stored state."""
 
 
 class NotEnoughCitizens(IslandError, ValueError):

@@ -195,6 +195,9 @@ class CitizenReport(NamedTuple):
     state_bytes: int | None = None
     object_bytes: dict[str, int] | None = None
     catch_up: InstallProgress | None = None
+    state_file_bytes: int | None = None
+    disk_bytes: int | None = None
+    free_disk_bytes: int | None = None
 
 
 class StateSize(NamedTuple):

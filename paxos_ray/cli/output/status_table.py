@@ -200,6 +200,8 @@ def notes(status: IslandStatus) -> Iterator[str]:
         yield f"autoscale: {status.autoscale}; now {status.reads_per_s or 0:,.0f} reads a second"
     if status.storage is not None:
         yield f"stored in {status.storage} on the nodes of its citizens"
+        for node in status.nodes:
+            yield from (f"{node.address}: {line}" for line in usage_of(status, node.id))
     if status.archive is not None:
         lag_s, upto = status.archive.lag_s, status.archive.position
         behind = "" if upto is None or lag_s is None else f" up to {upto}, {lag_s:.1f} s behind"
@@ -215,6 +217,24 @@ def state_size(status: IslandStatus) -> str:
     size = "not measured yet" if status.state_bytes is None else byte_size(status.state_bytes)
     quota = "no quota" if status.quota_bytes is None else f"quota {byte_size(status.quota_bytes)}"
     return f"state {size}, {quota}{', full' if status.full else ''}"
+
+
+def usage_of(status: IslandStatus, node_id: str) -> Iterator[str]:
+    """A line on the memory that the citizens on a node use, and one on their disk."""
+    citizens = [each for each in status.citizens if each.node_id == node_id]
+    free_memory = [
+        each.free_memory_bytes for each in citizens if each.free_memory_bytes is not None
+    ]
+    if free_memory:
+        used = sum(each.memory_bytes or 0 for each in citizens)
+        yield f"memory {byte_size(used)} used, {byte_size(min(free_memory))} free"
+    if files := sum(each.storage_bytes or 0 for each in citizens):
+        room = [
+            f", {byte_size(each.free_disk_bytes or 0)} of {byte_size(each.disk_bytes)} free"
+            for each in citizens
+            if each.disk_bytes is not None
+        ]
+        yield f"disk {byte_size(files)} used{room[0] if room else ''}"
 
 
 def _placement(status: IslandStatus) -> str:

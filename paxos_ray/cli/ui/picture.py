@@ -6,6 +6,7 @@ from collections.abc import Iterator, Sequence
 from dataclasses import dataclass, field
 from typing import TYPE_CHECKING
 
+from paxos_ray.cli.output.status_table import usage_of
 from paxos_ray.cli.ui import texts
 from paxos_ray.cli.ui.incidents import RECENT_S, Incident
 
@@ -40,7 +41,8 @@ class Member:
 
 @dataclass
 class Node:
-    """A node. The one with the id "" has the members whose node is not known."""
+    """A node. The one with the id "" has the members whose node is not known. `usage` has lines on
+    the memory and the disk of a stored island."""
 
     id: str
     alive: bool
@@ -49,6 +51,7 @@ class Node:
     draining: bool = False
     coordinator: bool = False
     members: list[Member] = field(default_factory=list)
+    usage: list[str] = field(default_factory=list)
 
 
 def nodes_of(
@@ -77,6 +80,9 @@ def nodes_of(
         node.id: Node(node.id, node.alive, node.address, node.zone, node.draining, node.coordinator)
         for node in status.nodes
     }
+    if status.storage is not None:
+        for node in nodes.values():
+            node.usage = list(usage_of(status, node.id))
     for member in members.values():
         id = member.node_id or ""
         node = nodes.setdefault(id, Node(id, alive=not id))

@@ -65,7 +65,10 @@ METRICS = {
     "queue_bytes": Metric((), "proposals that wait at the leader"),
     "log_bytes": Metric(("citizen",), "memory that the log takes"),
     "lag_entries": Metric(("citizen",), "committed entries that are not applied yet"),
-    "storage_bytes": Metric(("citizen",), "size of the citizen's file"),
+    "storage_bytes": Metric(("citizen",), "size of the citizen's files"),
+    "state_file_bytes": Metric(("citizen",), "the part of that which its state file takes"),
+    "disk_bytes": Metric(("citizen",), "size of the disk that has these files"),
+    "free_disk_bytes": Metric(("citizen",), "room that is left on that disk"),
     "storage_lag_entries": Metric(("citizen",), "entries that are not in the file yet"),
     "storage_writes_total": Metric(("citizen",), "transactions written to the file"),
     "state_bytes": Metric((), "estimated size of the state"),
@@ -246,6 +249,7 @@ def readings(
             yield "lag_entries", (id,), citizen.applied.entries_to(leader.top)
         if citizen.storage_file is not None:
             yield "storage_bytes", (id,), citizen.storage_bytes or 0
+            yield "state_file_bytes", (id,), citizen.state_file_bytes or 0
             yield "storage_lag_entries", (id,), citizen.storage_lag or 0
             yield "storage_writes_total", (id,), citizen.storage_writes or 0
         if citizen.archive_lag_s is not None:
@@ -257,7 +261,7 @@ def readings(
 
 
 def _size_readings(report: IslandReport) -> Iterator[Reading]:
-    """The readings of the state's size, and of the citizens' memory."""
+    """The readings of the state's size, and of the citizens' memory and disks."""
     size = report.size
     yield "quota_bytes", (), size.quota_bytes or 0
     yield "full", (), float(size.full)
@@ -269,6 +273,9 @@ def _size_readings(report: IslandReport) -> Iterator[Reading]:
         if citizen.memory_bytes is not None and citizen.free_memory_bytes is not None:
             yield "memory_bytes", (citizen.id,), citizen.memory_bytes
             yield "free_memory_bytes", (citizen.id,), citizen.free_memory_bytes
+        if citizen.disk_bytes is not None and citizen.free_disk_bytes is not None:
+            yield "disk_bytes", (citizen.id,), citizen.disk_bytes
+            yield "free_disk_bytes", (citizen.id,), citizen.free_disk_bytes
 
 
 def turn_readings(report: IslandReport, totals: Totals) -> Iterator[Reading]:

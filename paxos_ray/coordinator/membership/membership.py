@@ -16,6 +16,7 @@ from collections.abc import Callable, Iterable, Mapping
 from paxos_ray.citizen.recovery import precedes
 from paxos_ray.citizen.snapshots.sender import MAX_REQUESTS
 from paxos_ray.coordinator.membership import placement
+from paxos_ray.coordinator.membership.disks import Disks
 from paxos_ray.coordinator.membership.joining import Joining
 from paxos_ray.coordinator.membership.nodes import Nodes
 from paxos_ray.coordinator.membership.rate_limit import RateLimit
@@ -29,7 +30,7 @@ from paxos_ray.storage.inventory import plan_restart
 from paxos_ray.transport.worker_process import was_restarted
 from paxos_ray.wire import messages
 from paxos_ray.wire.codec import seal
-from paxos_ray.wire.events import counted
+from paxos_ray.wire.events import counted, sentence
 from paxos_ray.wire.reports import Introduction, IslandReport
 from paxos_ray.wire.settings import TargetSize
 
@@ -63,6 +64,8 @@ class Membership:
         clock = asyncio.get_running_loop().time
         self.nodes = Nodes(router.island, placement.Needs.of_citizen(router.settings), clock)
         self.joining = Joining(router, lambda: self.target, self.nodes)
+        self._disks = Disks(router.settings.storage, clock)
+        self._no_room = ""  # why a missing citizen is not launched
         self._granted_for = TargetSize(-1, 0)  # `_launch_limit` was last refilled for it
         self._launch_limit = RateLimit(_LAUNCH_INTERVAL_S, clock)
         self.can_spare: Callable[[bool], bool] = lambda others: True
@@ -169,6 +172,8 @@ class Membership:
         errors, to_renew = self.joining.errors, self._left_to_renew()
         if to_renew:
             leaving.append(f"to be replaced, one at a time: {', '.join(to_renew)}")
+        if self._no_room:
+            joining.append(self._no_room)
         return [*silent, *joining, *leaving, *self._router.queue.notes(), *refused, *errors]
 
     # -- reaching it --------------------------------------------------------------------------
@@ -318,6 +323,8 @@ class Membership:
     async def _launch(self, missing: int) -> None:
         """Launch the citizens that are missing, or as many of them as may be launched now."""
         joining = self.joining
+        if missing <= 0:
+            self._no_room = ""
         if missing <= 0 or asyncio.get_running_loop().time() < joining.paused_until:
             return
         if not self.nodes.eligible:  # this process has just started
@@ -328,9 +335,30 @@ class Membership:
             staying = [m for m in self._router.members.values() if m.able and m.id not in leaving]
             place = missing - launched - 1
             may_share = self._vacancies[place] if place < len(self._vacancies) else None
-            node = self.nodes.for_citizen([member.node for member in staying], seats, may_share)
+            occupied = [member.node for member in staying]
+            without = self._disks.too_small()
+            while node := self.nodes.for_citizen(occupied, seats, may_share, without):
+                copying = sum(m.node == node and m.id in joining.pending for m in staying)
+                if await self._disks.has_room(node, copying):
+                    break
+                if self._moving is not None:  # this node may have been the reason to move
+                    self._moving = None
+                    return
+                without.append(node)
+            if node is None and without and self.nodes.eligible:
+                self._note_no_room()
+                return
+            self._no_room = ""
             if not await joining.launch(node):
                 return
+
+    def _note_no_room(self) -> None:
+        is_new = not self._no_room
+        self._no_room = self._disks.describe()
+        if is_new:
+            text = sentence(f"The island cannot grow, because {self._no_room}")
+            title = "A replica cannot join."
+            self._router.events.record("join_failed", "warning", text, title=title, detail=text)
 
     def _leave(self, id: str, why: str) -> None:
         self._leaving[id] = why
@@ -370,7 +398,9 @@ class Membership:
     def _next_to_move(self, alive: list[str]) -> str | None:
         if to_renew := self._left_to_renew():
             return to_renew[0]
-        misplaced = self.nodes.move(self._homes(alive)) if self.may_move() else None
+        if not self.may_move():
+            return None
+        misplaced = self.nodes.move(self._homes(alive), self._disks.too_small())
         return misplaced if self._can_leave(misplaced) else None
 
     def _can_leave(self, id: str | None) -> bool:
@@ -388,6 +418,7 @@ class Membership:
 
     def on_report(self, report: IslandReport) -> None:
         """Note the size of the citizens' files."""
+        self._disks.on_report(report)
         sizes = (citizen.storage_bytes or 0 for citizen in report.citizen_reports)
         self._file_bytes = max(sizes, default=self._file_bytes)
 

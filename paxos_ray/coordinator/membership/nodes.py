@@ -5,7 +5,7 @@ from __future__ import annotations
 import asyncio
 import logging
 from collections import deque
-from collections.abc import Callable, Iterable, Mapping, Sequence
+from collections.abc import Callable, Container, Iterable, Mapping, Sequence
 from typing import Any
 
 import ray
@@ -252,19 +252,24 @@ class Nodes:
             steady &= {node.id for node in needs.with_room(nodes.values())}
         return [node for node in self.all if node.id in steady]
 
-    def for_citizen(self, occupied: list[str], seats: int, may_share: int | None) -> str | None:
+    def for_citizen(
+        self, occupied: list[str], seats: int, may_share: int | None, without: Container[str] = ()
+    ) -> str | None:
         """The node for the next citizen of an island with these `seats`, given the nodes that the
-        present ones have `occupied`. `may_share` is None unless it replaces one: see `choose`."""
-        among: Sequence[Node] = self.needs.with_room(self.all) or self.eligible
+        present ones have `occupied`. `may_share` is None unless it replaces one: see `choose`.
+        It is none of the nodes in `without`."""
+        allowed = [node for node in self.eligible if node.id not in without]
+        among: Sequence[Node] = self.needs.with_room(allowed) or allowed
         if may_share is None:
             among = placement.for_new_citizen(among, occupied, seats)
         shunned = self.shunned()
         return placement.choose(self.eligible, occupied, self.here, shunned, may_share or 0, among)
 
-    def move(self, homes: Mapping[str, str]) -> str | None:
-        """The id of a citizen that should move, if any."""
+    def move(self, homes: Mapping[str, str], without: Container[str] = ()) -> str | None:
+        """The id of a citizen that should move, if any. The nodes in `without` attract none."""
         leaving = {node.id for node in self.all} - {node.id for node in self.eligible}
-        return placement.move(self.eligible, homes, self.here, self.targets(self.needs), leaving)
+        targets = [node for node in self.targets(self.needs) if node.id not in without]
+        return placement.move(self.eligible, homes, self.here, targets, leaving)
 
     def choose(self, needs: Needs, suitable: Suitable, occupied: Iterable[str]) -> str | None:
         """The node for a host or a relay; None if no node has room for it."""

@@ -11,6 +11,7 @@ import pytest
 from paxos_ray import Autoscale, IslandEvent, IslandStatus, NodeStatus, Position
 from paxos_ray.cli.output.render import out
 from paxos_ray.cli.output.status_table import show_status, status_json
+from paxos_ray.cli.ui.picture import nodes_of
 from paxos_ray.island.status import CitizenStatus, CoordinatorStatus
 from paxos_ray.wire.reports import Divergence
 from tests.cli.statuses import HEALTHY, LEADER, NODES, SILENT, TOP
@@ -64,6 +65,17 @@ def test_the_disk_of_each_citizen_is_shown_if_the_island_is_stored() -> None:
     output = shown(replace(status_with("storage"), citizens=(citizen, SILENT)))
     assert all(text in output for text in ("checkpoint", "disk lag", "3/1", "57,344", "12"))
     assert "disk lag" not in shown(HEALTHY)
+
+
+def test_memory_and_disk_are_shown_apart_for_each_node() -> None:
+    old = replace(LEADER, memory_bytes=10**8, free_memory_bytes=10**9, storage_bytes=3 * 10**9)
+    new = replace(old, disk_bytes=10**11, free_disk_bytes=2 * 10**10)
+    status = replace(status_with("storage"), citizens=(old, new, SILENT))
+    memory, disk = "memory 200.0 MB used, 1.0 GB free", "disk 6.0 GB used, 20.0 GB of 100.0 GB free"
+    assert f": {memory}" in shown(status) and f": {disk}" in shown(status)
+    assert [memory, disk] in [node.usage for node in nodes_of(status, [], [], 0.0)]
+    assert status_json(status)["citizens"][1]["free_disk_bytes"] == 2 * 10**10
+    assert ": disk 3.0 GB used\n" in shown(replace(status, citizens=(old,))), "an older release"
 
 
 def test_the_health_comes_first_and_the_events_last() -> None:

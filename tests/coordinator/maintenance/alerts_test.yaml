@@ -208,6 +208,20 @@ tests:
         eval_time: 2m
         exp_samples: [{ value: 1 }]
 
+  - name: only a large island causes DiskNearlyFull while a tenth is free
+    interval: 1m
+    input_series:
+      - { series: 'ray_paxos_ray_disk_bytes{island="shop"}', values: 100 100 100 }
+      - { series: 'ray_paxos_ray_free_disk_bytes{island="shop"}', values: 30 10 10 }
+      - { series: 'ray_paxos_ray_storage_bytes{island="shop"}', values: 60 80 80 }
+      - { series: 'ray_paxos_ray_disk_bytes{island="small"}', values: 100 100 100 }
+      - { series: 'ray_paxos_ray_free_disk_bytes{island="small"}', values: 30 10 10 }
+      - { series: 'ray_paxos_ray_storage_bytes{island="small"}', values: 1 1 1 }
+    promql_expr_test:
+      - expr: count by (island) (ALERTS{alertname="DiskNearlyFull", alertstate="firing"})
+        eval_time: 2m
+        exp_samples: [{ labels: '{island="shop"}', value: 1 }]
+
   - name: the state grows until MemoryShort
     interval: 1m
     input_series:

@@ -69,6 +69,8 @@ def test_the_metrics_follow_the_activity_of_an_island(
     export()
     assert set(exported) == set(METRICS) - {"archive_lag_seconds"}
     assert exported["write_seconds"] == {("0.5",): 0.2, ("0.99",): 0.3}
+    assert set(exported["disk_bytes"].values()) == {shutil.disk_usage(tmp_path).total}
+    assert 0 < max(exported["free_disk_bytes"].values()) < shutil.disk_usage(tmp_path).total
     assert exported["health"] == {(): 0}
     assert exported["voters"] == {(): 3} and exported["voters_missing"] == {(): 0}
     assert exported["reads_total"] == {("leader",): 2, ("citizen",): 1}

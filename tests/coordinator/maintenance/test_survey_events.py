@@ -9,29 +9,16 @@ from typing import Any
 
 import pytest
 
-from paxos_ray import HostActivity, IslandEvent, MethodStats, Position, RunningTurn
-from paxos_ray.coordinator.health import health_of
+from paxos_ray import HostActivity, IslandEvent, MethodStats, RunningTurn
+from paxos_ray.coordinator.health import alarms_in, health_of
 from paxos_ray.coordinator.maintenance.host_events import HostEvents
 from paxos_ray.coordinator.maintenance.metrics import Totals, turn_readings
 from paxos_ray.coordinator.maintenance.survey_events import SurveyEvents
 from paxos_ray.coordinator.relaying.event_log import EventLog
-from paxos_ray.wire.reports import CitizenReport, IslandReport, Node, Progress
-from paxos_ray.wire.settings import Settings, TargetSize
-from tests.core.harness import government
+from paxos_ray.wire.reports import IslandReport
+from paxos_ray.wire.settings import Settings
+from tests.coordinator.reports import GOVERNMENT, NODES, report
 from tests.durable.group_summary import BACKLOG, SUMMARY
-
-GOVERNMENT = government("ab", "c")
-NODES = (Node("node", "10.0.0.1", "", 1.0),)
-
-
-def report(answering: str = "abc", wanted: int = 3, **fields: Any) -> IslandReport:
-    """A report in which these citizens have answered, with these fields."""
-    own: Any = dict.fromkeys(CitizenReport._fields)
-    own |= {"node": "node", "applied": Position(1, 1), "log_weight": 0, "queue_weight": 0, **fields}
-    citizens = tuple(CitizenReport(**{**own, "id": id}) for id in answering)
-    shaped = len(answering) == wanted
-    progress = Progress("r", Settings(), TargetSize(1, wanted), shaped, GOVERNMENT, (), (), 1)
-    return IslandReport(1, "node", progress, (), 0, 0, 0, citizens, NODES)
 
 
 def with_dead(count: int) -> IslandReport:
@@ -63,6 +50,11 @@ def with_turn(age_s: float, waiting: int, host: str = "h-1") -> IslandReport:
         (report(quota_bytes=100, is_full=True), "degraded", "The island is full"),
         (report(memory_bytes=1000, free_memory_bytes=3000), "healthy", ""),
         (report(memory_bytes=1000, free_memory_bytes=2000), "degraded", "citizens use 3.0 kB"),
+        (report(disk_bytes=1000, free_disk_bytes=200, storage_bytes=260), "healthy", ""),
+        (report(disk_bytes=1000, free_disk_bytes=199, storage_bytes=260), "degraded", "take 780"),
+        (report(disk_bytes=1000, free_disk_bytes=80, storage_bytes=10), "healthy", ""),
+        (report(disk_bytes=1000, free_disk_bytes=79, storage_bytes=10), "degraded", "nearly full"),
+        (report(storage_bytes=10**12), "healthy", ""),  # an older release
         (report("bc"), "down", "The leader a does not answer"),
         (report("a"), "down", "2 of the 3 voters do not answer"),
         (report(stuck_s=6.0, stuck_method="M.m", stuck_object="m"), "down", "does not return"),
@@ -193,3 +185,17 @@ def test_the_counters_of_methods_outlast_their_hosts() -> None:
         "steps_running": 0,
         "actor_longest_turn_seconds": 99,
     }
+
+
+def test_a_nearly_full_disk_is_one_event_for_its_node() -> None:
+    scene, sizes = Scene(), {"disk_bytes": 1000, "storage_bytes": 260, "address": "10.0.0.1"}
+    assert scene.show(report(free_disk_bytes=100, **sizes), 8) == ["alarm"]
+    assert "disk of the node at 10.0.0.1 is nearly full" in scene.log.known.events[-1].text
+    assert "alarm_ended" in scene.show(report(free_disk_bytes=500, **sizes), 12)
+
+
+@pytest.mark.parametrize(("state_file", "advice"), [(None, "quota"), (10**9, "cache_bytes")])
+def test_the_advice_on_memory_knows_what_lies_on_disk(state_file: int | None, advice: str) -> None:
+    given = report(memory_bytes=1000, free_memory_bytes=10, state_file_bytes=state_file)
+    (line,) = alarms_in("shop", given).values()
+    assert advice in line

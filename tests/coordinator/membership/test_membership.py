@@ -17,6 +17,7 @@ from paxos_ray.coordinator.relaying.router import Router
 from paxos_ray.wire.reports import Node
 from paxos_ray.wire.settings import Settings, TargetSize
 from tests.coordinator.fake_citizens import AWAY, FakeKill, Silent
+from tests.coordinator.reports import report
 from tests.core.harness import government
 
 
@@ -26,7 +27,7 @@ def nodes(monkeypatch: pytest.MonkeyPatch) -> None:
     here = SimpleNamespace(
         eligible=[Node("here", "", "", 1.0)],
         for_citizen=lambda *_: None,
-        move=lambda homes: None,
+        move=lambda *_: None,
         note_death=print,
     )
     monkeypatch.setattr(membership_module, "Nodes", lambda *_: here)
@@ -239,8 +240,7 @@ def test_a_silent_voter_gets_the_time_of_a_copy_up_to_a_limit(
         membership = membership_of(router, TargetSize(2, 3))
         router.members["a"] = Member("a", Silent())
         router.members["a"].hung_at = asyncio.get_running_loop().time() - silent_s
-        report: Any = SimpleNamespace(citizen_reports=[SimpleNamespace(storage_bytes=size)])
-        membership.on_report(report)
+        membership.on_report(report(storage_bytes=size))
         router.government = government("bc", "a", "", number=9, acclimated="abc")
         assert membership._is_alive("a") == waits
         router.government = government("bc", "d", "a", number=9, acclimated="abcd")

@@ -49,7 +49,7 @@ export function picture({
 }
 
 function node(
-  { id, address, zone, alive, draining, coordinator, members: all },
+  { id, address, zone, alive, draining, coordinator, usage, members: all },
   island,
   incidents,
 ) {
@@ -74,6 +74,7 @@ function node(
       draining && badge("warning", "about to be removed"),
       coordinator && html("span", { class: "muted" }, "runs the coordinator"),
     ),
+    usage.length > 0 && html("p", { class: "muted usage" }, usage.join(" · ")),
     replicas.length > 0 && row("Replicas", replicas, replica),
     hosts.length > 0 && row("Hosts of durable actors", hosts, (each) => host(each, island)),
   );

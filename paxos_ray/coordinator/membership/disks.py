@@ -1,0 +1,123 @@
+"""Whether the disks of nodes have room for further citizens of a stored island.
+
+Ray does not know disks, so a task asks the node. A node that does not say counts as having room:
+this only avoids copies that would fail."""
+
+from __future__ import annotations
+
+import asyncio
+from collections.abc import Callable, Iterable
+from contextlib import suppress
+from typing import NamedTuple
+
+import ray
+from ray.exceptions import RayError
+
+from paxos_ray.coordinator.membership.nodes import living_nodes
+from paxos_ray.coordinator.membership.placement import Needs
+from paxos_ray.coordinator.membership.stored_files import run_on_node
+from paxos_ray.machines.values.reprs import byte_size
+from paxos_ray.storage.disk_space import usable_bytes_for
+from paxos_ray.wire.errors import ClusterTooSmall
+from paxos_ray.wire.events import counted
+from paxos_ray.wire.reports import IslandReport
+
+MIN_CHECKED_BYTES = 64 << 20
+"""A smaller state is copied about as quickly as a node is asked."""
+
+FILES_OVER_STATE = 1.5
+"""New files are expected to take at most this multiple of the state. The present ones can be far
+larger, after data was deleted."""
+
+ANSWER_TIMEOUT_S = 20.0
+"""The task may need a new process, on a busy node."""
+
+RECHECK_INTERVAL_S = 30.0
+
+_MAX_LISTED = 5  # nodes in an error
+
+
+def needed_bytes(report: IslandReport) -> int:
+    """The room that a new citizen needs on its disk; 0 if that is not worth a check."""
+    needed = max((each.storage_bytes or 0 for each in report.citizen_reports), default=0)
+    if report.size.state_bytes is not None:
+        needed = min(needed, int(FILES_OVER_STATE * report.size.state_bytes))
+    return needed if needed >= MIN_CHECKED_BYTES else 0
+
+
+def room_on(nodes: Iterable[str], directory: str) -> dict[str, int]:
+    """The bytes that can be written to this directory, on each of these nodes that says so."""
+    tasks = {node: run_on_node(node, usable_bytes_for, directory) for node in nodes}
+    done, _ = ray.wait(list(tasks.values()), num_returns=len(tasks), timeout=ANSWER_TIMEOUT_S)
+    room = {}
+    for node, task in tasks.items():
+        with suppress(RayError):  # the node is lost, or its release lacks the function
+            if task in done:
+                room[node] = max(0, ray.get(task))
+    return room
+
+
+def check_disks(report: IslandReport, citizens: int) -> None:
+    """Raise `ClusterTooSmall` if the disks have no room for the island to grow to this size."""
+    settings, government = report.progress.settings, report.progress.government
+    needed = needed_bytes(report)
+    new = 0 if government is None else citizens - len(government.citizens)
+    if settings.storage is None or not needed or new <= 0:
+        return
+    nodes = {node.id: node for node in Needs.of_citizen(settings).eligible(living_nodes())}
+    room = room_on(nodes, settings.storage) if nodes else {}
+    if room and len(room) == len(nodes) and sum(free // needed for free in room.values()) < new:
+        most = sorted(room, key=room.__getitem__, reverse=True)[:_MAX_LISTED]
+        listed = ", ".join(f"{byte_size(room[id])} on {nodes[id].address}" for id in most)
+        raise ClusterTooSmall(
+            f"the disks have no room for {counted(new, 'new citizen')}: each needs "
+            f"{byte_size(needed)} in {settings.storage}, but there is only {listed}. Enlarge the "
+            "disks, or add nodes"
+        )
+
+
+class _Shortage(NamedTuple):
+    """The room that a node had at a time, which was too little."""
+
+    room_bytes: int
+    time: float
+
+
+class Disks:
+    """The nodes whose disks the coordinator has recently found too small for a new citizen."""
+
+    def __init__(self, directory: str | None, clock: Callable[[], float]) -> None:
+        self._directory = directory
+        self._clock = clock
+        self._needed_bytes = 0
+        self._shortages: dict[str, _Shortage] = {}
+
+    def on_report(self, report: IslandReport) -> None:
+        """Note the size of the state."""
+        if report.citizen_reports:
+            self._needed_bytes = needed_bytes(report)
+
+    def too_small(self) -> list[str]:
+        """The ids of these nodes."""
+        since = self._clock() - RECHECK_INTERVAL_S
+        return [node for node, shortage in self._shortages.items() if shortage.time > since]
+
+    async def has_room(self, node: str, joining: int) -> bool:
+        """Whether a new citizen fits on this node, beside those that are `joining` there."""
+        if self._directory is None or not self._needed_bytes:
+            return True
+        room = (await asyncio.to_thread(room_on, [node], self._directory)).get(node)
+        if room is None or room >= (joining + 1) * self._needed_bytes:
+            return True
+        self._shortages = {id: self._shortages[id] for id in self.too_small()}
+        self._shortages[node] = _Shortage(room, self._clock())
+        return False
+
+    def describe(self) -> str:
+        """Why no citizen is launched."""
+        most = max(shortage.room_bytes for shortage in self._shortages.values())
+        return (
+            f"no disk has room for a new replica: it needs {byte_size(self._needed_bytes)} in "
+            f"{self._directory}, and the most that a node has is {byte_size(most)}. Enlarge a "
+            "disk, or add a node"
+        )
