@@ -40,6 +40,7 @@ def start_archiver(state: CitizenState, large_values: ValueService) -> Archiver 
         lambda: state.applied_log,
         partial(_is_on_duty, state),
         ValueArchiver(url, large_values.referenced, large_values.store.piece, other_voters),
+        state.state_file,
     )
     archiver.start()
     return archiver

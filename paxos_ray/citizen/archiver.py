@@ -12,10 +12,12 @@ from contextlib import AbstractContextManager, suppress
 from datetime import UTC, datetime, timedelta
 from typing import Any
 
+from paxos_ray.citizen.snapshots.rows import RowSource
+from paxos_ray.citizen.state_file import OwnStateFile
 from paxos_ray.citizen.value_archiver import ValueArchiver
 from paxos_ray.core import Entry, Position
 from paxos_ray.core.log import NOTHING, heft
-from paxos_ray.machines import Malformed
+from paxos_ray.machines import Malformed, Replica
 from paxos_ray.machines.classes.recorded_failures import FailedCalls
 from paxos_ray.machines.level import Feature
 from paxos_ray.machines.operations import Batch, Pass, decode
@@ -23,6 +25,7 @@ from paxos_ray.retry import Backoff
 from paxos_ray.serving.applied_log import AppliedLog
 from paxos_ray.serving.pauses import Pacer
 from paxos_ray.storage.archive_writer import ArchiveWriter
+from paxos_ray.storage.state_copy import END_OF_PARTS, CopyPart, CopyPosition
 from paxos_ray.wire.codec import seal_into
 from paxos_ray.wire.errors import IslandError, StorageError
 from paxos_ray.wire.urls import redact_text
@@ -95,7 +98,9 @@ class Archiver:
         applied_log: Callable[[], AppliedLog],
         is_on_duty: Callable[[], bool],
         values: ValueArchiver,
+        state_file: OwnStateFile | None = None,
     ) -> None:
+        self._state_file = state_file
         self._writer, self._keep, self._lock = writer, keep, lock
         self._applied_log, self._is_on_duty, self._values = applied_log, is_on_duty, values
         self._write_lock = threading.Lock()
@@ -295,7 +300,9 @@ class Archiver:
 
     def _state_is_due(self) -> bool:
         late = datetime.now(UTC) - self._state_written_at > self._keep / STATES_PER_PERIOD
-        return self._log_bytes > (0 if late else max(MIN_LOG_BYTES, self._state_bytes))
+        if late or self._log_bytes <= max(MIN_LOG_BYTES, self._state_bytes):
+            return late and self._log_bytes > 0
+        return self._state_file is None or self._log_bytes > self._state_file.size_bytes
 
     def _write_state(self, begins_span: bool) -> None:
         """Write the present state, in a thread. The log goes on from there."""
@@ -303,21 +310,35 @@ class Archiver:
             replica = self._applied_log().replica
             if replica.applied == NOTHING:
                 raise StorageError("the archive", "this citizen waits for the state")
-            copies, position = [replica.snapshot()], replica.applied
+            copies, position = [] if replica.is_in_file else [replica.snapshot()], replica.applied
+            was_on_duty = self._is_on_duty()
         if begins_span:
             self._top, self._span, self._has_state = position, uuid.uuid4().hex[:8], False
             self._log_bytes = 0
             self._values.open()
         span = self._span
+        until: Position | None = None
+
+        def current() -> Replica:
+            # The log of the span must lead to the state.
+            if self._span != span or self._is_on_duty() < was_on_duty:
+                raise StorageError(
+                    "the archive", "a state was given up, since the log has moved on"
+                )
+            return self._applied_log().replica
 
         def fill(draft: Any) -> None:
-            seal_into(_YieldingWriter(draft), copies.pop())
+            nonlocal until
+            file = _YieldingWriter(draft)
+            if not copies:
+                until = _write_rows(RowSource(self._lock, current, self._state_file), file, copies)
+            seal_into(file, copies.pop())
             self._state_bytes = draft.size
 
         self._state_write = _StateWrite(
             begins_span,
             self._log_bytes,
-            lambda: self._writer.write_state(position, span, begins_span, fill),
+            lambda: self._writer.write_state(position, span, begins_span, fill, lambda: until),
         )
 
     def _finish_state_write(self, wait: bool = False) -> None:
@@ -346,6 +367,24 @@ class Archiver:
         if self._problems.get(task) != why:
             log.warning("the archive cannot be written: %s", why)
         self._problems[task] = why
+
+
+def _write_rows(source: RowSource, file: _YieldingWriter, copies: list[object]) -> Position:
+    """Write the parts of the state file. Adds the snapshot that completes them to `copies`, and
+    returns its position."""
+
+    def freeze(replica: Replica) -> Position:
+        if not replica.is_in_file:
+            raise StorageError("the archive", "this citizen waits for the state")
+        copies.append(replica.snapshot())
+        return replica.applied
+
+    position = CopyPosition()
+    while isinstance(found := source.next(position, freeze), CopyPart):
+        file.write(found.framed())
+        position = found.after
+    file.write(END_OF_PARTS)
+    return found
 
 
 def _is_idle(entry: Entry) -> bool:

@@ -120,7 +120,12 @@ class Citizen:
         if self.persistence is not None and self.persistence.is_restart:
             self.persistence.resume()
         elif identity.founder:
-            start_as_founder(self.state, initial)
+            try:
+                start_as_founder(self.state, initial)
+            except Exception:
+                if self.persistence is not None:
+                    self.persistence.delete()  # it may have copied much of a state
+                raise
             # There are no other citizens yet, and the first calls may need the level.
             raise_level = encode_raise(LEVEL, (identity.id,))
             self._legislator.enqueue(self._clock.now(), identity.republic, raise_level)
@@ -337,6 +342,7 @@ class Citizen:
         self._apply_up_to(top)
         if persistence is not None:
             persistence.report_stored(self._now)
+            persistence.rows_if_due()
         self.replica_queries.applied()
         for owner, call in reads:
             self._calls.results[owner].append(self._leader_reads.read(call, owner))

@@ -10,6 +10,7 @@ from functools import cache, partial
 from typing import TypeVar
 
 from paxos_ray.citizen.fork import start_in_fork
+from paxos_ray.citizen.state_file import OwnStateFile
 from paxos_ray.machines import Replica
 from paxos_ray.machines.classes.deployed_object import DeployedObject
 from paxos_ray.machines.level import Feature
@@ -21,13 +22,14 @@ from paxos_ray.wire.reports import Digests
 _T = TypeVar("_T")
 
 _PAUSE_RATIO = 3.0  # as a fraction of the time that the steps take
+_FILE_PAUSE_RATIO = 0.5  # the next checkpoint of a state file waits for the digest
 
 
 class DigestMaker:
     """Computes the digests of the state at the moment when this object is created. The creator must
     hold the citizen's lock. Raises `OSError` or `CannotSnapshot` if no process can be started."""
 
-    def __init__(self, replica: Replica) -> None:
+    def __init__(self, replica: Replica, state_file: OwnStateFile | None = None) -> None:
         kinds = replica.objects()
         objects = [replica.deployed(name) for name in kinds if kinds[name] == DEPLOYED]
         large = [deployed for deployed in objects if deployed.has_slow_digest]
@@ -36,8 +38,11 @@ class DigestMaker:
         if replica.level < Feature.PAGED_STATE:
             large = [deployed for deployed in large if deployed.process is not None]
             self._rest = _start_in_fork(lambda: _digests(replica, large))
+        elif state_file is not None and replica.is_in_file:
+            steps = replica.digesting()
+            self._rest = state_file.submit(lambda: _in_steps(steps, _FILE_PAUSE_RATIO)).result
         else:
-            self._rest = partial(_in_steps, replica.digesting())
+            self._rest = partial(_in_steps, replica.digesting(), _PAUSE_RATIO)
         local = [deployed for deployed in large if deployed.process is None]
         states: Callable[[], Mapping[str, bytes]] = dict
         if local:
@@ -114,8 +119,8 @@ def _digests(replica: Replica, large: Iterable[DeployedObject]) -> Digests:
     return Digests(replica.digests(), time.process_time() - began)
 
 
-def _in_steps(steps: Generator[None, None, dict[str, str]]) -> Digests:
+def _in_steps(steps: Generator[None, None, dict[str, str]], pause_ratio: float) -> Digests:
     """The digests of all objects except the large ones, computed with pauses between the steps."""
     began = time.thread_time()
-    parts = with_pauses(steps, _PAUSE_RATIO)
+    parts = with_pauses(steps, pause_ratio)
     return Digests(parts, time.thread_time() - began)

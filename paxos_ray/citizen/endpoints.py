@@ -18,6 +18,7 @@ from paxos_ray.citizen.pending_calls import seal_turn
 from paxos_ray.core import Entry, Position
 from paxos_ray.serving.event_feed import WATCH_GROUP, WATCH_THREADS
 from paxos_ray.serving.queries import QUERY_GROUP, QUERY_THREADS
+from paxos_ray.storage.state_copy import CopyPosition
 from paxos_ray.wire.events import Mark, Rows
 from paxos_ray.wire.fields import BASELINE_VERSION
 from paxos_ray.wire.large_values import Content
@@ -128,8 +129,15 @@ class CitizenEndpoints:
     # -- snapshots ----------------------------------------------------------------------------
 
     def freeze(
-        self, in_pieces: bool = False, with_references: bool = False, streamed: bool = False
-    ) -> int | tuple[int, list[tuple[str, Any]]]:
+        self,
+        in_pieces: bool = False,
+        with_references: bool = False,
+        streamed: bool = False,
+        copied: tuple[bytes, int, int] | None = None,
+    ) -> int | tuple[Any, ...]:
+        """With `copied`, this is `SnapshotTransfer.next_part`, for the reason in `portray`."""
+        if copied is not None:
+            return self.citizen.snapshots.next_part(CopyPosition(*copied), with_references)
         return self.citizen.snapshots.begin_snapshot(in_pieces, with_references, streamed)
 
     def fetch(self, number: int, first: int | None = None) -> list[Any] | int | None:

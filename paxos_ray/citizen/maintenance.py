@@ -17,6 +17,7 @@ from paxos_ray.citizen.fork import run_in_fork, start_in_fork
 from paxos_ray.citizen.object_process.migration import prepare_move
 from paxos_ray.citizen.object_process.proxy import start_process
 from paxos_ray.citizen.quota_watch import QuotaWatch
+from paxos_ray.citizen.state_file import OwnStateFile
 from paxos_ray.core.position import Position
 from paxos_ray.machines import Replica
 from paxos_ray.machines.classes.call_records import CallRecord
@@ -36,9 +37,9 @@ _MAX_WAIT_MS = 86_400_000
 _PASS_RETRY_MS = 1_000
 
 
-def new_replica() -> Replica:
+def new_replica(state_file: OwnStateFile | None = None) -> Replica:
     """An empty replica for a citizen, which gives large objects processes of their own."""
-    replica = Replica()
+    replica = Replica(stored=None if state_file is None else state_file.new_tables())
     _equip(replica.services)
     return replica
 
@@ -53,8 +54,11 @@ class Maintenance:
     """The maintenance of one citizen. `lock` is the citizen's. All methods except `audited` are
     called with the lock held."""
 
-    def __init__(self, lock: AbstractContextManager[None]) -> None:
+    def __init__(
+        self, lock: AbstractContextManager[None], state_file: OwnStateFile | None = None
+    ) -> None:
         self._lock = lock
+        self._state_file = state_file
         self._renewing: set[int] = set()
         self._audits: dict[Position, Future[Digests | None]] = {}
         self._stamped_at = 0  # when the last entry was applied
@@ -134,7 +138,7 @@ class Maintenance:
         position = replica.applied
 
         def start() -> Callable[[], tuple[DigestMaker, Digests]]:
-            maker = DigestMaker(replica)
+            maker = DigestMaker(replica, self._state_file)
             return lambda: (maker, maker.make())
 
         def done(result: tuple[DigestMaker, Digests] | Exception) -> None:

@@ -5,20 +5,23 @@ from __future__ import annotations
 
 import logging
 import threading
-from collections.abc import Iterator, Sequence
+from collections.abc import Callable, Iterator, Sequence
+from contextlib import suppress
 from itertools import chain
 from pathlib import Path
 from typing import Any
 from urllib.parse import unquote
 
+from paxos_ray.citizen.changed_rows import ChangedRows
 from paxos_ray.citizen.replay import Replayed, explain_unusable_state, read_with_applied, replay_log
 from paxos_ray.citizen.snapshots.chunks import PieceReader
 from paxos_ray.citizen.state import CitizenState
 from paxos_ray.core import Entry, Position
 from paxos_ray.core.log import NOTHING
 from paxos_ray.core.messages import Kept, Outcome
-from paxos_ray.machines import ClassNeeded, InvalidSnapshot
+from paxos_ray.machines import ClassNeeded, InvalidSnapshot, Replica
 from paxos_ray.machines.classes.deployed_class import PYTHON
+from paxos_ray.machines.stored.tables import Checkpoint
 from paxos_ray.serving.applied_log import end_process
 from paxos_ray.serving.history import copy_history, restore_history
 from paxos_ray.storage.applied import AppliedRecord
@@ -33,6 +36,7 @@ from paxos_ray.storage.file import (
     file_name,
     size_on_disk,
 )
+from paxos_ray.storage.pairing import finish_checkpoint, new_label
 from paxos_ray.transport.worker_process import was_restarted
 from paxos_ray.wire.codec import VERSION, seal, seal_into
 from paxos_ray.wire.errors import StorageError
@@ -42,6 +46,7 @@ log = logging.getLogger("paxos_ray")
 PROOF = "storage"
 """The purpose of the signature in a file, which shows whether its reader knows the secret."""
 
+_STEP_BYTES = 1 << 15  # about those of the rows in one step of a checkpoint
 _BATCH_WEIGHT = 2 << 20  # more than that of the entries in one pulse
 _FILE_LOCK_TIMEOUT_S = 5.0  # a process that lists the files may have locked this one
 
@@ -59,6 +64,7 @@ class Persistence:
         """Whether the citizen has run before, and must `resume`."""
         if self.is_restart:
             file = CitizenFile(path, sync=sync, wait_s=_FILE_LOCK_TIMEOUT_S)
+            finish_checkpoint(file)  # before `Disk` deletes its pieces
         else:
             proof = state.credentials.under(identity.republic).sign(PROOF, b"")
             options = seal((state.settings, state.target), version=VERSION)
@@ -67,6 +73,9 @@ class Persistence:
             state.legislator.stored(state.clock.now(), NOTHING)
         self.disk = Disk(file, _end_process, state.absence_bytes)
         self.record = AppliedRecord(path, sync)
+        assert state.state_file is not None
+        self._state_file = state.state_file
+        self._changed_rows = ChangedRows(self.disk, state.settings.limits.cache_bytes)
         self.altered = ""
         """How the replay of the log differed from its first run, see `Holdings`."""
         self._held_back: Sequence[Outcome] = ()  # outcomes that are not durable yet
@@ -98,6 +107,10 @@ class Persistence:
             is_checked = options is not None and options[0].python == PYTHON
             size, replayed = self._rebuild(stored, tail, is_checked)
         self.altered = replayed.altered
+        if state.applied_log.replica.is_in_file:
+            if options is None or options[0].launch != state.settings.launch:
+                self._state_file.file.renew_id()
+            self._state_file.maintain(state.applied_log.replica.stored)
         owner = file.start_again()
         disk.store_options(state.settings, state.target)
         assert stored.start is not None
@@ -146,8 +159,12 @@ class Persistence:
         position up to which the log may be applied."""
         disk = self.disk
         disk.follow(self._state.legislator)
-        if disk.may_apply and not self._held_back:
+        replica = self._state.applied_log.replica
+        must_wait = self._is_checkpointing and self._changed_rows.are_too_many(replica)
+        if disk.may_apply and not self._held_back and not must_wait:
             return outcomes, top
+        if must_wait and top is not None:
+            top = min(top, replica.applied)
         if not disk.may_apply and top is not None:
             top = min(top, disk.top)
         waiting = (*self._held_back, *outcomes)
@@ -167,33 +184,52 @@ class Persistence:
         """The fields of `CitizenReport` that describe the file."""
         disk, entries = self.disk, self._state.legislator.log
         unwritten = entries.after(disk.top)
+        is_in_file = self._state.applied_log.replica.is_in_file
+        moving_bytes = self._changed_rows.moving_bytes
+        file_bytes = self._state_file.size_bytes if is_in_file or moving_bytes else None
         return {
             "storage_file": str(disk.file.path),
             "storage_bytes": size_on_disk(disk.file.path),
             "storage_lag": len(entries if unwritten is None else unwritten),
             "checkpoint": disk.checkpoint,
             "storage_writes": disk.writes,
+            "state_file_bytes": file_bytes,
+            "conversion": min((file_bytes or 0) / moving_bytes, 0.99) if moving_bytes else None,
         }
 
     # -- checkpoints --------------------------------------------------------------------------
 
-    def adopt_snapshot(self, copy: CheckpointWriter, position: Position) -> None:
-        """Make the copy of an installed snapshot, whose state is at `position`, the first
-        checkpoint. It must be on the disk before others learn that this citizen has the state.
-        Raises `LookupError` if the log does not continue it."""
+    def adopt_snapshot(self, copy: CheckpointWriter, position: Position, replica: Replica) -> None:
+        """Make the copy of the snapshot that `replica` has installed, whose state is at `position`,
+        the first checkpoint. It must be on the disk before others learn that this citizen has the
+        state. Raises `LookupError` if the log does not continue it, and `NoRoom`."""
         legislator = self._state.legislator
         self.disk.follow(legislator)
+        if replica.is_in_file:
+            label = new_label(position)
+            self.disk.add_label(copy, label)
+            self._state_file.set_label(label)
         if not self.disk.adopt(copy, position, legislator.minimum):
             raise LookupError("the log does not continue from the stored snapshot")
+        if replica.is_in_file:
+            self._state_file.maintain(replica.stored)
 
     def checkpoint_if_due(self) -> None:
         """Write a checkpoint in the background, if one is due."""
-        if not self.disk.is_due or not self._state.legislator.stateful or self._is_checkpointing:
+        if not self._state.legislator.stateful or self._is_checkpointing:
             return
-        # The state may have grown with the log. A checkpoint would then write the same bytes again.
-        # Another thread writes the log, so its last entries may not be in the state yet.
-        replica = self._state.applied_log.replica
-        if self.disk.log_outweighs(replica.actor_bytes) and self.disk.top <= replica.applied:
+        disk, replica = self.disk, self._state.applied_log.replica
+        if replica.is_in_file:
+            is_due = disk.is_due or self._changed_rows.are_due(replica)
+        else:
+            # The state may have grown with the log. A checkpoint would then write the same bytes
+            # again. Another thread writes the log, so its last entries may not be in the state yet.
+            is_due = self._changed_rows.should_move(replica) or (
+                disk.is_due
+                and disk.log_outweighs(replica.actor_bytes)
+                and disk.top <= replica.applied
+            )
+        if is_due:
             self._is_checkpointing = True
             thread = threading.Thread(target=self._try_checkpoint, name="checkpoint", daemon=True)
             try:
@@ -202,12 +238,21 @@ class Persistence:
                 log.warning("the checkpoint is postponed: %s", error)
                 self._is_checkpointing = False
 
+    def rows_if_due(self) -> None:
+        """As `checkpoint_if_due`, for the changes of a state file. A follower has few ticks."""
+        # Before a coordinator calls, a checkpoint would make an unfinished restore look complete.
+        if self._state.applied_log.replica.is_in_file and self._state.has_coordinator:
+            self.checkpoint_if_due()
+
     def save(self) -> Position | None:
         """Write a checkpoint before a shutdown, so that the next start replays less of the log, and
         can use another Python. Returns its position; None if this citizen lacks the state, or the
         disk space for it."""
         position = self._try_checkpoint(portable=True)
         self.disk.truncate_wal()
+        if self._state.applied_log.replica.is_in_file:
+            with suppress(StorageError):  # the changes then stay in the journal
+                self._state_file.file.truncate_wal()
         return position
 
     def store_initial_state(self) -> None:
@@ -226,6 +271,7 @@ class Persistence:
             return self._checkpoint(portable)
         except NoRoom as error:
             log.warning("%s", error)
+            self._changed_rows.postpone()
             return None
         except Outdated:
             return None
@@ -239,25 +285,83 @@ class Persistence:
                 with state.lock:
                     if not state.legislator.stateful:
                         return None
-                    replica, minimum = state.applied_log.replica, state.legislator.minimum
+                    replica = state.applied_log.replica
                     if portable:
                         replica.renew()
-                    copy, applied = replica.snapshot(), replica.applied
-                    history, recorded = copy_history(state.applied_log), self.record.last
-                writer = disk.begin()
-                writer.is_outdated = lambda: state.applied_log.replica is not replica
-                seal_into(writer, copy)
-                del copy
-                writer.end_state()
-                for part in chain([()], history):  # first the entries beyond the state: none
-                    seal_into(writer, part, VERSION)
-                if not disk.adopt(writer, applied, minimum):
-                    return None
-                with state.lock:
-                    self.record.drop_before(recorded)
-                return applied
+                    write = self._begin_checkpoint(replica)
+                return write()
         finally:
             self._is_checkpointing = False
+
+    def _begin_checkpoint(self, replica: Replica) -> Callable[[], Position | None]:
+        """Copy the state; the caller holds the lock. Returns a function that does the rest."""
+        state, disk = self._state, self.disk
+        applied, minimum, recorded = replica.applied, state.legislator.minimum, self.record.last
+        history = copy_history(state.applied_log)
+        rows: Checkpoint | None = None
+        if replica.is_in_file or self._changed_rows.should_move(replica, at_once=True):
+            self._changed_rows.begin(replica)
+            rows, *copies = replica.checkpoint()
+        else:
+            copies = [replica.snapshot()]
+
+        def write_pieces(writer: CheckpointWriter) -> None:
+            seal_into(writer, copies.pop())
+            writer.end_state()
+            for part in chain([()], history):  # first the entries beyond the state: none
+                seal_into(writer, part, VERSION)
+
+        def write() -> Position | None:
+            writer = disk.begin()
+            writer.is_outdated = lambda: state.applied_log.replica is not replica
+            if rows is None:
+                write_pieces(writer)
+            else:
+                self._write_with_rows(replica, rows, applied, writer, write_pieces)
+            if not disk.adopt(writer, applied, minimum):
+                return None
+            with state.lock:
+                self.record.drop_before(recorded)
+            return applied
+
+        return write if rows is None else self._state_file.submit(write).result
+
+    def _write_with_rows(
+        self,
+        replica: Replica,
+        rows: Checkpoint,
+        position: Position,
+        head: CheckpointWriter,
+        write_head: Callable[[CheckpointWriter], None],
+    ) -> None:
+        """Write the head, and then the rows: see `storage.pairing`."""
+        disk, tables, is_first = self.disk, replica.stored, not replica.is_in_file
+        assert tables is not None
+        label = new_label(position)
+
+        def on_step() -> None:
+            disk.checkpoint_bytes += _STEP_BYTES
+            if head.is_outdated():
+                raise Outdated
+
+        try:
+            write_head(head)
+            disk.add_label(head, label)
+            self._state_file.write(tables, rows, label, on_step)
+        except Exception:
+            disk.give_up(head)
+            with self._state.lock:
+                if not head.is_outdated():
+                    tables.give_up()
+                self._changed_rows.end()
+            if is_first:
+                self._state_file.delete_unused()
+            raise
+        with self._state.lock:
+            tables.finish(rows)
+            self._changed_rows.end()
+            if is_first and not head.is_outdated():
+                self._state_file.maintain(tables)
 
     def delete(self) -> None:
         """Delete the file: this citizen has left the island. It can write nothing after that."""

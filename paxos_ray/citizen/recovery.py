@@ -7,20 +7,30 @@ from __future__ import annotations
 import logging
 import os
 import uuid
-from collections.abc import Sequence
+from collections.abc import Iterable, Sequence
+from pathlib import Path
+from tempfile import TemporaryDirectory
 
+from paxos_ray.citizen.maintenance import new_replica
 from paxos_ray.citizen.persistence import Persistence
 from paxos_ray.citizen.replay import explain_difference, explain_unusable_state
 from paxos_ray.citizen.snapshots.chunks import SnapshotReader
+from paxos_ray.citizen.snapshots.rows import rows_address_in
 from paxos_ray.citizen.state import CitizenState
+from paxos_ray.citizen.state_file import OwnStateFile
 from paxos_ray.core import Entry, Position
 from paxos_ray.machines import ClassNeeded, InvalidSnapshot
+from paxos_ray.machines.classes.recorded_failures import FailuresByEntry
 from paxos_ray.machines.values.reprs import escaped_lines
+from paxos_ray.storage.state_copy import CopyPart
+from paxos_ray.system import free_memory_bytes
 from paxos_ray.wire.errors import InvalidArgument, StorageError
 from paxos_ray.wire.reports import Holdings, InitialState
 from paxos_ray.wire.signing import recovery_count, root_of
 
 log = logging.getLogger("paxos_ray")
+
+_MEMORY_PER_BYTE = 2  # of a state file whose rows are read into memory
 
 
 class Recovery:
@@ -108,24 +118,78 @@ def start_as_founder(state: CitizenState, initial: InitialState | None) -> None:
 
 def _restore(state: CitizenState, initial: InitialState) -> None:
     """Restore the snapshot of a survivor, and apply the entries that follow it."""
-    applied_log, replica = state.applied_log, state.applied_log.replica
+    if rows_address_in(initial.snapshot) is not None:
+        raise StorageError("the state", "it lies in state files: recover it with 0.13 or later")
     reader = SnapshotReader(initial.snapshot, state.credentials)
     try:
-        reader.restore(replica)
-        applied_log.restart()
-        entries = (*reader.following(), *initial.entries)
-        replica.check(entries)
+        if not initial.has_rows:
+            reader.restore(state.applied_log.replica)
+        elif state.state_file is None:
+            _restore_into_memory(state, reader)
+        else:
+            _copy_rows(reader.rows(), state.state_file)
+            reader.restore(state.applied_log.replica)
+        state.applied_log.restart()
+        if initial.has_rows:
+            for entries, outcomes in filter(None, reader.rest()):
+                _replay(state, entries, outcomes)
+                _write_changes(state)
+            _replay(state, initial.entries, {})
+        else:
+            _replay(state, (*reader.following(), *initial.entries), initial.outcomes or {})
     except (ClassNeeded, InvalidSnapshot) as error:
         raise StorageError("the state", explain_unusable_state(error)) from None
-    for difference in applied_log.replay(entries, initial.outcomes or {}):
+    applied = state.applied_log.replica.applied
+    if applied < initial.upto:
+        raise LookupError(f"the entries of the survivors end at {applied}, not at {initial.upto}")
+
+
+def _replay(state: CitizenState, entries: Sequence[Entry], outcomes: FailuresByEntry) -> None:
+    state.applied_log.replica.check(entries)
+    for difference in state.applied_log.replay(entries, outcomes):
         if not state.identity.accepts_loss:
             how_to_accept = "pass accept_loss=True (--accept-loss)"
             raise StorageError("the log", explain_difference(difference, how_to_accept))
         log.warning("%s", escaped_lines(str(difference)))
-    if replica.applied < initial.upto:
-        raise LookupError(
-            f"the entries of the survivors end at {replica.applied}, not at {initial.upto}"
-        )
+
+
+def _copy_rows(parts: Iterable[CopyPart], file: OwnStateFile) -> None:
+    file.unfinished_copy()
+    for part in parts:
+        file.write_part(part)
+
+
+def _write_changes(state: CitizenState) -> None:
+    """Free the memory of the changed rows. No checkpoint refers to the state file yet."""
+    tables = state.applied_log.replica.stored
+    if state.state_file is not None and tables is not None and tables.is_in_file:
+        checkpoint = tables.freeze()
+        state.state_file.write(tables, checkpoint, label=b"")
+        tables.finish(checkpoint)
+
+
+def _restore_into_memory(state: CitizenState, reader: SnapshotReader) -> None:
+    """Restore a state with rows at a citizen without storage, by way of a temporary file."""
+
+    def fitting(part: CopyPart) -> CopyPart:
+        needed, free = _MEMORY_PER_BYTE * part.total, free_memory_bytes()
+        if free is not None and needed > free:
+            raise StorageError(
+                "the state",
+                f"without storage it needs about {needed / 1e6:,.0f} MB of memory on each node, "
+                f"and {free / 1e6:,.0f} MB are free: restore it with storage (--storage)",
+            )
+        return part
+
+    with TemporaryDirectory(prefix="paxos-ray-") as folder:
+        file = OwnStateFile(Path(folder, "restored"), sync=False, cache_bytes=0)
+        _copy_rows(map(fitting, reader.rows()), file)
+        replica = state.applied_log.replica = new_replica(file)
+        state.maintenance.adopt(replica)
+        reader.restore(replica)
+        assert replica.stored is not None
+        replica.stored.read_all()
+        file.delete_unused()
 
 
 def successor_id(survivors: Sequence[tuple[str, int]]) -> str:

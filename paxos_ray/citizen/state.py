@@ -3,16 +3,19 @@
 from __future__ import annotations
 
 import os
+from pathlib import Path
 
 import ray
 
 from paxos_ray.citizen.clock import TimeoutClock
 from paxos_ray.citizen.maintenance import Maintenance, new_replica
 from paxos_ray.citizen.recorder import RecordingLock
+from paxos_ray.citizen.state_file import OwnStateFile
 from paxos_ray.core.patience import MAX_STRETCH
 from paxos_ray.serving.applied_log import AppliedLog
 from paxos_ray.serving.event_feed import EventFeed
 from paxos_ray.serving.log_tail import LogTail
+from paxos_ray.storage.file import file_name
 from paxos_ray.transport.ray_internals import own_address
 from paxos_ray.wire.reports import Identity, LineAddress
 from paxos_ray.wire.settings import Settings, TargetSize
@@ -43,10 +46,15 @@ class CitizenState:
         """Whether a coordinator has called yet."""
         self.lock = RecordingLock()
         self.clock = TimeoutClock(self.lock)
-        self.maintenance = Maintenance(self.lock)
         limits = settings.limits
+        self.state_file: OwnStateFile | None = None
+        if settings.storage is not None:
+            path = Path(settings.storage) / file_name(identity.id, identity.cookie)
+            self.state_file = OwnStateFile(path, settings.storage_sync, limits.cache_bytes)
+        self.maintenance = Maintenance(self.lock, self.state_file)
         tail, event_feed = LogTail(limits.stream_bytes), EventFeed(limits.event_bytes)
-        self.applied_log = AppliedLog(new_replica(), tail, event_feed, self.lock.flush)
+        replica = new_replica(self.state_file)
+        self.applied_log = AppliedLog(replica, tail, event_feed, self.lock.flush)
         """Holds the replica. Installing a snapshot replaces it, so parts must not keep it."""
         self.maintenance.adopt(self.applied_log.replica)
         self.absence_bytes = max(1, int(_ABSENCE_SHARE * limits.alarm * limits.log_bytes))

@@ -4,14 +4,17 @@ from __future__ import annotations
 
 import time
 from collections.abc import Callable, Iterable, Iterator
+from contextlib import ExitStack
 from dataclasses import replace
 from functools import partial
+from itertools import chain
 from pathlib import Path
 from typing import Any
 
 from ray.exceptions import RayError
 
 from paxos_ray.citizen.snapshots.chunks import SnapshotReader
+from paxos_ray.citizen.snapshots.rows import RowFetcher
 from paxos_ray.client.client import Client
 from paxos_ray.client.interfaces import CallFailed
 from paxos_ray.client.progress import display
@@ -24,12 +27,13 @@ from paxos_ray.handles.objects import list_objects
 from paxos_ray.island.control import RETRY_DELAY_S, Control
 from paxos_ray.island.events import tell_coordinator
 from paxos_ray.island.large_values import retained, save_values, warn_of_missing
-from paxos_ray.island.state_copy import ANSWER_TIMEOUT_S, copy_state, fetch_state
+from paxos_ray.island.state_copy import ANSWER_TIMEOUT_S, copy_state, fetch_state, with_rows
 from paxos_ray.machines.level import Feature
 from paxos_ray.retry import Deadline
 from paxos_ray.storage.backup import KIND, Backup, save
 from paxos_ray.storage.locations import new_backup_url, url_of, writing
 from paxos_ray.storage.paths import PathName
+from paxos_ray.storage.state_copy import CopyPosition
 from paxos_ray.wire.errors import TimedOut, UpgradeNeeded
 from paxos_ray.wire.events import counted, event_now
 from paxos_ray.wire.large_values import REFERENCES_MAP, Content, by_content, split_key
@@ -46,11 +50,20 @@ def write_backup(
     name, url = client.island, new_backup_url(url_of(target), client.island)
     deadline = Deadline(timeout_s)
     with writing(url) as path, display(f"backup of island {name!r}", progress) as report:
+        most_bytes = 0
+
+        def on_progress(text: str) -> None:
+            """The time limit begins again whenever an attempt gets further than all before."""
+            nonlocal most_bytes
+            report(text)
+            if path.exists() and (size := path.stat().st_size) > most_bytes:
+                most_bytes, deadline.at = size, Deadline(timeout_s).at
+
         while True:
             list_objects(client)  # a read, after which `seen` is past all acknowledged writes
             donor, holdings = _find_donor(client, client.seen or NOTHING, deadline)
             try:
-                backup, lost = _write_files(path, url, client, donor, holdings, report)
+                backup, lost = _write_files(path, url, client, donor, holdings, on_progress)
                 break
             except (CallFailed, RayError, TimedOut) as error:  # the donor has ended meanwhile
                 if deadline.expired:
@@ -114,21 +127,45 @@ def _write_files(
 
     credentials = client.credentials.under(holdings.identity.republic)
     origin = client.island, holdings.identity.republic, holdings.applied
-    await_pieces, values = _freeze(client, donor, holdings, report_bytes)
-    with retained(client, values):
-        copy = SnapshotReader(await_pieces(), credentials)
-        backup = save(
-            path, url, origin, reported(copy.pieces), partial(credentials.sign, KIND.name)
-        )
+    sign = partial(credentials.sign, KIND.name)
+    level = donor.citizen.introduce.remote(None).get(ANSWER_TIMEOUT_S).level
+    fetcher = RowFetcher(donor.citizen, CopyPosition(), with_references=True)
+    parts = fetcher.parts() if level >= Feature.STATE_FILE else iter(())
+    first_part = next(parts, None)
+    values: dict[Content, list[str]] = {}
+    with ExitStack() as retention:
+
+        def snapshot() -> Iterator[memoryview]:
+            await_pieces: Callable[[], list[Any]]
+            if level >= Feature.STATE_FILE:
+                await_pieces = partial(fetcher.pieces, report_bytes)
+                values.update(by_content(fetcher.frozen.references))
+            else:
+                await_pieces, referenced = _freeze(client, donor, holdings, level, report_bytes)
+                values.update(referenced)
+            retention.enter_context(retained(client, values))
+            return reported(SnapshotReader(await_pieces(), credentials).pieces)
+
+        if first_part is None:
+            backup = save(path, url, origin, snapshot(), sign)
+        else:
+            content = with_rows(chain([first_part], parts), snapshot, report)
+            backup = save(
+                path, url, origin, content, sign, lambda: Position(*fetcher.frozen.position)
+            )
         return backup, save_values(client, url, values, report)
 
 
 def _freeze(
-    client: Client, donor: Member, holdings: Holdings, report_bytes: Callable[[int], None]
+    client: Client,
+    donor: Member,
+    holdings: Holdings,
+    level: int,
+    report_bytes: Callable[[int], None],
 ) -> tuple[Callable[[], list[Any]], dict[Content, list[str]]]:
-    """Have the donor copy its state. Returns a function that waits for the pieces of the copy, and
-    the large values that the copy refers to. Raises `UpgradeNeeded`."""
-    level = donor.citizen.introduce.remote(None).get(ANSWER_TIMEOUT_S).level
+    """Have a donor that knows only this earlier feature level copy its state. Returns a function
+    that waits for the pieces of the copy, and the large values that the copy refers to. Raises
+    `UpgradeNeeded`."""
     if level >= Feature.SNAPSHOT_REFERENCES:
         streamed = (True,) if level >= Feature.STREAMED_SNAPSHOTS else ()
         number, references = donor.citizen.freeze.remote(True, True, *streamed).get(

@@ -14,9 +14,11 @@ from functools import partial
 from typing import Any
 
 from paxos_ray.client.client import Client
+from paxos_ray.client.progress import display
 from paxos_ray.coordinator.coordinator import create
 from paxos_ray.coordinator.membership import nodes
 from paxos_ray.coordinator.membership.joining import FOUNDER
+from paxos_ray.coordinator.relaying.members import Member
 from paxos_ray.core.position import Position
 from paxos_ray.island import checks, restoring
 from paxos_ray.island.archive import check_archive
@@ -55,7 +57,7 @@ from paxos_ray.wire.errors import (
     UpgradeNeeded,
 )
 from paxos_ray.wire.events import IslandEvent, event_now
-from paxos_ray.wire.reports import Progress
+from paxos_ray.wire.reports import Identity, Progress
 from paxos_ray.wire.settings import (
     CITIZEN,
     COORDINATOR,
@@ -202,16 +204,7 @@ class Launcher:
             if any(actor != RECOVERY for actor in names(name)):
                 raise _name_taken(name, "runs on this cluster already")
             with restoring.marked_unfinished(name, settings, self.allow_shared):
-                state, folder = restoring.read_state(source, moment, self.secret, credentials)
-                # The time limit is not meant for the copies of the state, however large it is.
-                copies = 1 + self.target.citizens
-                self.deadline.postpone(copies * len(state.snapshot) * _PIECE_S)
-                state = state._replace(hold=bool(self.hold))
-                node = nodes.first_node(name, settings)
-                first = launch_first(
-                    name, credentials, identity, settings, self.target, node, state, self.deadline
-                )
-                del state  # frees its copy in Ray's store
+                first, folder = self._start_first(source, moment, identity, credentials)
                 with killed_on_error(name, [first]):
                     values = restoring.finish(name, first, folder, self.hold)
                     tell_citizens([first], [_restored(source, moment)])
@@ -219,6 +212,30 @@ class Launcher:
                 self._create_coordinator(republic, credentials)
             client = connect(name, credentials)
         return self._await_target(client, then=partial(spread_values, client, folder, values))
+
+    def _start_first(
+        self,
+        source: str,
+        moment: datetime | Position | None,
+        identity: Identity,
+        credentials: Credentials,
+    ) -> tuple[Member, str]:
+        """Launch the first citizen with its state. Also returns the folder of the large values."""
+        name, settings, deadline = self.name, self.settings, self.deadline
+        began = time.monotonic()
+        with (
+            display(f"restore of island {name!r}", self.progress) as report,
+            restoring.saved_state(source, moment, self.secret, credentials, report) as saved,
+        ):
+            # The time limit is not meant for the copies of the state, however large it is.
+            pieces = (1 + self.target.citizens) * len(saved.initial.snapshot)
+            deadline.postpone(time.monotonic() - began + pieces * _PIECE_S)
+            state = saved.initial._replace(hold=bool(self.hold))
+            place = self.target, nodes.first_node(name, settings)
+            first = launch_first(
+                name, credentials, identity, settings, *place, state, deadline, saved.content
+            )
+            return first, saved.folder
 
     def _create_coordinator(self, republic: str, credentials: Credentials) -> Any:
         """Create the coordinator. Raises `NameTaken`."""

@@ -17,15 +17,18 @@ from __future__ import annotations
 import contextlib
 import time
 import uuid
-from collections.abc import Iterator, Mapping
+from collections.abc import Callable, Iterable, Iterator, Mapping
 from dataclasses import replace
 
 import ray
 from ray.exceptions import RayError
 
 from paxos_ray.citizen.recovery import successor_id
+from paxos_ray.citizen.snapshots.chunks import SnapshotReader
+from paxos_ray.citizen.snapshots.rows import RowFetcher, rows_address_in
 from paxos_ray.client.interfaces import CallFailed, ProcessEnded
 from paxos_ray.client.live_iterator import seconds_of
+from paxos_ray.client.progress import display
 from paxos_ray.coordinator.coordinator import create
 from paxos_ray.coordinator.membership import nodes
 from paxos_ray.coordinator.membership.placement import Needs
@@ -35,6 +38,7 @@ from paxos_ray.core import Entry
 from paxos_ray.core.retirement import EPOCH, inherited_entries, next_epoch
 from paxos_ray.island import checks
 from paxos_ray.island.control import Control
+from paxos_ray.island.conveyor import conveyor, send
 from paxos_ray.island.events import tell_citizens
 from paxos_ray.island.large_values import pass_values
 from paxos_ray.island.recovery_plan import Prospect, most_advanced, of_latest_island, plan_recovery
@@ -45,12 +49,13 @@ from paxos_ray.island.restart import (
     start_error,
     started,
 )
-from paxos_ray.island.state_copy import ANSWER_TIMEOUT_S, copy_state
+from paxos_ray.island.state_copy import ANSWER_TIMEOUT_S, copy_state, with_rows
 from paxos_ray.machines.values.checks import Duration, native
 from paxos_ray.released_names import keep_names
 from paxos_ray.retry import Deadline
 from paxos_ray.storage.inventory import plan_restart
 from paxos_ray.storage.paths import PathName
+from paxos_ray.storage.state_copy import CopyPosition
 from paxos_ray.transport.killed_actors import await_exit
 from paxos_ray.transport.lookup import replaced, root_at
 from paxos_ray.transport.ray_calls import as_remote, call_ray, create_named, named, names, unknown
@@ -215,7 +220,10 @@ def recover_with_credentials(
             except RecoveryRefused:  # a citizen has come back
                 start_coordinator(name, credentials, plan.republic, survivors)
                 raise
-            plan = _relaunch(name, credentials, survivors, silent, accept_loss, selector, deadline)
+            with display(f"recovery of island {name!r}", progress) as report:
+                plan = _relaunch(
+                    name, credentials, survivors, silent, accept_loss, selector, deadline, report
+                )
     control = Control(connect(name, credentials))
     left_s = deadline.left_s(at_least=0.1)
     target = control.progress(deadline).target
@@ -245,6 +253,7 @@ def _relaunch(
     accept_loss: bool,
     selector: Selector,
     deadline: Deadline,
+    report: Callable[[str], None],
 ) -> Prospect:
     """Retire the survivors, and launch the new island from their state: steps 3 and 4. Returns the
     final prospect."""
@@ -258,9 +267,12 @@ def _relaunch(
     donor, target = retired[str(most_advanced(retired))], _next_target(retired)
     identity = first_identity(republic, accept_loss)
     settings = _settings_of(retired, selector)
+    content = _content_of(members[donor.identity.id], credentials, report)
+    limit = installed_by.at
     first = launch_first(
-        name, credentials, identity, settings, target, donor.node, state, installed_by
+        name, credentials, identity, settings, target, donor.node, state, installed_by, content
     )
+    deadline.postpone(installed_by.at - limit)
     with killed_on_error(name, [first]):
         pass_values(name, first, [members[id] for id in retired])
         events = tell_citizens([members[id] for id in retired], ())
@@ -270,6 +282,19 @@ def _relaunch(
         with contextlib.suppress(Exception):
             ray.kill(members[id].handle)
     return plan
+
+
+def _content_of(
+    donor: Member, credentials: Credentials, report: Callable[[str], None]
+) -> Iterator[bytes | memoryview]:
+    """The rows and the snapshot of a donor with a state file. Raises `TimedOut`."""
+    fetcher = RowFetcher(donor.citizen, CopyPosition())
+    try:
+        yield from with_rows(
+            fetcher.parts(), lambda: SnapshotReader(fetcher.pieces(), credentials).pieces, report
+        )
+    except (RayError, CallFailed) as error:
+        raise TimedOut(f"{donor.id} does not send its state: {type(error).__name__}") from None
 
 
 def _recovered(plan: Prospect, events: list[IslandEvent]) -> IslandEvent:
@@ -384,7 +409,9 @@ def _collect_state(
     )  # a new citizen runs their release
     last = accepted[-1].position if accepted else top
     snapshot = copy_state(members[donor], in_pieces)
-    state = InitialState(snapshot, committed + accepted, number, last, restoring=True)
+    has_rows = rows_address_in(snapshot) is not None
+    entries = committed + accepted
+    state = InitialState(snapshot, entries, number, last, restoring=True, has_rows=has_rows)
     plan = replace(plan, goes_on_after=last, registered=len(accepted))
     return plan, state, successor_id(republics)
 
@@ -431,18 +458,28 @@ def launch_first(
     node: str | None,
     state: InitialState,
     deadline: Deadline,
+    content: Iterable[bytes | memoryview] = (),
 ) -> Member:
     """Launch the first citizen of a recovered or restored island, if possible on this
-    node. Wait until it has installed the state. Raises `TimedOut` if it fails, and `StorageError`
-    if it cannot load the state, or apply the log as before."""
+    node. Wait until it has installed the state. If that `has_rows`, it is sent this `content`, and
+    the time for that does not count.
+
+    Raises `TimedOut` if it fails, and `StorageError` if it cannot load the state, or apply the log
+    as before."""
     scheduling = nodes.options_for(Needs.of_citizen(settings), node)
-    first = launch(name, identity, settings, target, scheduling, state, credentials)
-    try:
-        left_s = deadline.left_s(at_least=0.1)
-        first.citizen.introduce.remote(None).get(left_s)
-    except CallFailed as error:
-        ray.kill(first.handle)
-        raise start_error(f"island {name!r}: its first citizen", error_line(error, -1)) from None
+    with conveyor() if state.has_rows else contextlib.nullcontext() as queue:
+        if queue is not None:
+            state = state._replace(snapshot=[queue])
+        first = launch(name, identity, settings, target, scheduling, state, credentials)
+        with killed_on_error(name, [first]):
+            try:
+                start = first.citizen.introduce.remote(None)
+                if queue is not None:
+                    send(queue, content, credentials, start, deadline)
+                start.get(deadline.left_s(at_least=0.1))
+            except CallFailed as error:
+                who = f"island {name!r}: its first citizen"
+                raise start_error(who, error_line(error, -1)) from None
     return first
 
 

@@ -10,10 +10,13 @@ from __future__ import annotations
 import contextlib
 import sys
 import warnings
-from collections.abc import Iterator
+from collections import deque
+from collections.abc import Callable, Iterable, Iterator
 from datetime import datetime
 from functools import partial
+from itertools import chain, takewhile
 from pathlib import Path
+from typing import Any, NamedTuple
 
 import ray
 
@@ -25,7 +28,7 @@ from paxos_ray.coordinator.membership.stored_files import (
     run_on_nodes,
 )
 from paxos_ray.coordinator.relaying.members import Member, find
-from paxos_ray.core.log import Entry
+from paxos_ray.core.log import ENTRY_HEFT, Entry, heft
 from paxos_ray.core.position import Position
 from paxos_ray.core.retirement import EPOCH, next_epoch
 from paxos_ray.island.large_values import (
@@ -35,8 +38,9 @@ from paxos_ray.island.large_values import (
 from paxos_ray.island.recovery import marker
 from paxos_ray.island.restart import await_names_released, list_unused_files
 from paxos_ray.island.state_copy import ANSWER_TIMEOUT_S
+from paxos_ray.machines.classes.recorded_failures import FailedCalls
 from paxos_ray.storage.archive import LOG, folders
-from paxos_ray.storage.archive_search import find_restore_point, read_log_after
+from paxos_ray.storage.archive_search import collected, entries_after, find_restore_point
 from paxos_ray.storage.archive_values import values_in
 from paxos_ray.storage.backup import KIND, BackupFile
 from paxos_ray.storage.container import Container
@@ -44,7 +48,9 @@ from paxos_ray.storage.directory import delete_lock, delete_unfinished, mark_res
 from paxos_ray.storage.inventory import is_unfinished
 from paxos_ray.storage.locations import reading, url_of
 from paxos_ray.storage.paths import PathName
+from paxos_ray.storage.state_copy import CopyProgress
 from paxos_ray.transport.ray_calls import names
+from paxos_ray.wire.codec import seal
 from paxos_ray.wire.errors import (
     NotAdmitted,
     SecretNeeded,
@@ -60,18 +66,29 @@ from paxos_ray.wire.reports import Holdings, InitialState
 from paxos_ray.wire.settings import CITIZEN, RECOVERY, Settings
 from paxos_ray.wire.signing import Credentials, credentials_of
 
+_BATCH_BYTES = 8 << 20  # of the log; the citizen writes its changed rows after each
 _MAX_NAMED = 5  # objects in a warning
 
 
-def read_state(
+class SavedState(NamedTuple):
+    """The `initial` state of a first citizen, and the URL of the `folder` with its large values.
+    If it `has_rows`, its snapshot is empty, and it needs this `content` instead."""
+
+    initial: InitialState
+    folder: str
+    content: Iterable[bytes] = ()
+
+
+@contextlib.contextmanager
+def saved_state(
     source: PathName,
     at: datetime | Position | None,
     secret: str | bytes | None,
     credentials: Credentials,
-) -> tuple[InitialState, str]:
-    """Read the state in the backup `source`, or in an archive as of the moment `at`, and sign it
-    with the `credentials` of the new island. `secret` is that of both islands. Returns the first
-    citizen's initial state, and the URL of the folder with the large values.
+    report: Callable[[str], None],
+) -> Iterator[SavedState]:
+    """A context with the state in the backup `source`, or in an archive as of the moment `at`. It
+    is signed with the `credentials` of the new island. `secret` is that of both islands.
 
     Raises `StorageError`, `NotAdmitted`, `InvalidArgument`."""
     url = url_of(source)
@@ -87,21 +104,59 @@ def read_state(
     with reading(url) as path, BackupFile(path, url) as file:
         origin = credentials_of(file.backup.island, secret).under(file.republic)
         _check_signature(origin, KIND.name, file)
+
+        def following() -> Iterator[tuple[Entry, FailedCalls | None]]:
+            check = partial(_check_signature, origin, LOG)
+            return iter(()) if point is None else entries_after(point, check)
+
+        def initial(snapshot: list[Any], top: Position) -> InitialState:
+            last = file.backup.position.government if point is None else point.number
+            number = next_epoch([last, top.government]) + EPOCH  # there may have been elections
+            return InitialState(snapshot, (), number, top, restoring=True, has_rows=file.has_rows)
+
+        top = file.backup.position
+        if file.has_rows:
+            # The citizen uses each part at once, so all must be known to be intact before.
+            deque(_reported(file, "checked", report), maxlen=0)
+            top = max((entry.position for entry, _ in following()), default=top)
+            batches = _in_batches(
+                takewhile(lambda each: each[0].position <= top, following()), report
+            )
+            content = chain(_reported(file, "copied", report), batches)
+            yield SavedState(initial([], top), values_folder, content)
+            return
         snapshot = SnapshotWriter(credentials)
-        for part in file.content():
+        for part in _reported(file, "read", report):
             snapshot.write(part)
         snapshot.finish()
-        top, last_government = file.backup.position, file.backup.position.government
-    entries: list[Entry] = []
-    outcomes = None
-    if point is not None:
-        entries, outcomes = read_log_after(point, partial(_check_signature, origin, LOG))
-        last_government = point.number
-        top = entries[-1].position if entries else top
-    # There may have been elections since.
-    number = next_epoch([last_government, top.government]) + EPOCH
-    state = in_store(snapshot.followed_by(tuple(entries)))
-    return InitialState(state, (), number, top, outcomes, restoring=True), values_folder
+        entries, outcomes = collected(following())
+        pieces = in_store(snapshot.followed_by(tuple(entries)))
+        state = initial(pieces, entries[-1].position if entries else top)
+        del entries
+        yield SavedState(state._replace(outcomes=outcomes or None), values_folder)
+
+
+def _reported(file: BackupFile, done: str, report: Callable[[str], None]) -> Iterator[bytes]:
+    progress = CopyProgress()
+    for part in file.content():
+        yield part
+        report(f"{done} {progress.add_bytes(len(part), file.content_bytes)}")
+
+
+def _in_batches(
+    found: Iterator[tuple[Entry, FailedCalls | None]], report: Callable[[str], None]
+) -> Iterator[bytes]:
+    """Sealed pairs of some entries and their outcomes."""
+    batch = []
+    size = 0
+    for entry, failed in found:
+        batch.append((entry, failed))
+        size += heft(entry.body) + ENTRY_HEFT
+        if size >= _BATCH_BYTES:
+            yield seal(collected(batch))
+            report(f"replayed the log up to {entry.position}")
+            batch, size = [], 0
+    yield seal(collected(batch))
 
 
 def _check_signature(origin: Credentials, purpose: str, file: Container) -> None:

@@ -3,28 +3,26 @@
 from __future__ import annotations
 
 import contextlib
-import time
-from collections.abc import Callable
+from collections.abc import Callable, Iterable, Iterator
 from typing import Any
 
-import ray
 from ray.exceptions import RayError, RayTaskError
 
+from paxos_ray.citizen.snapshots.rows import await_pieces
 from paxos_ray.client.interfaces import CallFailed
 from paxos_ray.coordinator.relaying.members import Member
+from paxos_ray.storage.state_copy import END_OF_PARTS, CopyPart, CopyProgress
 from paxos_ray.wire.errors import TimedOut
 
 ANSWER_TIMEOUT_S = 10.0
 """A citizen that has not answered after this time counts as silent."""
-
-_POLL_INTERVAL_S = 0.02
 
 
 def copy_state(
     donor: Member, in_pieces: bool, report_bytes: Callable[[int], object] = lambda _: None
 ) -> list[Any]:
     """References to the pieces of a snapshot of the state of `donor`, see
-    `citizen.snapshots.chunks`.
+    `citizen.snapshots.chunks`; or a `RowsAddress`.
 
     There is no time limit while the donor answers. `report_bytes` is called with the number of
     bytes that are ready. Raises `TimedOut`."""
@@ -46,7 +44,18 @@ def _copy_once(donor: Member, in_pieces: bool, report_bytes: Callable[[int], obj
 def fetch_state(donor: Member, number: int, report_bytes: Callable[[int], object]) -> list[Any]:
     """Wait for the snapshot with this number that `donor` is making, and return it as `copy_state`
     does. Raises Ray's errors."""
-    while not isinstance(answer := ray.get(donor.fetch(number), timeout=ANSWER_TIMEOUT_S), list):
-        report_bytes(answer or 0)
-        time.sleep(_POLL_INTERVAL_S)
-    return answer
+    return await_pieces(donor.citizen, number, report_bytes, ANSWER_TIMEOUT_S)
+
+
+def with_rows(
+    parts: Iterable[CopyPart],
+    snapshot: Callable[[], Iterable[memoryview]],
+    report: Callable[[str], None],
+) -> Iterator[bytes | memoryview]:
+    """The content of a backup of format 2: these parts, and then the pieces of the snapshot."""
+    progress = CopyProgress()
+    for part in parts:
+        yield part.framed()
+        report(progress.add(part))
+    yield END_OF_PARTS
+    yield from snapshot()

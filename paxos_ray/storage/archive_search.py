@@ -2,12 +2,13 @@
 
 from __future__ import annotations
 
+from collections.abc import Iterable, Iterator
 from datetime import datetime
 from typing import NamedTuple
 
 from paxos_ray.core.log import NOTHING, Entry
 from paxos_ray.core.position import Position
-from paxos_ray.machines.classes.recorded_failures import FailuresByEntry
+from paxos_ray.machines.classes.recorded_failures import FailedCalls, FailuresByEntry
 from paxos_ray.storage.archive import (
     TIME_PRECISION,
     ArchiveFile,
@@ -119,12 +120,31 @@ def _is_before(file: ArchiveFile, at: datetime | Position | None) -> bool:
 def read_log_after(
     point: RestorePoint, check: SignatureCheck
 ) -> tuple[list[Entry], FailuresByEntry]:
-    """The entries of the log between the state and that moment, and their failed calls as far as
-    these are known. Raises `StorageError`, also if the archive shows that some entries are
-    missing."""
+    """All `entries_after` the state, and their failed calls."""
+    return collected(entries_after(point, check))
+
+
+def collected(
+    found: Iterable[tuple[Entry, FailedCalls | None]],
+) -> tuple[list[Entry], FailuresByEntry]:
+    """Results of `entries_after` in the form of `read_log_after`."""
     entries: list[Entry] = []
     outcomes: FailuresByEntry = {}
+    for entry, failed in found:
+        entries.append(entry)
+        if failed is not None:
+            outcomes[entry.position, entry.stamp] = failed
+    return entries, outcomes
+
+
+def entries_after(
+    point: RestorePoint, check: SignatureCheck
+) -> Iterator[tuple[Entry, FailedCalls | None]]:
+    """The entries of the log between the state and that moment, each with its failed calls if these
+    are known. Raises `StorageError`, also at the end, if the archive shows that some are missing.
+    """
     at = point.at
+    stamp = 0
     top = reach = point.state.position  # `reach`: as far as the files lead, whatever the moment
     lost: list[tuple[ArchiveFile, str]] = []
     for file, log in read_logs(point.logs):
@@ -143,15 +163,12 @@ def read_log_after(
             if entry.previous == top:
                 if entry.position > limit:
                     break  # another citizen may have written it earlier
-                if entries and entry.stamp < entries[-1].stamp:  # log time never goes back
+                if entry.stamp < stamp:  # log time never goes back
                     _check_reached(point, top, [f"{file.url} continues with another history"])
-                entries.append(entry)
-                top = entry.position
-                if failed is not None:
-                    outcomes[top, entry.stamp] = failed
+                top, stamp = entry.position, entry.stamp
+                yield entry, failed
     if not isinstance(at, Position) or top < at:
         _check_reached(point, top, [reason for _, reason in lost])
-    return entries, outcomes
 
 
 def _check_reached(point: RestorePoint, top: Position, lost: list[str]) -> None:

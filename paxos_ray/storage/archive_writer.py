@@ -245,16 +245,25 @@ class ArchiveWriter:
         return content.getvalue()
 
     def write_state(
-        self, position: Position, span: str, anew: bool, fill: Callable[[ContainerWriter], object]
+        self,
+        position: Position,
+        span: str,
+        anew: bool,
+        fill: Callable[[ContainerWriter], object],
+        rows_until: Callable[[], Position | None] = lambda: None,
     ) -> None:
         """Write a state as of this position, which `fill` writes into a file object. `anew` says
-        that the span begins with it. May run concurrently with other methods."""
-        now, folder = datetime.now(UTC), self._folder
-        file = file_at(folder, position, now, span, self._writer, BEGIN if anew else STATE)
-        with writing(file.url) as path:
+        that the span begins with it. For `rows_until`, see `backup.save`: such a state is of the
+        moment of its end. May run concurrently with other methods."""
+        now, folder, kind = datetime.now(UTC), self._folder, BEGIN if anew else STATE
+        file = file_at(folder, position, now, span, self._writer, kind)
+        with writing(file.url, lambda: file.url) as path:
             draft = ContainerWriter(path, KIND)
-            fill(draft)
-            about = about_state((self._island, self._republic, position))
+            with draft.closed_on_error():
+                fill(draft)
+            if until := rows_until():
+                file = file_at(folder, until, datetime.now(UTC), span, self._writer, kind)
+            about = about_state((self._island, self._republic, file.position), bool(until))
             draft.finish(about, lambda text: self._sign(KIND.name, text))
 
     # -- deleting ----------------------------------------------------------------------------

@@ -14,8 +14,9 @@ from paxos_ray.storage.container import Container, ContainerKind, ContainerWrite
 from paxos_ray.wire.urls import redacted_repr
 from paxos_ray.wire.version import __version__
 
-FORMAT = 1
-"""The version of the format."""
+FORMAT = 2
+"""The version of the format. In version 2, the parts of a state file come before the snapshot: see
+`state_copy.parts_in`. A backup without these has version 1, which earlier releases can read."""
 
 KIND = ContainerKind("backup", "backup.json", "state", FORMAT)
 
@@ -56,22 +57,27 @@ def save(
     origin: Origin,
     pieces: Iterable[bytes | memoryview],
     sign: Callable[[bytes], bytes],
+    rows_until: Callable[[], Position | None] = lambda: None,
 ) -> Backup:
     """Write the `pieces` of a state to a new file at `path`, which will be known as `url`. `sign`
-    signs the description of the backup."""
+    signs the description of the backup. If the pieces begin with the parts of a state file,
+    `rows_until` returns the position of the state after the last piece."""
     draft = ContainerWriter(path, KIND)
     with draft.closed_on_error():  # their sender may end, and the next attempt has the same path
         for piece in pieces:
             draft.write(piece)
-    about = draft.finish(about_state(origin), sign)
+    island, republic, position = origin
+    until = rows_until()
+    about = draft.finish(about_state((island, republic, until or position), bool(until)), sign)
     return _backup_of(about, url, path.stat().st_size)
 
 
-def about_state(origin: Origin) -> dict[str, object]:
+def about_state(origin: Origin, has_rows: bool) -> dict[str, object]:
     """The description of a backup that is written now, without the size and digest of its
     content."""
     island, republic, position = origin
     return {
+        "format": FORMAT if has_rows else 1,
         "island": island,
         "republic": republic,
         "position": list(position),
@@ -104,3 +110,6 @@ class BackupFile(Container):
         self.backup = _backup_of(self.about, self._url, self._size)
         self.republic = str(self.about["republic"])
         """The cluster id of the island."""
+        self.has_rows = self.about["format"] > 1
+        """Whether the content begins with the parts of a state file."""
+        self.content_bytes = int(self.about["state_bytes"])

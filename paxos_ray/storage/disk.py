@@ -18,7 +18,7 @@ from paxos_ray.core.legislator import Legislator
 from paxos_ray.core.log import ENTRY_HEFT, NOTHING, heft
 from paxos_ray.core.position import Position
 from paxos_ray.storage.disk_space import usable_bytes
-from paxos_ray.storage.file import CitizenFile
+from paxos_ray.storage.file import LABEL, CitizenFile
 from paxos_ray.storage.journal import DiskChange, Journal
 from paxos_ray.storage.kept_log import KeptLog
 from paxos_ray.wire.errors import StorageError
@@ -228,6 +228,16 @@ class Disk:
             return False
         return self._log_weight > MAX_LOG_BYTES or time.monotonic() >= self._paused_until
 
+    @property
+    def log_weight(self) -> int:
+        """The weight of the log since the last checkpoint."""
+        return self._log_weight
+
+    @property
+    def due_weight(self) -> int:
+        """The weight of the changes that justify writing the last checkpoint's pieces again."""
+        return self._due_weight
+
     def log_outweighs(self, state_bytes: int) -> bool:
         """Whether the log since the last checkpoint is clearly larger than such a state."""
         return self._log_weight > _LOG_OVERHEAD * state_bytes
@@ -243,17 +253,27 @@ class Disk:
     def add(self, draft: CheckpointWriter, number: int, content: bytes) -> None:
         """Write a piece of a checkpoint. Raises `NoRoom`, `Outdated`."""
         if draft.is_outdated():
-            with self._file_lock:
-                self._end_checkpoint(draft)
+            self.give_up(draft)
             raise Outdated
         if not self._can_write(len(content)):
             self._expected_bytes, self._has_space = 2 * (draft.size + len(content)), False
-            with self._file_lock:
-                self._end_checkpoint(draft)
+            self.give_up(draft)
             raise NoRoom(self.file.path, "the state cannot be stored, because the disk is full")
         with self._file_lock:
             self._guarded(self.file.add_piece, draft.checkpoint, number, content)
             self.checkpoint_bytes += len(content)
+
+    def add_label(self, written: CheckpointWriter, label: bytes) -> None:
+        """Complete a checkpoint that needs a state file, and make the log durable up to it. The
+        state file may then get its rows. Raises as `add` does."""
+        written.finish()
+        self.flush()
+        self.add(written, LABEL, label)
+
+    def give_up(self, draft: CheckpointWriter) -> None:
+        """Delete the pieces of a checkpoint that is not to be adopted."""
+        with self._file_lock:
+            self._end_checkpoint(draft)
 
     def _end_checkpoint(self, draft: CheckpointWriter) -> None:
         self._drafts.discard(draft)

@@ -59,6 +59,9 @@ _PAGE_BYTES = 8_192
 _DELETE_BATCH_BYTES = 1 << 20
 """The most bytes of entries that one transaction deletes, unless it is a single entry."""
 
+LABEL = -1
+"""The number of the piece that a checkpoint has if it needs a state file: see `pairing`."""
+
 _OVERSIZED_ENTRIES = 3
 """A leader's log, its queue and the batch between them can each exceed their limit by an entry."""
 
@@ -467,6 +470,18 @@ class CitizenFile:
                 raise self._damaged("state")
             yield memoryview(content)
 
+    def labels(self) -> dict[int, bytes]:
+        """The `LABEL` of the current checkpoint and of later ones, by their numbers. There are none
+        unless the current one has one."""
+        query = "SELECT checkpoint, content, sum FROM piece WHERE checkpoint >= ? AND number = ?"
+        with as_storage_error(self.path):
+            current = self._checkpoint()
+            rows = self._db.execute(query, (current.number, LABEL)).fetchall() if current else []
+            if any(crc32(content) != expected for _, content, expected in rows):
+                raise self._damaged("state")
+        labels = {number: content for number, content, _ in rows}
+        return labels if current and current.number in labels else {}
+
     def check_structure(self) -> None:
         """Have SQLite check all its pages. No checksum of a row shows that the row is missing."""
         with as_storage_error(self.path):
@@ -549,8 +564,8 @@ class CitizenFile:
         return Checkpoint(*row)
 
     def _count_pieces(self, checkpoint: int) -> int:
-        counted = self._db.execute("SELECT count(*) FROM piece WHERE checkpoint = ?", (checkpoint,))
-        return int(counted.fetchone()[0])
+        query = "SELECT count(*) FROM piece WHERE checkpoint = ? AND number > ?"
+        return int(self._db.execute(query, (checkpoint, LABEL)).fetchone()[0])
 
     def _reflected(self) -> Position | None:
         checkpoint = self._checkpoint()

@@ -16,6 +16,7 @@ from paxos_ray.released_names import keep_names
 from paxos_ray.storage.file import SUFFIX, USED, CitizenFile, FileSummary, size_on_disk
 from paxos_ray.storage.filesystems import filesystem_of
 from paxos_ray.storage.locations import make_directory
+from paxos_ray.storage.pairing import check_pair
 from paxos_ray.wire.errors import StorageError
 from paxos_ray.wire.signing import recovery_count, root_of
 
@@ -93,6 +94,7 @@ def describe_file(path: Path) -> StoredCitizen:
         return StoredCitizen(str(path), size, problem=error.why, used=error.why == USED)
     try:
         owner, head = file.owner(), file.head()
+        check_pair(file)
     except StorageError as error:
         return StoredCitizen(str(path), size, problem=error.why)
     finally:

@@ -16,6 +16,7 @@ from paxos_ray.storage.directory import delete_lock
 from paxos_ray.storage.file import SUFFIX, CitizenFile, StoredLog, size_on_disk
 from paxos_ray.storage.inventory import NodeDirectory, StoredCitizen, inspect_directory
 from paxos_ray.storage.large_values import files_in, folder_of, folders_in, is_intact
+from paxos_ray.storage.pairing import check_rows
 from paxos_ray.wire.errors import StorageError
 
 
@@ -67,17 +68,19 @@ def examine(path: str) -> Findings:
 
 
 def fault(path: str) -> str | None:
-    """Read a citizen's whole file, and describe its problem; None if there is none."""
+    """Read a citizen's file and its state file, and describe their problem, if there is one."""
     try:
         file = CitizenFile(Path(path))
     except StorageError as error:
         return error.why
     try:
-        return file.damage() or _gap(file.read())
+        if (problem := file.damage() or _gap(file.read())) is None:
+            check_rows(file)
     except StorageError as error:
         return error.why
     finally:
         file.close()
+    return problem
 
 
 def _gap(log: StoredLog) -> str | None:

@@ -8,7 +8,7 @@ import errno
 import glob
 import os
 import stat
-from collections.abc import Iterator, Sequence
+from collections.abc import Callable, Iterator, Sequence
 from contextlib import contextmanager
 from datetime import UTC, datetime
 from pathlib import Path
@@ -95,15 +95,16 @@ def make_directory(path: Path, sync: bool = True) -> None:
 
 
 @contextmanager
-def writing(url: str) -> Iterator[Path]:
+def writing(url: str, final_url: Callable[[], str] | None = None) -> Iterator[Path]:
     """The path of a temporary file to write. If there is no error, it becomes the file at `url`,
-    and replaces an earlier one. Raises `StorageError`."""
+    and replaces an earlier one. `final_url` may then give it another name in the same folder.
+    Raises `StorageError`."""
     if "://" in url:
         with _temporary_copy() as path:
             with _disk_errors(path, _TEMPORARY_COPY_FAILED):
                 yield path
             with _as_storage_error(url):
-                filesystem, remote_path = _remote(url)
+                filesystem, remote_path = _remote(url if final_url is None else final_url())
                 filesystem.put_file(str(path), remote_path)
         return
     path = Path(url)
@@ -116,7 +117,7 @@ def writing(url: str) -> Iterator[Path]:
             yield draft
         with _as_storage_error(url):
             sync_to_disk(draft)
-            draft.replace(path)
+            draft.replace(path if final_url is None else final_url())
             sync_to_disk(path.parent)
     finally:
         draft.unlink(missing_ok=True)

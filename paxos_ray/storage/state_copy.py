@@ -6,77 +6,167 @@ marks after the last number that it has.
 
 from __future__ import annotations
 
-from typing import NamedTuple
+import struct
+import time
+from collections.abc import Iterator
+from typing import IO, Final, NamedTuple
 
-from paxos_ray.machines.stored.file import Row
+from paxos_ray.machines.values.plain_pickle import dumps, loads
 from paxos_ray.storage import state_file
-from paxos_ray.storage.state_file import Numbers, SqliteStateFile, new_id, numbers_in
+from paxos_ray.storage.state_file import ID_BYTES, Numbers, SqliteStateFile, new_id, numbers_in
+
+PART_BYTES: Final = 4 << 20
+"""A part ends after about this size."""
+
+_LENGTH = struct.Struct(">Q")
+_ROW_BYTES: Final = 40  # that a row takes in a file, besides its key and its value
+_FIRST_ESTIMATE_S: Final = 2.0
+
+END_OF_PARTS: Final = _LENGTH.pack(0)
+"""It follows the last part in a stream."""
 
 
 class CopyPosition(NamedTuple):
     """A copy has all changes of the file `source` up to the number `last`. The last number of that
-    file was `began` when the copy began. `receiver` is the id of the file that asks."""
+    file was `began` when the copy began."""
 
-    source: bytes
-    began: int
-    last: int
-    receiver: bytes
+    source: bytes = b""
+    began: int = 0
+    last: int = 0
+
+    @property
+    def sender(self) -> str:
+        """The name that was given to `read_part`."""
+        return self.source[:-ID_BYTES].decode()
 
 
 class CopyPart(NamedTuple):
-    """The changes from the position `before` to the number `last`: `marks`, each with its number
-    and range, and `rows`, each after its number. Only the last part has the `head`."""
+    """The changes from the position `before` to the number `last`. They take about `size` bytes of
+    the `total` of their file. `content` is a pickle of the marks, the rows and the head. It has the
+    head only if the file had no further changes."""
 
     before: CopyPosition
     last: int
-    marks: list[tuple[int, bytes, bytes]]
-    rows: list[tuple[int, Row]]
-    head: list[bytes] | None
+    size: int
+    total: int
+    content: bytes
+
+    @property
+    def after(self) -> CopyPosition:
+        """The position of a copy that has this part."""
+        return self.before._replace(last=self.last)
+
+    def plain(self) -> tuple[object, ...]:
+        """Its fields as plain values."""
+        return tuple(self.before), *self[1:]
+
+    def framed(self) -> bytes:
+        """Its bytes in a stream, see `parts_in`."""
+        pickled = dumps(self.plain())
+        return _LENGTH.pack(len(pickled)) + pickled
+
+
+def part_of(fields: tuple[tuple[bytes, int, int], int, int, int, bytes]) -> CopyPart:
+    """The part that has these `plain` fields."""
+    before, last, size, total, content = fields
+    return CopyPart(CopyPosition(*before), last, size, total, content)
+
+
+def parts_in(stream: IO[bytes]) -> Iterator[CopyPart]:
+    """Read `framed` parts, up to `END_OF_PARTS`."""
+    while (length := stream.read(_LENGTH.size)) != END_OF_PARTS:
+        yield part_of(loads(stream.read(*_LENGTH.unpack(length))))
 
 
 def position_of(copy: SqliteStateFile) -> CopyPosition:
     """How far a copy has come. A file that is no unfinished copy has no source."""
     with copy.connection() as db:
         numbers = numbers_in(db)
-    return CopyPosition(numbers.source, numbers.began, numbers.last, numbers.id)
+    return CopyPosition(numbers.source, numbers.began, numbers.last)
 
 
-def read_part(file: SqliteStateFile, position: CopyPosition) -> CopyPart:
-    """The part that follows a position; the first one if the copy has to begin again."""
+def is_up_to_date(file: SqliteStateFile, position: CopyPosition) -> bool:
+    """Whether a copy at this position has all that the file has."""
+    with file.connection() as db:
+        numbers = numbers_in(db)
+    return position.source.endswith(numbers.id) and position.last == numbers.last
+
+
+def read_part(file: SqliteStateFile, position: CopyPosition, sender: str = "") -> CopyPart:
+    """The part that follows a position; the first one if the copy has to begin again. Later
+    positions of the copy have the name of the `sender`."""
     with file.connection() as db:
         db.execute("BEGIN")
         numbers = numbers_in(db)
+        source = sender.encode() + numbers.id
         # A mark from before the copy began concerns no row that the copy has got.
-        if position.source != numbers.id or numbers.purged > max(position.last, position.began):
-            position = position._replace(source=numbers.id, began=numbers.last, last=0)
-        rows, has_more_rows = file.rows_after(db, position.last)
-        last = rows[-1][-1] if has_more_rows else numbers.last
-        query = "SELECT * FROM mark WHERE number > ? AND number <= ? ORDER BY number LIMIT ?"
-        most = state_file.ROWS_PER_STATEMENT
-        marks = db.execute(query, (max(position.last, position.began), last, most)).fetchall()
-        if len(marks) == most:
-            last, _, _ = marks[-1]
-        numbered = [(row[-1], file.checked(row)) for row in rows if row[-1] <= last]
+        if position.source != source or numbers.purged > max(position.last, position.began):
+            position = CopyPosition(source, began=numbers.last)
+        last = position.last
+        size = 0
+        marks = []
+        rows = []
+        while last < numbers.last and size < PART_BYTES:
+            after = last
+            found, has_more_rows = file.rows_after(db, after)
+            last = found[-1][-1] if has_more_rows else numbers.last
+            query = "SELECT * FROM mark WHERE number > ? AND number <= ? ORDER BY number LIMIT ?"
+            most = state_file.ROWS_PER_STATEMENT
+            removals = db.execute(query, (max(after, position.began), last, most)).fetchall()
+            if len(removals) == most:
+                last, _, _ = removals[-1]
+            numbered = [(row[-1], file.checked(row)) for row in found if row[-1] <= last]
+            size += sum(2 * len(key) + len(value) for _, (key, value) in numbered)
+            size += _ROW_BYTES * (len(numbered) + len(removals))
+            marks += removals
+            rows += numbered
         head = list(file.head_in(db)) if last == numbers.last else None
-    return CopyPart(position, last, marks, numbered, head)
+        total = state_file.used_bytes_in(db)
+    return CopyPart(position, last, size, total, dumps((marks, rows, head)))
 
 
-def write_part(copy: SqliteStateFile, part: CopyPart) -> bool:
-    """Store a part, unless the copy is not at its position: it may have been sent twice. Returns
-    whether the copy is finished with it. A first part replaces all that the file had."""
-    source, began, first, receiver = part.before
+def write_part(copy: SqliteStateFile, part: CopyPart) -> None:
+    """Store the next part. A first part replaces all that the file had. The file stays a copy that
+    can go on, until `end_copy`. Raises `StorageError`."""
+    marks, rows, head = loads(part.content)
+    source, began, first = part.before
     with copy.transaction() as transaction:
         numbers = transaction.numbers
-        if not first and numbers.id == receiver:  # each part gives the file a new id
+        if not first:
             transaction.empty()
-        elif not first or (numbers.source, numbers.began, numbers.last) != (source, began, first):
-            return False
-        for mark in part.marks:
+        elif (numbers.source, numbers.began, numbers.last) != part.before:
+            raise ValueError("a part does not continue the copy")
+        for mark in marks:
             transaction.remove(*mark)
-        transaction.put_numbered(part.rows)
-        if part.head is None:
-            transaction.numbers = Numbers(new_id(), part.last, part.last, source, began)
-            return False
-        transaction.set_head(part.head)
-        transaction.numbers = Numbers(new_id(), part.last, purged=part.last)
-        return True
+        transaction.put_numbered(rows)
+        if head is not None:
+            transaction.set_head(head)
+        transaction.numbers = Numbers(new_id(), part.last, part.last, source, began)
+
+
+class CopyProgress:
+    """Describes a copy, of which `done_bytes` were there before."""
+
+    def __init__(self, done_bytes: int = 0) -> None:
+        self._before = self._done = done_bytes
+        self._began = time.monotonic()
+
+    def add(self, part: CopyPart) -> str:
+        """As `add_bytes`, for a part."""
+        if not part.before.last:
+            self._before = self._done = 0
+            self._began = time.monotonic()
+        return self.add_bytes(part.size, part.total)
+
+    def add_bytes(self, size: int, total: int) -> str:
+        """Count `size` more of about `total` bytes. Returns how far the copy is, and after a while
+        also how long the rest will take."""
+        self._done += size
+        total = max(total, self._done)
+        text = f"{self._done / 1e6:,.0f} of about {total / 1e6:,.0f} MB"
+        took_s = time.monotonic() - self._began
+        if took_s < _FIRST_ESTIMATE_S or self._done == self._before:
+            return text
+        left_s = took_s * (total - self._done) / (self._done - self._before)
+        left = f"{left_s:.0f} s" if left_s < 120 else f"{left_s / 60:.0f} min"
+        return f"{text}, {left} left"

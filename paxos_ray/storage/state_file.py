@@ -31,6 +31,15 @@ READ_BYTES: Final = 1 << 20
 ROWS_PER_STATEMENT: Final = 1_000
 """Also the most rows that the removal of a range deletes at once. `purge` deletes the others."""
 
+ID_BYTES: Final = 16
+
+FIRST_COMMIT_BYTES: Final = 32 << 20
+"""A file without a head has nothing to lose. Its transaction is committed in parts of this size,
+since SQLite's journal would otherwise be as large as the state."""
+
+_PURGES_PER_TRANSACTION: Final = 10
+_WRITE_CACHE_KIB: Final = 16 << 10
+_DAMAGE: Final = "SQLITE_CORRUPT", "SQLITE_NOTADB", "SQLITE_IOERR_READ", "SQLITE_IOERR_SHORT_READ"
 _APPLICATION_ID: Final = 0x70786F74
 _SCHEMA: Final = """
 CREATE TABLE row (number INTEGER PRIMARY KEY, key BLOB NOT NULL UNIQUE, sum INTEGER, value BLOB);
@@ -56,6 +65,24 @@ class Numbers(NamedTuple):
     began: int = 0
 
 
+class _Damaged(StorageError):
+    """A checksum does not fit."""
+
+
+def is_damage(error: StorageError) -> bool:
+    """Whether this error of a state file would come again after a restart."""
+    return isinstance(error, _Damaged) or _sqlite_name(error).startswith(_DAMAGE)
+
+
+def is_lack_of_space(error: StorageError) -> bool:
+    """Whether a transaction has failed, without any effect, because the disk is full."""
+    return _sqlite_name(error) == "SQLITE_FULL"
+
+
+def _sqlite_name(error: StorageError) -> str:
+    return str(getattr(error.__context__, "sqlite_errorname", ""))
+
+
 class SqliteStateFile:
     """An open file. Raises `StorageError` if it is missing, damaged, from a newer release, or
     cannot be written. Without `sync`, a transaction survives only the end of the process."""
@@ -74,6 +101,19 @@ class SqliteStateFile:
         except BaseException:
             self.close()
             raise
+
+    @classmethod
+    def anew(cls, path: Path, sync: bool) -> SqliteStateFile:
+        """Create a file, in place of any that is there and not open."""
+        cls.delete(path)
+        return cls(path, create=True, sync=sync)
+
+    @staticmethod
+    def delete(path: Path) -> None:
+        """Delete a file that is not open, and its journal."""
+        with as_storage_error(path):
+            for suffix in ("-wal", "-shm", ""):
+                path.with_name(path.name + suffix).unlink(missing_ok=True)
 
     def _create(self) -> None:
         with as_storage_error(self.path):
@@ -155,8 +195,6 @@ class SqliteStateFile:
         """See `StateFile.head`. The pieces are of one transaction, so read them without delay."""
         with self.connection() as db:
             db.execute("BEGIN")
-            if numbers_in(db).source:
-                raise StorageError(self.path, "it is a copy that was not finished")
             yield from self.head_in(db)
 
     def head_in(self, db: sqlite3.Connection) -> Iterator[bytes]:
@@ -165,12 +203,12 @@ class SqliteStateFile:
         with closing(db.execute("SELECT content, sum FROM head ORDER BY place")) as pieces:
             for place, (content, checksum) in enumerate(pieces):
                 if checksum != _checksum(b"%d" % place, content or b""):
-                    raise StorageError(self.path, "its head is damaged")
+                    raise _Damaged(self.path, "its head is damaged")
                 has_ended = content is None
                 if not has_ended:
                     yield content
         if not has_ended:
-            raise StorageError(self.path, "its head is damaged")
+            raise _Damaged(self.path, "its head is damaged")
 
     def rows_after(self, db: sqlite3.Connection, number: int) -> tuple[list[Any], bool]:
         """The key, value, checksum and number of the first rows with numbers above this one, and
@@ -183,8 +221,22 @@ class SqliteStateFile:
         """The key and the value at the beginning of a row, if the checksum after them fits."""
         key, value, checksum, *_ = row
         if type(key) is not bytes or type(value) is not bytes or checksum != _checksum(key, value):
-            raise StorageError(self.path, "a row of the state is damaged")
+            raise _Damaged(self.path, "a row of the state is damaged")
         return key, value
+
+    def check_structure(self) -> None:
+        """Have SQLite check all its pages."""
+        with self.connection() as db:
+            (verdict,) = db.execute("PRAGMA integrity_check(1)").fetchone()
+        if verdict != "ok":
+            raise _Damaged(self.path, f"it is damaged: {' '.join(str(verdict).split())}")
+
+    def has_garbage(self, needed_after: int | None) -> bool:
+        """Whether `purge` has work to do."""
+        query = "SELECT (SELECT count(*) FROM cleared), (SELECT min(number) FROM mark)"
+        with self.connection() as db:
+            ranges, mark = db.execute(query).fetchone()
+        return bool(ranges or (mark is not None and (needed_after is None or mark <= needed_after)))
 
     # -- writing -----------------------------------------------------------------------------
 
@@ -195,6 +247,7 @@ class SqliteStateFile:
         with self._write_lock, as_storage_error(self.path), closing(self._connect()) as db:
             # SQLite does not wait for reads by itself, so with many its journal grows for ever.
             db.execute("PRAGMA wal_checkpoint(TRUNCATE)")
+            db.execute(f"PRAGMA cache_size = -{_WRITE_CACHE_KIB}")
             db.execute("BEGIN IMMEDIATE")
             transaction = SqliteTransaction(db)
             yield transaction
@@ -208,7 +261,23 @@ class SqliteStateFile:
         """Delete some rows of ranges that were removed, and some marks. Returns whether there were
         any. Marks above the number `needed_after` stay for a copy."""
         with self.transaction() as transaction:
-            return transaction.purge_rows() | transaction.purge_marks(needed_after)
+            rounds = 0
+            while rounds < _PURGES_PER_TRANSACTION and (
+                transaction.purge_rows() | transaction.purge_marks(needed_after)
+            ):
+                rounds += 1
+            return rounds > 0
+
+    def renew_id(self) -> None:
+        """Let all copies begin again. The file may have been put back to an earlier state, and then
+        gives other rows the numbers that they have."""
+        with self.transaction() as transaction:
+            transaction.numbers = transaction.numbers._replace(id=new_id())
+
+    def truncate_wal(self) -> None:
+        """Move all changes from SQLite's journal into the file itself."""
+        with self._write_lock, self.connection() as db:
+            db.execute("PRAGMA wal_checkpoint(TRUNCATE)")
 
 
 class SqliteTransaction:
@@ -218,6 +287,9 @@ class SqliteTransaction:
         self._db = db
         self.numbers = numbers_in(db)
         """They are stored at the end of the transaction."""
+        (pieces,) = db.execute("SELECT count(content) FROM head").fetchone()
+        self._is_first = not pieces
+        self._uncommitted_bytes = 0
 
     def clear(self, start: bytes, end: bytes) -> None:
         """See `Transaction.clear`."""
@@ -235,6 +307,12 @@ class SqliteTransaction:
     def put(self, rows: Sequence[Row]) -> None:
         """See `Transaction.put`."""
         self.put_numbered(zip(self._new_numbers(len(rows)), rows, strict=True))
+        if self._is_first:
+            self._uncommitted_bytes += sum(len(key) + len(value) for key, value in rows)
+            if self._uncommitted_bytes > FIRST_COMMIT_BYTES:
+                self._uncommitted_bytes = 0
+                self._db.execute("COMMIT")
+                self._db.execute("BEGIN IMMEDIATE")
 
     def put_numbered(self, rows: Iterable[tuple[int, Row]]) -> None:
         """Add or replace rows that have their numbers already."""
@@ -255,6 +333,11 @@ class SqliteTransaction:
         """Remove everything."""
         for table in ("row", "mark", "cleared", "head"):
             self._db.execute(f"DELETE FROM {table}")
+        self.numbers = Numbers(new_id())
+
+    def end_copy(self) -> None:
+        """If the file is a copy, it follows its source no further."""
+        self.numbers = self.numbers._replace(source=b"", began=0)
 
     def purge_rows(self) -> bool:
         """Delete some rows of the oldest cleared range. Returns whether there was one."""
@@ -303,13 +386,20 @@ class SqliteTransaction:
 
 def new_id() -> bytes:
     """The id of a file whose numbers are not those of any other."""
-    return os.urandom(16)
+    return os.urandom(ID_BYTES)
 
 
 def numbers_in(db: sqlite3.Connection) -> Numbers:
     """Those of a file."""
     (row,) = db.execute("SELECT * FROM numbers").fetchall()
     return Numbers._make(row)
+
+
+def used_bytes_in(db: sqlite3.Connection) -> int:
+    """The size of a file without its free pages."""
+    pragmas = "pragma_page_count, pragma_freelist_count, pragma_page_size"
+    query = f"SELECT (page_count - freelist_count) * page_size FROM {pragmas}"
+    return int(db.execute(query).fetchone()[0])
 
 
 def _first_rows(cursor: sqlite3.Cursor, most: int) -> tuple[list[Any], bool]:

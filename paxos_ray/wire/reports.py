@@ -95,7 +95,10 @@ class InitialState(NamedTuple):
 
     `outcomes` has the failed calls of those entries, as far as they are known. With `restoring`, it
     gets its large values next, and is complete only after `finish_restore`. With `hold`, it
-    calls `Replica.hold` after those entries."""
+    calls `Replica.hold` after those entries.
+
+    If it `has_rows`, the parts of a state file come before the snapshot. Pairs of entries and their
+    outcomes follow it, and come before `entries`."""
 
     snapshot: list[Any]
     entries: tuple[Entry, ...]
@@ -104,6 +107,7 @@ class InitialState(NamedTuple):
     outcomes: FailuresByEntry | None = None
     restoring: bool = False
     hold: bool = False
+    has_rows: bool = False
 
 
 class Introduction(NamedTuple):
@@ -198,6 +202,7 @@ class CitizenReport(NamedTuple):
     state_file_bytes: int | None = None
     disk_bytes: int | None = None
     free_disk_bytes: int | None = None
+    conversion: float | None = None
 
 
 class StateSize(NamedTuple):

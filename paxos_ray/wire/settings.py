@@ -92,6 +92,8 @@ class Limits:
       query smaller parts instead. Single values in standard objects are not limited.
     - `transaction_calls`: the number of compares in a map transaction, and of calls in each of its
       branches. A larger transaction raises `TooLarge` in the caller.
+    - `cache_bytes`: the rows that a citizen of a stored island has read from its state file. It
+      writes changed rows to that file when they reach a quarter of this.
 
     A single call or log entry, whatever its size, may exceed the first five limits.
 
@@ -111,6 +113,7 @@ class Limits:
     alarm: float = 0.5
     answer_bytes: int = 32 << 20
     transaction_calls: int = 10_000
+    cache_bytes: int = 64 << 20
 
     def __post_init__(self) -> None:
         for name in self.__slots__:

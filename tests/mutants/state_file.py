@@ -23,13 +23,13 @@ from tests.mutants.workflows import workflows
 @mutant(SAME_STATE, run=workflows)
 def cache_outlives_a_change(patch: pytest.MonkeyPatch) -> None:
     """Same state anywhere: after a checkpoint, the cache still has the old value of a row."""
-    plant(patch, StoredRows, "_set", "self._cache.forget(self._cache_owner, key)", "pass")
+    plant(patch, StoredRows, "_set", "self._cache.forget(self._cache_owner, key)", "0")
 
 
 @mutant(SAME_STATE, run=workflows)
 def unwritten_changes_not_read(patch: pytest.MonkeyPatch) -> None:
     """Same state anywhere: a range is read without the changes that are being written."""
-    plant(patch, StoredRows, "items", "[self._recent, *self._unwritten]", "[self._recent]")
+    plant(patch, StoredRows, "_items", "[self._recent, *self._unwritten]", "[self._recent]")
 
 
 @mutant(SAME_STATE, run=workflows)

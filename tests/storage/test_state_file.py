@@ -1,9 +1,10 @@
 """Tables in a real state file against `Pages`, with checkpoints, copies and reopening between any
 two operations; and damaged files."""
 
+import pickle
 import sqlite3
 import threading
-from contextlib import closing, contextmanager, suppress
+from contextlib import closing, contextmanager
 from itertools import count, islice
 from random import Random
 
@@ -14,8 +15,8 @@ from paxos_ray.machines.paging.paged_map import Pages
 from paxos_ray.machines.stored.file import UnreadableState
 from paxos_ray.machines.stored.tables import Outdated, StoredTables
 from paxos_ray.machines.values.digest import hash_entry, run_steps
-from paxos_ray.storage import state_file
-from paxos_ray.storage.state_copy import position_of, read_part, write_part
+from paxos_ray.storage import state_copy, state_file
+from paxos_ray.storage.state_copy import is_up_to_date, position_of, read_part, write_part
 from paxos_ray.storage.state_file import SqliteStateFile
 from tests.core.harness import plant
 
@@ -37,7 +38,6 @@ class Trial:
         self.copy = self.new_file()
         self.saved = {"one": Pages(), "other": Pages()}
         self.saved_head = []
-        self.last_part = None
         self.copies = 0
         self.reopen()
 
@@ -47,7 +47,7 @@ class Trial:
     def run(self, steps):
         weights = {self.put: 40, self.pop: 14, self.take_first: 3, self.discard: 2, self.read: 10}
         weights |= {self.checkpoint: 14, self.copy_part: 12, self.purge: 4, self.totals: 2}
-        weights |= {self.reopen: 0.7, self.drop: 0.1}
+        weights |= {self.reopen: 0.7, self.drop: 0.1, self.look_for_damage: 6}
         try:
             for operation in self.random.choices(list(weights), list(weights.values()), k=steps):
                 self.name = self.random.choice(list(self.expected))
@@ -117,7 +117,13 @@ class Trial:
         totals = len(expected), run_steps(expected.summing(hash_entry))
         self.put()
         assert run_steps(steps) == totals
-        assert run_steps(self.tables.damage()) == []
+
+    def look_for_damage(self):
+        try:
+            next(self.damage)
+        except StopIteration as done:
+            assert done.value == []  # noqa: PT017 - it is a result
+            self.damage = self.tables.damage()
 
     def checkpoint(self):
         next(self.checkpoints)
@@ -128,10 +134,19 @@ class Trial:
             frozen = {name: pages.copy() for name, pages in self.expected.items()}
             head = [self.random.randbytes(3), b""]
             yield
-            with suppress(Killed):
+            if not self.tables.is_in_file:
+                with self.file.transaction() as transaction:
+                    transaction.empty()
+                    transaction.set_head([])
+            try:
                 self.tables.write(checkpoint, self.pieces_of(head))
+            except Killed:
+                self.tables.give_up()
+            else:
                 self.saved = frozen
                 self.saved_head = head
+                if not self.tables.is_in_file:
+                    self.tables.finish(checkpoint)
                 yield
                 if self.random.random() < 0.9:
                     self.tables.finish(checkpoint)
@@ -154,33 +169,47 @@ class Trial:
         self.tables = StoredTables(self.file, self.random.choice((0, 3_000, 1 << 20)))
         self.expected = {name: pages.copy() for name, pages in self.saved.items()}
         self.checkpoints = self.checkpointing()
-        self.check_saved(self.tables)
+        self.damage = self.tables.damage()
+        if self.saved_head:
+            self.check_saved(self.tables.load())
+            assert list(self.tables.head()) == self.saved_head
 
     def check_saved(self, tables):
-        assert list(tables.head()) == self.saved_head
         for name, pages in self.saved.items():
             assert len(tables.open(name)) == len(pages)
             assert list(tables.open(name).items()) == list(pages.items())
 
     def copy_part(self):
-        if self.last_part is not None and self.random.random() < 0.1:
-            assert not write_part(self.copy, self.last_part)  # it arrives again
-        part = read_part(self.file, position_of(self.copy))
-        if not write_part(self.copy, part):
-            self.last_part = self.random.choice((self.last_part or part, part))
+        if not self.tables.is_in_file:
             return
-        self.check_saved(StoredTables(self.copy, 0))
+        position = position_of(self.copy)
+        if not is_up_to_date(self.file, position):
+            write_part(self.copy, read_part(self.file, position))
+            return
+        self.check_saved(StoredTables(self.copy, 0).load())
+        completed = StoredTables(self.copy, 0).load(
+            pickle.loads(pickle.dumps(self.tables.pending()))
+        )
+        for name, pages in self.expected.items():
+            assert list(completed.open(name).items()) == list(pages.items())
         self.copies += 1
-        self.last_part = None
         if self.random.random() < 0.3:  # the citizen goes on with the copy
+            with self.copy.transaction() as transaction:
+                transaction.end_copy()
+            self.saved_head = list(completed.head())
             self.file, self.copy = self.copy, self.file
-            self.reopen()
+            self.tables = completed
+            self.checkpoints = self.checkpointing()
+            self.damage = self.tables.damage()
 
 
 @pytest.fixture
 def small_steps(monkeypatch):
     monkeypatch.setattr(state_file, "ROWS_PER_STATEMENT", 5)
     monkeypatch.setattr(state_file, "READ_BYTES", 200)
+    monkeypatch.setattr(state_file, "FIRST_COMMIT_BYTES", 100)
+    monkeypatch.setattr(state_file, "_PURGES_PER_TRANSACTION", 1)
+    monkeypatch.setattr(state_copy, "PART_BYTES", 700)
 
 
 @pytest.mark.usefixtures("small_steps")
@@ -264,7 +293,7 @@ def damage(path, statement):
 def test_a_damaged_row_is_no_answer_and_is_not_copied(path, change):
     damage(path, f"UPDATE row SET {change} WHERE number = 8")
     with closing(SqliteStateFile(path)) as file:
-        rows = StoredTables(file, 0).open("numbers")
+        rows = StoredTables(file, 0).load().open("numbers")
         assert rows[6] == (bytes(1_000),)
         with pytest.raises(UnreadableState):
             rows.get(7)
@@ -277,7 +306,7 @@ def test_a_damaged_row_is_no_answer_and_is_not_copied(path, change):
 def test_a_missing_row_is_found(path):
     damage(path, "DELETE FROM row WHERE number = 8")
     with closing(SqliteStateFile(path)) as file:
-        assert run_steps(StoredTables(file, 0).damage()) == [("numbers",)]
+        assert run_steps(StoredTables(file, 0).load().damage()) == [("numbers",)]
 
 
 @pytest.mark.parametrize(
@@ -293,34 +322,22 @@ def test_a_missing_row_is_found(path):
 def test_a_damaged_head_is_refused(path, statement):
     damage(path, statement)
     with closing(SqliteStateFile(path)) as file, pytest.raises(StorageError, match="head is dam"):
-        list(StoredTables(file, 0).head())
+        list(StoredTables(file, 0).load().head())
 
 
-def test_an_unfinished_copy_does_not_open(path):
+def test_a_part_that_does_not_continue_a_copy_is_refused(path, monkeypatch):
+    monkeypatch.setattr(state_copy, "PART_BYTES", 1)
     with (
         closing(SqliteStateFile(path)) as file,
         closing(SqliteStateFile(path.with_name("copy"), create=True)) as copy,
     ):
-        assert not write_part(copy, read_part(file, position_of(copy)))
-        with pytest.raises(StorageError, match="not finished"):
-            StoredTables(copy, 0)
-
-
-def test_a_part_that_arrives_again_changes_nothing(path):
-    with (
-        closing(SqliteStateFile(path)) as file,
-        closing(SqliteStateFile(path.with_name("copy"), create=True)) as copy,
-    ):
-        parts = []
-        is_finished = False
-        while not is_finished:
-            parts.append(read_part(file, position_of(copy)))
-            is_finished = write_part(copy, parts[-1])
-            position = position_of(copy)
-            assert not any(write_part(copy, part) for part in parts)
-            assert position_of(copy) == position
-        assert len(parts) > 2
-        assert len(list(StoredTables(copy, 0).open("numbers").items())) == 3_000
+        for _ in range(2):
+            part = read_part(file, position_of(copy), "sender")
+            write_part(copy, part)
+        with pytest.raises(ValueError, match="does not continue"):
+            write_part(copy, part)
+        assert position_of(copy) == part.after
+        assert part.after.sender == "sender"
 
 
 def test_other_files_are_refused(path):
@@ -340,7 +357,7 @@ def test_other_files_are_refused(path):
 def test_removed_rows_give_their_room_back(path):
     first_bytes = path.stat().st_size
     with closing(SqliteStateFile(path, sync=False)) as file:
-        tables = StoredTables(file, 0)
+        tables = StoredTables(file, 0).load()
         for _ in range(5):
             tables.drop("numbers")
             save(tables)
@@ -362,24 +379,23 @@ def test_reads_do_not_wait_for_a_checkpoint_or_see_a_part_of_it(path):
         yield b"later"
 
     with closing(SqliteStateFile(path)) as file:
-        tables = StoredTables(file, 0)
+        tables = StoredTables(file, 0).load()
         rows = tables.open("numbers")
         rows.discard(10, 3_000)
         writer = threading.Thread(target=tables.write, args=(tables.freeze(), head()))
         writer.start()
         assert is_writing.wait(60)
         assert len(list(rows.items())) == 10
-        assert len(list(StoredTables(file, 0).open("numbers").items())) == 3_000
+        assert len(list(StoredTables(file, 0).load().open("numbers").items())) == 3_000
         may_commit.set()
         writer.join()
-        assert len(list(StoredTables(file, 0).open("numbers").items())) == 10
+        assert len(list(StoredTables(file, 0).load().open("numbers").items())) == 10
 
 
-@pytest.mark.parametrize("check", ["totalling", "damage"])
-def test_a_check_is_given_up_while_a_checkpoint_commits(path, check, monkeypatch):
+def test_a_digest_is_given_up_while_a_checkpoint_commits(path, monkeypatch):
     """Other threads see the new rows before `COMMIT` returns to the one that writes."""
     with closing(SqliteStateFile(path)) as file:
-        tables = StoredTables(file, 0)
+        tables = StoredTables(file, 0).load()
         rows = tables.open("numbers")
         rows.pop(7)
         transaction = file.transaction
@@ -389,7 +405,7 @@ def test_a_check_is_given_up_while_a_checkpoint_commits(path, check, monkeypatch
             with transaction() as changes:
                 yield changes
             with pytest.raises(Outdated):
-                run_steps(tables.damage() if check == "damage" else tables.totalling(rows))
+                run_steps(tables.totalling(rows))
 
         monkeypatch.setattr(file, "transaction", checked_afterwards)
         save(tables)

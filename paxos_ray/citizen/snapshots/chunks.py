@@ -15,15 +15,18 @@ import os
 import pickle
 import struct
 from collections.abc import Callable, Iterator, Sequence
+from itertools import chain
 from typing import Any
 
 import ray
+from ray.util.queue import Queue
 
 from paxos_ray.citizen.snapshots.stream import StreamAddress, read_stream
 from paxos_ray.core import Entry
 from paxos_ray.machines import Replica
 from paxos_ray.machines.values.paged_snapshot import consuming_pages
 from paxos_ray.serving.pauses import Pacer
+from paxos_ray.storage.state_copy import CopyPart, parts_in
 from paxos_ray.wire.codec import seal, unseal
 from paxos_ray.wire.errors import InvalidArgument
 from paxos_ray.wire.signing import Credentials
@@ -55,12 +58,15 @@ class SnapshotWriter:
     `write` is a Python function, so other threads can run at each call. Pickling into a buffer
     would block the whole process until it is done."""
 
-    def __init__(self, credentials: Credentials, in_pieces: bool = True) -> None:
+    def __init__(
+        self, credentials: Credentials, in_pieces: bool = True, pause_share: float = 1.0
+    ) -> None:
         self.in_pieces = in_pieces
         self.written = 0
         """The number of bytes so far."""
         self._credentials = credentials
-        self._pause = Pacer()
+        self._pause_share = pause_share
+        self._pause = Pacer(pause_share)
         # An unsigned piece begins with this id. It must not look like a signed one, which begins
         # with a mark.
         self._snapshot_id = b"\0" + os.urandom(15)
@@ -84,7 +90,7 @@ class SnapshotWriter:
             self._parts, self._size = [], 0
             self._pause()
             self.on_piece()
-            self._pause = Pacer()  # waiting was no work
+            self._pause = Pacer(self._pause_share)  # waiting was no work
         if rest:
             self._parts.append(rest)
             self._size += len(rest)
@@ -149,6 +155,10 @@ class PieceReader:
         """About how many bytes have been read."""
         return self._file.raw.read_bytes
 
+    def rows(self) -> Iterator[CopyPart]:
+        """The parts of a state file, if the content is known to begin with them."""
+        return parts_in(self._file)
+
     def next(self) -> Any:
         """The next object in the snapshot. Raises `WrongVersion`, and errors of unpickling."""
         unseal(self._file.read(2) + pickle.dumps(None))  # raises if the version is not supported
@@ -174,9 +184,9 @@ class PieceReader:
 
 
 class SnapshotReader(PieceReader):
-    """Reads a snapshot of any form from Ray's store, or from the stream whose address is the only
-    reference. `copy` is called with each piece. Reading raises `NotAdmitted`, `InvalidArgument`,
-    `TimedOut` and errors of Ray."""
+    """Reads a snapshot of any form from Ray's store, or from the stream whose address or queue is
+    the only reference. `copy` is called with each piece. Reading raises `NotAdmitted`,
+    `InvalidArgument`, `TimedOut` and errors of Ray."""
 
     def __init__(
         self,
@@ -194,10 +204,13 @@ class SnapshotReader(PieceReader):
         references: Iterator[Any] = (self._references.pop(0) for _ in range(len(self._references)))
         if len(self._references) == 1:
             only = next(references)
-            if type(only) is not tuple:
+            if type(only) is tuple:
+                references = read_stream(StreamAddress(*only), credentials)
+            elif isinstance(only, Queue):
+                references = chain.from_iterable(iter(only.get, []))
+            else:
                 yield self._copied(memoryview(credentials.verify(SNAPSHOT, _content(only))))
                 return
-            references = read_stream(StreamAddress(*only), credentials)
         snapshot_id = None
         for number, piece in enumerate(map(_content, references)):
             # Earlier releases write ids that can look like the mark of a signed piece.

@@ -17,12 +17,19 @@ from typing import Any
 
 from paxos_ray.citizen.maintenance import new_replica
 from paxos_ray.citizen.snapshots.chunks import SnapshotReader
+from paxos_ray.citizen.snapshots.rows import RowFetcher, RowsAddress, rows_address_in
+from paxos_ray.citizen.state_file import OwnStateFile
 from paxos_ray.core import Entry, Position
 from paxos_ray.machines import Replica
 from paxos_ray.machines.values.reprs import escaped
 from paxos_ray.serving.applied_log import AppliedLog
 from paxos_ray.storage.disk import CheckpointWriter
+from paxos_ray.storage.state_copy import CopyPosition, CopyProgress
+from paxos_ray.transport.peer import Peer
+from paxos_ray.transport.ray_calls import find_named
+from paxos_ray.wire.errors import TimedOut
 from paxos_ray.wire.reports import InstallProgress
+from paxos_ray.wire.settings import CITIZEN
 from paxos_ray.wire.signing import Credentials
 
 log = logging.getLogger("paxos_ray")
@@ -32,6 +39,9 @@ MAX_LOCKED_S = 0.02
 
 ROUNDS_PER_DOUBLING = 50
 """If the log grows as fast as it is applied, `MAX_LOCKED_S` is doubled after this many rounds."""
+
+_INSTALLS = "installs the state"
+_COPIES_ROWS = "copies the state file"
 
 
 class SnapshotInstaller:
@@ -44,6 +54,7 @@ class SnapshotInstaller:
     - `on_installed`: gets the new state, with its applied log, when it is up to date.
     - `begin_copy`: returns the file object that gets a copy of the snapshot; None: it is not
       copied. `on_installed` finds it in `copied`, with the position of the state in it.
+    - `state_file`: that of a stored citizen. It gets the donor's rows, after `release_state_file`.
     """
 
     copied: tuple[CheckpointWriter, Position] | None = None
@@ -56,6 +67,8 @@ class SnapshotInstaller:
         entries_after: Callable[[Position], Sequence[Entry] | None],
         on_installed: Callable[[AppliedLog], None],
         begin_copy: Callable[[], CheckpointWriter | None] = lambda: None,
+        state_file: OwnStateFile | None = None,
+        release_state_file: Callable[[], None] = lambda: None,
     ) -> None:
         self.start: Callable[[Callable[[], None]], None] = _in_thread
         """Runs the work in the background. Tests replace it."""
@@ -65,8 +78,11 @@ class SnapshotInstaller:
         self._entries_after = entries_after
         self._on_installed = on_installed
         self._begin_copy = begin_copy
+        self._state_file = state_file
+        self._release_state_file = release_state_file
         self._activity = ""
         self._reader: SnapshotReader | None = None
+        self._stalled_at: CopyPosition | None = None  # where the last copy of rows has failed
         self._failures = 0
         self._last_error = ""
 
@@ -88,7 +104,7 @@ class SnapshotInstaller:
         installed."""
         if self._activity:
             return
-        self._activity = "installs the state"
+        self._activity = _INSTALLS
         unread = list(references)
         self.start(lambda: self._install(unread))
 
@@ -97,7 +113,9 @@ class SnapshotInstaller:
     def _install(self, references: list[Any]) -> None:
         try:
             with ExitStack() as on_failure:
-                replica = new_replica()
+                if (address := rows_address_in(references)) is not None:
+                    references = self._copy_rows(address)
+                replica = new_replica(self._state_file)
                 on_failure.callback(replica.discard)
                 self._catch_up(replica, self._read(replica, references), on_failure)
         except Exception as error:  # noqa: BLE001 - invalid input can raise nearly anything
@@ -106,6 +124,29 @@ class SnapshotInstaller:
             log.warning("a snapshot could not be installed: %s", escaped(self._last_error))
         finally:
             self._reader, self.copied, self._activity = None, None, ""
+
+    def _copy_rows(self, address: RowsAddress) -> list[Any]:
+        """Fill the state file, and return the pieces of the snapshot that completes it. A copy that
+        was interrupted goes on with its own donor, if that is still there."""
+        file = self._state_file
+        assert file is not None
+        self._activity = _COPIES_ROWS
+        self._release_state_file()
+        position = file.unfinished_copy()
+        donors = [position.sender] if position.source and position != self._stalled_at else []
+        actors = (find_named(CITIZEN + id, address.island) for id in (*donors, address.donor))
+        actor = next(filter(None, actors), None)
+        if actor is None:
+            raise TimedOut(f"{address.donor} has ended before it sent its state")
+        self._stalled_at = position
+        fetcher = RowFetcher(Peer(actor, self._credentials), position)
+        progress = CopyProgress(file.size_bytes)
+        for part in fetcher.parts():
+            file.write_part(part)
+            self._activity = f"{_COPIES_ROWS}: {progress.add(part)}"
+            self._stalled_at = part.after
+        self._stalled_at, self._activity = None, _INSTALLS
+        return fetcher.pieces()
 
     def _read(self, replica: Replica, references: list[Any]) -> Sequence[Entry]:
         copy = self._begin_copy()

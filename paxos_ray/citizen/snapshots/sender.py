@@ -7,6 +7,7 @@ import time
 from collections.abc import Callable, Sequence
 from dataclasses import dataclass, field
 from functools import cache, partial
+from itertools import count
 from typing import Any
 
 from paxos_ray.citizen.snapshots.chunks import SMALL_BYTES, SnapshotWriter, in_store
@@ -70,7 +71,7 @@ class SnapshotSender:
         self._requests: dict[int, _Request] = {}  # by number
         self._shared: _Snapshot | None = None  # the latest that can be shared
         self._streams: dict[int, PieceStream] = {}  # by key
-        self._count = 0
+        self._numbers = count(1)
 
     def share(self, instead: Callable[[], int]) -> int | None:
         """Request a snapshot that was made for another citizen. Returns the number to `fetch` it
@@ -90,16 +91,22 @@ class SnapshotSender:
         applied: Position = NOTHING,
         in_pieces: bool = False,
         address: StreamAddress | None = None,
+        is_shared: bool = True,
     ) -> int:
         """Make a snapshot of `copy`, a copy of the state at the position `applied`, in a new
         thread. Returns the number to `fetch` it by. With `in_pieces`, later requests can share
-        it. With an `address`, it is streamed if it is large."""
+        it, if it `is_shared`. With an `address`, it is streamed if it is large."""
         writer = SnapshotWriter(self._credentials, in_pieces)
         snapshot = _Snapshot(applied, writer, time.monotonic(), address=address)
-        if in_pieces:
+        if in_pieces and is_shared:
             self._shared = snapshot
         copies = [copy]
         return self._add(_Request(snapshot), lambda: self._serialize(snapshot, copies))
+
+    def refer_to(self, address: tuple[Any, ...]) -> int:
+        """A number for which `fetch` returns just this address."""
+        snapshot = _Snapshot(NOTHING, SnapshotWriter(self._credentials), time.monotonic())
+        return self._keep(_Request(snapshot, [address], time.monotonic()))
 
     def fetch(self, number: int) -> list[Any] | int | None:
         """A list of references to the pieces of the snapshot, or of only the address of its stream.
@@ -150,14 +157,17 @@ class SnapshotSender:
 
     # -- inside -------------------------------------------------------------------------------
 
+    def _keep(self, request: _Request) -> int:
+        number = next(self._numbers)
+        self._requests[number] = request
+        self._requests.pop(number - MAX_REQUESTS, None)
+        return number
+
     def _add(self, request: _Request, wait: Callable[[], Sequence[Entry] | None]) -> int:
         """Add a request for a snapshot. Returns its number. In a new thread, `wait` waits for
         the snapshot, and returns the entries that follow it; None if it cannot be used."""
         snapshot = request.snapshot
-        self._count += 1
-        number = self._count
-        self._requests[number] = request
-        self._requests.pop(number - MAX_REQUESTS, None)
+        number = self._keep(request)
 
         def run() -> None:
             try:

@@ -9,14 +9,18 @@ from typing import Any
 from paxos_ray.citizen.maintenance import new_replica
 from paxos_ray.citizen.persistence import Persistence
 from paxos_ray.citizen.snapshots.installer import SnapshotInstaller
+from paxos_ray.citizen.snapshots.rows import Frozen, RowsAddress, RowSource
 from paxos_ray.citizen.snapshots.sender import SnapshotSender
 from paxos_ray.citizen.snapshots.stream import StreamAddress
 from paxos_ray.citizen.state import CitizenState
 from paxos_ray.citizen.value_service import copy_references, references_in
 from paxos_ray.core import Entry, Position
 from paxos_ray.core.log import NOTHING
+from paxos_ray.machines import Replica
 from paxos_ray.serving.applied_log import AppliedLog
 from paxos_ray.serving.log_tail import LogTail
+from paxos_ray.storage.state_copy import CopyPart, CopyPosition
+from paxos_ray.wire.errors import UpgradeNeeded
 
 
 class SnapshotTransfer:
@@ -40,6 +44,8 @@ class SnapshotTransfer:
             self._committed_since,
             self._on_installed,
             lambda: None if persistence is None else persistence.disk.begin(),
+            state.state_file,
+            self._release_state_file,
         )
 
     def begin_snapshot(
@@ -50,7 +56,18 @@ class SnapshotTransfer:
         `in_pieces`, and only those with `Feature.STREAMED_SNAPSHOTS` one that is `streamed`.
 
         `with_references`, also returns the keys and values of `REFERENCES_MAP` in exactly that
-        copy."""
+        copy. If the state lies in a state file, the snapshot is only a `RowsAddress`, and this
+        raises `UpgradeNeeded` if it is `with_references`."""
+        state = self._state
+        if state.applied_log.replica.is_in_file:
+            if with_references:
+                raise UpgradeNeeded(
+                    "the state of this island lies in state files, so a backup needs paxos_ray "
+                    "0.13 or later: upgrade this client"
+                )
+            return self.sender.refer_to(
+                tuple(RowsAddress(state.settings.island, state.identity.id))
+            )
         if with_references:
             return self._freeze(in_pieces, True, streamed)
 
@@ -64,17 +81,52 @@ class SnapshotTransfer:
     def _freeze(
         self, in_pieces: bool, with_references: bool, streamed: bool
     ) -> tuple[int, list[tuple[str, Any]]]:
-        state, address = self._state, None
-        if streamed and state.settings.island:  # early releases did not record the name
-            address = StreamAddress(state.settings.island, state.identity.id, uuid.uuid4().int)
-        with state.lock:
-            replica = state.applied_log.replica
-            if replica.applied == NOTHING and not state.legislator.stateful:
-                raise LookupError("this citizen has no state to send")
+        with self._state.lock:
+            replica = self._donor_replica()
+            if replica.is_in_file:
+                raise LookupError("the state has just moved to a state file")
             copy, applied = replica.snapshot(), replica.applied
             rows = copy_references(replica) if with_references else None
-        number = self.sender.freeze(copy, applied, in_pieces, address)
-        return number, list(references_in(rows)) if with_references else []
+        number = self.sender.freeze(copy, applied, in_pieces, self._address() if streamed else None)
+        return number, list(references_in(rows))
+
+    def next_part(self, position: CopyPosition, with_references: bool) -> tuple[Any, ...]:
+        """The fields of the `CopyPart` that a copy at this position lacks. If there is none, begins
+        the snapshot that completes the copy, and returns the fields of `Frozen`."""
+        state = self._state
+
+        def freeze(replica: Replica) -> tuple[object, Position, Any]:
+            rows = copy_references(replica) if with_references else None
+            return replica.snapshot(), replica.applied, rows
+
+        source = RowSource(state.lock, self._donor_replica, state.state_file, state.identity.id)
+        if isinstance(found := source.next(position, freeze), CopyPart):
+            return found.plain()
+        copy, applied, rows = found
+        number = self.sender.freeze(copy, applied, True, self._address(), is_shared=False)
+        return tuple(Frozen(number, (applied.government, applied.entry), [*references_in(rows)]))
+
+    def _donor_replica(self) -> Replica:
+        replica = self._state.applied_log.replica
+        if replica.applied == NOTHING and not self._state.legislator.stateful:
+            raise LookupError("this citizen has no state to send")
+        return replica
+
+    def _address(self) -> StreamAddress | None:
+        """A new one; None in an island of an early release, which did not record its name."""
+        island = self._state.settings.island
+        return StreamAddress(island, self._state.identity.id, uuid.uuid4().int) if island else None
+
+    def _release_state_file(self) -> None:
+        """Wait until neither the outdated state nor its checkpoint needs the state file."""
+        state, persistence = self._state, self._persistence
+        assert persistence is not None
+        assert state.state_file is not None
+        with state.lock:
+            persistence.disk.follow(state.legislator)
+            is_released = state.state_file.maintain(None)
+        is_released.result()
+        persistence.disk.flush()
 
     def install(self, pieces: Sequence[Any]) -> None:
         """Begin to install a snapshot, unless this citizen has the state.
@@ -90,6 +142,9 @@ class SnapshotTransfer:
                 tail, event_feed = LogTail(outdated.tail.limit), outdated.event_feed
                 state.applied_log = AppliedLog(new_replica(), tail, event_feed, state.lock.flush)
                 outdated.replica.discard()
+                assert state.state_file is not None
+                if outdated.replica.is_in_file:
+                    state.state_file.maintain(None)
         self.installer.begin(pieces)
 
     def _applied_since(self, position: Position) -> list[Entry] | None:
@@ -108,7 +163,7 @@ class SnapshotTransfer:
         if self._persistence is not None:
             assert self.installer.copied is not None
             try:
-                self._persistence.adopt_snapshot(*self.installer.copied)
+                self._persistence.adopt_snapshot(*self.installer.copied, applied_log.replica)
             except Exception:
                 applied_log.replica.discard()
                 raise

@@ -44,7 +44,7 @@ from paxos_ray.machines.replica.scheduling import HookContexts
 from paxos_ray.machines.replica.sessions import Sessions
 from paxos_ray.machines.replies import ERROR, EXPIRED, Reply
 from paxos_ray.machines.standard.base import natural
-from paxos_ray.machines.stored.tables import StoredTables
+from paxos_ray.machines.stored.tables import Checkpoint, StoredTables
 from paxos_ray.machines.values.digest import digest, digesting, run_steps
 from paxos_ray.machines.values.paged_snapshot import snapshot_level
 
@@ -92,9 +92,9 @@ class Replica:
     )
 
     def __init__(self, *, stored: StoredTables | None = None) -> None:
-        """With `stored`, the large tables of durable actors lie in a state file, and a snapshot is
-        only the head of the state. Such a replica can `restore` only once, before its first entry:
-        the head of its own file, or a whole snapshot if the file is new."""
+        """With `stored`, the large tables move to a state file at the first `checkpoint`. From
+        then on, a snapshot lacks the rows that this file has. Such a replica can `restore` only
+        once, before its first entry."""
         self._objects = ObjectRegistry(ObjectServices(), stored)
         self._sessions = Sessions()
         self._citizens: tuple[str, ...] = ()  # those of the last government
@@ -241,6 +241,22 @@ class Replica:
         """The bytes that durable actors have stored. Unlike a meter's total, it is always known."""
         return sum(store.content_bytes for store in self._objects.messages.stores.values())
 
+    @property
+    def stored(self) -> StoredTables | None:
+        """The tables that can lie in a state file; None if it has none."""
+        return self._objects.stored
+
+    @property
+    def is_in_file(self) -> bool:
+        """Whether its snapshots need the rows of its state file."""
+        return self.stored is not None and self.stored.is_in_file
+
+    @property
+    def table_bytes(self) -> int:
+        """About the size of all that can lie in a state file."""
+        stores = self._objects.messages.stores.values()
+        return sum(store.size_bytes for store in stores) + self._objects.keys.size_bytes
+
     def new_meter(self) -> StateMeter:
         """A meter of this state, in place of any other. It is of no use after `restore`."""
         return StateMeter(self._objects)
@@ -314,7 +330,27 @@ class Replica:
 
     def snapshot(self) -> object:
         """A copy of the whole state, made quickly: large mappings are `Frozen` copies in it. It can
-        be pickled in another thread meanwhile; unpickled, it has plain values."""
+        be pickled in another thread meanwhile; unpickled, it has plain values.
+
+        If the replica `is_in_file`, it has only those rows that the file may lack."""
+        stored = self.stored
+        pending = {"tables": stored.pending()} if stored and stored.is_in_file else {}
+        return self._snapshot() | pending
+
+    def checkpoint(self) -> tuple[Checkpoint, object]:
+        """Begin a checkpoint of the `stored` tables. Also returns the *head*: the snapshot that
+        belongs to the file after this checkpoint."""
+        stored = self.stored
+        assert stored is not None
+        assert self.level >= Feature.STATE_FILE
+        was_in_file, stored.is_in_file = stored.is_in_file, True
+        try:
+            head = self._snapshot() | {"tables": None}
+        finally:
+            stored.is_in_file = was_in_file
+        return stored.freeze(), head
+
+    def _snapshot(self) -> dict[str, Any]:
         with snapshot_level(self.level):
             objects = self._objects.snapshot()
             keys = {"keys": self._objects.keys.snapshot()} if self._objects.keys else {}
@@ -357,7 +393,11 @@ class Replica:
 
     def restore(self, snapshot: Any) -> None:
         """Take the state of `snapshot`, or raise `InvalidSnapshot` and change nothing."""
-        restored = Replica(stored=self._objects.stored)
+        if isinstance(snapshot, dict) and "tables" in snapshot:
+            if self.stored is None:
+                raise InvalidSnapshot("the snapshot needs the rows of a state file")
+            self.stored.load(snapshot["tables"])
+        restored = Replica(stored=self.stored)
         restored._objects.services = self.services
         try:
             restored.level = natural(snapshot.get("level", FIRST))

@@ -204,10 +204,9 @@ class Table(Generic[K, R]):
         rows = self._rows
         if not self._count:
             return
-        if isinstance(rows, Pages) and not self._derived and self._size is None:
+        is_plain = isinstance(rows, Pages) and not self._derived and self._size is None
+        if is_plain or self._large_ranges:
             self._count -= rows.discard(start, end)
-        elif self._large_ranges:
-            rows.discard(start, end)
         else:
             for key, _ in list(rows.items(start, end)):
                 self.pop(key)
@@ -241,6 +240,8 @@ class Table(Generic[K, R]):
         if isinstance(rows, Pages):
             return Frozen(rows, opaque=self._opaque)
         assert self._place is not None
+        if not self._place.stored.is_in_file:
+            return Frozen(rows.in_memory(), opaque=self._opaque)
         has_rows = any(rows.items()) if self._large_ranges else self._count > 0
         return InFile(self._place.stored.totalling(rows), has_rows, self.content_bytes)
 
@@ -251,13 +252,12 @@ class Table(Generic[K, R]):
             self.content_bytes = natural(snapshot)
             return
         rows = load_rows(snapshot, len(self._row._fields))
-        if self._place is not None:
-            if self._count:
-                raise ValueError("the state file has rows of this table already")
-            for key, fields in rows.items():
-                self.add(key, fields)
-            return
-        self._rows = rows
+        if isinstance(self._rows, Pages):
+            self._rows = rows
+        elif self._count:
+            raise ValueError("the state file has rows of this table already")
+        else:
+            self._rows.fill(rows)
         if self._derived or self._size is not None:
             for key, fields in rows.items():
                 self._account(key, None, fields)

@@ -3,13 +3,16 @@
 from __future__ import annotations
 
 from bisect import bisect_left, bisect_right
-from collections.abc import Iterator
+from collections.abc import Iterator, Sequence
 from typing import Any, Final
 
 from paxos_ray.machines.paging.paged_map import Pages
+from paxos_ray.machines.values.plain_pickle import dumps, loads
 
 DELETED: Final[Any] = object()
 """In place of the value of a row that was removed."""
+
+_ROWS_PER_STEP: Final = 128
 
 
 class _Bound:
@@ -110,3 +113,36 @@ class Changes:
             self.clear(start, end)
         for key, value in later.rows.items():
             self.rows[key] = value
+
+    def apply_to(self, rows: Pages[Any, Any]) -> None:
+        """Make these changes in a mapping."""
+        for start, end in self.cleared:
+            rows.discard(start, end)
+        for key, value in self.rows.items():
+            if value is DELETED:
+                rows.pop(key, None)
+            else:
+                rows[key] = value
+
+    def in_steps(self) -> Iterator[tuple[Sequence[Any], Sequence[Any]]]:
+        """The keys and the values of the `rows`, a few at a time."""
+        for keys, values in self.rows.slices(LOWEST, None):
+            for start in range(0, len(keys), _ROWS_PER_STEP):
+                part = slice(start, start + _ROWS_PER_STEP)
+                yield keys[part], values[part]
+
+    def __reduce__(self) -> tuple[Any, ...]:
+        """It is unpickled as the argument of `load`."""
+        return list, (), None, self._pickled_parts()
+
+    def _pickled_parts(self) -> Iterator[bytes]:
+        yield dumps(self.cleared.edges)
+        for keys, values in self.in_steps():
+            yield dumps((keys, [None if value is DELETED else value for value in values]))
+
+    def load(self, parts: list[bytes]) -> Changes:
+        """Fill new changes from their pickle, and return them."""
+        self.cleared.edges = list(loads(parts[0]))
+        for keys, values in map(loads, parts[1:]):
+            self.rows.extend(keys, [DELETED if value is None else value for value in values])
+        return self

@@ -6,8 +6,9 @@ then its pickle.
 
 from __future__ import annotations
 
-from collections.abc import Callable, Generator, Iterator, Sequence
+from collections.abc import Callable, Generator, Iterable, Iterator
 from contextlib import contextmanager
+from dataclasses import dataclass
 from typing import Any, Final, NamedTuple
 
 from paxos_ray.machines.paging.paged_map import PAGE
@@ -19,7 +20,6 @@ from paxos_ray.machines.values.plain_pickle import dumps, loads
 HASH_BYTES: Final = 16
 
 _FIRST_SCAN: Final = 4  # rows. Most readers want only the first, so scans grow from there
-_CHANGED_PER_STEP: Final = 128
 
 Hasher = Callable[[Any, Any], int]
 """The hash of a row, from its key and its value."""
@@ -30,6 +30,24 @@ class Totals(NamedTuple):
 
     rows: int = 0
     hashes: int = 0
+
+
+@dataclass(slots=True)
+class Checked:
+    """The totals of those rows of the table with this `number` whose bytes of the key are below
+    `end`."""
+
+    number: int
+    end: bytes = b""
+    rows: int = 0
+    hashes: int = 0
+
+    def add(self, rows: Iterable[Row], sign: int = 1) -> None:
+        """Count those of these rows that are below `end`; with the `sign` -1, as removed."""
+        for place, content in rows:
+            if place < self.end:
+                self.rows += sign
+                self.hashes += sign * _hash_in(content)
 
 
 class FileRows:
@@ -62,30 +80,44 @@ class FileRows:
                 ]
             yield from decoded
 
-    def totalling(self) -> Generator[None, None, Totals]:
-        """Read all rows in short steps, and return their totals."""
-        return self._totalling(LOWEST, HIGHEST)
+    def check_next(self, checked: Checked) -> bool:
+        """Read the next rows, and add them to `checked`. Returns whether there may be more."""
+        start = max(checked.end, self._prefix)
+        with _reading():
+            rows, may_have_more = self._file.scan(start, self._place(HIGHEST), False, PAGE)
+        if rows:
+            last, _ = rows[-1]
+            checked.end = last + b"\0"
+            checked.add(rows)
+        return may_have_more
 
     def drop(self, transaction: Transaction) -> None:
         """Remove all rows."""
         transaction.clear(self._place(LOWEST), self._place(HIGHEST))
 
     def applying(
-        self, changes: Changes, before: Totals, hasher: Hasher, transaction: Transaction | None
+        self,
+        changes: Changes,
+        before: Totals,
+        hasher: Hasher,
+        transaction: Transaction | None,
+        checked: Checked | None = None,
     ) -> Generator[None, None, Totals]:
         """Work out in short steps what the totals are after these changes. With a `transaction`,
-        also write them. Changes that the file has already make no difference."""
+        also write them, and correct `checked`. Changes that the file has already make no
+        difference."""
         count, hashes = before
-        for start, end in changes.cleared:
-            removed = yield from self._totalling(start, end)
+        for start, end in changes.cleared if before.rows else ():
+            removed = yield from self._totalling(start, end, checked)
             count -= removed.rows
             hashes -= removed.hashes
             if removed.rows and transaction is not None:
                 transaction.clear(self._place(start), self._place(end))
-        for keys, values in _in_steps(changes):
+        for keys, values in changes.in_steps():
             places = dict(zip(keys, map(self._place, keys), strict=True))
+            known = [places[key] for key in keys if key not in changes.cleared]
             with _reading():
-                old = self._file.get([places[key] for key in keys if key not in changes.cleared])
+                old = self._file.get(known) if before.rows else {}
             new = [
                 (places[key], hasher(key, value), value)
                 for key, value in zip(keys, values, strict=True)
@@ -97,15 +129,23 @@ class FileRows:
                 rows = {place: hash.to_bytes(HASH_BYTES) + dumps(each) for place, hash, each in new}
                 transaction.delete([place for place in old if place not in rows])
                 transaction.put(list(rows.items()))
+                if checked is not None:
+                    checked.add(old.items(), -1)
+                    checked.add(rows.items())
             yield
         return Totals(count, hashes)
 
-    def _totalling(self, start: Any, end: Any) -> Generator[None, None, Totals]:
+    def _totalling(
+        self, start: Any, end: Any, checked: Checked | None
+    ) -> Generator[None, None, Totals]:
+        """The totals of a range that is removed."""
         count = 0
         hashes = 0
         for rows in self._scans(start, end, reverse=False):
             count += len(rows)
             hashes += sum(_hash_in(content) for _, content in rows)
+            if checked is not None:
+                checked.add(rows, -1)
             yield
         return Totals(count, hashes)
 
@@ -130,13 +170,6 @@ class FileRows:
         if key is LOWEST:
             return self._prefix
         return self._prefix + (b"\xff" if key is HIGHEST else key_to_bytes(key))
-
-
-def _in_steps(changes: Changes) -> Iterator[tuple[Sequence[Any], Sequence[Any]]]:
-    for keys, values in changes.rows.slices(LOWEST, None):
-        for start in range(0, len(keys), _CHANGED_PER_STEP):
-            part = slice(start, start + _CHANGED_PER_STEP)
-            yield keys[part], values[part]
 
 
 def _hash_in(content: bytes) -> int:

@@ -3,6 +3,8 @@
 A key is looked up in the recent changes, then in those that are being written, then in the cache,
 and last in the file. The file may have received the changes that are being written, or not yet:
 they hide it either way.
+
+Until a checkpoint finds rows in a table, the recent changes are all of it, and are used directly.
 """
 
 from __future__ import annotations
@@ -14,26 +16,32 @@ from itertools import chain, groupby
 from operator import itemgetter
 from typing import Any, Final
 
+from paxos_ray.machines.paging.deferred_free import release
+from paxos_ray.machines.paging.paged_map import PAGE, Pages
 from paxos_ray.machines.stored.changes import DELETED, HIGHEST, LOWEST, Changes, Ranges
 from paxos_ray.machines.stored.file_rows import FileRows, Hasher
 from paxos_ray.machines.values.paged_snapshot import batches
 
 _CACHED_ROW_BYTES: Final = 500  # the memory of a cached row, besides its bytes in the file
+_CHANGED_ROW_BYTES: Final = 300  # the same for a changed row
 _FEW_DELETED: Final = 16
 _UNKNOWN: Final[Any] = object()
 _key_of = itemgetter(0)
 
 
 class RowCache:
-    """The rows that were read from a file last, within `limit_bytes`. It also remembers keys that
-    have no row."""
+    """The rows that were read from a file last, within `limit_bytes`, but at least one. It also
+    remembers keys that have no row."""
 
-    __slots__ = ("_limit_bytes", "_rows", "size_bytes")
+    __slots__ = ("_limit_bytes", "_rows", "changed_bytes", "size_bytes")
 
     def __init__(self, limit_bytes: int) -> None:
         self._limit_bytes = limit_bytes
         self._rows: OrderedDict[tuple[object, Any], tuple[Any, int]] = OrderedDict()
         self.size_bytes = 0
+        self.changed_bytes = 0
+        """About the memory of the recent changes, without the values that entries have brought. A
+        changed row may keep those that it was read with, so they count."""
 
     def get(self, owner: object, key: Any, rows: FileRows) -> Any:
         """The value that was cached for this `owner` and key, or else that in `rows`."""
@@ -42,16 +50,17 @@ class RowCache:
             self._rows.move_to_end(name)
             return cached[0]
         value, size = rows.get(key)
-        self._rows[name] = value, size + _CACHED_ROW_BYTES
         self.size_bytes += size + _CACHED_ROW_BYTES
-        while self.size_bytes > self._limit_bytes:
+        while self.size_bytes > self._limit_bytes and self._rows:
             self.forget(*next(iter(self._rows)))
+        self._rows[name] = value, size + _CACHED_ROW_BYTES
         return value
 
-    def forget(self, owner: object, key: Any) -> None:
-        """Remove a row, if it is cached."""
+    def forget(self, owner: object, key: Any) -> int:
+        """Remove a row, if it is cached. Returns its bytes."""
         _, size = self._rows.pop((owner, key), (None, 0))
         self.size_bytes -= size
+        return size
 
 
 class StoredRows:
@@ -60,7 +69,7 @@ class StoredRows:
 
     __slots__ = (
         *("_added", "_cache", "_cache_owner", "_count", "_first", "_recent", "_unwritten"),
-        *("_vacant", "has_file_rows", "hasher", "in_file"),
+        *("_vacant", "_whole", "has_file_rows", "hasher", "in_file"),
     )
 
     def __init__(self, in_file: FileRows, count: int, cache: RowCache) -> None:
@@ -72,6 +81,7 @@ class StoredRows:
         self._cache = cache
         self._cache_owner = object()
         self._recent = Changes()
+        self._whole = None if count else self._recent.rows  # while there are no other rows
         self._added: dict[Any, None] = {}  # the keys that only the recent changes have
         self._unwritten: list[Changes] = []  # frozen ones, the latest first
         self._vacant = Ranges()  # where reads have found many deleted rows, and no others
@@ -81,7 +91,7 @@ class StoredRows:
 
     def __len__(self) -> int:
         """After `discard`, it is only an upper bound."""
-        return self._count
+        return self._count if self._whole is None else len(self._whole)
 
     def __contains__(self, key: Any) -> bool:
         return self.get(key) is not None
@@ -93,6 +103,8 @@ class StoredRows:
 
     def get(self, key: Any, default: Any = None) -> Any:
         """The key's value, or `default`."""
+        if self._whole is not None:
+            return self._whole.get(key, default)
         value = self._recent.rows.get(key, _UNKNOWN)
         if value is _UNKNOWN:
             value = self._get_unchanged(key)
@@ -110,6 +122,8 @@ class StoredRows:
 
     def first(self) -> tuple[Any, Any]:
         """The first key and its value. Raises `IndexError` if there is none."""
+        if self._whole is not None:
+            return self._whole.first()
         self._first = self._first or next(self.items(), None)
         if self._first is None:
             raise IndexError("the table is empty")
@@ -118,7 +132,13 @@ class StoredRows:
     def items(
         self, start: Any = None, end: Any = None, reverse: bool = False
     ) -> Iterator[tuple[Any, Any]]:
-        """See `Pages.items`. The front of a queue is deleted row by row, and is not read again."""
+        """See `Pages.items`."""
+        if self._whole is not None:
+            return self._whole.items(start, end, reverse)
+        return self._items(start, end, reverse)
+
+    def _items(self, start: Any, end: Any, reverse: bool) -> Iterator[tuple[Any, Any]]:
+        """The front of a queue is deleted row by row, and is not read again."""
         start = LOWEST if start is None else start
         end = HIGHEST if end is None else end
         layers = [self._recent, *self._unwritten]
@@ -138,6 +158,9 @@ class StoredRows:
 
     def slices(self, start: Any, end: Any) -> Iterator[tuple[Sequence[Any], Sequence[Any]]]:
         """See `Pages.slices`."""
+        if self._whole is not None:
+            yield from self._whole.slices(start, end)
+            return
         for batch in batches(self.items(start, end)):
             keys, values = zip(*batch, strict=True)
             yield keys, values
@@ -161,6 +184,8 @@ class StoredRows:
 
     def swap(self, key: Any, value: Any) -> Any:
         """Set the key's value. Returns its former value, or None."""
+        if self._whole is not None:
+            return self._whole.swap(key, value)
         former = self.get(key)
         if former is None:
             self.add(key, value)
@@ -172,6 +197,9 @@ class StoredRows:
 
     def add(self, key: Any, value: Any) -> None:
         """Set a key that has no value, without reading the file."""
+        if self._whole is not None:
+            self._whole.swap(key, value)
+            return
         self._count += 1
         if self._vacant.edges:
             self._vacant.cut_off(key)
@@ -180,54 +208,102 @@ class StoredRows:
 
     def pop(self, key: Any, default: Any = None) -> Any:
         """Remove the key, and return its value, or `default`."""
+        if self._whole is not None:
+            return self._whole.pop(key, default)
         if (former := self.get(key)) is None:
             return default
         self._count -= 1
         if key in self._added:  # so a short-lived row is never written
             del self._added[key]
             self._recent.rows.pop(key)
+            self._cache.changed_bytes -= _CHANGED_ROW_BYTES
         else:
             self._set(key, DELETED)
         if self._first is not None and self._first[0] == key:
             self._first = None
         return former
 
-    def discard(self, start: Any, end: Any) -> None:
-        """Remove the keys from `start` on and below `end`, without reading the file."""
+    def discard(self, start: Any, end: Any) -> int:
+        """Remove the keys from `start` on and below `end`, without reading the file. Returns their
+        number if that is known, else 0."""
+        if self._whole is not None:
+            return self._whole.discard(start, end)
         if start < end:
             self._recent.clear(start, end)
             self._cache_owner = object()  # the cache cannot find the keys of a range
             self._first = None
+        return 0
 
     def _set(self, key: Any, value: Any) -> Any:
         """Returns the key's former recent change, or None."""
         if self._first is not None and not self._first[0] < key:
             self._first = key, value
         change = self._recent.rows.swap(key, value)
-        if change is None and self.has_file_rows:
-            self._cache.forget(self._cache_owner, key)
+        if change is None:
+            cached_bytes = self._cache.forget(self._cache_owner, key) if self.has_file_rows else 0
+            self._cache.changed_bytes += max(cached_bytes, _CHANGED_ROW_BYTES)
         return change
 
     def let_go(self) -> bool:
-        """There is nothing large to free: checkpoints bound the changes."""
-        return False
+        """See `Pages.let_go`."""
+        return self._recent.rows.let_go()
 
-    # -- checkpoints --------------------------------------------------------------------------
+    # -- snapshots ----------------------------------------------------------------------------
+
+    def in_memory(self) -> Pages[Any, Any]:
+        """All rows of a table that has none in the file. Do not change them."""
+        assert not self.has_file_rows
+        if self._whole is not None:
+            return self._whole
+        *later, oldest = self.pending()
+        for changes in reversed(later):
+            changes.apply_to(oldest.rows)
+        return oldest.rows
+
+    def fill(self, rows: Pages[Any, Any]) -> None:
+        """Replace all rows of a table that has none in the file."""
+        assert not self.has_file_rows
+        self._recent = Changes()
+        self._recent.rows = self._whole = rows
+        self._added = {}
+        self._unwritten = []
+        self._vacant = Ranges()
+        self._first = None
+
+    def read_all(self) -> None:
+        """Move all rows into memory."""
+        rows = Pages(self.items())
+        self.has_file_rows = False
+        self.fill(rows)
 
     def pending(self) -> list[Changes]:
         """A copy of all changes that the file may lack, the latest first."""
-        return [self._recent.copy(), *self._unwritten]
+        return [each.copy() for each in (self._recent, *self._unwritten)]
+
+    def restore_pending(self, layers: list[Changes], count: int) -> None:
+        """Give a new table the result of `pending`, after which it has `count` rows."""
+        if any(layers):
+            self._unwritten = list(filter(None, layers))
+            self._count = count
+            self._whole = None
+
+    # -- checkpoints --------------------------------------------------------------------------
 
     def freeze(self) -> list[Changes]:
         """As `pending`, for a checkpoint. They stay in memory until `note_written`."""
         if self._recent:
+            self._count = len(self)
             self._unwritten = [self._recent, *self._unwritten]
             self._recent = Changes()
+            self._whole = None
             self._added = {}
         return self._unwritten
 
     def note_written(self, count: int) -> None:
         """The file has all changes up to the last `freeze`, and with them this many rows."""
+        for changes in self._unwritten:
+            if len(changes.rows) > PAGE:
+                release(changes.rows)
         self._unwritten = []
         self._vacant = Ranges()
         if not count:

@@ -65,7 +65,7 @@ class StoredTwin:
     def check(self, original: Replica) -> None:
         """Compare the whole states, and read the whole file."""
         self._compare(lambda: self._replica.digests(), original.digests())
-        if damaged := run_steps(self._tables.damage()):
+        if self._tables.is_in_file and (damaged := run_steps(self._tables.damage())):
             raise Violation(SOUND_FILE, f"those of {damaged} do not")
 
     def _compare(self, work: Callable[[], object], expected: object) -> None:
@@ -94,8 +94,8 @@ class StoredTwin:
     def _advance_checkpoint(self) -> None:
         """Take its next step. Entries and crashes come between the steps."""
         if self._checkpoint is None:
-            self._checkpoint = self._tables.freeze()
-            self._head = pickle.dumps(self._replica.snapshot())
+            self._checkpoint, head = self._replica.checkpoint()
+            self._head = pickle.dumps(head)
             self._entries_in_checkpoint = len(self._log)
         elif self._head:
             self._write(self._checkpoint)
@@ -108,6 +108,7 @@ class StoredTwin:
         try:
             self._tables.write(checkpoint, [self._head])
         except (OSError, UnreadableState):
+            self._tables.give_up()
             self._checkpoint = None
         else:
             del self._log[: self._entries_in_checkpoint]

@@ -110,7 +110,7 @@ def test_a_stream_may_expire_while_its_state_is_rebuilt(sender: SnapshotSender) 
 
 def test_a_state_whose_installation_fails_is_freed(monkeypatch: pytest.MonkeyPatch) -> None:
     replica = Mock()
-    monkeypatch.setattr(installer, "new_replica", lambda: replica)
+    monkeypatch.setattr(installer, "new_replica", lambda _: replica)
     monkeypatch.setattr(installer, "SnapshotReader", Mock())
     failing = installer.SnapshotInstaller(
         Mock(), NO_SECRET, Mock(side_effect=OSError), Mock(), Mock()

@@ -58,8 +58,8 @@ class Twins:
         self.disk.restore(snapshot or pickle.loads(b"".join(self.tables.head())))
 
     def save(self):
-        checkpoint = self.tables.freeze()
-        self.tables.write(checkpoint, [pickle.dumps(self.disk.snapshot())])
+        checkpoint, head = self.disk.checkpoint()
+        self.tables.write(checkpoint, [pickle.dumps(head)])
         self.tables.finish(checkpoint)
 
     def follow(self, monkeypatch):
@@ -117,9 +117,15 @@ def test_calls_of_unknown_groups_leave_no_tables(twins, monkeypatch):
     assert twins.tables.freeze().tables.keys() == before
 
 
-def test_a_whole_snapshot_is_refused_by_a_file_that_has_rows(twins):
-    with pytest.raises(InvalidSnapshot):
-        twins.open(twins.memory.snapshot())
+def test_a_whole_snapshot_ignores_the_rows_that_a_file_has(twins):
+    twins.open(twins.memory.snapshot())
+    assert twins.disk.digest() == twins.memory.digest()
+    assert twins.file.rows_read == 0
+
+
+def test_a_replica_without_a_file_refuses_a_snapshot_that_needs_one(twins):
+    with pytest.raises(InvalidSnapshot, match="needs the rows"):
+        Replica().restore(pickle.loads(pickle.dumps(twins.disk.snapshot())))
 
 
 def keyed(key, ttl_ms=1_000):

@@ -1,0 +1,134 @@
+"""Passes on the rows of a citizen's state file, and then the snapshot that completes them.
+
+The reader asks for one part after another. The donor keeps nothing for it but some marks, so a copy
+can go on after either of them was killed. When no part is left, the donor makes a snapshot.
+"""
+
+from __future__ import annotations
+
+import time
+from collections.abc import Callable, Iterator, Sequence
+from contextlib import AbstractContextManager
+from typing import Any, NamedTuple, TypeVar
+
+import ray
+
+from paxos_ray.citizen.state_file import OwnStateFile
+from paxos_ray.client.interfaces import CallFailed, ProcessEnded
+from paxos_ray.machines import Replica
+from paxos_ray.retry import Deadline
+from paxos_ray.storage.state_copy import CopyPart, CopyPosition, is_up_to_date, part_of
+from paxos_ray.transport.peer import Peer
+from paxos_ray.transport.rpc import pack
+
+_T = TypeVar("_T")
+
+STALL_S = 120.0
+"""A copy is given up if its donor sends nothing for this time. That is enough for a restart."""
+
+_ANSWER_TIMEOUT_S = 30.0
+_RETRY_DELAY_S = 0.5
+_POLL_INTERVAL_S = 0.02
+
+
+class RowsAddress(NamedTuple):
+    """A donor whose snapshots need the rows of its state file. It is sent as a plain tuple, in
+    place of the pieces of a snapshot."""
+
+    island: str
+    donor: str
+
+
+def rows_address_in(pieces: Sequence[Any]) -> RowsAddress | None:
+    """The address that was sent in place of these pieces, if any."""
+    match pieces:
+        case [(str(island), str(donor))]:
+            return RowsAddress(island, donor)
+    return None
+
+
+class Frozen(NamedTuple):
+    """A snapshot that a donor has begun: its `number` for `fetch`, its `position` in the log, and
+    the keys and values of `REFERENCES_MAP` in it, if those were asked for."""
+
+    number: int
+    position: tuple[int, int]
+    references: list[tuple[str, Any]]
+
+
+class RowSource(NamedTuple):
+    """The donor's end: the citizen's `lock`, its `replica`, its `file` and its `id`."""
+
+    lock: AbstractContextManager[None]
+    replica: Callable[[], Replica]
+    file: OwnStateFile | None
+    id: str = ""
+
+    def next(self, position: CopyPosition, freeze: Callable[[Replica], _T]) -> CopyPart | _T:
+        """The part that a copy at this position lacks. If there is none, the result of `freeze`,
+        which is called with the lock held. The snapshot that it makes completes the copy."""
+        with self.lock:
+            replica = self.replica()
+            if self.file is None or not replica.is_in_file:
+                return freeze(replica)
+            # A checkpoint is finished with the lock held, after the file has changed.
+            if is_up_to_date(self.file.file, position):
+                return freeze(replica)
+        return self.file.read_part(position, self.id)
+
+
+class RowFetcher:
+    """One copy from the citizen `donor`, which goes on from `position`."""
+
+    frozen: Frozen
+    """The snapshot, once `parts` has ended."""
+
+    def __init__(self, donor: Peer, position: CopyPosition, with_references: bool = False) -> None:
+        self._donor = donor
+        self._position = position
+        self._with_references = with_references
+
+    def parts(self) -> Iterator[CopyPart]:
+        """The parts that the copy lacks. There are none if the donor has no state file. Raises
+        `CallFailed`."""
+        call = self._ask()
+        while len(answer := self._answer_to(call)) != len(Frozen._fields):
+            part = part_of(answer)
+            self._position = part.after
+            call = self._ask()  # the donor reads the next part while this one is written
+            yield part
+        self.frozen = Frozen(*answer)
+
+    def pieces(self, on_wait: Callable[[int], object] = bool) -> list[Any]:
+        """See `await_pieces`."""
+        return await_pieces(self._donor, self.frozen.number, on_wait)
+
+    def _ask(self) -> Any:
+        return self._donor.freeze.remote(True, self._with_references, True, tuple(self._position))
+
+    def _answer_to(self, call: Any) -> Any:
+        deadline = Deadline(STALL_S)
+        while True:
+            try:
+                return call.get(_ANSWER_TIMEOUT_S)
+            except CallFailed as error:
+                # Without rows from this donor, nothing is lost by turning to another.
+                if isinstance(error, ProcessEnded) or deadline.expired or not self._position.source:
+                    raise
+            time.sleep(_RETRY_DELAY_S)
+            call = self._ask()
+
+
+def await_pieces(
+    donor: Peer, number: int, on_wait: Callable[[int], object], limit_s: float = _ANSWER_TIMEOUT_S
+) -> list[Any]:
+    """Wait for the snapshot with this number that `donor` is making, and return references to its
+    pieces. `on_wait` gets the number of bytes that are ready. Raises Ray's errors, also if the
+    donor does not answer within `limit_s`."""
+    signed = pack(donor.credentials, "fetch", (number,))
+    while not isinstance(
+        answer := ray.get(donor.actor.fetch.remote(signed), timeout=limit_s), list
+    ):
+        on_wait(answer or 0)
+        time.sleep(_POLL_INTERVAL_S)
+    return answer

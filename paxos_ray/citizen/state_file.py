@@ -1,0 +1,296 @@
+"""The state file of a running citizen, and the thread that works on it."""
+
+from __future__ import annotations
+
+import logging
+import threading
+import time
+from collections.abc import Callable, Generator, Iterator, Sequence
+from concurrent.futures import Future
+from contextlib import contextmanager, suppress
+from pathlib import Path
+from queue import Empty, SimpleQueue
+from typing import Any, NoReturn, TypeVar
+
+from paxos_ray.machines.stored.file import Scan, UnreadableState
+from paxos_ray.machines.stored.tables import Checkpoint, StoredTables
+from paxos_ray.serving.applied_log import end_process
+from paxos_ray.serving.pauses import Pacer
+from paxos_ray.storage import state_copy
+from paxos_ray.storage.disk import NoRoom
+from paxos_ray.storage.disk_space import usable_bytes
+from paxos_ray.storage.file import size_on_disk
+from paxos_ray.storage.pairing import WRONG_TOTALS, note_damage, state_path
+from paxos_ray.storage.state_copy import CopyPart, CopyPosition
+from paxos_ray.storage.state_file import (
+    SqliteStateFile,
+    SqliteTransaction,
+    is_damage,
+    is_lack_of_space,
+)
+from paxos_ray.wire.errors import StorageError
+
+log = logging.getLogger("paxos_ray")
+
+_T = TypeVar("_T")
+
+KEEP_MARKS_S = 300.0
+"""A copy can go on if it is interrupted for this time, also by a restart of its sender."""
+
+SCRUB_SHARE = 0.01
+"""The share of its time in which a citizen reads its rows, to find damage."""
+
+SCRUB_PAUSE_S = 3_600.0
+"""The pause after all rows were read."""
+
+_FIRST_SCRUB_S = 60.0  # after the start, when other work is more urgent
+_PURGE_INTERVAL_S = 10.0
+_PAUSE_SHARE = 0.5  # of the time that a checkpoint works
+
+
+class OwnStateFile:
+    """The state file beside `citizen_file`. It is made when it is first needed. Tables use it as a
+    `StateFile`, and an error in such a read ends the process: rule "a bad read is no reply".
+
+    Checkpoints and digests must meet the file in the order in which they were begun. So `submit`
+    runs them in one thread, which also purges the file and looks for damage."""
+
+    def __init__(self, citizen_file: Path, sync: bool, cache_bytes: int) -> None:
+        self.path = state_path(citizen_file)
+        self._citizen_file = citizen_file
+        self._sync = sync
+        self._cache_bytes = cache_bytes
+        self._file: SqliteStateFile | None = None
+        self._lock = threading.Lock()  # for opening the file, starting the thread, and `_needed`
+        self._jobs: SimpleQueue[Callable[[], None]] = SimpleQueue()
+        self._thread: threading.Thread | None = None
+        self._needed = {int(time.monotonic()): 0}  # by the second: the last mark that copies had
+        self._scrub: Generator[None, None, Any] | None = None
+        self._tables: StoredTables | None = None  # those whose rows the file has
+
+    def new_tables(self) -> StoredTables:
+        """The tables for a new replica."""
+        return StoredTables(self, self._cache_bytes)
+
+    @property
+    def file(self) -> SqliteStateFile:
+        """The open file. Raises `StorageError`."""
+        with self._lock:
+            self._file = self._file or SqliteStateFile(self.path, sync=self._sync)
+            return self._file
+
+    @property
+    def size_bytes(self) -> int:
+        """Its size on the disk, with its journal."""
+        return size_on_disk(self.path)
+
+    # -- for tables, see `StateFile` ----------------------------------------------------------
+
+    def get(self, keys: Sequence[bytes]) -> dict[bytes, bytes]:
+        """See `StateFile.get`."""
+        try:
+            return (self._file or self.file).get(keys)
+        except StorageError as error:
+            self._fail(error)
+
+    def scan(self, start: bytes, end: bytes, reverse: bool, most: int) -> Scan:
+        """See `StateFile.scan`."""
+        try:
+            return (self._file or self.file).scan(start, end, reverse, most)
+        except StorageError as error:
+            self._fail(error)
+
+    def head(self) -> Iterator[bytes]:
+        """See `StateFile.head`."""
+        return iter(list(self.file.head()))
+
+    @contextmanager
+    def transaction(self) -> Iterator[SqliteTransaction]:
+        """See `StateFile.transaction`."""
+        with self.file.transaction() as transaction:
+            transaction.end_copy()
+            yield transaction
+
+    def _fail(self, error: StorageError) -> NoReturn:
+        if is_damage(error):
+            self._end_damaged(error.why)
+        log.critical("this process ends, because it cannot use its state file: %s", error)
+        end_process()
+        raise error
+
+    def _end_damaged(self, why: str) -> None:
+        log.critical("this citizen ends for good, because %s is damaged: %s", self.path, why)
+        note_damage(self._citizen_file, why)
+        end_process()
+
+    @contextmanager
+    def _writing(self) -> Iterator[None]:
+        """After any other error than a lack of space, it is unknown what the file has."""
+        try:
+            yield
+        except NoRoom:
+            raise
+        except StorageError as error:
+            if is_lack_of_space(error):
+                raise self._no_room() from None
+            self._fail(error)
+
+    def _no_room(self, detail: str = "") -> NoRoom:
+        return NoRoom(self.path, f"the state cannot be stored, because the disk is full{detail}")
+
+    # -- checkpoints --------------------------------------------------------------------------
+
+    def submit(self, work: Callable[[], _T]) -> Future[_T]:
+        """Have `work` called after all that was submitted before. Raises `RuntimeError` if no
+        thread can be started."""
+        future: Future[_T] = Future()
+
+        def run() -> None:
+            try:
+                future.set_result(work())
+            except Exception as error:  # noqa: BLE001 - it is the result
+                future.set_exception(error)
+
+        with self._lock:
+            if self._thread is None:
+                thread = threading.Thread(target=self._run, name="state file", daemon=True)
+                thread.start()
+                self._thread = thread
+        self._jobs.put(run)
+        return future
+
+    def maintain(self, tables: StoredTables | None) -> Future[None]:
+        """From now on purge and check the file for these tables. With None, nothing uses the file
+        once the result is there."""
+
+        def begin() -> None:
+            self._tables, self._scrub = tables, None
+
+        return self.submit(begin)
+
+    def write(
+        self,
+        tables: StoredTables,
+        checkpoint: Checkpoint,
+        label: bytes,
+        on_step: Callable[[], object] = bool,
+    ) -> None:
+        """Write the rows of a checkpoint. Raises `NoRoom`, and whatever `on_step` raises."""
+        pause = Pacer(_PAUSE_SHARE)
+
+        def step() -> None:
+            if usable_bytes(self.path) < 0:
+                raise self._no_room()
+            on_step()
+            pause()
+
+        with self._writing():
+            if not tables.is_in_file:
+                self._empty()
+            tables.write(checkpoint, [label], step)
+        # Until then, reads would step over the rows. Before `finish`, they skip the whole range.
+        with suppress(NoRoom), self._writing():
+            while self.file.has_garbage(needed_after=0):
+                self.file.purge(needed_after=0)
+                step()
+
+    def _empty(self) -> None:
+        """Make the file anew. It may be left from an earlier state, or an interrupted attempt."""
+        with self._lock:
+            if self._file is None:
+                self._file = SqliteStateFile.anew(self.path, self._sync)
+                return
+        with self.file.transaction() as transaction:
+            transaction.empty()
+            transaction.set_head([])
+
+    def delete_unused(self) -> None:
+        """Delete a file that no checkpoint refers to, so that the disk has room again."""
+        with self._lock:
+            if self._file is not None:
+                self._file.close()
+                self._file = None
+            SqliteStateFile.delete(self.path)
+
+    def set_label(self, label: bytes) -> None:
+        """End a copy: its rows belong to the checkpoint with this label. Raises `NoRoom`."""
+        with self._writing():
+            catalogue = next(self.head())
+            with self.transaction() as transaction:
+                transaction.set_head([catalogue, label])
+
+    # -- copies -------------------------------------------------------------------------------
+
+    def read_part(self, position: CopyPosition, sender: str) -> CopyPart:
+        """See `state_copy.read_part`. The marks that the copy still needs are kept."""
+        with self._lock:
+            now_s = int(time.monotonic())
+            needed = max(position.last, position.began)
+            self._needed[now_s] = min(needed, self._needed.get(now_s, needed))
+        try:
+            return state_copy.read_part(self.file, position, sender)
+        except StorageError as error:
+            self._fail(error)
+
+    def unfinished_copy(self) -> CopyPosition:
+        """The position of the copy that was interrupted. If there is none, the file is emptied, so
+        no checkpoint may refer to it. Raises `StorageError`."""
+        with suppress(StorageError):
+            if (position := state_copy.position_of(self.file)).source:
+                return position
+        self.delete_unused()
+        self._empty()
+        return CopyPosition()
+
+    def write_part(self, part: CopyPart) -> None:
+        """See `state_copy.write_part`. Raises `NoRoom` as soon as it is known that the whole copy
+        does not fit."""
+        free = usable_bytes(self.path)
+        if max(part.total - self.size_bytes, 2 * part.size) > free:
+            needed = f"{part.total / 1e6:,.0f} MB are needed, and {max(free, 0) / 1e6:,.0f} MB free"
+            raise self._no_room(f": {needed}")
+        state_copy.write_part(self.file, part)
+
+    # -- the thread ---------------------------------------------------------------------------
+
+    def _run(self) -> None:
+        purge_at = time.monotonic()
+        scrub_at = purge_at + _FIRST_SCRUB_S
+        while True:
+            wait_s = max(0.0, min(purge_at, scrub_at) - time.monotonic())
+            try:
+                with suppress(Empty):
+                    self._jobs.get(timeout=None if self._tables is None else wait_s)()
+                if self._tables is not None and time.monotonic() >= purge_at:
+                    purge_at = self._purge() + time.monotonic()
+                if self._tables is not None and time.monotonic() >= scrub_at:
+                    scrub_at = self._look_for_damage(self._tables) + time.monotonic()
+            except (Exception, UnreadableState):
+                log.critical("this process ends, because of its state file", exc_info=True)
+                end_process()
+
+    def _purge(self) -> float:
+        """Delete some rows and marks that nothing needs. Returns the pause until the next call."""
+        began = time.monotonic()
+        with self._lock:
+            since = began - KEEP_MARKS_S
+            self._needed = {at: number for at, number in self._needed.items() if at >= since}
+            needed_after = min(self._needed.values(), default=None)
+        with suppress(NoRoom), self._writing():
+            if self.file.has_garbage(needed_after):
+                self.file.purge(needed_after)
+                return 4 * (time.monotonic() - began)
+        return _PURGE_INTERVAL_S
+
+    def _look_for_damage(self, tables: StoredTables) -> float:
+        """Read the next rows. Returns the pause until the next call."""
+        began = time.monotonic()
+        self._scrub = self._scrub or tables.damage()
+        try:
+            next(self._scrub)
+        except StopIteration as done:
+            if done.value:
+                self._end_damaged(WRONG_TOTALS)
+            self._scrub = None
+            return SCRUB_PAUSE_S
+        return (time.monotonic() - began) / SCRUB_SHARE

@@ -1,0 +1,70 @@
+"""Passes a state with the rows of a state file to the first citizen of a restored or recovered
+island, while that starts. Ray's store has only a few pieces at a time."""
+
+from __future__ import annotations
+
+from collections.abc import Iterable, Iterator
+from contextlib import contextmanager, nullcontext, suppress
+from typing import Any
+
+from ray.exceptions import RayError
+from ray.util.queue import Full, Queue
+
+from paxos_ray.citizen.snapshots.chunks import SnapshotWriter
+from paxos_ray.citizen.snapshots.rows import STALL_S
+from paxos_ray.citizen.snapshots.stream import WINDOW
+from paxos_ray.client.interfaces import NoAnswer
+from paxos_ray.retry import Deadline
+from paxos_ray.transport.peer import PendingCall
+from paxos_ray.transport.ray_calls import call_ray
+from paxos_ray.wire.errors import IslandError
+from paxos_ray.wire.signing import Credentials
+
+_WAIT_S = 1.0
+_CHECK_S = 0.01
+
+
+@contextmanager
+def conveyor() -> Iterator[Queue]:
+    """A queue for the pieces, which is the only reference in `InitialState.snapshot`."""
+    queue: Queue = call_ray(Queue, WINDOW, {"num_cpus": 0})
+    try:
+        yield queue
+    finally:
+        with suppress(RayError, IslandError):
+            call_ray(queue.shutdown, force=True)
+
+
+def send(
+    queue: Queue,
+    content: Iterable[Any],
+    credentials: Credentials,
+    start: PendingCall,
+    deadline: Deadline,
+) -> None:
+    """Sign this content, and put it into the queue. `start` is a call that the citizen answers when
+    it has started. Each piece that it takes postpones the `deadline`.
+
+    Raises `CallFailed` if it fails or stalls, and whatever `content` raises."""
+    limit_s = deadline.left_s(at_least=STALL_S)
+    writer = SnapshotWriter(credentials, pause_share=0.0)
+
+    def put(item: list[Any]) -> None:
+        deadline.at = Deadline(limit_s).at
+        while True:
+            with suppress(Full):
+                queue.put(item, timeout=_WAIT_S)
+                return
+            with nullcontext() if deadline.expired else suppress(NoAnswer):
+                start.get(_CHECK_S)
+
+    def put_last_piece() -> None:
+        put([writer.references[-1]])
+        writer.references[-1] = None
+
+    writer.on_piece = put_last_piece
+    for part in content:
+        writer.write(part)
+    writer.finish()
+    put_last_piece()
+    put([])

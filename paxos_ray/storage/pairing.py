@@ -1,0 +1,104 @@
+"""Pairs a citizen's checkpoint with the rows in its state file.
+
+Both get the same *label*. The citizen's file gets it first, as the last piece of a checkpoint that
+is not adopted yet. The checkpoint counts as soon as the state file has the label, too.
+"""
+
+from __future__ import annotations
+
+import os
+from contextlib import closing, suppress
+from pathlib import Path
+from typing import NamedTuple
+
+from paxos_ray.core.log import NOTHING
+from paxos_ray.core.position import Position
+from paxos_ray.machines.stored.file import UnreadableState
+from paxos_ray.machines.stored.tables import StoredTables
+from paxos_ray.machines.values.digest import run_steps
+from paxos_ray.machines.values.plain_pickle import dumps, loads
+from paxos_ray.storage.file import CitizenFile
+from paxos_ray.storage.state_file import SqliteStateFile
+from paxos_ray.wire.errors import StorageError
+
+WRONG_TOTALS = "the rows of a table do not add up to its totals"
+
+
+class Unadopted(NamedTuple):
+    """The number and the position of a checkpoint that the state file has already."""
+
+    checkpoint: int
+    reflected: Position
+
+
+def state_path(citizen_file: Path) -> Path:
+    """The path of a citizen's state file."""
+    return citizen_file.with_name(f"{citizen_file.name}-state")
+
+
+def _damage_path(citizen_file: Path) -> Path:
+    return citizen_file.with_name(f"{citizen_file.name}-damaged")
+
+
+def new_label(reflected: Position) -> bytes:
+    """A label for a checkpoint at this position, unlike any other."""
+    return dumps((*reflected, os.urandom(16)))
+
+
+def note_damage(citizen_file: Path, why: str) -> None:
+    """Record that the state file is damaged, so that the citizen does not start from it again."""
+    with suppress(OSError):
+        _damage_path(citizen_file).write_text(why)
+
+
+def check_pair(file: CitizenFile) -> Unadopted | None:
+    """Raises `StorageError` if the checkpoint needs a state file, and that is missing, known to be
+    damaged, or of another moment. Returns the later checkpoint that it belongs to, if any."""
+    labels = file.labels()
+    if not labels:
+        return None
+    path, mark = state_path(file.path), _damage_path(file.path)
+    try:
+        if mark.exists():
+            why = mark.read_text(errors="replace")
+            raise StorageError(path, f"{why}. To try it again, delete {mark.name}")
+        with closing(SqliteStateFile(path)) as state_file:
+            label = list(state_file.head())[1:]
+        number = next((number for number in labels if [labels[number]] == label), None)
+        if number is None:
+            raise StorageError(path, "it is of another moment or citizen. Put the right one back")
+    except StorageError as error:
+        raise _unusable(file, error.why) from None
+    if number == min(labels):
+        return None
+    government, entry, _ = loads(labels[number])
+    return Unadopted(number, Position(government, entry))
+
+
+def finish_checkpoint(file: CitizenFile) -> None:
+    """Adopt the checkpoint that the state file belongs to, if a crash has prevented that. Raises
+    as `check_pair` does."""
+    if (unadopted := check_pair(file)) is not None:
+        file.adopt(*unadopted, minimum=NOTHING)
+
+
+def check_rows(file: CitizenFile) -> None:
+    """As `check_pair`, but also reads the whole state file."""
+    check_pair(file)
+    if not file.labels():
+        return
+    try:
+        with closing(SqliteStateFile(state_path(file.path))) as state_file:
+            state_file.check_structure()
+            damaged = run_steps(StoredTables(state_file, 0).load().damage())
+    except StorageError as error:
+        raise _unusable(file, error.why) from None
+    except UnreadableState as error:
+        raise _unusable(file, getattr(error.__cause__, "why", str(error))) from None
+    if damaged:
+        raise _unusable(file, WRONG_TOTALS)
+
+
+def _unusable(file: CitizenFile, why: str) -> StorageError:
+    name = state_path(file.path).name
+    return StorageError(file.path, f"its state file {name} cannot be used: {why}")

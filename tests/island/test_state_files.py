@@ -1,0 +1,132 @@
+"""Stored islands whose tables lie in state files, with restarts, joins, backups and damage."""
+
+from __future__ import annotations
+
+import json
+import shutil
+import sqlite3
+from contextlib import closing
+from zipfile import ZipFile
+
+import pytest
+
+from paxos_ray import MissingFiles, StorageError, attach, launch, recover, restore
+from paxos_ray.storage.listing import fault
+from paxos_ray.storage.pairing import state_path
+from tests.island.ledgers import TINY, Ledgers, await_state_files, launch_filled
+from tests.island.stored_files import await_archive, files, is_free
+from tests.support.crash import crash
+from tests.support.soon import SOON_S, await_status, is_whole, until
+
+pytestmark = [
+    pytest.mark.slow,
+    pytest.mark.usefixtures("cluster"),
+    pytest.mark.filterwarnings("ignore::paxos_ray.SharedDisk"),
+    pytest.mark.filterwarnings("ignore::paxos_ray.FewCitizens"),
+]
+
+
+def closed_files(directory, name):
+    found = files(directory, name)
+    until(lambda: all(map(is_free, found)))
+    return found
+
+
+def format_of(backup):
+    with ZipFile(backup) as file:
+        return json.loads(file.read("backup.json"))["format"]
+
+
+def have_one_digest(island):
+    citizens = island.status(digests=True, timeout_s=SOON_S).citizens
+    digests = {(each.applied, each.digest) for each in citizens}
+    return len(digests) == 1 and citizens[0].digest
+
+
+def test_rows_survive_a_crash_a_join_and_a_shutdown(name, tmp_path):
+    island, ledgers = launch_filled(name, tmp_path, secret="s3cret")
+    crash(name)
+    island = launch(name, storage=tmp_path, limits=TINY, secret="s3cret")
+    ledgers.add(island)
+    island.scale(4)
+    await_state_files(island)
+    until(lambda: have_one_digest(island))
+    island.shutdown()
+    assert [fault(str(path)) for path in closed_files(tmp_path, name)] == [None] * 4
+    ledgers.check(launch(name, storage=tmp_path, secret="s3cret"))
+
+
+def test_a_small_state_needs_no_state_file(name, tmp_path):
+    island = launch(name, 1, storage=tmp_path)
+    Ledgers(island).add(island)
+    assert format_of(island.backup(tmp_path / "backup").url) == 1
+    island.shutdown()
+    assert not state_path(*closed_files(tmp_path, name)).exists()
+
+
+@pytest.mark.parametrize("is_stored", [True, False])
+def test_a_backup_has_the_rows_and_the_later_changes(name, tmp_path, is_stored):
+    island, ledgers = launch_filled(name, tmp_path / "first", citizens=1, secret="s3cret")
+    island.large_map("models")["a"] = value = bytes(range(256)) * 10_000
+    ledgers.add(island, entry_bytes=400_000)  # more than one part, and than Ray's store is given
+    backup = island.backup(tmp_path / "backup")
+    island.shutdown()
+    assert format_of(backup.url) == 2
+    storage = tmp_path / "second" if is_stored else None
+    island = restore(name, backup.url, 2, storage=storage, secret="s3cret")
+    assert island.large_map("models")["a"] == value
+    ledgers.check(island)
+    until(lambda: have_one_digest(island))
+
+
+def test_an_archive_begins_with_the_rows_and_goes_on_with_the_log(name, tmp_path):
+    island, ledgers = launch_filled(name, tmp_path / "first", citizens=1)
+    island.shutdown()
+    archive = tmp_path / "archive"
+    island = launch(name, 1, storage=tmp_path / "first", limits=TINY, archive=archive)
+    await_archive(island)
+    ledgers.add(island)
+    island.shutdown()
+    assert format_of(*archive.glob("*/*.begin")) == 2
+    restore(name, archive, 1, storage=tmp_path / "second")
+    crash(name)
+    ledgers.check(launch(name, 1, storage=tmp_path / "second"))
+
+
+def test_missing_state_files_are_named_and_the_last_one_is_recovered(name, tmp_path):
+    island, ledgers = launch_filled(name, tmp_path)
+    island.shutdown()
+    *lost, _ = map(state_path, closed_files(tmp_path, name))
+    for path in lost:
+        path.unlink()
+    with pytest.raises(MissingFiles, match=f"{lost[0].name} cannot be used: there is no such file"):
+        launch(name, storage=tmp_path)
+    recover(name, storage=tmp_path, accept_loss=True)
+    ledgers.check(attach(name))
+
+
+def test_an_earlier_state_file_is_refused(name, tmp_path):
+    island, ledgers = launch_filled(name, tmp_path, citizens=1)
+    island.shutdown()
+    path = state_path(*closed_files(tmp_path, name))
+    earlier = shutil.copy(path, tmp_path / "earlier")
+    island = launch(name, 1, storage=tmp_path)
+    ledgers.add(island)
+    island.shutdown()
+    closed_files(tmp_path, name)
+    shutil.copy(earlier, path)
+    with pytest.raises(StorageError, match="of another moment"):
+        launch(name, 1, storage=tmp_path)
+
+
+def test_a_citizen_that_reads_a_damaged_row_is_replaced(name, tmp_path):
+    island, ledgers = launch_filled(name, tmp_path)
+    island.shutdown()
+    damaged, *_ = closed_files(tmp_path, name)
+    with closing(sqlite3.connect(state_path(damaged))) as db, db:
+        db.execute("UPDATE row SET sum = sum + 1 WHERE length(value) < 2000 AND number % 2")
+    assert "a row of the state is damaged" in fault(str(damaged))
+    island = launch(name, storage=tmp_path, limits=TINY)
+    ledgers.add(island)
+    await_status(island, lambda status: is_whole(status) and not damaged.exists())
+    ledgers.check(island)
