@@ -91,6 +91,21 @@ def test_the_running_loop_can_be_replaced_for_a_while() -> None:
     assert asyncio._get_running_loop() is None
 
 
+def test_a_loop_sees_who_makes_a_future() -> None:
+    class WorkerThreadPool:
+        def submit(self) -> None:
+            asyncio.Future[None]()
+
+    submit = WorkerThreadPool.submit
+    submit.__code__ = submit.__code__.replace(co_qualname="WorkerThreadPool.submit")
+
+    async def main() -> None:
+        WorkerThreadPool().submit()
+
+    with pytest.raises(NestedCall, match="used a thread"):
+        run(main())
+
+
 def test_a_loop_sees_which_wrapped_future_is_cancelled() -> None:
     cancelled: list[str] = []
 

@@ -54,7 +54,7 @@ class RunTask(asyncio.Task[Any]):
         super().add_done_callback(callback, **options)
         owner = getattr(callback, "__self__", None)
         self._is_in_group |= isinstance(owner, asyncio.TaskGroup)
-        # anyio asks the loop for nothing, but ties a thread to a task before it gives it any work.
+        # Up to 4.16, anyio ties a thread to a task before it gives it any work.
         # The callback stays, since it ends that thread.
         if isinstance(owner, Thread):
             raise not_a_step("used a thread")

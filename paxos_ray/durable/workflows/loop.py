@@ -234,6 +234,9 @@ class RunLoop(_Loop):  # type: ignore[misc]
         return False
 
     def get_debug(self) -> bool:
+        # Each new future asks. That is all that anyio 4.17 does here before a thread gets its work.
+        if sys._getframe(1).f_code.co_qualname == "WorkerThreadPool.submit":
+            raise not_a_step("used a thread")
         return False
 
     def get_task_factory(self) -> None:
