@@ -56,6 +56,9 @@ class CitizenStatus:
       its node or in its container. None on other systems than Linux.
     - `disk_bytes`, `free_disk_bytes`: the size of the disk that has its files, and the room that is
       left there. None if the island is not stored, or the citizen runs 0.12 or earlier.
+    - `state_file_bytes`: the part of `storage_bytes` that its state file takes; None while its
+      whole state is in memory.
+    - `conversion`: while it moves its tables from memory to that file, the share that is done.
     """
 
     id: str
@@ -99,6 +102,7 @@ class CitizenStatus:
     state_file_bytes: int | None = None
     disk_bytes: int | None = None
     free_disk_bytes: int | None = None
+    conversion: float | None = None
 
 
 @dataclass(frozen=True, slots=True)

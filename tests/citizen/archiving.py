@@ -23,6 +23,7 @@ class State:
     """Stands for a replica."""
 
     applied, level = Position(1, 0), LEVEL
+    is_in_file = False
 
     def snapshot(self) -> Any:
         return tuple(self.applied)

@@ -26,6 +26,9 @@ pytestmark = [
 ]
 
 
+SECRET = "the secret of this test"
+
+
 def closed_files(directory, name):
     found = files(directory, name)
     until(lambda: all(map(is_free, found)))
@@ -44,16 +47,18 @@ def have_one_digest(island):
 
 
 def test_rows_survive_a_crash_a_join_and_a_shutdown(name, tmp_path):
-    island, ledgers = launch_filled(name, tmp_path, secret="s3cret")
+    island, ledgers = launch_filled(name, tmp_path, secret=SECRET)
     crash(name)
-    island = launch(name, storage=tmp_path, limits=TINY, secret="s3cret")
+    island = launch(name, storage=tmp_path, limits=TINY, secret=SECRET)
     ledgers.add(island)
     island.scale(4)
     await_state_files(island)
     until(lambda: have_one_digest(island))
     island.shutdown()
     assert [fault(str(path)) for path in closed_files(tmp_path, name)] == [None] * 4
-    ledgers.check(launch(name, storage=tmp_path, secret="s3cret"))
+    island = launch(name, storage=tmp_path, secret=SECRET)
+    ledgers.check(island)
+    island.shutdown()
 
 
 def test_a_small_state_needs_no_state_file(name, tmp_path):
@@ -66,17 +71,18 @@ def test_a_small_state_needs_no_state_file(name, tmp_path):
 
 @pytest.mark.parametrize("is_stored", [True, False])
 def test_a_backup_has_the_rows_and_the_later_changes(name, tmp_path, is_stored):
-    island, ledgers = launch_filled(name, tmp_path / "first", citizens=1, secret="s3cret")
-    island.large_map("models")["a"] = value = bytes(range(256)) * 10_000
+    island, ledgers = launch_filled(name, tmp_path / "first", citizens=1, secret=SECRET)
+    island.large_map("models").put("a", value := bytes(range(256)) * 10_000)
     ledgers.add(island, entry_bytes=400_000)  # more than one part, and than Ray's store is given
     backup = island.backup(tmp_path / "backup")
     island.shutdown()
     assert format_of(backup.url) == 2
     storage = tmp_path / "second" if is_stored else None
-    island = restore(name, backup.url, 2, storage=storage, secret="s3cret")
-    assert island.large_map("models")["a"] == value
+    island = restore(name, backup.url, 2, storage=storage, secret=SECRET)
+    assert island.large_map("models").get("a") == value
     ledgers.check(island)
     until(lambda: have_one_digest(island))
+    island.shutdown()
 
 
 def test_an_archive_begins_with_the_rows_and_goes_on_with_the_log(name, tmp_path):
