@@ -70,7 +70,7 @@ def test_the_lock_is_held_only_briefly_however_much_there_is_to_apply(
     setup.load()
     assert len(setup.taken) == 1
     assert max(setup.held_s) <= MAX_LOCKED_S
-    assert setup.installer.progress == ("", 0, "")
+    assert setup.installer.progress == ("", 0, "", 0)
 
 
 def test_a_citizen_catches_up_with_a_log_that_grows_as_fast_as_it_applies_it(
