@@ -12,6 +12,7 @@ import threading
 from collections import deque
 from collections.abc import Iterable, Iterator, Sequence
 from contextlib import closing, contextmanager
+from functools import cache
 from itertools import chain, count
 from pathlib import Path
 from typing import Any, Final, NamedTuple
@@ -148,15 +149,18 @@ class SqliteStateFile:
     def connection(self) -> Iterator[sqlite3.Connection]:
         """One that nothing else uses meanwhile. A transaction that is left open is rolled back."""
         with as_storage_error(self.path):
-            try:
-                db = self._idle.pop()
-            except IndexError:
-                db = self._connect()
+            db = self._take_connection()
             try:
                 yield db
             finally:
                 db.rollback()
                 self._idle.append(db)
+
+    def _take_connection(self) -> sqlite3.Connection:
+        try:
+            return self._idle.pop()
+        except IndexError:
+            return self._connect()
 
     def _connect(self) -> sqlite3.Connection:
         existing = f"{self.path.absolute().as_uri()}?mode=rw"
@@ -175,10 +179,14 @@ class SqliteStateFile:
     def get(self, keys: Sequence[bytes]) -> dict[bytes, bytes]:
         """See `StateFile.get`."""
         found: dict[bytes, bytes] = {}
-        with self.connection() as db:
-            for some in _in_statements(keys):
-                query = f"SELECT key, value, sum FROM row WHERE key IN ({_places(len(some))})"
-                found.update(map(self.checked, db.execute(f"{query} AND {_IS_LIVE}", some)))
+        with as_storage_error(self.path):
+            db = self._take_connection()  # `connection` would take as long as the read
+            try:
+                for some in _in_statements(keys):
+                    rows = db.execute(_lookup(len(some)), some).fetchall()
+                    found.update(map(self.checked, rows))
+            finally:
+                self._idle.append(db)
         return found
 
     def scan(self, start: bytes, end: bytes, reverse: bool, most: int) -> Scan:
@@ -419,6 +427,11 @@ def _first_rows(cursor: sqlite3.Cursor, most: int) -> tuple[list[Any], bool]:
 def _in_statements(values: Sequence[Any]) -> Iterator[Sequence[Any]]:
     for start in range(0, len(values), ROWS_PER_STATEMENT):
         yield values[start : start + ROWS_PER_STATEMENT]
+
+
+@cache
+def _lookup(keys: int) -> str:
+    return f"SELECT key, value, sum FROM row WHERE key IN ({_places(keys)}) AND {_IS_LIVE}"
 
 
 def _places(amount: int) -> str:

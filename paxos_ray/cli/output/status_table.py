@@ -177,6 +177,9 @@ def notes(status: IslandStatus) -> Iterator[str]:
     if not status.shaped:
         yield "the island has not reached its target yet"
     yield from status.underway
+    for citizen in status.citizens:
+        if citizen.conversion is not None:
+            yield f"{citizen.id} moves its tables to a state file: {citizen.conversion:.0%}"
     for group in status.actors:
         yield (
             f"{group.name} ({group.class_name}): actors {group.actors:,}, hosts {_hosts(group)}, "

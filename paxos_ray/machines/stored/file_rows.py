@@ -7,7 +7,6 @@ then its pickle.
 from __future__ import annotations
 
 from collections.abc import Callable, Generator, Iterable, Iterator
-from contextlib import contextmanager
 from dataclasses import dataclass
 from typing import Any, Final, NamedTuple
 
@@ -176,11 +175,12 @@ def _hash_in(content: bytes) -> int:
     return int.from_bytes(content[:HASH_BYTES])
 
 
-@contextmanager
-def _reading() -> Iterator[None]:
-    try:
-        yield
-    except MemoryError:
-        raise
-    except Exception as error:
-        raise UnreadableState(f"the state file cannot be read: {error}") from error
+class _reading:  # noqa: N801 - used like a function
+    """Turns errors into `UnreadableState`."""
+
+    def __enter__(self) -> None:
+        pass
+
+    def __exit__(self, kind: object, error: BaseException | None, _: object) -> None:
+        if isinstance(error, Exception) and not isinstance(error, MemoryError):
+            raise UnreadableState(f"the state file cannot be read: {error}") from error

@@ -23,6 +23,7 @@ CHANGES = {
     "underway": {"underway": ("c4 waits: its package has version 3, this one 1 [/red]",)},
     "divergence": {"divergences": (Divergence(TOP, "stock", ("c1",), True),)},
     "storage": {"storage": "/data"},
+    "conversion": {"citizens": (replace(LEADER, conversion=0.4), *HEALTHY.citizens[1:])},
 }
 NOTES = {
     "alarm": "the log of c0 weighs 60 bytes; the limit is 64",
@@ -31,6 +32,7 @@ NOTES = {
     "underway": "c4 waits: its package has version 3, this one 1 [/red]",
     "divergence": "the replicas of 'stock' disagree as of 3/7; to be replaced: c1",
     "storage": "stored in /data on the nodes of its citizens",
+    "conversion": "c0 moves its tables to a state file: 40%",
 }
 PLACEMENT_NOTE = "coordinator on 10.0.0.0; the loss of 10.0.0.1 would stop writes"
 
