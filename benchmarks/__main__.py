@@ -72,7 +72,7 @@ def disk(
     from paxos_ray import Limits
 
     console = Console(file=sys.stdout)  # still prints while the output of Ray is hidden
-    limits = Limits(**({} if cache_bytes is None else {"cache_bytes": cache_bytes}))
+    limits = Limits() if cache_bytes is None else Limits(cache_bytes=cache_bytes)
     options = Options(parts.split(","), round(gb * 1e9), runs, items, pairs, limits)
     benchmark = Benchmark(console, options)
     try:
