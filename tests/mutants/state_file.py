@@ -56,7 +56,7 @@ def failed_checkpoint_forgotten(patch: pytest.MonkeyPatch) -> None:
     plant(patch, StoredTables, "_applying", "layers or [Changes()]", "layers[:1] or [Changes()]")
 
 
-@mutant(BAD_READ, run=workflows)
+@mutant(BAD_READ, "OSError in the core or the simulation", run=workflows)
 def bad_read_becomes_a_reply(patch: pytest.MonkeyPatch) -> None:
     """A bad read is no reply: its error is caught like that of any operation."""
     patch.setattr(file_rows, "UnreadableState", OSError)

@@ -223,7 +223,7 @@ def call_during_a_run(patch: pytest.MonkeyPatch) -> None:
 @mutant(LEFT, run=workflows)
 def output_outlives_its_run(patch: pytest.MonkeyPatch) -> None:
     """The output of a deleted run stays in the store."""
-    plant(patch, Journals, "delete", "collections_of(run)", "collections_of(run)[:1]")
+    plant(patch, Journals, "delete", "if run.outputs:", "if False:")
 
 
 @mutant(LIFETIMES, run=workflows)

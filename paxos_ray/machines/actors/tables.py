@@ -177,7 +177,7 @@ class Tables:
             place=self._at("runs"),
         )
         self.runs_by_state = self.runs.index(
-            lambda _, state, number: (state, number), name="by state"
+            lambda _, state, number: (state, number), name="by state", is_unique=True
         )
         self.runs_per_state = self.runs.counts(lambda _, state: state, name="per state")
         # the run that occupies each actor

@@ -21,7 +21,7 @@ class Schedule(Table[K, R]):
         self, row: type[R], *, row_bytes: int = 0, place: TablePlace | None = None
     ) -> None:
         super().__init__(row, row_bytes=row_bytes, opaque=True, place=place)
-        self._by_time = self.index(_time_of, name="by time")
+        self._by_time = self.index(_time_of, name="by time", is_unique=True)
         self._last = 0
 
     def set(self, name: K, due: int, every: int | None, *call: Any) -> None:

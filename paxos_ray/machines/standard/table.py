@@ -12,7 +12,7 @@ fields that its other parameters name. So a change of other fields costs an inde
 
 from __future__ import annotations
 
-from collections.abc import Callable, Iterator, Mapping, Sequence
+from collections.abc import Callable, Iterable, Iterator, Mapping, Sequence
 from functools import cache, partial
 from operator import itemgetter
 from types import CodeType
@@ -101,12 +101,20 @@ class Table(Generic[K, R]):
     # -- declarations -------------------------------------------------------------------------
 
     def index(
-        self, key: Callable[..., J], where: Callable[..., object] | None = None, name: str = ""
+        self,
+        key: Callable[..., J],
+        where: Callable[..., object] | None = None,
+        name: str = "",
+        is_unique: bool = False,
     ) -> Index[J, K]:
         """Declare an index of all rows, or of those `where` a condition holds. If two rows have the
-        same `key`, it has the later one. In a state file, it needs a `name`."""
+        same `key`, it has the later one. In a state file, it needs a `name`; and if its key
+        `is_unique`, changing it reads nothing."""
         index: Any = Pages() if self._place is None else self._open(self._place, name)
-        self._derive(index, index.swap, partial(_remove_entry, index), key, where)
+        if is_unique and self._place is not None:
+            self._derive(index, index.add, lambda entry, _: index.remove(entry), key, where)
+        else:
+            self._derive(index, index.swap, partial(_remove_entry, index), key, where)
         return cast("Index[J, K]", index)
 
     def counts(
@@ -198,15 +206,19 @@ class Table(Generic[K, R]):
         row: R = _named(self._row, old)
         return row
 
-    def clear(self, start: K, end: K) -> None:
+    def clear(self, start: K, end: K, keys: Iterable[K] | None = None) -> None:
         """Remove the rows from `start` on and below `end`. In memory, that takes time for each of
-        them only if the table has a `size`, indexes or counts."""
+        them only if the table has a `size`, indexes or counts.
+
+        Pass all `keys` of the range if they are few and known. With `large_ranges`, a checkpoint
+        then removes them together with others, instead of reading and removing this range."""
         rows = self._rows
         if not self._count:
             return
-        is_plain = isinstance(rows, Pages) and not self._derived and self._size is None
-        if is_plain or self._large_ranges:
+        if isinstance(rows, Pages) and not self._derived and self._size is None:
             self._count -= rows.discard(start, end)
+        elif isinstance(rows, StoredRows) and self._large_ranges:
+            self._count -= rows.discard(start, end, keys)
         else:
             for key, _ in list(rows.items(start, end)):
                 self.pop(key)

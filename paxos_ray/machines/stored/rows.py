@@ -10,7 +10,7 @@ Until a checkpoint finds rows in a table, the recent changes are all of it, and 
 from __future__ import annotations
 
 from collections import OrderedDict
-from collections.abc import Iterator, Sequence
+from collections.abc import Iterable, Iterator, Sequence
 from heapq import merge
 from itertools import chain, groupby
 from operator import itemgetter
@@ -24,7 +24,7 @@ from paxos_ray.machines.values.paged_snapshot import batches
 
 _CACHED_ROW_BYTES: Final = 500  # the memory of a cached row, besides its bytes in the file
 _CHANGED_ROW_BYTES: Final = 300  # the same for a changed row
-_FEW_DELETED: Final = 16
+_FEW_DELETED: Final = 2  # so that the first scan of a range gets past them
 _UNKNOWN: Final[Any] = object()
 _key_of = itemgetter(0)
 
@@ -212,6 +212,14 @@ class StoredRows:
             return self._whole.pop(key, default)
         if (former := self.get(key)) is None:
             return default
+        self.remove(key)
+        return former
+
+    def remove(self, key: Any) -> None:
+        """Remove a key that has a value, without reading the file."""
+        if self._whole is not None:
+            self._whole.pop(key)
+            return
         self._count -= 1
         if key in self._added:  # so a short-lived row is never written
             del self._added[key]
@@ -221,16 +229,19 @@ class StoredRows:
             self._set(key, DELETED)
         if self._first is not None and self._first[0] == key:
             self._first = None
-        return former
 
-    def discard(self, start: Any, end: Any) -> int:
+    def discard(self, start: Any, end: Any, keys: Iterable[Any] | None = None) -> int:
         """Remove the keys from `start` on and below `end`, without reading the file. Returns their
-        number if that is known, else 0."""
+        number if that is known, else 0. For `keys`, see `Table.clear`."""
         if self._whole is not None:
             return self._whole.discard(start, end)
+        if keys is not None:
+            before = self._count
+            for key in keys:
+                self.remove(key)
+            return before - self._count
         if start < end:
             self._recent.clear(start, end)
-            self._cache_owner = object()  # the cache cannot find the keys of a range
             self._first = None
         return 0
 
@@ -304,10 +315,12 @@ class StoredRows:
         for changes in self._unwritten:
             if len(changes.rows) > PAGE:
                 release(changes.rows)
+        # The cache cannot find the keys of a cleared range, which has hidden them so far. And
+        # without rows in the file, `_set` does not update it from now on.
+        if not count or any(changes.cleared.edges for changes in self._unwritten):
+            self._cache_owner = object()
         self._unwritten = []
         self._vacant = Ranges()
-        if not count:
-            self._cache_owner = object()  # `_set` does not update the cache from now on
         self.has_file_rows = count > 0
 
 

@@ -110,6 +110,17 @@ def test_a_retired_group_goes_at_once_and_leaves_nothing_to_its_successor(twins,
     assert not twins.file.rows
 
 
+def test_a_short_run_takes_few_reads_and_leaves_no_range_to_a_checkpoint(twins, monkeypatch):
+    twins.follow(monkeypatch)
+    twins.file.rows_read = 0
+    twins.store.change("delete_run", KEY, "s7")
+    assert twins.file.rows_read <= 10
+    checkpoint = twins.tables.freeze()
+    _, (changes,) = checkpoint.tables[NAME, "items"]
+    assert (len(changes.rows), changes.cleared.edges) == (1, [])
+    assert twins.disk.digest() == twins.memory.digest()
+
+
 def test_calls_of_unknown_groups_leave_no_tables(twins, monkeypatch):
     twins.follow(monkeypatch)
     before = twins.tables.freeze().tables.keys()
@@ -211,6 +222,16 @@ def test_a_short_lived_row_is_never_written():
     rows[5] = (5,)
     rows.pop(5)
     assert tables.freeze().tables == {("numbers",): (rows, [])}
+
+
+def test_a_removed_range_empties_the_cache_only_with_its_checkpoint():
+    file, tables, rows = filled(10, cache_bytes=10_000)
+    assert (rows[0], rows[5]) == ((0,), (5,))
+    file.rows_read = 0
+    rows.discard(4, 6)
+    assert (rows.get(0), rows.get(5), file.rows_read) == ((0,), None, 0)
+    save(tables)
+    assert rows.get(5) is None
 
 
 def test_the_cache_keeps_the_latest_rows_within_its_limit():

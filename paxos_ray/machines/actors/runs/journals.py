@@ -66,10 +66,12 @@ class Journals:
     def clear_journal(self, run: RunRecord) -> None:
         """Remove the entries of a run."""
         journal, _ = collections_of(run)
-        self._items.remove((run.key, journal), *EVERYTHING)
+        self._items.remove_list((run.key, journal), run.entries)
 
     def delete(self, run: RunRecord) -> None:
         """Remove the entries and the output of a run."""
         self.old_output.remove(run)
-        for collection in collections_of(run):
-            self._items.remove((run.key, collection), *EVERYTHING)
+        self.clear_journal(run)
+        if run.outputs:
+            _, output = collections_of(run)
+            self._items.remove((run.key, output), *EVERYTHING)

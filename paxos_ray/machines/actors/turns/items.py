@@ -12,7 +12,7 @@ from __future__ import annotations
 
 from collections.abc import Container, Iterable, Iterator
 from itertools import chain
-from typing import Any
+from typing import Any, Final
 
 from paxos_ray.machines.actors.schema.item_rows import (
     END,
@@ -32,6 +32,8 @@ from paxos_ray.machines.standard.table import span
 
 _Name = tuple[str, int]
 """The key of an actor, and the number of one of its collections."""
+
+_SHORT_LIST: Final = 64  # items
 
 
 class ActorItems:
@@ -69,14 +71,24 @@ class ActorItems:
         self._resize(name, growth)
 
     def append(self, name: _Name, count: int, items: Iterable[bytes]) -> None:
-        """Add to a list that has had `count` items so far, without reading any."""
+        """Add some items to a list that has had `count` so far, without reading any."""
         prefix = _prefix(name)
         growth = 0
         for index, packed in enumerate(items, count):
             key = prefix + encode_index(index)
             self._items.add(key, (0, packed))
             growth += ITEM_BYTES + len(key) + len(packed)
-        self._resize(name, growth)
+        if count:
+            self._resize(name, growth)
+        else:
+            self._sizes.add(name, (growth,))
+
+    def remove_list(self, name: _Name, count: int) -> None:
+        """Remove a list to which `append` has added `count` items."""
+        prefix = _prefix(name)
+        keys = map(prefix.__add__, map(encode_index, range(count)))
+        self._sizes.pop(name)
+        self._items.clear(prefix, prefix + END, keys if count <= _SHORT_LIST else None)
 
     def delete_actor(self, key: str) -> None:
         """Remove all collections of an actor."""
