@@ -14,6 +14,7 @@ from typing import IO, Final, NamedTuple
 from paxos_ray.machines.values.plain_pickle import dumps, loads
 from paxos_ray.storage import state_file
 from paxos_ray.storage.state_file import ID_BYTES, Numbers, SqliteStateFile, new_id, numbers_in
+from paxos_ray.wire.errors import StorageError
 
 PART_BYTES: Final = 4 << 20
 """A part ends after about this size."""
@@ -135,7 +136,7 @@ def write_part(copy: SqliteStateFile, part: CopyPart) -> None:
         if not first:
             transaction.empty()
         elif (numbers.source, numbers.began, numbers.last) != part.before:
-            raise ValueError("a part does not continue the copy")
+            raise StorageError(copy.path, "a part does not continue this copy")
         for mark in marks:
             transaction.remove(*mark)
         transaction.put_numbered(rows)

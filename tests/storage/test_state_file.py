@@ -192,6 +192,7 @@ class Trial:
         )
         for name, pages in self.expected.items():
             assert list(completed.open(name).items()) == list(pages.items())
+            completed.open(name).hasher = hash_entry
         self.copies += 1
         if self.random.random() < 0.3:  # the citizen goes on with the copy
             with self.copy.transaction() as transaction:
@@ -334,7 +335,7 @@ def test_a_part_that_does_not_continue_a_copy_is_refused(path, monkeypatch):
         for _ in range(2):
             part = read_part(file, position_of(copy), "sender")
             write_part(copy, part)
-        with pytest.raises(ValueError, match="does not continue"):
+        with pytest.raises(StorageError, match="does not continue"):
             write_part(copy, part)
         assert position_of(copy) == part.after
         assert part.after.sender == "sender"

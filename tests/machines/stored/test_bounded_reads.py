@@ -239,7 +239,7 @@ def test_the_cache_keeps_the_latest_rows_within_its_limit():
     for number in range(MANY):
         assert (rows[0], rows[number]) == ((0,), (number,))
     assert 5_000 < tables.cache.size_bytes <= 10_000
-    assert file.rows_read == MANY + MANY  # by the checkpoint, and here
+    assert file.rows_read == MANY
 
 
 @pytest.mark.parametrize("has_begun", [False, True])
