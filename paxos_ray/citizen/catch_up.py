@@ -36,6 +36,7 @@ MAX_ATTEMPTS = 5
 """The state is given up when all donors were asked this often for the same entry."""
 
 _READ_TIMEOUT_S = 10.0
+_POLL_INTERVAL_S = 0.02
 
 
 class CatchUp:
@@ -148,6 +149,9 @@ class CatchUp:
         recipient = state.identity.id, state.identity.cookie
         while True:
             since = state.legislator.log.top
+            # Entries wait for slow checkpoints, and are not trimmed until they are applied.
+            while state.legislator.stateful and state.applied_log.replica.applied < since:
+                time.sleep(_POLL_INTERVAL_S)
             sealed = peer.committed.remote(since, recipient).wait(_READ_TIMEOUT_S)
             if sealed is None:
                 return False

@@ -169,6 +169,12 @@ class Disk:
         with self._file_lock:
             self._guarded(self.file.store_options, settings, target)
 
+    def release_entries(self, minimum: Position) -> None:
+        """See `CitizenFile.release_entries`. They are deleted in the background."""
+        with self._file_lock:
+            self._guarded(self.file.release_entries, minimum)
+            self._has_garbage = True
+
     def truncate_wal(self) -> None:
         """Move SQLite's journal into the file itself. If that fails, the changes stay in the
         journal."""

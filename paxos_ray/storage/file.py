@@ -302,13 +302,7 @@ class CitizenFile:
             ).fetchone()
             if first is not None and reflected < first:
                 return False
-            # From the end: millions of entries may come before it.
-            (dropped,) = self._db.execute(
-                "SELECT place FROM entry WHERE (government, number) < (?, ?) "
-                "ORDER BY place DESC LIMIT 1",
-                min(reflected, minimum),
-            ).fetchone() or (0,)
-            self._first_needed = min(dropped + 1, self._edits.committed)
+            self._need_entries_from(min(reflected, minimum))
             if self._format < FORMAT:
                 self._convert()
             row = Checkpoint(checkpoint, *reflected, self._count_pieces(checkpoint))
@@ -317,9 +311,24 @@ class CitizenFile:
             self._db.execute("COMMIT")
             return True
 
+    def release_entries(self, minimum: Position) -> None:
+        """Make the entries before the trim point `minimum` obsolete, for a citizen that lacks the
+        state. If the file has a checkpoint nevertheless, those after it stay."""
+        with as_storage_error(self.path):
+            self._need_entries_from(min(self._reflected() or minimum, minimum))
+
+    def _need_entries_from(self, position: Position) -> None:
+        # From the end: millions of entries may come before it.
+        (dropped,) = self._db.execute(
+            "SELECT place FROM entry WHERE (government, number) < (?, ?) "
+            "ORDER BY place DESC LIMIT 1",
+            position,
+        ).fetchone() or (0,)
+        self._first_needed = min(dropped + 1, self._edits.committed)
+
     def drop_entries(self) -> bool:
-        """Delete a batch of the entries that `adopt` has made obsolete. Deleting all at once would
-        delay writes. Returns whether there were any."""
+        """Delete a batch of the obsolete entries. Deleting all at once would delay writes. Returns
+        whether there were any."""
         with as_storage_error(self.path):
             rows = self._db.execute(
                 "SELECT place, length(body) FROM entry WHERE place < ? ORDER BY place LIMIT 1000",

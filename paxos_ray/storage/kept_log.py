@@ -18,6 +18,7 @@ from zlib import crc32
 
 from paxos_ray.core.log import ENTRY_HEFT, NOTHING, Entry, heft
 from paxos_ray.core.position import Position
+from paxos_ray.storage.pairing import state_path
 from paxos_ray.wire.codec import VERSION, seal, unseal
 
 log = logging.getLogger("paxos_ray")
@@ -57,7 +58,7 @@ class KeptLog:
         self.path = citizen_file.with_name(f"{citizen_file.name}-log")
         self.limit = 0
         """The most bytes to keep; 0 while the state is small."""
-        self._state_file = citizen_file.with_name(f"{citizen_file.name}-state")
+        self._state_file = state_path(citizen_file)
         self._absence_bytes = absence_bytes
         self._lock = threading.Lock()
         self._db: sqlite3.Connection | None = None

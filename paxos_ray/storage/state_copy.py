@@ -149,25 +149,25 @@ class CopyProgress:
     """Describes a copy, of which `done_bytes` were there before."""
 
     def __init__(self, done_bytes: int = 0) -> None:
-        self._before = self._done = done_bytes
+        self._before = self.done_bytes = done_bytes
         self._began = time.monotonic()
 
     def add(self, part: CopyPart) -> str:
         """As `add_bytes`, for a part."""
         if not part.before.last:
-            self._before = self._done = 0
+            self._before = self.done_bytes = 0
             self._began = time.monotonic()
         return self.add_bytes(part.size, part.total)
 
     def add_bytes(self, size: int, total: int) -> str:
         """Count `size` more of about `total` bytes. Returns how far the copy is, and after a while
         also how long the rest will take."""
-        self._done += size
-        total = max(total, self._done)
-        text = f"{self._done / 1e6:,.0f} of about {total / 1e6:,.0f} MB"
+        self.done_bytes += size
+        total = max(total, self.done_bytes)
+        text = f"{self.done_bytes / 1e6:,.0f} of about {total / 1e6:,.0f} MB"
         took_s = time.monotonic() - self._began
-        if took_s < _FIRST_ESTIMATE_S or self._done == self._before:
+        if took_s < _FIRST_ESTIMATE_S or self.done_bytes == self._before:
             return text
-        left_s = took_s * (total - self._done) / (self._done - self._before)
+        left_s = took_s * (total - self.done_bytes) / (self.done_bytes - self._before)
         left = f"{left_s:.0f} s" if left_s < 120 else f"{left_s / 60:.0f} min"
         return f"{text}, {left} left"

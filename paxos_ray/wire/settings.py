@@ -98,7 +98,8 @@ class Limits:
     A single call or log entry, whatever its size, may exceed the first five limits.
 
     A citizen that is still installing a snapshot does not slow the island down, because it keeps
-    the new entries itself. It is replaced after five failed attempts.
+    the new entries itself. While it copies a state file, it needs none of them. It is replaced
+    after five failed attempts, not counting those after which the copy of the file goes on.
 
     Some limits are fixed. A client sends up to 1 MiB in one message, and has up to 8 unanswered
     messages. A pulse carries up to 256 KiB of new entries and as much again for citizens that are

@@ -23,6 +23,7 @@ from paxos_ray.wire.codec import seal, unseal
 from paxos_ray.wire.messages import EMBARK, WRITE, RelayedCall
 from paxos_ray.wire.reports import Identity
 from paxos_ray.wire.settings import Settings, TargetSize
+from tests.support.clocks import time_with
 from tests.support.soon import attempts, until
 
 pytestmark = [pytest.mark.slow, pytest.mark.usefixtures("cluster")]
@@ -168,3 +169,42 @@ def test_a_citizen_that_retires_stops_reading(pair: Pair) -> None:
     pair.before_read = lambda: holdings.append(pair.b.testify("republic"))
     pair.send_gap()
     assert [each.top for each in holdings] == [pair.b.portray(False).top]
+
+
+def test_it_reads_no_further_while_entries_wait_for_a_checkpoint(
+    pair: Pair, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    stored, unapplied = pair.b.citizen.persistence, []
+
+    def before_read() -> None:
+        report = pair.b.portray(False)
+        unapplied.append(report.top != report.applied)
+        stored._is_checkpointing = True
+
+    def end_checkpoint(_: float) -> None:
+        stored._is_checkpointing = False
+        pair.b.turn(OWNER, 0)
+
+    monkeypatch.setattr(stored._changed_rows, "are_too_many", lambda _: True)
+    monkeypatch.setattr(catch_up, "time", time_with(sleep=end_checkpoint))
+    pair.before_read = before_read
+    pair.send_gap()
+    assert len(unapplied) >= 10 and not any(unapplied)
+
+
+def test_a_citizen_that_copies_rows_trims_its_log_in_memory_and_on_disk(pair: Pair) -> None:
+    pair.b.citizen.persistence.disk.kept_log.limit = 0
+    first = pair.gap.entries[0]
+    pair.send_gap()
+    for _ in range(10):
+        pair.write(bytes(BATCH_BYTES))
+    entries = tuple(pair.a.citizen.state.legislator.log.after(first.position))
+    top = entries[-1].position
+    pair.b.receive(seal(replace(pair.gap, top=top, minimum=top, entries=entries, start=None)))
+    assert pair.b.portray(False).entries > 10
+    pair.b.citizen.snapshots._release_log()
+    assert pair.b.portray(False).entries == 1
+    until(lambda: not pair.b.citizen.persistence.disk._has_garbage)
+    pair.restart_b()
+    report = pair.b.portray(False)
+    assert (report.entries, report.top, pair.b.testify(None).stateful) == (1, top, False)

@@ -55,6 +55,7 @@ class SnapshotInstaller:
     - `begin_copy`: returns the file object that gets a copy of the snapshot; None: it is not
       copied. `on_installed` finds it in `copied`, with the position of the state in it.
     - `state_file`: that of a stored citizen. It gets the donor's rows, after `release_state_file`.
+    - `release_log`: is called again and again during that copy, which needs no entries so far.
     """
 
     copied: tuple[CheckpointWriter, Position] | None = None
@@ -69,6 +70,7 @@ class SnapshotInstaller:
         begin_copy: Callable[[], CheckpointWriter | None] = lambda: None,
         state_file: OwnStateFile | None = None,
         release_state_file: Callable[[], None] = lambda: None,
+        release_log: Callable[[], None] = lambda: None,
     ) -> None:
         self.start: Callable[[Callable[[], None]], None] = _in_thread
         """Runs the work in the background. Tests replace it."""
@@ -80,7 +82,9 @@ class SnapshotInstaller:
         self._begin_copy = begin_copy
         self._state_file = state_file
         self._release_state_file = release_state_file
+        self._release_log = release_log
         self._activity = ""
+        self._read_bytes = 0  # of rows; 0 until this attempt has written a part
         self._reader: SnapshotReader | None = None
         self._stalled_at: CopyPosition | None = None  # where the last copy of rows has failed
         self._failures = 0
@@ -94,10 +98,11 @@ class SnapshotInstaller:
     @property
     def progress(self) -> InstallProgress:
         """The progress of the installation, and earlier failures."""
-        reader, activity = self._reader, self._activity
+        reader, activity, read_bytes = self._reader, self._activity, self._read_bytes
         if reader is not None:
             activity = f"{activity}: {reader.read_bytes / 1e6:,.0f} MB"
-        return InstallProgress(activity, self._failures, self._last_error)
+            read_bytes += reader.read_bytes
+        return InstallProgress(activity, self._failures, self._last_error, read_bytes)
 
     def begin(self, references: Sequence[Any]) -> None:
         """Install the snapshot in these Ray objects. Does nothing if another one is being
@@ -119,10 +124,13 @@ class SnapshotInstaller:
                 on_failure.callback(replica.discard)
                 self._catch_up(replica, self._read(replica, references), on_failure)
         except Exception as error:  # noqa: BLE001 - invalid input can raise nearly anything
-            self._failures += 1
+            is_resumable = self._stalled_at is not None and self._read_bytes > 0
+            if not is_resumable:  # else the rows have advanced, and the next attempt goes on
+                self._failures += 1
             self._last_error = f"{type(error).__name__}: {error}".partition("\n")[0]
             log.warning("a snapshot could not be installed: %s", escaped(self._last_error))
         finally:
+            self._read_bytes = 0
             self._reader, self.copied, self._activity = None, None, ""
 
     def _copy_rows(self, address: RowsAddress) -> list[Any]:
@@ -139,11 +147,14 @@ class SnapshotInstaller:
         if actor is None:
             raise TimedOut(f"{address.donor} has ended before it sent its state")
         self._stalled_at = position
-        fetcher = RowFetcher(Peer(actor, self._credentials), position)
+        fetcher = RowFetcher(
+            Peer(actor, self._credentials), position, before_request=self._release_log
+        )
         progress = CopyProgress(file.size_bytes)
         for part in fetcher.parts():
             file.write_part(part)
             self._activity = f"{_COPIES_ROWS}: {progress.add(part)}"
+            self._read_bytes = progress.done_bytes
             self._stalled_at = part.after
         self._stalled_at, self._activity = None, _INSTALLS
         return fetcher.pieces()

@@ -78,15 +78,23 @@ class RowSource(NamedTuple):
 
 
 class RowFetcher:
-    """One copy from the citizen `donor`, which goes on from `position`."""
+    """One copy from the citizen `donor`, which goes on from `position`. `before_request` is called
+    before each request to the donor, and so never after the donor has begun the snapshot."""
 
     frozen: Frozen
     """The snapshot, once `parts` has ended."""
 
-    def __init__(self, donor: Peer, position: CopyPosition, with_references: bool = False) -> None:
+    def __init__(
+        self,
+        donor: Peer,
+        position: CopyPosition,
+        with_references: bool = False,
+        before_request: Callable[[], None] = lambda: None,
+    ) -> None:
         self._donor = donor
         self._position = position
         self._with_references = with_references
+        self._before_request = before_request
 
     def parts(self) -> Iterator[CopyPart]:
         """The parts that the copy lacks. There are none if the donor has no state file. Raises
@@ -104,6 +112,7 @@ class RowFetcher:
         return await_pieces(self._donor, self.frozen.number, on_wait)
 
     def _ask(self) -> Any:
+        self._before_request()
         return self._donor.freeze.remote(True, self._with_references, True, tuple(self._position))
 
     def _answer_to(self, call: Any) -> Any:

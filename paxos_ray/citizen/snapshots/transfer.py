@@ -46,6 +46,7 @@ class SnapshotTransfer:
             lambda: None if persistence is None else persistence.disk.begin(),
             state.state_file,
             self._release_state_file,
+            self._release_log,
         )
 
     def begin_snapshot(
@@ -127,6 +128,15 @@ class SnapshotTransfer:
             is_released = state.state_file.maintain(None)
         is_released.result()
         persistence.disk.flush()
+
+    def _release_log(self) -> None:
+        """Trim the log in memory and on the disk, while the snapshot is still to be made."""
+        state, persistence = self._state, self._persistence
+        assert persistence is not None
+        with state.lock:
+            state.legislator.release_log(state.clock.now())
+            minimum = state.legislator.minimum
+        persistence.disk.release_entries(minimum)
 
     def install(self, pieces: Sequence[Any]) -> None:
         """Begin to install a snapshot, unless this citizen has the state.

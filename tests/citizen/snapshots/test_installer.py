@@ -9,10 +9,12 @@ from typing import Any
 
 import pytest
 
-from paxos_ray.citizen.snapshots import chunks, installer
+from paxos_ray.citizen.snapshots import chunks, installer, rows
 from paxos_ray.citizen.snapshots.installer import MAX_LOCKED_S, SnapshotInstaller
+from paxos_ray.client.interfaces import ProcessEnded
 from paxos_ray.core import Position
 from paxos_ray.machines import Replica
+from paxos_ray.storage.state_copy import CopyPosition
 from paxos_ray.wire.codec import seal
 from paxos_ray.wire.signing import NO_SECRET
 from tests.support.clocks import time_with
@@ -89,3 +91,62 @@ def test_another_snapshot_is_needed_if_the_next_entries_are_gone(
     assert not setup.taken
     assert not setup.installer.busy
     assert setup.installer.progress.failures == 1
+
+
+class RowCopy:
+    """An installer whose donor sends these numbers of parts, and then fails, in each attempt."""
+
+    def __init__(self, monkeypatch: pytest.MonkeyPatch, *parts: int) -> None:
+        self.steps: list[str] = []
+        self.read_bytes: list[int] = []
+        self._parts = list(parts)
+        position = CopyPosition()
+        part = SimpleNamespace(before=SimpleNamespace(last=1), after=position, size=10, total=99)
+        file: Any = SimpleNamespace(unfinished_copy=lambda: position, write_part=self._write)
+        file.size_bytes = 0
+        donor = SimpleNamespace(freeze=SimpleNamespace(remote=self._ask))
+        monkeypatch.setattr(installer, "find_named", lambda *_: donor)
+        monkeypatch.setattr(installer, "Peer", lambda *_: donor)
+        monkeypatch.setattr(rows, "part_of", lambda _: part)
+        unused: Any = None
+        self.installer = SnapshotInstaller(
+            *(threading.Lock(), NO_SECRET, unused, unused, unused),
+            state_file=file,
+            release_log=lambda: self.steps.append("release"),
+        )
+        self.installer.start = _at_once
+
+    def attempt(self) -> int:
+        """Returns the failures that count."""
+        self.installer.begin([("island", "donor")])
+        self._parts.pop(0)
+        return self.installer.progress.failures
+
+    def _ask(self, *_: object) -> Any:
+        self.steps.append("ask")
+        return SimpleNamespace(get=self._answer)
+
+    def _answer(self, _: float) -> tuple[()]:
+        self.read_bytes.append(self.installer.progress.read_bytes)
+        if not self._parts[0]:
+            raise ProcessEnded("the donor has ended")
+        self._parts[0] -= 1
+        return ()
+
+    def _write(self, _: object) -> None:
+        self.steps.append("write")
+
+
+def test_the_log_is_released_only_before_a_request_for_rows(
+    monkeypatch: pytest.MonkeyPatch,
+) -> None:
+    """Any request can make the snapshot, while the part before it is still being written."""
+    copy = RowCopy(monkeypatch, 2)
+    copy.attempt()
+    assert copy.steps == ["release", "ask", *["release", "ask", "write"] * 2]
+    assert copy.read_bytes == [0, 10, 20]
+
+
+def test_an_attempt_that_has_copied_rows_is_no_failure(monkeypatch: pytest.MonkeyPatch) -> None:
+    copy = RowCopy(monkeypatch, 3, 0, 1, 0)
+    assert [copy.attempt() for _ in range(4)] == [0, 1, 1, 2]
