@@ -360,7 +360,7 @@ class Persistence:
         with self._state.lock:
             tables.finish(rows)
             self._changed_rows.end()
-            if is_first and not head.is_outdated():
+            if not head.is_outdated():
                 self._state_file.maintain(tables)
 
     def delete(self) -> None:

@@ -164,7 +164,8 @@ class OwnStateFile:
         once the result is there."""
 
         def begin() -> None:
-            self._tables, self._scrub = tables, None
+            if tables is not self._tables:
+                self._tables, self._scrub = tables, None
 
         return self.submit(begin)
 

@@ -1,0 +1,92 @@
+"""The state file of a citizen that has no actor: after a restore, a kill, and on a full disk."""
+
+from __future__ import annotations
+
+import os
+from pathlib import Path
+
+import pytest
+
+from paxos_ray.citizen import persistence, state_file
+from paxos_ray.citizen.endpoints import CitizenEndpoints
+from paxos_ray.citizen.persistence import Persistence
+from paxos_ray.citizen.snapshots.chunks import SnapshotWriter, in_store
+from paxos_ray.machines import encode_batch, encode_open
+from paxos_ray.machines.operations import Operation, with_key
+from paxos_ray.storage.state_copy import END_OF_PARTS, CopyPosition, read_part
+from paxos_ray.wire.codec import seal, seal_into
+from paxos_ray.wire.messages import WRITE, RelayedCall
+from paxos_ray.wire.reports import Identity, InitialState
+from paxos_ray.wire.settings import Limits, Settings, TargetSize
+from paxos_ray.wire.signing import NO_SECRET
+from tests.support.soon import until
+
+pytestmark = [pytest.mark.slow, pytest.mark.usefixtures("cluster")]
+
+DAY_MS = 86_400_000
+
+
+class Founder:
+    """The only citizen of an island. Its rows are idempotency keys."""
+
+    def __init__(self, folder: Path, initial: InitialState | None = None) -> None:
+        limits = Limits(cache_bytes=100_000)
+        self._options = Settings(storage=str(folder), limits=limits), TargetSize(1, 1)
+        self._identity = Identity("founder", "republic", "republic", founder=True)
+        self._start(initial)
+        if initial is not None:
+            self.endpoints.finish_restore()
+        self._write(encode_open(DAY_MS))
+        self._session = self.replica.applied
+        self._calls = 0
+
+    def _start(self, initial: InitialState | None = None) -> None:
+        self.endpoints = CitizenEndpoints(self._identity, *self._options, initial)
+        self.persistence = self.endpoints.citizen.persistence
+        self.replica = self.endpoints.citizen.state.applied_log.replica
+        self.state_file = self.endpoints.citizen.state.state_file
+
+    def _write(self, body: bytes) -> None:
+        self.endpoints.turn("coordinator", 0, seal([RelayedCall(1, WRITE, body)]))
+
+    def call(self, *operations: Operation) -> None:
+        self._write(encode_batch(self._session, self._calls + 1, self._calls, operations))
+        self._calls += len(operations)
+
+    def add_keys(self, count: int = 100) -> None:
+        increment = "counter", "increment", (1,)
+        self.call(*(with_key(increment, os.urandom(100).hex(), DAY_MS, b"") for _ in range(count)))
+
+    def save(self) -> bool:
+        return self.persistence._try_checkpoint() is not None
+
+    def as_backup(self) -> InitialState:
+        writer = SnapshotWriter(NO_SECRET)
+        writer.write(read_part(self.state_file.file, CopyPosition()).framed() + END_OF_PARTS)
+        seal_into(writer, self.replica.snapshot())
+        writer.finish()
+        pieces = in_store(writer.followed_by(()))
+        return InitialState(pieces, (), 1_000_000, restoring=True, has_rows=True)
+
+
+@pytest.fixture
+def founder(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> Founder:
+    """It has enough rows for a state file, but makes a checkpoint only when it is told to."""
+    monkeypatch.setattr(persistence, "was_restarted", lambda: False)
+    monkeypatch.setattr(Persistence, "checkpoint_if_due", lambda _: None)
+    founder = Founder(tmp_path / "first")
+    founder.add_keys()
+    return founder
+
+
+def test_a_restored_citizen_purges_its_state_file(
+    founder: Founder, tmp_path: Path, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    monkeypatch.setattr(state_file, "KEEP_MARKS_S", 0.0)
+    monkeypatch.setattr(state_file, "_PURGE_INTERVAL_S", 0.05)
+    assert founder.save()
+    restored = Founder(tmp_path / "second", founder.as_backup())
+    restored.call(("", "retire", ("counter",)))
+    assert not restored.replica._objects.keys
+    assert restored.save()
+    until(lambda: not restored.state_file.file.has_garbage(needed_after=None))
