@@ -434,3 +434,19 @@ def test_the_journal_stays_small_although_each_commit_meets_a_read(path):
             pieces.close()
             sizes.append(path.with_name("state-wal").stat().st_size)
     assert max(sizes) < 2 * sizes[0]
+
+
+def test_a_table_is_read_after_any_number_of_failed_checkpoints(path):
+    """As on a disk that stays full for an hour."""
+    with closing(SqliteStateFile(path)) as file:
+        tables = StoredTables(file, 0).load()
+        rows = tables.open("numbers")
+        for number in range(1_000):
+            rows.discard(number, number + 2)
+            rows[number] = (number,)
+            tables.freeze()
+            tables.give_up()
+        expected = [(number, (number,)) for number in range(1_000)] + [(1_001, (bytes(1_000),))]
+        assert list(rows.items(0, 1_002)) == expected
+        save(tables)
+        assert list(rows.items(0, 1_002)) == expected

@@ -25,6 +25,7 @@ from paxos_ray.machines.values.paged_snapshot import batches
 _CACHED_ROW_BYTES: Final = 500  # the memory of a cached row, besides its bytes in the file
 _CHANGED_ROW_BYTES: Final = 300  # the same for a changed row
 _FEW_DELETED: Final = 2  # so that the first scan of a range gets past them
+_MAX_UNWRITTEN: Final = 4  # each failed checkpoint leaves its changes, and reads go through all
 _UNKNOWN: Final[Any] = object()
 _key_of = itemgetter(0)
 
@@ -302,6 +303,10 @@ class StoredRows:
 
     def freeze(self) -> list[Changes]:
         """As `pending`, for a checkpoint. They stay in memory until `note_written`."""
+        if len(self._unwritten) >= _MAX_UNWRITTEN:
+            *later, second, oldest = self._unwritten
+            oldest.update(second)
+            self._unwritten = [*later, oldest]
         if self._recent:
             self._count = len(self)
             self._unwritten = [self._recent, *self._unwritten]

@@ -127,7 +127,7 @@ class StoredTables:
     # -- checkpoints --------------------------------------------------------------------------
 
     def freeze(self) -> Checkpoint:
-        """Begin a checkpoint. It takes no time for each row."""
+        """Begin a checkpoint. It takes no time for each row, unless several have failed."""
         self._last_frozen += 1
         self.cache.changed_bytes = 0
         tables = {name: (rows, rows.freeze()) for name, rows in self._tables.items()}
