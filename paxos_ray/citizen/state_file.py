@@ -128,12 +128,12 @@ class OwnStateFile:
         """After any other error than a lack of space, it is unknown what the file has."""
         try:
             yield
-        except NoRoom:
-            raise
         except StorageError as error:
-            if is_lack_of_space(error):
-                raise self._no_room() from None
-            self._fail(error)
+            if not isinstance(error, NoRoom) and not is_lack_of_space(error):
+                self._fail(error)
+            with suppress(StorageError):  # the journal has taken what room there was
+                self.file.truncate_wal()
+            raise self._no_room() from None
 
     def _no_room(self, detail: str = "") -> NoRoom:
         return NoRoom(self.path, f"the state cannot be stored, because the disk is full{detail}")

@@ -13,6 +13,7 @@ from paxos_ray.citizen.persistence import Persistence
 from paxos_ray.citizen.snapshots.chunks import SnapshotWriter, in_store
 from paxos_ray.machines import encode_batch, encode_open
 from paxos_ray.machines.operations import Operation, with_key
+from paxos_ray.storage.file import size_on_disk
 from paxos_ray.storage.state_copy import END_OF_PARTS, CopyPosition, read_part
 from paxos_ray.wire.codec import seal, seal_into
 from paxos_ray.wire.messages import WRITE, RelayedCall
@@ -90,3 +91,16 @@ def test_a_restored_citizen_purges_its_state_file(
     assert not restored.replica._objects.keys
     assert restored.save()
     until(lambda: not restored.state_file.file.has_garbage(needed_after=None))
+
+
+def test_a_checkpoint_without_room_gives_back_what_it_took(
+    founder: Founder, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    """Otherwise the disk stays full, and the next checkpoint cannot even write its head."""
+    monkeypatch.setattr("paxos_ray.storage.state_file._WRITE_CACHE_KIB", 16)
+    assert founder.save()
+    founder.add_keys(2_000)
+    capacity = founder.state_file.size_bytes + 100_000
+    monkeypatch.setattr(state_file, "usable_bytes", lambda path: capacity - size_on_disk(path))
+    assert not founder.save()
+    assert founder.state_file.size_bytes < capacity
