@@ -62,7 +62,7 @@ class ChangedRows:
     def are_due(self, replica: Replica) -> bool:
         """Whether the changes of tables in a file should be written."""
         due_bytes = max(self.limit_bytes, self._disk.due_weight)
-        is_due = self._disk.log_weight + _changed_bytes(replica) > due_bytes
+        is_due = self._disk.is_due or self._disk.log_weight + _changed_bytes(replica) > due_bytes
         return is_due and time.monotonic() >= self._paused_until
 
     def are_too_many(self, replica: Replica) -> bool:

@@ -220,7 +220,7 @@ class Persistence:
             return
         disk, replica = self.disk, self._state.applied_log.replica
         if replica.is_in_file:
-            is_due = disk.is_due or self._changed_rows.are_due(replica)
+            is_due = self._changed_rows.are_due(replica)
         else:
             # The state may have grown with the log. A checkpoint would then write the same bytes
             # again. Another thread writes the log, so its last entries may not be in the state yet.

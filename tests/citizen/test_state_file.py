@@ -7,7 +7,7 @@ from pathlib import Path
 
 import pytest
 
-from paxos_ray.citizen import persistence, state_file
+from paxos_ray.citizen import changed_rows, persistence, state_file
 from paxos_ray.citizen.endpoints import CitizenEndpoints
 from paxos_ray.citizen.persistence import Persistence
 from paxos_ray.citizen.snapshots.chunks import SnapshotWriter, in_store
@@ -25,6 +25,7 @@ from tests.support.soon import until
 pytestmark = [pytest.mark.slow, pytest.mark.usefixtures("cluster")]
 
 DAY_MS = 86_400_000
+checkpoint_if_due = Persistence.checkpoint_if_due
 
 
 class Founder:
@@ -104,3 +105,17 @@ def test_a_checkpoint_without_room_gives_back_what_it_took(
     monkeypatch.setattr(state_file, "usable_bytes", lambda path: capacity - size_on_disk(path))
     assert not founder.save()
     assert founder.state_file.size_bytes < capacity
+
+
+def test_a_checkpoint_without_room_is_not_repeated_at_once(
+    founder: Founder, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    assert founder.save()
+    founder.add_keys()
+    monkeypatch.setattr(state_file, "usable_bytes", lambda _: -1)
+    monkeypatch.setattr(changed_rows, "_NO_ROOM_PAUSE_S", DAY_MS)
+    assert not founder.save()
+    monkeypatch.setattr(persistence.Disk, "is_due", True)  # as it is with a long log
+    monkeypatch.setattr(founder.persistence, "_try_checkpoint", lambda: None)
+    checkpoint_if_due(founder.persistence)
+    assert not founder.persistence._is_checkpointing
