@@ -10,6 +10,8 @@ from paxos_ray.machines import Replica
 from paxos_ray.machines.level import Feature
 from paxos_ray.storage.disk import Disk
 from paxos_ray.storage.disk_space import usable_bytes
+from paxos_ray.storage.file import size_on_disk
+from paxos_ray.storage.pairing import state_path
 
 log = logging.getLogger("paxos_ray")
 
@@ -50,7 +52,8 @@ class ChangedRows:
             return False
         path, needed = self._disk.file.path, _ROOM_FACTOR * size
         try:
-            has_room = usable_bytes(path) >= needed
+            # A file that an interrupted attempt has left is replaced.
+            has_room = usable_bytes(path) + size_on_disk(state_path(path)) >= needed
         except OSError:
             return False  # the next write reports the error
         if not has_room and not self._has_warned:

@@ -20,7 +20,7 @@ from paxos_ray.storage import state_copy
 from paxos_ray.storage.disk import NoRoom
 from paxos_ray.storage.disk_space import usable_bytes
 from paxos_ray.storage.file import size_on_disk
-from paxos_ray.storage.pairing import WRONG_TOTALS, note_damage, state_path
+from paxos_ray.storage.pairing import WRONG_TOTALS, forget_damage, note_damage, state_path
 from paxos_ray.storage.state_copy import CopyPart, CopyPosition
 from paxos_ray.storage.state_file import (
     SqliteStateFile,
@@ -197,13 +197,9 @@ class OwnStateFile:
 
     def _empty(self) -> None:
         """Make the file anew. It may be left from an earlier state, or an interrupted attempt."""
+        self.delete_unused()
         with self._lock:
-            if self._file is None:
-                self._file = SqliteStateFile.anew(self.path, self._sync)
-                return
-        with self.file.transaction() as transaction:
-            transaction.empty()
-            transaction.set_head([])
+            self._file = SqliteStateFile(self.path, create=True, sync=self._sync)
 
     def delete_unused(self) -> None:
         """Delete a file that no checkpoint refers to, so that the disk has room again."""
@@ -212,6 +208,7 @@ class OwnStateFile:
                 self._file.close()
                 self._file = None
             SqliteStateFile.delete(self.path)
+            forget_damage(self._citizen_file)
 
     def set_label(self, label: bytes) -> None:
         """End a copy: its rows belong to the checkpoint with this label. Raises `NoRoom`."""
@@ -239,7 +236,6 @@ class OwnStateFile:
         with suppress(StorageError):
             if (position := state_copy.position_of(self.file)).source:
                 return position
-        self.delete_unused()
         self._empty()
         return CopyPosition()
 

@@ -51,6 +51,12 @@ def note_damage(citizen_file: Path, why: str) -> None:
         _damage_path(citizen_file).write_text(why)
 
 
+def forget_damage(citizen_file: Path) -> None:
+    """Undo `note_damage`: that state file was deleted."""
+    with suppress(OSError):
+        _damage_path(citizen_file).unlink()
+
+
 def check_pair(file: CitizenFile) -> Unadopted | None:
     """Raises `StorageError` if the checkpoint needs a state file, and that is missing, known to be
     damaged, or of another moment. Returns the later checkpoint that it belongs to, if any."""

@@ -103,12 +103,6 @@ class SqliteStateFile:
             self.close()
             raise
 
-    @classmethod
-    def anew(cls, path: Path, sync: bool) -> SqliteStateFile:
-        """Create a file, in place of any that is there and not open."""
-        cls.delete(path)
-        return cls(path, create=True, sync=sync)
-
     @staticmethod
     def delete(path: Path) -> None:
         """Delete a file that is not open, and its journal."""

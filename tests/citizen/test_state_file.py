@@ -14,6 +14,7 @@ from paxos_ray.citizen.snapshots.chunks import SnapshotWriter, in_store
 from paxos_ray.machines import encode_batch, encode_open
 from paxos_ray.machines.operations import Operation, with_key
 from paxos_ray.storage.file import size_on_disk
+from paxos_ray.storage.pairing import check_pair, note_damage
 from paxos_ray.storage.state_copy import END_OF_PARTS, CopyPosition, read_part
 from paxos_ray.wire.codec import seal, seal_into
 from paxos_ray.wire.messages import WRITE, RelayedCall
@@ -119,3 +120,22 @@ def test_a_checkpoint_without_room_is_not_repeated_at_once(
     monkeypatch.setattr(founder.persistence, "_try_checkpoint", lambda: None)
     checkpoint_if_due(founder.persistence)
     assert not founder.persistence._is_checkpointing
+
+
+def test_the_file_of_an_interrupted_conversion_does_not_take_the_room_of_the_next(
+    founder: Founder, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    capacity = 2 * founder.replica.table_bytes
+    path = founder.state_file.path
+    path.write_bytes(bytes(capacity // 2))
+    monkeypatch.setattr(changed_rows, "usable_bytes", lambda _: capacity - size_on_disk(path))
+    assert founder.save()
+    assert founder.replica.is_in_file
+
+
+def test_the_damage_of_an_earlier_state_file_is_forgotten(founder: Founder) -> None:
+    file = founder.persistence.disk.file
+    note_damage(file.path, "a conversion could not read it")
+    assert founder.save()
+    assert founder.replica.is_in_file
+    assert check_pair(file) is None
