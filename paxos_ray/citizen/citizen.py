@@ -50,6 +50,7 @@ ABANDONED_AFTER_MS = 20
 """A pulse that has no replies after this time is also given to another coordinator that asks."""
 
 _MAX_PULSES = 64  # that wait for replies
+_ROWS_POLL_MS = 20  # between two turns, while entries wait for a checkpoint
 _TICK_INTERVAL_MS = 5  # between two checks of timeouts, while calls keep coming
 
 
@@ -405,7 +406,10 @@ class Citizen:
         writes = self._leads and not self._paused
         expiry_ms = state.maintenance.waits_ms(state.applied_log.replica, now) if writes else None
         measure_ms = state.maintenance.quota_watch.waits_ms()
-        delays_ms = (None if wakeup is None else max(0, wakeup - now), expiry_ms, measure_ms)
+        waits_for_rows = self.persistence is not None and self.persistence.waits_for_rows
+        rows_ms = _ROWS_POLL_MS if waits_for_rows else None
+        wakeup_ms = None if wakeup is None else max(0, wakeup - now)
+        delays_ms = (wakeup_ms, expiry_ms, measure_ms, rows_ms)
         return min((delay_ms for delay_ms in delays_ms if delay_ms is not None), default=None)
 
     @property

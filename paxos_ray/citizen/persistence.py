@@ -78,6 +78,8 @@ class Persistence:
         self._changed_rows = ChangedRows(self.disk, state.settings.limits.cache_bytes)
         self.altered = ""
         """How the replay of the log differed from its first run, see `Holdings`."""
+        self.waits_for_rows = False
+        """Whether entries are not applied until a checkpoint has freed its rows."""
         self._held_back: Sequence[Outcome] = ()  # outcomes that are not durable yet
         self._is_checkpointing = False
 
@@ -161,6 +163,7 @@ class Persistence:
         disk.follow(self._state.legislator)
         replica = self._state.applied_log.replica
         must_wait = self._is_checkpointing and self._changed_rows.are_too_many(replica)
+        self.waits_for_rows = must_wait
         if disk.may_apply and not self._held_back and not must_wait:
             return outcomes, top
         if must_wait and top is not None:
