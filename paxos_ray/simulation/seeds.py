@@ -24,6 +24,9 @@ from paxos_ray.storage.paths import PathName, local_path
 CUSTOMERS_SHARE = 0.2
 """The share of the seeds for which `Workload.SEED` chooses `Workload.CUSTOMERS`."""
 
+WHOLE_STORED_SHARE = 0.04
+"""The share of the schedules of `Workload.STORED` that go on until they have come to rest."""
+
 NO_CITIZENS = "this workload has no citizens that could be replaced, recorded or shrunk"
 
 
@@ -39,6 +42,7 @@ class Workload(StrEnum):
     SLOW = "slow"  # write large entries, too, while links and processes are slow
     WORKFLOWS = "workflows"  # as `ACTORS`, and start, signal, cancel and retry runs
     LIMITS = "limits"  # as `WORKFLOWS`, with more runs, which compete for limits
+    STORED = "stored"  # one of the last three, always with a second replica on a state file
 
     @property
     def has_citizens(self) -> bool:
@@ -46,10 +50,22 @@ class Workload(StrEnum):
         return self not in _ON_ONE_LOG
 
 
-_ON_ONE_LOG = {
+def _stored_schedule(seed: int, note: Callable[[str], None] | None) -> ActorSchedule:
+    """Most of these are short, so that many can be run."""
+    random = Random(f"stored workload of {seed}")
+    (kind,) = random.choices((ActorSchedule, WorkflowSchedule, LimitSchedule), (4, 3, 1))
+    schedule = kind(seed, note)
+    schedule.stored_share = 1.0
+    if random.random() >= WHOLE_STORED_SHARE:
+        schedule.last_entry = random.randint(18, 32)
+    return schedule
+
+
+_ON_ONE_LOG: dict[Workload, Callable[[int, Callable[[str], None] | None], ActorSchedule]] = {
     Workload.ACTORS: ActorSchedule,
     Workload.WORKFLOWS: WorkflowSchedule,
     Workload.LIMITS: LimitSchedule,
+    Workload.STORED: _stored_schedule,
 }
 _SCHEDULES = {
     Workload.ENTRIES: Schedule,

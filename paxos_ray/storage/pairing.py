@@ -70,11 +70,21 @@ def check_pair(file: CitizenFile) -> Unadopted | None:
             raise StorageError(path, f"{why}. To try it again, delete {mark.name}")
         with closing(SqliteStateFile(path)) as state_file:
             label = list(state_file.head())[1:]
-        number = next((number for number in labels if [labels[number]] == label), None)
-        if number is None:
-            raise StorageError(path, "it is of another moment or citizen. Put the right one back")
     except StorageError as error:
         raise _unusable(file, error.why) from None
+    try:
+        return unadopted_among(labels, label)
+    except LookupError:
+        why = "it is of another moment or citizen. Put the right one back"
+        raise _unusable(file, why) from None
+
+
+def unadopted_among(labels: dict[int, bytes], head: list[bytes]) -> Unadopted | None:
+    """The checkpoint among `CitizenFile.labels` whose label is the `head` of a state file; None if
+    that is the current one. Raises `LookupError` if there is none."""
+    number = next((number for number in labels if [labels[number]] == head), None)
+    if number is None:
+        raise LookupError("no checkpoint has this label")
     if number == min(labels):
         return None
     government, entry, _ = loads(labels[number])

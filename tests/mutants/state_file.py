@@ -2,8 +2,12 @@
 
 from __future__ import annotations
 
+from collections.abc import Iterator
+
 import pytest
 
+from paxos_ray.core.position import Position
+from paxos_ray.machines import Replica
 from paxos_ray.machines.replica.idempotency import IdempotencyKeys
 from paxos_ray.machines.replica.retired_keys import RetiredKeys
 from paxos_ray.machines.standard.table import Table
@@ -12,57 +16,72 @@ from paxos_ray.machines.stored.changes import Ranges
 from paxos_ray.machines.stored.file_rows import FileRows
 from paxos_ray.machines.stored.rows import StoredRows
 from paxos_ray.machines.stored.tables import StoredTables
+from paxos_ray.simulation import Workload, run_schedule
+from paxos_ray.simulation.workloads import stored_twin
 from paxos_ray.simulation.workloads.key_bursts import KEYS_HOLD
-from paxos_ray.simulation.workloads.stored_twin import BAD_READ, SAME_STATE, SOUND_FILE
-from paxos_ray.simulation.world.state_file import SimulatedTransaction
+from paxos_ray.simulation.workloads.stored_twin import (
+    BAD_READ,
+    LOG_CONTINUES,
+    PAIRED,
+    SAME_STATE,
+    SOUND_FILE,
+    StoredTwin,
+)
+from paxos_ray.simulation.world.citizen_file import SimulatedCitizenFile
+from paxos_ray.simulation.world.state_file import SimulatedStateFile, SimulatedTransaction
 from tests.core.harness import plant
 from tests.mutants.mutant import mutant
 from tests.mutants.workflows import workflows
 
 
-@mutant(SAME_STATE, run=workflows)
+def stored(seed: int) -> str | None:
+    """Run the schedule of that seed with a replica on a state file."""
+    return run_schedule(seed, workload=Workload.STORED).failure
+
+
+@mutant(SAME_STATE, run=stored)
 def cache_outlives_a_change(patch: pytest.MonkeyPatch) -> None:
     """Same state anywhere: after a checkpoint, the cache still has the old value of a row."""
     plant(patch, StoredRows, "_set", "self._cache.forget(self._cache_owner, key)", "0")
 
 
-@mutant(SAME_STATE, run=workflows)
+@mutant(SAME_STATE, run=stored)
 def unwritten_changes_not_read(patch: pytest.MonkeyPatch) -> None:
     """Same state anywhere: a range is read without the changes that are being written."""
     plant(patch, StoredRows, "_items", "[self._recent, *self._unwritten]", "[self._recent]")
 
 
-@mutant(SAME_STATE, run=workflows)
+@mutant(SAME_STATE, run=stored)
 def cleared_range_still_read(patch: pytest.MonkeyPatch) -> None:
     """Same state anywhere: the rows of a range that was removed are read until a checkpoint."""
     patch.setattr(Ranges, "gaps", lambda _, start, end, __: iter([(start, end)]))
 
 
-@mutant(SAME_STATE, run=workflows)
+@mutant(SAME_STATE, run=stored)
 def size_lost_in_a_restart(patch: pytest.MonkeyPatch) -> None:
     """Atomic checkpoint: the head lacks the sizes of the tables."""
     plant(patch, Table, "load", "natural(snapshot)", "0")
 
 
-@mutant(SAME_STATE, SOUND_FILE, run=workflows)
+@mutant(SAME_STATE, SOUND_FILE, run=stored)
 def rows_written_without_their_head(patch: pytest.MonkeyPatch) -> None:
     """Atomic checkpoint: the rows of a checkpoint that fails are in the file all the same."""
     plant(patch, SimulatedTransaction, "__init__", "rows.copy()", "rows")
 
 
-@mutant(SAME_STATE, run=workflows)
+@mutant(SAME_STATE, run=stored)
 def failed_checkpoint_forgotten(patch: pytest.MonkeyPatch) -> None:
     """Atomic checkpoint: the next checkpoint lacks the changes of one that has failed."""
     plant(patch, StoredTables, "_applying", "layers or [Changes()]", "layers[:1] or [Changes()]")
 
 
-@mutant(BAD_READ, "OSError in the core or the simulation", run=workflows)
+@mutant(BAD_READ, "OSError in the core or the simulation", run=stored)
 def bad_read_becomes_a_reply(patch: pytest.MonkeyPatch) -> None:
     """A bad read is no reply: its error is caught like that of any operation."""
     patch.setattr(file_rows, "UnreadableState", OSError)
 
 
-@mutant(SOUND_FILE, SAME_STATE, run=workflows)
+@mutant(SOUND_FILE, SAME_STATE, run=stored)
 def removed_range_stays_in_the_totals(patch: pytest.MonkeyPatch) -> None:
     """Damage is found: the stored sum of a table still has the rows of a range that was removed."""
     plant(patch, FileRows, "applying", "hashes -= removed.hashes", "pass")
@@ -84,3 +103,88 @@ def keys_of_a_successor_removed(patch: pytest.MonkeyPatch) -> None:
 def retired_keys_still_found(patch: pytest.MonkeyPatch) -> None:
     """Nothing scans: the keys of a retired object hold until they are removed."""
     plant(patch, IdempotencyKeys, "_find", "name in self.retired.next_keys", "False")
+
+
+@mutant(LOG_CONTINUES, run=stored)
+def rows_before_the_log_is_synced(patch: pytest.MonkeyPatch) -> None:
+    """Atomic checkpoint: the rows are committed while the log before them is not synced."""
+    plant(patch, StoredTwin, "_writing_with_rows", "file.flush()", "pass")
+
+
+@mutant(LOG_CONTINUES, run=stored)
+def log_trimmed_before_the_rows(patch: pytest.MonkeyPatch) -> None:
+    """Atomic checkpoint: the log is trimmed before the rows are committed."""
+    plant(
+        patch, StoredTwin, "_writing_with_rows", "file.flush()", "file.flush(); file.trim(position)"
+    )
+
+
+@mutant(PAIRED, run=stored)
+def rows_before_their_label(patch: pytest.MonkeyPatch) -> None:
+    """Atomic checkpoint: the head gets its label only after the rows are committed."""
+    adopting = StoredTwin._adopting
+    add_label = SimulatedCitizenFile.add_label
+    labels: dict[int, bytes] = {}
+
+    def adopt_with_label(twin: StoredTwin, number: int, position: Position) -> Iterator[None]:
+        if twin._tables.is_in_file:
+            add_label(twin._citizen_file, number, labels[number])
+        return adopting(twin, number, position)
+
+    patch.setattr(SimulatedCitizenFile, "add_label", lambda _, *pair: labels.update([pair]))
+    patch.setattr(StoredTwin, "_adopting", adopt_with_label)
+
+
+@mutant(PAIRED, run=stored)
+def head_adopted_before_the_rows(patch: pytest.MonkeyPatch) -> None:
+    """Atomic checkpoint: the head is adopted before the rows are committed."""
+    labelling = "file.add_label(number, label)"
+    plant(patch, StoredTwin, "_writing_with_rows", labelling, f"{labelling}; file.adopt(number)")
+
+
+@mutant(PAIRED, run=stored)
+def no_adoption_at_a_restart(patch: pytest.MonkeyPatch) -> None:
+    """Atomic checkpoint: a restart uses the old head with the rows of the next checkpoint."""
+    plant(patch, stored_twin, "unadopted_among", "number == min(labels)", "True")
+
+
+@mutant(SAME_STATE, SOUND_FILE, run=stored)
+def conversion_keeps_old_rows(patch: pytest.MonkeyPatch) -> None:
+    """Atomic checkpoint: a conversion begins with the rows of one that was interrupted."""
+    patch.setattr(SimulatedStateFile, "empty", lambda _: None)
+
+
+@mutant(SAME_STATE, run=stored)
+def failed_conversion_loses_rows(patch: pytest.MonkeyPatch) -> None:
+    """Atomic checkpoint: after a conversion has failed, tables have only their later changes."""
+    plant(patch, StoredTables, "give_up", "rows.in_memory()", "rows.pending()[0].rows")
+
+
+@mutant(SAME_STATE, run=stored)
+def snapshot_in_a_conversion_is_old(patch: pytest.MonkeyPatch) -> None:
+    """Same state anywhere: during the conversion, a snapshot lacks the changes since it began."""
+    plant(patch, StoredRows, "in_memory", "changes.apply_to(oldest.rows)", "pass")
+
+
+@mutant(SAME_STATE, run=stored)
+def copy_without_pending_changes(patch: pytest.MonkeyPatch) -> None:
+    """Same state anywhere: a citizen that joins gets the rows of the file, and no later changes."""
+    plant(patch, Replica, "snapshot", "stored.pending()", "None")
+
+
+@mutant(SAME_STATE, run=stored)
+def copy_without_unwritten_changes(patch: pytest.MonkeyPatch) -> None:
+    """Same state anywhere: a citizen that joins lacks the changes that are being written."""
+    plant(patch, StoredTables, "pending", "rows.pending()", "rows.pending()[:1]")
+
+
+@mutant(SAME_STATE, SOUND_FILE, run=stored)
+def copy_is_out_of_date(patch: pytest.MonkeyPatch) -> None:
+    """Same state anywhere: a copy ends although a checkpoint has changed the file since."""
+    plant(patch, SimulatedStateFile, "has_same_commit", "self._head is copy._head", "copy._head")
+
+
+@mutant(SOUND_FILE, run=stored)
+def scan_ignores_checkpoints(patch: pytest.MonkeyPatch) -> None:
+    """Damage is found: a checkpoint does not correct the sums of a scan that is under way."""
+    plant(patch, StoredTables, "write", "self._checked = checked", "pass")

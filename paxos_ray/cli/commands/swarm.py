@@ -110,6 +110,7 @@ def swarm(
 
     The workloads actors, workflows and limits test the hosts and callers of durable actors, on an
     island that is one atomic log. Their schedules are short, and are neither shrunk nor recorded.
+    The workload stored runs them with a second replica, which has its tables in a state file.
     """
     try:
         chosen_seeds = parse_seeds(seeds)

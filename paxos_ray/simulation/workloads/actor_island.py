@@ -150,7 +150,7 @@ class ActorIsland:
 
     def add_stored_twin(self, random: Random) -> None:
         """From now on, a replica with a state file runs beside this one."""
-        self._stored_twin = StoredTwin(random, self.replica)
+        self._stored_twin = StoredTwin(random, self.replica, self.ledger.counts)
 
     def check_digests(self) -> None:
         """Check that snapshots and state files have made no difference."""

@@ -32,11 +32,8 @@ from paxos_ray.simulation.workloads.actor_processes import TICK_MS, CallerProces
 from paxos_ray.simulation.workloads.key_bursts import KeyBursts
 from paxos_ray.simulation.world.monitor import Violation
 
-STORED_SHARE = 0.25
-"""The share of the schedules that also have a replica with a state file."""
-
 KEY_BURSTS_SHARE: Final = 0.25
-"""The share of those that also have `KeyBursts`."""
+"""The share of the whole schedules with a state file that also have `KeyBursts`."""
 
 FAULTS_MS: Final = 800
 REST_MS: Final = 60_000
@@ -87,6 +84,12 @@ _KEYS: Final = keys_in_few_slots(3, 2)
 class ActorSchedule:
     """The schedule of a seed. `note` is called with a line for each event."""
 
+    stored_share = 0.25
+    """The probability that it also has a replica with a state file."""
+
+    last_entry: int | None = None
+    """If set, it ends after about so many entries, without coming to rest."""
+
     def __init__(self, seed: int, note: Callable[[str], None] | None = None) -> None:
         self.seed = seed
         self._random = random = Random(f"actors {seed}")
@@ -114,9 +117,12 @@ class ActorSchedule:
         try:
             self._plan()
             self._plan_stored_twin()
-            self._clock.run(FAULTS_MS)
-            self._heal()
-            self._check_end()
+            if self.last_entry is None:
+                self._clock.run(FAULTS_MS)
+                self._heal()
+                self._check_end()
+            else:
+                self._run_until(self.last_entry)
         except Violation as violation:
             summary.failure, summary.detail = violation.name, violation.detail
         except Exception as error:  # noqa: BLE001 - any exception is this schedule's failure
@@ -132,6 +138,13 @@ class ActorSchedule:
         summary.deeds = dict(self._ledger.counts)
         summary.changes = {"hosts started": len(self._hosts)}
         return summary
+
+    def _run_until(self, last_entry: int) -> None:
+        for now in range(FAULTS_MS):
+            self._clock.run(now)
+            if self._island.replica.applied.entry >= last_entry:
+                break
+        self._island.check_digests()
 
     def _new_island(self, delay_ms: int, note: Callable[[str], None] | None) -> ActorIsland:
         ledger = Ledger(self._random, self._keys, self._draw_rates(RATES))
@@ -190,7 +203,9 @@ class ActorSchedule:
     def _plan_stored_twin(self) -> None:
         """Some schedules get one, at once or by converting a later state."""
         random = Random(f"state file {self.seed}")
-        if random.random() < STORED_SHARE:
+        if self.last_entry is not None:
+            self._island.add_stored_twin(random)
+        elif random.random() < self.stored_share:
             start_ms = random.choice((0, random.randrange(FAULTS_MS)))
             self._clock.at(start_ms, self._island.add_stored_twin, random)
             for_keys = Random(f"keys {self.seed}")

@@ -1,47 +1,62 @@
 """A replica whose tables lie in a state file, beside one that has them in memory.
 
-It gets the same entries and queries, and must give the same answers. Meanwhile it makes checkpoints
-at random, its disk fails, and it crashes and replays the log.
+It gets the same entries and queries, and must give the same answers. Meanwhile it does what a
+citizen does with its two files (`citizen.persistence`). The citizen's threads are generators here,
+and entries and crashes come between their steps.
 """
 
 from __future__ import annotations
 
 import pickle
-from collections.abc import Callable
+from collections import Counter, deque
+from collections.abc import Callable, Generator, Iterator
 from random import Random
 from typing import Any, Final
 
 from paxos_ray.core.log import Entry
+from paxos_ray.core.position import Position
 from paxos_ray.machines import Replica
 from paxos_ray.machines.actors.store import ActorStore
 from paxos_ray.machines.stored.file import UnreadableState
-from paxos_ray.machines.stored.tables import Checkpoint, StoredTables
+from paxos_ray.machines.stored.tables import Checkpoint, StoredTables, TableName
 from paxos_ray.machines.values.digest import run_steps
 from paxos_ray.simulation.workloads.actor_ledger import GROUP
+from paxos_ray.simulation.world.citizen_file import Saved, SimulatedCitizenFile
 from paxos_ray.simulation.world.monitor import Violation
 from paxos_ray.simulation.world.state_file import SimulatedStateFile
+from paxos_ray.storage.pairing import new_label, unadopted_among
 
 SAME_STATE: Final = "same state anywhere"
 BAD_READ: Final = "a bad read is no reply"
 SOUND_FILE: Final = "the rows of a file add up to its totals"
+PAIRED: Final = "the head and the rows are of one checkpoint"
+LOG_CONTINUES: Final = "the log continues the checkpoint"
+
+_Steps = Iterator[None]
 
 
 class StoredTwin:
-    """It begins with the present state of the `original`. Its choices come from its own `random`,
-    so the rest of a schedule is the same without it."""
+    """It begins with the present state of the `original`, and adds what happens to `counts`. Its
+    choices come from its own `random`, so the rest of a schedule is the same without it."""
 
-    def __init__(self, random: Random, original: Replica) -> None:
+    _replica: Replica
+    _tables: StoredTables
+    _scrub: Generator[None, None, list[TableName]] | None
+
+    def __init__(self, random: Random, original: Replica, counts: Counter[str]) -> None:
         self._random = random
-        self._cache_bytes = random.choice((0, 2_000, 1 << 20))
-        self._checkpoint_share = random.choice((0.1, 0.5, 1.0))
+        self._counts = counts
+        self._cache_bytes = random.choice((0, 2_000, 2_000, 1 << 20))
+        self._checkpoint_share = random.choice((0.15, 0.5, 1.0))
+        self._conversion_share = random.choice((0.4, 1.0))
+        self._flush_share = random.choice((0.0, 0.3))
         self._failure_share = 0.0
         self._has_failed = False
         self._file = SimulatedStateFile(self._fails, rows_per_scan=random.choice((1, 3, 1_000)))
-        self._initial = pickle.dumps(original.snapshot())
-        self._log: list[Entry] = []  # since the last checkpoint that was written
-        self._checkpoint: Checkpoint | None = None
-        self._head = b""  # of the checkpoint, until that is written
-        self._entries_in_checkpoint = 0
+        first = Saved(original.applied, pickle.dumps(original.snapshot()))
+        self._citizen_file = SimulatedCitizenFile(first)
+        self._leader_log: list[Entry] = []
+        self._join: _Steps | None = None  # of another citizen, so it outlasts a crash
         self._restart()
 
     def apply(self, entry: Entry, expected: object, original: Replica) -> None:
@@ -50,23 +65,29 @@ class StoredTwin:
             lambda: (self._replica.apply(entry), *_figures_of(self._replica)),
             (expected, *_figures_of(original)),
         )
-        self._log.append(entry)
-        if self._random.random() < self._checkpoint_share:
-            self._advance_checkpoint()
-        if self._random.random() < 0.02:
-            self._restart()
-        if self._random.random() < 0.02:
-            self.check(original)
+        self._leader_log.append(entry)
+        self._citizen_file.unsynced.append(entry)
+        if self._happens(self._flush_share):
+            self._citizen_file.flush()
+        self._begin_work(original)
+        while self._happens(0.6):
+            self._work()
+        if self._happens(0.04):
+            self._crash()
 
     def ask(self, query: tuple[str, str, tuple[Any, ...]], expected: object) -> None:
         """Ask what the original has answered with `expected`."""
         self._compare(lambda: self._replica.ask(*query), expected)
 
     def check(self, original: Replica) -> None:
-        """Compare the whole states, and read the whole file."""
+        """Move the rows to the file at last, crash, compare the states, and read all rows."""
+        while not self._tables.is_in_file:
+            self._begin_work(original)
+            self._work()
+        self._crash()
         self._compare(lambda: self._replica.digests(), original.digests())
-        if self._tables.is_in_file and (damaged := run_steps(self._tables.damage())):
-            raise Violation(SOUND_FILE, f"those of {damaged} do not")
+        if self._tables.is_in_file:
+            _expect_sound(run_steps(self._tables.damage()))
 
     def _compare(self, work: Callable[[], object], expected: object) -> None:
         """Do the work while reads may fail. If one does, restart and do it again."""
@@ -75,7 +96,7 @@ class StoredTwin:
         try:
             found = work()
         except UnreadableState:
-            self._restart()
+            self._crash()
             found = work()
         else:
             if self._has_failed:
@@ -83,47 +104,194 @@ class StoredTwin:
                     BAD_READ, f"after a failed read, there is the answer {found!r:.300}"
                 )
         self._failure_share = 0.0
-        if found != expected:
-            raise Violation(SAME_STATE, f"on disk {found!r:.500}, in memory {expected!r:.500}")
+        _expect_same(found, expected)
+
+    def _happens(self, share: float) -> bool:
+        return self._random.random() < share
 
     def _fails(self) -> bool:
-        fails = self._random.random() < self._failure_share
+        fails = self._failure_share > 0 and self._happens(self._failure_share)
         self._has_failed |= fails
         return fails
 
-    def _advance_checkpoint(self) -> None:
-        """Take its next step. Entries and crashes come between the steps."""
-        if self._checkpoint is None:
-            self._checkpoint, head = self._replica.checkpoint()
-            self._head = pickle.dumps(head)
-            self._entries_in_checkpoint = len(self._log)
-        elif self._head:
-            self._write(self._checkpoint)
-        else:
-            self._tables.finish(self._checkpoint)
-            self._checkpoint = None
+    # -- threads ------------------------------------------------------------------------------
 
-    def _write(self, checkpoint: Checkpoint) -> None:
+    def _begin_work(self, original: Replica) -> None:
+        if not self._is_checkpointing and self._happens(self._checkpoint_share):
+            self._begin_checkpoint()
+        if self._happens(0.005):
+            digest = _comparing(self._replica.digesting(), original.digests())
+            (self._jobs if self._tables.is_in_file else self._other_jobs).append(digest)
+        if self._join is None and self._happens(0.03):
+            self._join = self._joining()
+
+    def _work(self) -> None:
+        """Let each thread take a step. That of the state file scans when it has no job."""
+        if not self._jobs and self._tables.is_in_file:
+            self._scan()
+        for jobs in (self._jobs, self._other_jobs):
+            if jobs and _has_ended(jobs[0]):
+                jobs.popleft()
+        if self._join is not None and _has_ended(self._join):
+            self._join = None
+
+    def _scan(self) -> None:
+        self._scrub = self._scrub or self._tables.damage()
+        try:
+            next(self._scrub)
+        except StopIteration as done:
+            _expect_sound(done.value)
+            self._scrub = None
+
+    # -- checkpoints --------------------------------------------------------------------------
+
+    def _begin_checkpoint(self) -> None:
+        self._is_checkpointing = True
+        position = self._replica.applied
+        if self._tables.is_in_file or self._happens(self._conversion_share):
+            self._jobs.append(self._writing_with_rows(position, *self._replica.checkpoint()))
+        else:
+            self._other_jobs.append(self._writing_whole(position, self._replica.snapshot()))
+
+    def _writing_whole(self, position: Position, snapshot: object) -> _Steps:
+        number = self._citizen_file.add_draft(Saved(position, pickle.dumps(snapshot)))
+        yield
+        self._counts["whole checkpoint"] += 1
+        yield from self._adopting(number, position)
+
+    def _writing_with_rows(self, position: Position, rows: Checkpoint, head: object) -> _Steps:
+        file = self._citizen_file
+        number = file.add_draft(Saved(position, pickle.dumps(head)))
+        yield
+        file.flush()
+        label = new_label(position)
+        file.add_label(number, label)
+        self._is_about_to_commit = True
+        yield
+        self._is_about_to_commit = False
+        if not self._tables.is_in_file:
+            self._file.empty()
+        if not self._commit(rows, label):
+            self._counts["checkpoint given up"] += 1
+            self._tables.give_up()
+            self._is_checkpointing = False
+            return
+        self._counts["checkpoint of rows" if self._tables.is_in_file else "conversion"] += 1
+        yield
+        self._tables.finish(rows)
+        yield
+        yield from self._adopting(number, position)
+
+    def _commit(self, rows: Checkpoint, label: bytes) -> bool:
+        """Write the rows, unless the disk fails. Returns whether they were written."""
+        if self._happens(0.1):
+            return False  # there was no room for the head
         self._failure_share = self._random.choice((0.0, 0.0, 0.1))
         try:
-            self._tables.write(checkpoint, [self._head])
+            self._tables.write(rows, [label])
         except (OSError, UnreadableState):
-            self._tables.give_up()
-            self._checkpoint = None
-        else:
-            del self._log[: self._entries_in_checkpoint]
-        self._failure_share = 0.0
-        self._head = b""
+            return False
+        finally:
+            self._failure_share = 0.0
+        return True
+
+    def _adopting(self, number: int, position: Position) -> _Steps:
+        self._citizen_file.flush()
+        self._citizen_file.adopt(number)
+        yield
+        self._citizen_file.trim(position)
+        self._is_checkpointing = False
+
+    # -- joining ------------------------------------------------------------------------------
+
+    def _joining(self) -> _Steps:
+        """Another citizen copies the state as from `RowSource.next`, and takes this one's place."""
+        copy = self._file.copy()
+        yield from self._waiting()
+        while self._tables.is_in_file and not self._file.has_same_commit(copy):
+            copy = self._file.copy()
+            yield from self._waiting()
+        # The donor holds its lock now. So it can commit rows, but cannot free their changes.
+        if self._is_about_to_commit and _has_ended(self._jobs[0]):
+            self._jobs.popleft()
+        is_in_file = self._tables.is_in_file
+        position, snapshot = self._replica.applied, self._replica.snapshot()
+        yield from self._waiting()
+        label = new_label(position) if is_in_file else None
+        if label is not None:
+            with copy.transaction() as transaction:
+                transaction.set_head([next(copy.head()), label])
+        self._counts["join with rows" if is_in_file else "join with a whole snapshot"] += 1
+        self._file = copy
+        self._citizen_file = SimulatedCitizenFile(Saved(position, pickle.dumps(snapshot), label))
+        self._restart()
+
+    def _waiting(self) -> _Steps:
+        for _ in range(self._random.choice((0, 1, 4))):
+            yield
+
+    # -- restarts -----------------------------------------------------------------------------
+
+    def _crash(self) -> None:
+        self._counts["crash of the stored replica"] += 1
+        self._restart()
 
     def _restart(self) -> None:
-        """Lose all that is not in the file or in the log."""
+        """Lose all that is not synced. The leader sends the lost entries again."""
         self._failure_share = 0.0
-        self._checkpoint = None
+        self._is_checkpointing = False
+        self._is_about_to_commit = False
+        self._jobs: deque[_Steps] = deque()  # of the thread of the state file
+        self._other_jobs: deque[_Steps] = deque()
+        self._scrub = None
         self._tables = StoredTables(self._file, self._cache_bytes)
         self._replica = Replica(stored=self._tables)
-        self._replica.restore(pickle.loads(b"".join(self._tables.head()) or self._initial))
-        for entry in self._log:
+        file = self._citizen_file
+        self._finish_checkpoint()
+        entries = file.entries_after(file.current.reflected)
+        if entries is None:
+            raise Violation(LOG_CONTINUES, f"it lacks the position {file.current.reflected}")
+        self._replica.restore(pickle.loads(file.current.state))
+        top = entries[-1].position if entries else file.current.reflected
+        file.unsynced = [entry for entry in self._leader_log if entry.position > top]
+        for entry in (*entries, *file.unsynced):
             self._replica.apply(entry)
+
+    def _finish_checkpoint(self) -> None:
+        """See `pairing.finish_checkpoint`."""
+        if not (labels := self._citizen_file.labels()):
+            return
+        head = list(self._tables.head())
+        try:
+            unadopted = unadopted_among(labels, head)
+        except LookupError:
+            raise Violation(PAIRED, "no checkpoint has the label of the state file") from None
+        if unadopted is not None:
+            self._counts["adoption at a restart"] += 1
+            self._citizen_file.adopt(unadopted.checkpoint)
+        if [self._citizen_file.current.label] != head:
+            raise Violation(PAIRED, "the current checkpoint has another label than the state file")
+
+
+def _has_ended(steps: _Steps) -> bool:
+    """Take a step, if there is one."""
+    return next(steps, True) is not None
+
+
+def _comparing(digesting: Generator[None, None, object], expected: object) -> _Steps:
+    """Compute digests after the replica has gone on for a while."""
+    yield
+    _expect_same(run_steps(digesting), expected)
+
+
+def _expect_same(found: object, expected: object) -> None:
+    if found != expected:
+        raise Violation(SAME_STATE, f"on disk {found!r:.500}, in memory {expected!r:.500}")
+
+
+def _expect_sound(damaged: list[TableName]) -> None:
+    if damaged:
+        raise Violation(SOUND_FILE, f"those of {damaged} do not")
 
 
 def _figures_of(replica: Replica) -> tuple[int | None, int | None]:

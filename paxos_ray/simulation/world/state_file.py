@@ -75,6 +75,22 @@ class SimulatedStateFile:
         self.rows = transaction.rows
         self._head = transaction.head
 
+    def empty(self) -> None:
+        """Remove the rows and the head."""
+        self.rows = Pages()
+        self._head = []
+
+    def copy(self) -> SimulatedStateFile:
+        """Another file with the present rows and head."""
+        copy = SimulatedStateFile(self._fails, self._rows_per_scan)
+        copy.rows = self.rows.copy()
+        copy._head = self._head
+        return copy
+
+    def has_same_commit(self, copy: SimulatedStateFile) -> bool:
+        """Whether nothing was written since this copy was made."""
+        return self._head is copy._head
+
     def _access(self) -> None:
         if self._fails():
             raise OSError("the simulated disk has failed")
