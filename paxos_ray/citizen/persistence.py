@@ -48,6 +48,7 @@ PROOF = "storage"
 
 _STEP_BYTES = 1 << 15  # about those of the rows in one step of a checkpoint
 _BATCH_WEIGHT = 2 << 20  # more than that of the entries in one pulse
+_BACKLOG_STEP = 1 << 20  # bytes: more than a pulse adds
 _FILE_LOCK_TIMEOUT_S = 5.0  # a process that lists the files may have locked this one
 
 
@@ -79,7 +80,7 @@ class Persistence:
         self.altered = ""
         """How the replay of the log differed from its first run, see `Holdings`."""
         self.waits_for_rows = False
-        """Whether entries are not applied until a checkpoint has freed its rows."""
+        """Whether entries wait until a checkpoint has freed its rows, or are left from that."""
         self._held_back: Sequence[Outcome] = ()  # outcomes that are not durable yet
         self._is_checkpointing = False
 
@@ -163,17 +164,25 @@ class Persistence:
         disk.follow(self._state.legislator)
         replica = self._state.applied_log.replica
         must_wait = self._is_checkpointing and self._changed_rows.are_too_many(replica)
-        self.waits_for_rows = must_wait
-        if disk.may_apply and not self._held_back and not must_wait:
+        if top is not None and (must_wait or self.waits_for_rows):
+            top = self._step_towards(top, must_wait)
+        elif disk.may_apply and not self._held_back:
             return outcomes, top
-        if must_wait and top is not None:
-            top = min(top, replica.applied)
         if not disk.may_apply and top is not None:
             top = min(top, disk.top)
         waiting = (*self._held_back, *outcomes)
         durable = [outcome for outcome in waiting if _is_durable(outcome, top)]
         self._held_back = [outcome for outcome in waiting if not _is_durable(outcome, top)]
         return durable, top
+
+    def _step_towards(self, top: Position, must_wait: bool) -> Position:
+        """How far entries that wait for a checkpoint may be applied now. Afterwards that is a few
+        at a time, so that the citizen answers, and the next checkpoint begins in time."""
+        legislator, applied = self._state.legislator, self._state.applied_log.replica.applied
+        step = () if must_wait else legislator.log.since(applied, _BACKLOG_STEP, _BACKLOG_STEP)
+        end = min(top, step[-1].position if step else applied)
+        self.waits_for_rows = end < top and legislator.stateful
+        return end
 
     def report_stored(self, now: int) -> None:
         """Tell the Legislator how far the log is both applied and on the disk."""

@@ -139,3 +139,22 @@ def test_the_damage_of_an_earlier_state_file_is_forgotten(founder: Founder) -> N
     assert founder.save()
     assert founder.replica.is_in_file
     assert check_pair(file) is None
+
+
+def test_entries_that_have_waited_for_a_checkpoint_are_applied_in_steps(
+    founder: Founder, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    """All at once, they would hold the lock as long as the wait took, and outgrow the cache."""
+    citizen = founder.endpoints.citizen
+    assert founder.save()
+    before = founder.replica.applied
+    with monkeypatch.context() as patch:
+        patch.setattr(founder.persistence, "_is_checkpointing", True)
+        patch.setattr(changed_rows.ChangedRows, "are_too_many", lambda *_: True)
+        for _ in range(8):
+            founder.call(("counter", "increment", (bytes(600_000),)))
+    assert founder.replica.applied == before
+    top = citizen.state.legislator.top
+    citizen._apply()
+    assert before < founder.replica.applied < top
+    until(lambda: founder.endpoints.turn("coordinator", 0) and founder.replica.applied >= top)
