@@ -19,6 +19,7 @@ import time
 import uuid
 from collections.abc import Callable, Iterable, Iterator, Mapping
 from dataclasses import replace
+from pathlib import Path
 
 import ray
 from ray.exceptions import RayError
@@ -32,7 +33,7 @@ from paxos_ray.client.progress import display
 from paxos_ray.coordinator.coordinator import create
 from paxos_ray.coordinator.membership import nodes
 from paxos_ray.coordinator.membership.placement import Needs
-from paxos_ray.coordinator.membership.stored_files import list_files
+from paxos_ray.coordinator.membership.stored_files import list_files, run_on_nodes
 from paxos_ray.coordinator.relaying.members import Member, find, launch
 from paxos_ray.core import Entry
 from paxos_ray.core.retirement import EPOCH, inherited_entries, next_epoch
@@ -53,6 +54,8 @@ from paxos_ray.island.state_copy import ANSWER_TIMEOUT_S, copy_state, with_rows
 from paxos_ray.machines.values.checks import Duration, native
 from paxos_ray.released_names import keep_names
 from paxos_ray.retry import Deadline
+from paxos_ray.storage.directory import delete_unfinished
+from paxos_ray.storage.file import file_name
 from paxos_ray.storage.inventory import plan_restart
 from paxos_ray.storage.paths import PathName
 from paxos_ray.storage.state_copy import CopyPosition
@@ -269,9 +272,10 @@ def _relaunch(
     settings = _settings_of(retired, selector)
     content = _content_of(members[donor.identity.id], credentials, report)
     limit = installed_by.at
-    first = launch_first(
-        name, credentials, identity, settings, target, donor.node, state, installed_by, content
-    )
+    with _files_deleted_on_error(identity, settings):
+        first = launch_first(
+            name, credentials, identity, settings, target, donor.node, state, installed_by, content
+        )
     deadline.postpone(installed_by.at - limit)
     with killed_on_error(name, [first]):
         pass_values(name, first, [members[id] for id in retired])
@@ -282,6 +286,20 @@ def _relaunch(
         with contextlib.suppress(Exception):
             ray.kill(members[id].handle)
     return plan
+
+
+@contextlib.contextmanager
+def _files_deleted_on_error(first: Identity, settings: Settings) -> Iterator[None]:
+    """A context for the start of the first citizen, whose files have no checkpoint yet. They may
+    have much of a state file, and the next attempt needs that room."""
+    try:
+        yield
+    except BaseException:
+        if settings.storage is not None:
+            path = Path(settings.storage, file_name(first.id, first.cookie))
+            with contextlib.suppress(Exception):  # then the recovered island deletes them
+                run_on_nodes(delete_unfinished, [str(path)])
+        raise
 
 
 def _content_of(

@@ -10,7 +10,10 @@ from zipfile import ZipFile
 
 import pytest
 
-from paxos_ray import MissingFiles, StorageError, attach, launch, recover, restore
+from paxos_ray import MissingFiles, StorageError, TimedOut, attach, launch, recover, restore
+from paxos_ray.client.interfaces import CallFailed
+from paxos_ray.island import recovery
+from paxos_ray.storage.file import delete_files
 from paxos_ray.storage.listing import fault
 from paxos_ray.storage.pairing import state_path
 from tests.island.ledgers import TINY, Ledgers, await_state_files, launch_filled
@@ -107,6 +110,27 @@ def test_missing_state_files_are_named_and_the_last_one_is_recovered(name, tmp_p
         path.unlink()
     with pytest.raises(MissingFiles, match=f"{lost[0].name} cannot be used: there is no such file"):
         launch(name, storage=tmp_path)
+    recover(name, storage=tmp_path, accept_loss=True)
+    ledgers.check(attach(name))
+
+
+def test_a_recovery_that_fails_leaves_no_part_of_its_copy(name, tmp_path, monkeypatch):
+    """Otherwise the next attempt needs room for yet another one."""
+    island, ledgers = launch_filled(name, tmp_path)
+    island.shutdown()
+    *lost, survivor = closed_files(tmp_path, name)
+    for path in lost:
+        delete_files(path)
+
+    def broken_copy(*_):
+        until(lambda: len([*tmp_path.rglob("*-state")]) == 2)
+        raise CallFailed("the donor has ended")
+
+    with monkeypatch.context() as patch:
+        patch.setattr(recovery, "with_rows", broken_copy)
+        with pytest.raises(TimedOut, match="does not send its state"):
+            recover(name, storage=tmp_path, accept_loss=True)
+    assert [*tmp_path.rglob("*-state")] == [state_path(survivor)]
     recover(name, storage=tmp_path, accept_loss=True)
     ledgers.check(attach(name))
 
