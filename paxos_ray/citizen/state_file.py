@@ -65,6 +65,7 @@ class OwnStateFile:
         self._jobs: SimpleQueue[Callable[[], None]] = SimpleQueue()
         self._thread: threading.Thread | None = None
         self._needed = {int(time.monotonic()): 0}  # by the second: the last mark that copies had
+        self._cleared: Sequence[int] = ()  # the ranges of the last transaction
         self._scrub: Generator[None, None, Any] | None = None
         self._tables: StoredTables | None = None  # those whose rows the file has
 
@@ -110,6 +111,7 @@ class OwnStateFile:
         with self.file.transaction() as transaction:
             transaction.end_copy()
             yield transaction
+            self._cleared = transaction.cleared
 
     def _fail(self, error: StorageError) -> NoReturn:
         if is_damage(error):
@@ -190,9 +192,9 @@ class OwnStateFile:
                 self._empty()
             tables.write(checkpoint, [label], step)
         # Until then, reads would step over the rows. Before `finish`, they skip the whole range.
-        with suppress(NoRoom), self._writing():
-            while self.file.has_garbage(needed_after=0):
-                self.file.purge(needed_after=0)
+        # The checkpoint counts by now, so it must not fail.
+        with suppress(NoRoom, OSError), self._writing():
+            while self.file.purge_ranges(self._cleared):
                 step()
 
     def _empty(self) -> None:

@@ -116,9 +116,10 @@ def read_part(file: SqliteStateFile, position: CopyPosition, sender: str = "") -
             removals = db.execute(query, (max(after, position.began), last, most)).fetchall()
             if len(removals) == most:
                 last, _, _ = removals[-1]
-            numbered = [(row[-1], file.checked(row)) for row in found if row[-1] <= last]
-            size += sum(2 * len(key) + len(value) for _, (key, value) in numbered)
-            size += _ROW_BYTES * (len(numbered) + len(removals))
+            live = [row for row in found if row[0] != b"" and row[-1] <= last]
+            numbered = [(row[-1], file.checked(row)) for row in live]
+            size += sum(2 * len(key) + len(value) for key, value, *_ in found)
+            size += _ROW_BYTES * (len(found) + len(removals))
             marks += removals
             rows += numbered
         head = list(file.head_in(db)) if last == numbers.last else None

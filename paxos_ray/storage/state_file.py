@@ -214,8 +214,9 @@ class SqliteStateFile:
 
     def rows_after(self, db: sqlite3.Connection, number: int) -> tuple[list[Any], bool]:
         """The key, value, checksum and number of the first rows with numbers above this one, and
-        whether there may be more."""
-        query = f"SELECT key, value, sum, number FROM row WHERE number > ? AND {_IS_LIVE}"
+        whether there may be more. Those that wait to be purged have an empty key."""
+        fields = f"CASE WHEN {_IS_LIVE} THEN key ELSE x'' END, value, sum, number"
+        query = f"SELECT {fields} FROM row WHERE number > ?"
         cursor = db.execute(f"{query} ORDER BY number LIMIT ?", (number, ROWS_PER_STATEMENT))
         return _first_rows(cursor, ROWS_PER_STATEMENT)
 
@@ -270,6 +271,18 @@ class SqliteStateFile:
                 rounds += 1
             return rounds > 0
 
+    def purge_ranges(self, numbers: Sequence[int]) -> bool:
+        """Delete some rows of the ranges that have these numbers, or one between them. Returns
+        whether there were any."""
+        query = "SELECT 1 FROM cleared WHERE number BETWEEN ? AND ?"
+        with self.connection() as db:
+            if not numbers or not db.execute(query, (numbers[0], numbers[-1])).fetchall():
+                return False
+        with self.transaction() as transaction:
+            for _ in range(_PURGES_PER_TRANSACTION):
+                transaction.purge_rows(numbers[0], numbers[-1])
+        return True
+
     def renew_id(self) -> None:
         """Let all copies begin again. The file may have been put back to an earlier state, and then
         gives other rows the numbers that they have."""
@@ -289,12 +302,19 @@ class SqliteTransaction:
         self._db = db
         self.numbers = numbers_in(db)
         """They are stored at the end of the transaction."""
+        self.cleared: list[int] = []
+        """The numbers of the ranges that were given to `clear`, in order."""
         (pieces,) = db.execute("SELECT count(content) FROM head").fetchone()
         self._is_first = not pieces
         self._uncommitted_bytes = 0
 
     def clear(self, start: bytes, end: bytes) -> None:
         """See `Transaction.clear`."""
+        self.drop(start, end)
+        self.cleared.append(self.numbers.last)
+
+    def drop(self, start: bytes, end: bytes) -> None:
+        """See `Transaction.drop`."""
         (number,) = self._new_numbers(1)
         self._insert("mark", [(number, start, end)])
         self.remove(number, start, end)
@@ -341,9 +361,11 @@ class SqliteTransaction:
         """If the file is a copy, it follows its source no further."""
         self.numbers = self.numbers._replace(source=b"", began=0)
 
-    def purge_rows(self) -> bool:
-        """Delete some rows of the oldest cleared range. Returns whether there was one."""
-        cleared = self._db.execute("SELECT * FROM cleared ORDER BY number LIMIT 1").fetchone()
+    def purge_rows(self, first: int = 0, last: int = 1 << 62) -> bool:
+        """Delete some rows of the oldest cleared range that has one of these numbers. Returns
+        whether there was one."""
+        query = "SELECT * FROM cleared WHERE number BETWEEN ? AND ? ORDER BY number LIMIT 1"
+        cleared = self._db.execute(query, (first, last)).fetchone()
         if cleared is None:
             return False
         number, start, end = cleared

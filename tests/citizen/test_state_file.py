@@ -158,3 +158,28 @@ def test_entries_that_have_waited_for_a_checkpoint_are_applied_in_steps(
     citizen._apply()
     assert before < founder.replica.applied < top
     until(lambda: founder.endpoints.turn("coordinator", 0) and founder.replica.applied >= top)
+
+
+@pytest.mark.parametrize("is_dropped", [False, True])
+def test_a_checkpoint_purges_only_rows_that_reads_could_come_across(
+    tmp_path: Path, is_dropped: bool
+) -> None:
+    """Those of a retired group may be millions, and writes wait for a slow checkpoint."""
+    own = state_file.OwnStateFile(tmp_path / "a.citizen", sync=False, cache_bytes=0)
+    tables = own.new_tables()
+
+    def save() -> None:
+        checkpoint = tables.freeze()
+        own.write(tables, checkpoint, b"label")
+        tables.finish(checkpoint)
+
+    for number in range(3_000):
+        tables.open("numbers").add(number, (number,))
+    save()
+    if is_dropped:
+        tables.drop("numbers")
+    else:
+        tables.open("numbers").discard(1, 3_000)
+    save()
+    assert own.file.has_garbage(needed_after=0) == is_dropped
+    own.delete_unused()

@@ -450,3 +450,12 @@ def test_a_table_is_read_after_any_number_of_failed_checkpoints(path):
         assert list(rows.items(0, 1_002)) == expected
         save(tables)
         assert list(rows.items(0, 1_002)) == expected
+
+
+def test_a_part_steps_over_a_bounded_number_of_removed_rows(path, monkeypatch):
+    monkeypatch.setattr(state_copy, "PART_BYTES", 1)
+    with closing(SqliteStateFile(path)) as file:
+        tables = StoredTables(file, 0).load()
+        tables.drop("numbers")
+        save(tables)
+        assert read_part(file, state_copy.CopyPosition()).last <= 2_000

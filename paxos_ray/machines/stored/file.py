@@ -28,6 +28,9 @@ class Transaction(Protocol):
     def clear(self, start: bytes, end: bytes) -> None:
         """Remove the rows from `start` on and below `end`, however many they are."""
 
+    def drop(self, start: bytes, end: bytes) -> None:
+        """As `clear`, for rows that no read will come across."""
+
     def delete(self, keys: Sequence[bytes]) -> None:
         """Remove these rows."""
 

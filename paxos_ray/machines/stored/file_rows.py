@@ -92,7 +92,7 @@ class FileRows:
 
     def drop(self, transaction: Transaction) -> None:
         """Remove all rows."""
-        transaction.clear(self._place(LOWEST), self._place(HIGHEST))
+        transaction.drop(self._place(LOWEST), self._place(HIGHEST))
 
     def applying(
         self,

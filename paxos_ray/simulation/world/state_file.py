@@ -21,6 +21,8 @@ class SimulatedTransaction:
         """See `Transaction.clear`."""
         self.rows.discard(start, end)
 
+    drop = clear
+
     def delete(self, keys: Sequence[bytes]) -> None:
         """See `Transaction.delete`."""
         for key in keys:
