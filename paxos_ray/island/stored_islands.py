@@ -144,7 +144,9 @@ def _find_files(
     deadline = Deadline(ENDING_S)
     while True:
         files: dict[str, list[StoredCitizen]] = {}
-        by_node = run_on_nodes(browse, directory, only, tuple(map(safe_name, running)))
+        by_node = run_on_nodes(
+            browse, directory, only, tuple(map(safe_name, running)), files_in=bool
+        )
         for node, directories in by_node.items():
             for folder, listing in directories.items():
                 located = [file._replace(node=node.id) for file in listing.citizens]

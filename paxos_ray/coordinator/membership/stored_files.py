@@ -3,7 +3,7 @@
 from __future__ import annotations
 
 import time
-from collections.abc import Mapping, Sequence
+from collections.abc import Callable, Mapping, Sequence
 from typing import Any
 
 import ray
@@ -55,7 +55,7 @@ def list_files(
         nodes = living_nodes()
         eligible = [node for node in nodes if create and needs.fits(node)]
         tasks = {n: run_on_node(n.id, inspect_directory, directory, n in eligible) for n in nodes}
-        directories = _gather(tasks)
+        directories = _gather(tasks, lambda listing: listing.citizens)
         copies = (
             file._replace(node=node.id)
             for node, listing in directories.items()
@@ -69,14 +69,22 @@ def list_files(
         time.sleep(FILES_POLL_INTERVAL_S)
 
 
-def run_on_nodes(function: Any, *arguments: Any, needs: Needs = ANY_NODE) -> dict[Node, Any]:
-    """The result of the function on each node that fits these `needs`. Raises `StorageError`."""
+def run_on_nodes(
+    function: Any,
+    *arguments: Any,
+    needs: Needs = ANY_NODE,
+    files_in: Callable[[Any], object] | None = None,
+) -> dict[Node, Any]:
+    """The result of the function on each node that fits these `needs`, and answers in time. A
+    search for files passes `files_in`, which finds them in a result. If there are none, a silent
+    node is then an error, since it may have some. Raises `StorageError`."""
     nodes = filter(needs.fits, living_nodes())
-    return _gather({node: run_on_node(node.id, function, *arguments) for node in nodes})
+    return _gather({node: run_on_node(node.id, function, *arguments) for node in nodes}, files_in)
 
 
-def _gather(tasks: Mapping[Node, Any]) -> dict[Node, Any]:
+def _gather(tasks: Mapping[Node, Any], files_in: Callable[[Any], object] | None) -> dict[Node, Any]:
     results = {}
+    silent = []
     for node, reference in tasks.items():
         try:
             results[node] = ray.get(reference, timeout=TASK_LIMIT_S)
@@ -85,8 +93,16 @@ def _gather(tasks: Mapping[Node, Any]) -> dict[Node, Any]:
                 raise
             cause = error.cause
             raise StorageError(cause.path, f"{cause.why} on the node at {node.address}") from None
-        except (RayError, GetTimeoutError):  # the node has just been lost
+        except GetTimeoutError:
+            silent.append(node)
+        except RayError:  # the node has just been lost
             continue
+    if silent and files_in is not None and not any(map(files_in, results.values())):
+        raise StorageError(
+            f"the node at {silent[0].address}",
+            f"it has not listed its files within {TASK_LIMIT_S:g} s, and no other node has any: "
+            "try again when it is less busy, or remove it from the cluster",
+        )
     return results
 
 

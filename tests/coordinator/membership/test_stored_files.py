@@ -22,6 +22,6 @@ def test_a_shared_file_goes_to_a_node_that_can_hold_its_citizen(monkeypatch, cpu
     }
     monkeypatch.setattr(stored_files, "living_nodes", lambda: [unfit, worker])
     monkeypatch.setattr(stored_files, "run_on_node", Mock())
-    monkeypatch.setattr(stored_files, "_gather", lambda _: directories)
+    monkeypatch.setattr(stored_files, "_gather", lambda *_: directories)
     _, files = stored_files.list_files("islands", Needs(2))
     assert [file.node for file in files] == ["worker", "worker", "unfit"]

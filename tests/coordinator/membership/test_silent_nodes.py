@@ -1,0 +1,35 @@
+"""A node that does not answer may have the files of an island."""
+
+from types import SimpleNamespace
+
+import pytest
+from ray.exceptions import GetTimeoutError
+
+from paxos_ray import StorageError
+from paxos_ray.coordinator.membership import stored_files
+from paxos_ray.storage.inventory import NodeDirectory, StoredCitizen
+from paxos_ray.wire.reports import Node
+
+NODES = [Node("head", "10.0.0.1", "", 1), Node("silent", "10.0.0.2", "", 1)]
+
+
+def list_files(monkeypatch, on_the_head):
+    def get(node, timeout):
+        if node == "silent":
+            raise GetTimeoutError
+        return NodeDirectory("ext4", "", on_the_head)
+
+    monkeypatch.setattr(stored_files, "living_nodes", lambda: NODES)
+    monkeypatch.setattr(stored_files, "run_on_node", lambda node, *_: node)
+    monkeypatch.setattr(stored_files, "ray", SimpleNamespace(get=get))
+    return stored_files.list_files("/data")[1]
+
+
+def test_an_island_does_not_count_as_new_while_a_node_is_silent(monkeypatch):
+    with pytest.raises(StorageError, match=r"10\.0\.0\.2: it has not listed its files"):
+        list_files(monkeypatch, ())
+
+
+def test_the_files_of_other_nodes_are_found_all_the_same(monkeypatch):
+    (file,) = list_files(monkeypatch, (StoredCitizen("/data/a.citizen", 1),))
+    assert file.node == "head"
