@@ -19,6 +19,7 @@ from paxos_ray.core import Entry, Position
 from paxos_ray.serving.event_feed import WATCH_GROUP, WATCH_THREADS
 from paxos_ray.serving.queries import QUERY_GROUP, QUERY_THREADS
 from paxos_ray.storage.state_copy import CopyPosition
+from paxos_ray.wire.errors import StorageError
 from paxos_ray.wire.events import Mark, Rows
 from paxos_ray.wire.fields import BASELINE_VERSION
 from paxos_ray.wire.large_values import Content
@@ -43,7 +44,10 @@ class CitizenEndpoints:
     It must get no private methods, see `legacy_methods`."""
 
     def __init__(self, *arguments: Any) -> None:
-        self.citizen = Citizen(*arguments)
+        try:
+            self.citizen = Citizen(*arguments)
+        except StorageError as error:  # callers get only its text, so they know no subclass
+            raise StorageError(error.path, error.why) from error
         self._credentials = self.citizen.state.credentials
 
     # -- rounds: all but `receive` and `hand_over` return a sealed `TurnResult` ---------------

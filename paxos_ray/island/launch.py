@@ -180,6 +180,7 @@ def launch(
         settings,
         target=TargetSize(1, citizens, autoscale),
         allow_shared=flag("storage_shared", storage_shared),
+        timeout_s=timeout_s,
         deadline=Deadline(timeout_s),
         progress=progress,
         restore_from=None if from_backup is None else (source_of(from_backup), moment),

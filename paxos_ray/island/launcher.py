@@ -84,6 +84,7 @@ class Launcher:
     settings: Settings
     target: TargetSize
     allow_shared: bool
+    timeout_s: float
     deadline: Deadline
     progress: bool | None
     accept_loss: bool
@@ -262,8 +263,9 @@ class Launcher:
             if new:
                 control.ask("found", self.deadline)
             task = f"launch of island {self.name!r}"
-            left_s = self.deadline.left_s()
-            control.await_target(task, self.target, left_s, self.progress, poll, self.deadline)
+            control.await_target(
+                task, self.target, self.timeout_s, self.progress, poll, self.deadline
+            )
             if then is not None:
                 then()
         except BaseException:

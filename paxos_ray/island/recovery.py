@@ -228,9 +228,9 @@ def recover_with_credentials(
                     name, credentials, survivors, silent, accept_loss, selector, deadline, report
                 )
     control = Control(connect(name, credentials))
-    left_s = deadline.left_s(at_least=0.1)
     target = control.progress(deadline).target
-    control.await_target(f"recovery of island {name!r}", target, left_s, progress)
+    task = f"recovery of island {name!r}"
+    control.await_target(task, target, timeout_s, progress, deadline=deadline)
     return plan
 
 

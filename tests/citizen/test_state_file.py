@@ -3,14 +3,17 @@
 from __future__ import annotations
 
 import os
+import traceback
 from pathlib import Path
 
 import pytest
 
+from paxos_ray import StorageError
 from paxos_ray.citizen import changed_rows, persistence, state_file
 from paxos_ray.citizen.endpoints import CitizenEndpoints
 from paxos_ray.citizen.persistence import Persistence
 from paxos_ray.citizen.snapshots.chunks import SnapshotWriter, in_store
+from paxos_ray.island.restart import start_error
 from paxos_ray.machines import encode_batch, encode_open
 from paxos_ray.machines.operations import Operation, with_key
 from paxos_ray.storage.file import size_on_disk
@@ -183,3 +186,18 @@ def test_a_checkpoint_purges_only_rows_that_reads_could_come_across(
     save()
     assert own.file.has_garbage(needed_after=0) == is_dropped
     own.delete_unused()
+
+
+def test_a_restore_without_room_for_its_rows_fails_with_a_storage_error(
+    tmp_path: Path, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    original = Founder(tmp_path / "original")
+    original.add_keys()
+    assert original.save()
+    backup = original.as_backup()
+    monkeypatch.setattr(state_file, "usable_bytes", lambda _: 1_000)
+    with pytest.raises(StorageError, match="the disk is full") as raised:
+        Founder(tmp_path / "restored", backup)
+    last_line = traceback.format_exception_only(raised.value)[-1]
+    assert isinstance(start_error("a citizen", last_line), StorageError)
+    assert not list((tmp_path / "restored").glob("*.citizen*"))

@@ -237,7 +237,9 @@ def usage_of(status: IslandStatus, node_id: str) -> Iterator[str]:
             for each in citizens
             if each.disk_bytes is not None
         ]
-        yield f"disk {byte_size(files)} used{room[0] if room else ''}"
+        state_files = sum(each.state_file_bytes or 0 for each in citizens)
+        part = f" ({byte_size(state_files)} by state files)" if state_files else ""
+        yield f"disk {byte_size(files)} used{part}{room[0] if room else ''}"
 
 
 def _placement(status: IslandStatus) -> str:

@@ -228,6 +228,7 @@ class Joining:
             if call.done():
                 introduction: Introduction = call.result()
                 self._router.on_introduced(member, introduction)
+                self.errors[:] = [each for each in self.errors if not each.startswith(f"{id} ")]
                 return introduction
             call.cancel()
         except (RayError, NotAdmitted) as error:
