@@ -71,7 +71,11 @@ def test_there_are_backups_of_every_format() -> None:
     assert found == [f"backup-{n}" for n in range(1, backup.FORMAT + 1)]
 
 
-@pytest.mark.parametrize("path", BACKUPS, ids=lambda path: "-".join(path.parts[-2:]))
+@pytest.mark.parametrize(
+    "path",
+    [path for path in BACKUPS if path.stem in HELD],  # `test_state_files.py` reads the others
+    ids=lambda path: "-".join(path.parts[-2:]),
+)
 def test_a_backup_is_read_whole(path: Path) -> None:
     replica = Replica()
     with BackupFile(path, str(path)) as file:

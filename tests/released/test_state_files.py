@@ -1,0 +1,66 @@
+"""State files, and the backups and archives that have their rows, are opened whole.
+`state_files.py` wrote them."""
+
+from __future__ import annotations
+
+import json
+import pickle
+import shutil
+from pathlib import Path
+
+import pytest
+
+import paxos_ray
+from paxos_ray.machines import Replica
+from paxos_ray.machines.classes.deployed_class import PYTHON
+from paxos_ray.storage.state_file import FORMAT
+from tests.released.shop import HERE, shop_module
+from tests.released.state_files import NAME, OPENERS, PIPELINES
+
+FOLDERS = sorted(HERE.glob("state-file-*"))
+SOURCES = [
+    *(folder / name for folder in FOLDERS for name in ("stored", "archive")),
+    *sorted(HERE.glob(f"backup-*/{NAME}.backup")),
+]
+
+each_source = pytest.mark.parametrize("source", SOURCES, ids=lambda path: "-".join(path.parts[-2:]))
+
+
+def test_there_are_files_of_every_format() -> None:
+    assert [each.name for each in FOLDERS] == [f"state-file-{n}" for n in range(1, FORMAT + 1)]
+
+
+@each_source
+def test_each_row_is_read_as_it_was_written(source: Path, tmp_path: Path) -> None:
+    expected = json.loads(source.with_name("expected.json").read_text())[source.name]
+    replica, entries = OPENERS[source.name](source, tmp_path)
+    assert replica.is_in_file
+    assert entries or replica.stored.cache.changed_bytes, "there are changes that the rows lack"
+    for entry in entries:
+        replica.apply(entry)
+    assert replica.digest() == expected
+
+    replica.stored.read_all()
+    in_memory = Replica()
+    in_memory.restore(pickle.loads(pickle.dumps(replica.snapshot())))
+    assert in_memory.digest() == expected, "this digest does not use the hashes in the file"
+
+
+@pytest.mark.slow
+@pytest.mark.skipif(PYTHON != "3.11", reason="the stored code is for Python 3.11")
+@pytest.mark.filterwarnings("ignore::paxos_ray.SharedDisk", "ignore::paxos_ray.FewCitizens")
+@pytest.mark.filterwarnings("ignore::paxos_ray.TimersPending")
+@each_source
+def test_the_actors_and_runs_go_on(source: Path, name: str, tmp_path: Path) -> None:
+    if source.name == "stored":
+        shutil.copytree(source, tmp_path / name)
+        island = paxos_ray.launch(name, 1, storage=tmp_path)
+    else:
+        island = paxos_ray.restore(name, source, 1, storage=tmp_path)
+    with shop_module(FOLDERS[0], "diaries") as diaries:
+        diaries.check(island)
+    with shop_module(PIPELINES, "pipelines") as pipelines:
+        results, _ = pipelines.finish(island)
+    assert results["detached"] == results["in_host"] == {"epoch": 7}, "they have their checkpoints"
+    assert (results["rated"], results["parent"]) == ([1, 2], "signal")
+    assert island.counter("payments").value() == 5, "no recorded step has run again"
