@@ -103,7 +103,7 @@ def write(folder: Path, backups: Path, archives: Path) -> None:
         first(island)
         island.settled(SOON_S)
         deadline = Deadline(SOON_S)
-        save_all(island._client.link, island._control.progress(deadline), deadline)
+        save_all(island._client.link, island._control.progress(deadline), deadline, show=False)
         then(island)
         digest = island.settled(SOON_S).citizens[0].digest
         island.backup(backups / f"{name}.backup")
