@@ -21,6 +21,9 @@ WITH_PACKAGE = os.environ.get("WORKER_ORIGINS_IMPORT_PACKAGE", "1") == "1"
 TOOLS = {"__main__", "chaos", "cli", "pytest_plugin", "simulation", "testing"}
 """The parts of the package that the processes of an island do not import."""
 
+PATCH = os.environ.get("WORKER_PATCH")
+"""A function, as `module:name`, that changes the package for all workers of the node."""
+
 CONTEXT = "--serialized-runtime-env-context"
 NODE_CHECK_INTERVAL_S = 1.0  # how often the origins check whether their node has ended
 
@@ -96,6 +99,7 @@ def serve(descriptor: int) -> None:
 def preload() -> None:
     """Import what all workers import, and prepare what all coordinators prepare."""
     import contextlib
+    import pkgutil
     import runpy
     from unittest.mock import Mock
 
@@ -116,6 +120,8 @@ def preload() -> None:
 
             as_remote(CitizenActor, CONCURRENCY_GROUPS)  # it keeps the results
             as_remote(DeputyActor)
+    if PATCH:
+        pkgutil.resolve_name(PATCH)()
 
 
 def import_all(name: str) -> None:
