@@ -189,12 +189,10 @@ def test_a_checkpoint_purges_only_rows_that_reads_could_come_across(
 
 
 def test_a_restore_without_room_for_its_rows_fails_with_a_storage_error(
-    tmp_path: Path, monkeypatch: pytest.MonkeyPatch
+    founder: Founder, tmp_path: Path, monkeypatch: pytest.MonkeyPatch
 ) -> None:
-    original = Founder(tmp_path / "original")
-    original.add_keys()
-    assert original.save()
-    backup = original.as_backup()
+    assert founder.save()
+    backup = founder.as_backup()
     monkeypatch.setattr(state_file, "usable_bytes", lambda _: 1_000)
     with pytest.raises(StorageError, match="the disk is full") as raised:
         Founder(tmp_path / "restored", backup)
