@@ -43,7 +43,7 @@ def running(monkeypatch: pytest.MonkeyPatch) -> list[str]:
     def start(function: Callable[..., Any], *arguments: Any, **_: Any) -> Done:
         return Done(function(*arguments))
 
-    def on_nodes(function: Callable[..., Any], *arguments: Any) -> dict[Node, Any]:
+    def on_nodes(function: Callable[..., Any], *arguments: Any, **_) -> dict[Node, Any]:
         return {node: function(*arguments) for node in NODES}
 
     monkeypatch.setattr(stored_islands, "start", start)

@@ -7,7 +7,13 @@ from collections.abc import Callable, Mapping, Sequence
 from typing import Any
 
 import ray
-from ray.exceptions import GetTimeoutError, RayError, RayTaskError
+from ray.exceptions import (
+    GetTimeoutError,
+    OutOfMemoryError,
+    RayError,
+    RayTaskError,
+    WorkerCrashedError,
+)
 
 from paxos_ray.coordinator.membership.nodes import living_nodes
 from paxos_ray.coordinator.membership.placement import Needs
@@ -93,15 +99,15 @@ def _gather(tasks: Mapping[Node, Any], files_in: Callable[[Any], object] | None)
                 raise
             cause = error.cause
             raise StorageError(cause.path, f"{cause.why} on the node at {node.address}") from None
-        except GetTimeoutError:
+        except (GetTimeoutError, OutOfMemoryError, WorkerCrashedError):
             silent.append(node)
         except RayError:  # the node has just been lost
             continue
     if silent and files_in is not None and not any(map(files_in, results.values())):
         raise StorageError(
             f"the node at {silent[0].address}",
-            f"it has not listed its files within {TASK_LIMIT_S:g} s, and no other node has any: "
-            "try again when it is less busy, or remove it from the cluster",
+            "it has not listed its files, and no other node has any: try again when it is less "
+            "busy, or remove it from the cluster",
         )
     return results
 

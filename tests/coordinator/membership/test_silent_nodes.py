@@ -3,7 +3,7 @@
 from types import SimpleNamespace
 
 import pytest
-from ray.exceptions import GetTimeoutError
+from ray.exceptions import GetTimeoutError, WorkerCrashedError
 
 from paxos_ray import StorageError
 from paxos_ray.coordinator.membership import stored_files
@@ -13,10 +13,10 @@ from paxos_ray.wire.reports import Node
 NODES = [Node("head", "10.0.0.1", "", 1), Node("silent", "10.0.0.2", "", 1)]
 
 
-def list_files(monkeypatch, on_the_head):
+def list_files(monkeypatch, on_the_head, error=GetTimeoutError):
     def get(node, timeout):
         if node == "silent":
-            raise GetTimeoutError
+            raise error
         return NodeDirectory("ext4", "", on_the_head)
 
     monkeypatch.setattr(stored_files, "living_nodes", lambda: NODES)
@@ -25,9 +25,10 @@ def list_files(monkeypatch, on_the_head):
     return stored_files.list_files("/data")[1]
 
 
-def test_an_island_does_not_count_as_new_while_a_node_is_silent(monkeypatch):
+@pytest.mark.parametrize("error", [GetTimeoutError, WorkerCrashedError])
+def test_an_island_does_not_count_as_new_while_a_node_is_silent(monkeypatch, error):
     with pytest.raises(StorageError, match=r"10\.0\.0\.2: it has not listed its files"):
-        list_files(monkeypatch, ())
+        list_files(monkeypatch, (), error)
 
 
 def test_the_files_of_other_nodes_are_found_all_the_same(monkeypatch):
