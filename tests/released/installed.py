@@ -107,6 +107,10 @@ class Packages:
         """Let new processes find the new release before `site`, whose files stay as they are."""
         self.site.with_name(self.site.name + FIRST).symlink_to(self.new)
 
+    def remove_beside(self) -> None:
+        """Undo `install_beside`."""
+        self.site.with_name(self.site.name + FIRST).unlink()
+
     def downgrade(self) -> None:
         """Let `site` have the old release again."""
         self._install(self.old)

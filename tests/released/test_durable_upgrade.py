@@ -1,5 +1,5 @@
-"""An island of the newest release is upgraded while clients of both releases use its durable
-actors."""
+"""A stored island of the newest release is upgraded while clients of both releases use its durable
+actors. Its tables move to state files only when it can no longer go back."""
 
 from __future__ import annotations
 
@@ -7,24 +7,33 @@ from pathlib import Path
 
 import pytest
 
-from tests.released.installed import NEWEST, Packages, Program, old_and_new
+import paxos_ray
+from paxos_ray.wire.settings import CITIZEN
+from tests.released.installed import NEWEST, Failed, Packages, Program, old_and_new
 from tests.released.payments import ACCOUNTS
 from tests.support.soon import until
 
 pytestmark = [pytest.mark.slow, pytest.mark.ray]
 
 PAYMENTS = Path(__file__).with_name("payments.py")
+ALBUMS = Path(__file__).with_name("albums.py")
+CITIZENS = "list(island.government().citizens)"
 HOST_PIDS = "sorted({accounts[key].host_pid() for key in range(ACCOUNTS)})"
 ROUNDS_PER_STAGE = 5
 
 
 def test_each_call_message_and_timer_counts_once(tmp_path: Path) -> None:
     packages = Packages(tmp_path, NEWEST)
+    storage = tmp_path / "storage"
+    launch = f"str(island := paxos_ray.launch('shop', 3, storage={str(storage)!r}, progress=False))"
     with old_and_new(packages) as (old, new):
         clients = {"old": old, "new": new}
         for client in clients.values():
-            client.ask(f"globals().update(runpy.run_path({str(PAYMENTS)!r}))")
-        old.ask("str(island := paxos_ray.launch('shop', 3, progress=False))")
+            for program in (PAYMENTS, ALBUMS):
+                client.ask(f"globals().update(runpy.run_path({str(program)!r}))")
+        old.ask(launch)
+        old.ask("fill_albums(island)")
+        go_there_and_back(packages, old, storage)
         old.ask("str(accounts := island.actors('accounts', Account, hosts=2))")
         new.ask("str(island := paxos_ray.attach('shop'))")
         new.ask("str(accounts := island.actors('accounts'))")
@@ -39,7 +48,7 @@ def test_each_call_message_and_timer_counts_once(tmp_path: Path) -> None:
             return set(pids)
 
         first_host, second_host = run_stage()
-        citizens = new.ask("list(island.government().citizens)")
+        citizens = new.ask(CITIZENS)
 
         packages.install_beside()
         new.ask(f"os.kill({first_host}, 9)")
@@ -48,6 +57,10 @@ def test_each_call_message_and_timer_counts_once(tmp_path: Path) -> None:
         renewed = new.ask("list(island.renew(timeout_s=LIMIT_S, progress=False).citizens)")
         assert len(renewed) == 3 and not set(renewed) & set(citizens)
         assert not run_stage() & {first_host, second_host}, "only a client is old"
+        converted = (
+            "[c.conversion is None and c.state_file_bytes for c in island.status().citizens]"
+        )
+        until(lambda: all(new.ask(converted)))
 
         results = {payer: client.ask("paying.stop()") for payer, client in clients.items()}
         until(lambda: new.ask("(status := accounts.status()).timers + status.waiting") == 0)
@@ -56,6 +69,36 @@ def test_each_call_message_and_timer_counts_once(tmp_path: Path) -> None:
             check_history(key, old.ask(f"accounts[{key}].history()"), results)
         digests = new.ask("[citizen.digest for citizen in island.settled(LIMIT_S).citizens]")
         assert len(digests) == 3 and len(set(digests)) == 1
+
+        with pytest.raises(Failed, match=r"a backup needs paxos_ray 0\.13 or later") as refused:
+            old.ask(f"str(island.backup({str(tmp_path / 'backup')!r}))")
+        assert refused.value.types[0] == "UpgradeNeeded"
+
+        new.ask("str(island.shutdown())")
+        assert len(list(storage.rglob("*-state"))) == 3
+        new.ask(launch)
+        new.ask("check_albums(island)")
+        for key in range(ACCOUNTS):
+            check_history(key, new.ask(f"island.actors('accounts')[{key}].history()"), results)
+
+
+def go_there_and_back(packages: Packages, old: Program, storage: Path) -> None:
+    """Replace all citizens but one by new ones, and then by old ones again."""
+    _, *leaving = old.ask(CITIZENS)
+    packages.install_beside()
+    old.ask("str(island.scale(5, progress=False))")
+    old.ask(f"str(island.scale(3, leaving={leaving}, progress=False))")
+    assert releases_of_citizens(old) == {NEWEST, paxos_ray.__version__}
+    assert not list(storage.rglob("*-state"))
+    packages.remove_beside()
+    old.ask("str(island.renew(timeout_s=LIMIT_S, progress=False))")
+    assert releases_of_citizens(old) == {NEWEST}
+
+
+def releases_of_citizens(client: Program) -> set[str]:
+    release = "lambda _: sys.modules['paxos_ray'].__version__"
+    actors = (f"ray.get_actor({CITIZEN + id!r}, 'paxos_ray/shop')" for id in client.ask(CITIZENS))
+    return {client.ask(f"ray.get({actor}.__ray_call__.remote({release}))") for actor in actors}
 
 
 def await_rounds(client: Program) -> None:
