@@ -230,7 +230,7 @@ BUGS = {
     ),
     "a removed range leaves no mark": (
         state_file.SqliteTransaction,
-        "clear",
+        "drop",
         "[(number, start, end)]",
         "[]",
     ),

@@ -191,13 +191,16 @@ def test_a_slow_launch_is_reported_and_waited_for(monkeypatch: pytest.MonkeyPatc
 
         async def introduce(*_: object) -> bytes:
             await until_async(lambda: joining.errors)
+            shown.extend(joining.errors)
             return pack_answer(NO_SECRET, "introduce", INTRODUCTION)
 
+        shown: list[str] = []
         handle = Silent()
         handle.introduce = SimpleNamespace(remote=introduce)  # type: ignore[attr-defined]
         introduction: object = await joining._await_launch(Member("b", handle))
         assert introduction == INTRODUCTION
-        assert joining.errors[0].startswith("b has not been started for 0.01 s; ")
+        assert shown[0].startswith("b has not been started for 0.01 s; ")
+        assert joining.errors == []
         router.close()
 
     asyncio.run(run())
