@@ -16,7 +16,7 @@ from paxos_ray.citizen.clock import TimeoutClock
 from paxos_ray.citizen.endpoints import CitizenEndpoints
 from paxos_ray.core import Entry
 from paxos_ray.machines import Replica, encode_open
-from paxos_ray.simulation import Recorder, RecordExists, RecordFile, records, replay
+from paxos_ray.simulation import RecordExists, RecordFile, records, replay
 from paxos_ray.wire.codec import seal, unseal
 from paxos_ray.wire.messages import WRITE, RelayedCall
 from paxos_ray.wire.reports import Identity
@@ -151,7 +151,8 @@ def test_a_process_ends_though_its_record_cannot_be_flushed(
 
     monkeypatch.setattr("paxos_ray.serving.applied_log.end_process", lambda: ended.append(True))
     monkeypatch.setattr(Replica, "apply", lacks)
-    monkeypatch.setattr(Recorder, "flush", lacks)
+    # Only its own: the citizens of earlier tests may still run.
+    monkeypatch.setattr(citizen.citizen.state.lock._recorder, "flush", lacks)
     with pytest.raises(MemoryError):
         ask(citizen, 2)
     assert ended == [True]
