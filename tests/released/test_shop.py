@@ -22,8 +22,8 @@ from tests.released.installed import version_of
 from tests.released.shop import HERE, LARGE_VALUES, SUMMARY, shop_module
 from tests.support.old_enums import needs_enums_by_value
 
-RELEASES = [path.parent for path in sorted(HERE.glob("*/stored"))]
-STORED = [path for path in sorted(HERE.glob("*/stored/*")) if path.is_dir()]
+RELEASES = [path.parent for path in sorted(HERE.glob("*.*.*/stored"))]
+STORED = [path for path in sorted(HERE.glob("*.*.*/stored/*")) if path.is_dir()]
 
 pytestmark = [
     pytest.mark.skipif(PYTHON != "3.11", reason="the stored code is for Python 3.11"),
