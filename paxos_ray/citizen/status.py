@@ -108,6 +108,7 @@ class StatusReporter:
         view = legislator.inspect()
         stuck_object, stuck_method, stuck_s = self._watchdog.stuck or (None, None, None)
         meter = self._state.maintenance.quota_watch.meter if view.role == "writer" else None
+        progress = self._catch_up()
         return CitizenReport(
             id=view.id,
             pid=os.getpid(),
@@ -141,7 +142,7 @@ class StatusReporter:
             is_full=applied_log.replica.quota.is_full,
             state_bytes=None if meter is None else meter.total,
             object_bytes=None if meter is None else meter.largest,
-            catch_up=self._catch_up(),
+            catch_up=None if progress is None else (progress.doing, progress.read_bytes),
             stores={
                 REGISTRY: applied_log.replica.query(REGISTRY, "messages.backlog"),
                 **applied_log.replica.query(REGISTRY, "actors"),

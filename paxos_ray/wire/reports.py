@@ -155,7 +155,8 @@ class CitizenReport(NamedTuple):
     `stores` has the `summary` of each group of durable actors by its name, and the `backlog` of the
     messages to objects under an empty name. These are plain values, which any release can read.
 
-    `catch_up` is its progress while it reads a kept log or installs a state."""
+    `catch_up` has the `doing` and `read_bytes` of its `InstallProgress`, while it reads a kept log
+    or installs a state."""
 
     id: str
     pid: int
@@ -198,7 +199,7 @@ class CitizenReport(NamedTuple):
     is_full: bool = False
     state_bytes: int | None = None
     object_bytes: dict[str, int] | None = None
-    catch_up: InstallProgress | None = None
+    catch_up: tuple[str, int] | None = None
     state_file_bytes: int | None = None
     disk_bytes: int | None = None
     free_disk_bytes: int | None = None
@@ -415,12 +416,13 @@ def _with_returning_citizens(report: IslandReport) -> Progress:
     acclimated = () if progress.government is None else progress.government.acclimated
     for citizen in report.citizen_reports:
         if citizen.catch_up is not None and citizen.id in acclimated:
-            line = f"{citizen.id} {citizen.catch_up.doing}"
+            doing, read_bytes = citizen.catch_up
+            line = f"{citizen.id} {doing}"
             progress = replace(
                 progress,
                 shaped=False,
                 underway=tuple(dict.fromkeys((*progress.underway, line))),
-                copied_bytes=max(progress.copied_bytes, citizen.catch_up.read_bytes),
+                copied_bytes=max(progress.copied_bytes, read_bytes),
             )
     return progress
 

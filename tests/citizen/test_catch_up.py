@@ -112,9 +112,9 @@ def test_it_keeps_its_state_and_reports_its_progress(pair: Pair) -> None:
     assert pair.send_gap() == CATCHING_UP
     assert pair.agree()
     assert isinstance(pair.send_gap(), Received)
-    read = [report.read_bytes for report in reports]
+    read = [read_bytes for _, read_bytes in reports]
     assert len(read) >= 10 and read == sorted({*read})
-    assert reports[-1].doing.startswith("catches up from the log: 2 MB")
+    assert reports[-1][0].startswith("catches up from the log: 2 MB")
 
 
 def test_it_holds_only_a_batch_in_memory(pair: Pair, monkeypatch: pytest.MonkeyPatch) -> None:

@@ -19,7 +19,7 @@ from paxos_ray.coordinator.relaying.router import Router
 from paxos_ray.island.control import Control
 from paxos_ray.island.status import status_from_report
 from paxos_ray.retry import Deadline
-from paxos_ray.wire.reports import InstallProgress, IslandReport, Progress, confirmed_progress
+from paxos_ray.wire.reports import IslandReport, Progress, confirmed_progress
 from paxos_ray.wire.settings import Settings, TargetSize
 from tests.coordinator.fake_citizens import Silent
 from tests.core.harness import government
@@ -105,7 +105,7 @@ def test_no_time_limit_ends_the_wait_for_a_copy_that_advances(
 
 def test_the_status_is_not_shaped_while_a_citizen_catches_up() -> None:
     report = control_with("abcd").ask("survey")
-    report.citizen_reports[2].catch_up = InstallProgress("catches up from the log: 2 MB", 0, "", 7)
+    report.citizen_reports[2].catch_up = "catches up from the log: 2 MB", 7
     progress = confirmed_progress(report)
     assert (progress.shaped, progress.copied_bytes) == (False, 7)
     assert progress.underway == ("c catches up from the log: 2 MB",)
