@@ -24,7 +24,7 @@ def sequence_reused(patch: pytest.MonkeyPatch) -> None:
 @mutant(*WRONG, run=customers)
 def session_table_lost_in_a_snapshot(patch: pytest.MonkeyPatch) -> None:
     """A snapshot has the objects, but not the sessions."""
-    plant(patch, Replica, "snapshot", "self._sessions.snapshot()", "{}")
+    plant(patch, Replica, "_snapshot", "self._sessions.snapshot()", "{}")
 
 
 @mutant(*WRONG, run=customers)
