@@ -167,7 +167,8 @@ class OwnStateFile:
 
         def begin() -> None:
             if tables is not self._tables:
-                self._tables, self._scrub = tables, None
+                self._tables = tables
+                self._scrub = None
 
         return self.submit(begin)
 

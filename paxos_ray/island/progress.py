@@ -22,7 +22,8 @@ class CopyWatch:
         """Whether a copy is further than any since a citizen last got the state."""
         acclimated = () if progress.government is None else progress.government.acclimated
         before = self._copied_bytes if {*acclimated} <= {*self._acclimated} else 0
-        self._acclimated, self._copied_bytes = acclimated, max(before, progress.copied_bytes)
+        self._acclimated = acclimated
+        self._copied_bytes = max(before, progress.copied_bytes)
         return progress.copied_bytes > before
 
 

@@ -147,7 +147,8 @@ class KeptLog:
     def _write_batch(self) -> None:
         db, content = self._connection(), seal(self._batch, long=True, version=VERSION)
         row = *self._batch[-1].position, content, crc32(content)
-        self._batch, self._batch_weight = [], 0
+        self._batch = []
+        self._batch_weight = 0
         db.execute("INSERT INTO batch VALUES (?, ?, ?, ?)", row)
         while db.execute(_USED_BYTES).fetchone()[0] > self.limit:
             if not db.execute(_DELETE_OLDEST).rowcount:
@@ -181,7 +182,9 @@ class KeptLog:
     def _delete(self) -> None:
         if self._db is not None:
             self._db.close()
-        self._db, self._batch, self._batch_weight = None, [], 0
+        self._db = None
+        self._batch = []
+        self._batch_weight = 0
         self._added.clear()
         for path in (self.path, self.path.with_name(f"{self.path.name}-journal")):
             with suppress(OSError):

@@ -156,7 +156,8 @@ class SnapshotInstaller:
             self._activity = f"{_COPIES_ROWS}: {progress.add(part)}"
             self._read_bytes = progress.done_bytes
             self._stalled_at = part.after
-        self._stalled_at, self._activity = None, _INSTALLS
+        self._stalled_at = None
+        self._activity = _INSTALLS
         return fetcher.pieces()
 
     def _read(self, replica: Replica, references: list[Any]) -> Sequence[Entry]:
