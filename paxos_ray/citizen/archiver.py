@@ -300,8 +300,10 @@ class Archiver:
 
     def _state_is_due(self) -> bool:
         late = datetime.now(UTC) - self._state_written_at > self._keep / STATES_PER_PERIOD
-        if late or self._log_bytes <= max(MIN_LOG_BYTES, self._state_bytes):
-            return late and self._log_bytes > 0
+        if late:
+            return self._log_bytes > 0
+        if self._log_bytes <= max(MIN_LOG_BYTES, self._state_bytes):
+            return False
         return self._state_file is None or self._log_bytes > self._state_file.size_bytes
 
     def _write_state(self, begins_span: bool) -> None:
@@ -321,7 +323,7 @@ class Archiver:
 
         def current() -> Replica:
             # The log of the span must lead to the state.
-            if self._span != span or self._is_on_duty() < was_on_duty:
+            if self._span != span or (was_on_duty and not self._is_on_duty()):
                 raise StorageError(
                     "the archive", "a state was given up, since the log has moved on"
                 )

@@ -1,4 +1,5 @@
-"""The state file of a citizen: an SQLite database with rows, and with the head of the state.
+"""The state file of a citizen: an SQLite database with rows. Its own *head* has only the catalogue
+of the tables, and the label of a checkpoint: see `pairing`.
 
 `machines.stored.file` describes its methods, and `state_copy` copies it. Each call of `sqlite3`
 gives up the GIL, so rows are read and written many in one statement.
