@@ -132,7 +132,7 @@ def write_part(copy: SqliteStateFile, part: CopyPart) -> None:
     can go on, until `end_copy`. Raises `StorageError`."""
     marks, rows, head = loads(part.content)
     source, began, first = part.before
-    with copy.transaction() as transaction:
+    with copy.transaction(use_wal=head is not None) as transaction:  # until then nothing reads it
         numbers = transaction.numbers
         if not first:
             transaction.empty()

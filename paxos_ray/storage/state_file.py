@@ -108,14 +108,13 @@ class SqliteStateFile:
     def delete(path: Path) -> None:
         """Delete a file that is not open, and its journal."""
         with as_storage_error(path):
-            for suffix in ("-wal", "-shm", ""):
+            for suffix in ("-journal", "-wal", "-shm", ""):
                 path.with_name(path.name + suffix).unlink(missing_ok=True)
 
     def _create(self) -> None:
         with as_storage_error(self.path):
             os.close(os.open(self.path, os.O_CREAT | os.O_EXCL | os.O_RDWR, 0o600))
         with self.connection() as db:
-            db.execute("PRAGMA journal_mode = WAL")
             marks = f"PRAGMA application_id = {_APPLICATION_ID}; PRAGMA user_version = {FORMAT};"
             db.executescript(f"BEGIN; {marks} {_SCHEMA}")
             db.execute("INSERT INTO numbers VALUES (?, ?, ?, ?, ?)", Numbers(new_id()))
@@ -245,10 +244,13 @@ class SqliteStateFile:
     # -- writing -----------------------------------------------------------------------------
 
     @contextmanager
-    def transaction(self) -> Iterator[SqliteTransaction]:
-        """See `StateFile.transaction`."""
+    def transaction(self, use_wal: bool = True) -> Iterator[SqliteTransaction]:
+        """See `StateFile.transaction`. The write-ahead log lets other threads read meanwhile, but
+        new pages are written twice. A file has it from the first transaction with `use_wal` on."""
         # It has a connection of its own, since cached statements keep a copy of their last rows.
         with self._write_lock, as_storage_error(self.path), closing(self._connect()) as db:
+            if use_wal:
+                db.execute("PRAGMA journal_mode = WAL")
             # SQLite does not wait for reads by itself, so with many its journal grows for ever.
             db.execute("PRAGMA wal_checkpoint(TRUNCATE)")
             db.execute(f"PRAGMA cache_size = -{_WRITE_CACHE_KIB}")
