@@ -37,9 +37,11 @@ class Journals:
         total = run.outputs if is_output else run.entries
         first_key = encode_key(min(start, total))
         request = PageRequest(collection, first_key, END, reverse=False, limit_bytes=limit_bytes)
-        page = self._items.page(run.key, request, limit_bytes)
+        page = self._items.page(run.key, request, limit_bytes, with_gap=False)
         rows = [item.packed for item in page.items]
-        size = self._items.size(run.key, journal) + self._items.size(run.key, output)
+        size = self._items.size(run.key, journal)
+        if run.outputs:
+            size += self._items.size(run.key, output)
         return RunPage(run.method, run.state, total, size - self.old_output.of(run).size, rows)
 
     def output_end(self, run: RunRecord, limit_bytes: int) -> OutputEnd:

@@ -117,14 +117,17 @@ class ActorItems:
         size = self._sizes.get((key, collection))
         return 0 if size is None else size.value
 
-    def page(self, actor: str, request: PageRequest, limit_bytes: int) -> ItemsPage:
-        """The answer to a request, with at least one item if there is any."""
+    def page(
+        self, actor: str, request: PageRequest, limit_bytes: int, with_gap: bool = True
+    ) -> ItemsPage:
+        """The answer to a request, with at least one item if there is any. `with_gap`, its range
+        includes the gap before it, which saves a host a read for each key in there."""
         prefix = _prefix((actor, request.collection))
         left = min(request.limit_bytes, limit_bytes)
         start = request.start
         end = request.end
         found: dict[str, StoredItem] = {}
-        if not request.reverse:  # the gap before the page saves the host a read for each key in it
+        if with_gap and not request.reverse:
             earlier, _ = next(self._items.items(prefix, prefix + start, reverse=True), ("", None))
             start = after(earlier.removeprefix(prefix)) if earlier else ""
         for place, item in self._items.items(prefix + start, prefix + end, request.reverse):
