@@ -125,7 +125,7 @@ class ClusterTooSmall(IslandError, RuntimeError):
 
 class NotEnoughCitizens(IslandError, ValueError):
     """The island would have too few citizens: `scale` never shrinks the parliament below
-    `parliament_floor`, and `renew` cannot replace the only citizen that votes."""
+    `parliament_floor`, and the only citizen that votes can be neither renewed nor removed."""
 
 
 class Superseded(IslandError, RuntimeError):

@@ -60,3 +60,16 @@ def test_a_first_date_waits_for_a_coordinator_that_was_killed(name: str) -> None
     os.kill(status.coordinator.pid, signal.SIGKILL)
     days.put("first", datetime.date(2026, 1, 1))
     assert days.get("first") == datetime.date(2026, 1, 1)
+
+
+def test_the_leader_can_be_among_those_that_leave_an_only_voter_behind(name: str) -> None:
+    island = launch(name, 3, parliament_floor=1, progress=False)
+    assert island.counter("sold").increment(1) == 1
+    leader, staying, last = island.government().parliament
+    after = island.scale(1, leaving=[last, leader], timeout_s=20, progress=False)
+    assert list(after.citizens) == [staying]
+    assert island.counter("sold").increment(1) == 2
+    before = island.scale(2, progress=False)
+    with pytest.raises(NotEnoughCitizens, match="scale the island to three citizens first"):
+        island.scale(1, leaving=[staying], progress=False)
+    assert island.government() == before

@@ -220,6 +220,11 @@ class Membership:
         surplus = len(alive) + len(arriving) - wanted
         if has_majority:  # else no citizen can join
             await self._launch(-surplus)
+        if surplus > 0 and self.target.citizens < 3:  # the leader will be the only voter
+            if await self._pass_lead_to_staying(government, alive):
+                return
+            if government.leader in alive and government.leader not in self.target.leaving:
+                alive.remove(government.leader)
         while surplus > 0 and alive and self.can_spare(bool(self._leaving)):
             surplus -= 1
             leaving = next((id for id in self.target.leaving if id in alive), None)
@@ -229,6 +234,20 @@ class Membership:
             self._leave(leaving, "is being removed")
         if self.shaped:
             self._end_predecessors()
+
+    async def _pass_lead_to_staying(self, government: Government, alive: list[str]) -> bool:
+        """If the leader is to leave, ask it to hand over while there are still other voters.
+        Returns whether it was asked."""
+        router, leaving = self._router, self.target.leaving
+        leader = router.leader
+        successor = next((id for id in alive if id not in leaving), None)
+        if leader is None or leader.id not in leaving or successor is None:
+            return False
+        if not government.minority or not (leader.introduction and leader.introduction.hands_over):
+            return False
+        await router.citizens.attempt(leader, leader.citizen.hand_over.remote(successor))
+        router.schedule(leader, 0.0)
+        return True
 
     async def _avoid_copies(self, government: Government) -> None:
         """Restart the dead voters of a large state if a node has their files, as after a reboot.

@@ -78,6 +78,25 @@ def test_the_requested_citizens_leave_first_and_then_the_most_junior(
     asyncio.run(run())
 
 
+def test_the_only_voter_is_not_chosen_to_leave_though_its_node_is_worse() -> None:
+    async def run() -> None:
+        router = Router("island", Settings(parliament_floor=1))
+        membership = membership_of(router, TargetSize(2, 1))
+        router.government = government("a", "", "b", number=9, acclimated="ab")
+        for id, node in {"a": "draining", "b": "here"}.items():
+            router.members[id] = member = Member(id, Silent())
+            introduction: Any = SimpleNamespace(node=node, target=membership.target)
+            member.node = node
+            member.introduction = introduction
+        left: list[str] = []
+        membership._leave = lambda id, why: left.append(id)  # type: ignore[method-assign]
+        await membership._reconcile()
+        assert left == ["b"]
+        router.close()
+
+    asyncio.run(run())
+
+
 @pytest.mark.parametrize(
     ("fails", "tried"),
     [((), 1), ((AWAY, AWAY), 3), ((ActorDiedError(),), 1), ((ValueError("no actor"),), 1)],
