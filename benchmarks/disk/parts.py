@@ -21,6 +21,7 @@ from rich.console import Console
 import paxos_ray
 from benchmarks.counters import CITIZENS, local_ray
 from benchmarks.disk import waits, workload
+from benchmarks.disk.copied_runs import RunCopier
 from benchmarks.disk.subject import Subject, seconds
 from benchmarks.releases.compare import add_rates
 from benchmarks.report import Report
@@ -36,6 +37,8 @@ _SMALL_RUN_BYTES = 1_500  # only to check the free disk, like the next two
 _FILES_OVER_STATE = 1.7
 _LOG_BYTES = 400e6
 _PROGRESS_LINES = 10
+_WARM_UP_RUNS = 100
+_MAX_TIMED_RUNS = 10_000
 
 Results = dict[str, float]
 
@@ -131,7 +134,7 @@ class Benchmark:
     ) -> None:
         """Fill and measure the island twice."""
         tenth = len(keys) // 10
-        timed = max(1, runs // 20)
+        timed = max(1, min(runs // 20, _MAX_TIMED_RUNS))
         stages = {
             "tenth": (keys[:tenth], runs // 10),
             "whole": (keys[tenth:], runs - runs // 10),
@@ -155,13 +158,27 @@ class Benchmark:
     def _fill(
         self, subject: Subject, title: str, keys: list[str], runs: int, steps: int, size: int
     ) -> None:
+        """One citizen is filled, which is faster. Then the others join it."""
         began = perf_counter()
-        for line in range(_PROGRESS_LINES):
+
+        def report(part: str, share: float) -> None:
+            done = f"{share:.0%} after {perf_counter() - began:.0f} s"
+            self._console.print(f"filling {title}, {part}: {done}", highlight=False)
+
+        subject.scale(1)
+        for line in range(_PROGRESS_LINES if keys else 0):
             workload.write_documents(subject.accounts, keys[line::_PROGRESS_LINES])
-            count = len(range(line, runs, _PROGRESS_LINES))
-            workload.run_jobs(subject.accounts, count, steps, size)
-            done = f"{(line + 1) / _PROGRESS_LINES:.0%} after {perf_counter() - began:.0f} s"
-            self._console.print(f"filling {title}: {done}", highlight=False)
+            report("collections", (line + 1) / _PROGRESS_LINES)
+        workload.run_jobs(subject.accounts, 1, steps, size)
+        subject.restart_s()
+        copier = RunCopier(subject.island)
+        for line in range(_PROGRESS_LINES):
+            copier.add(len(range(line, runs - 1, _PROGRESS_LINES)))
+            report("runs", (line + 1) / _PROGRESS_LINES)
+        subject.restart_s()
+        subject.scale(CITIZENS)
+        workload.run_jobs(subject.accounts, _WARM_UP_RUNS, steps, size)
+        report("citizens", 1)
 
     def _add_ratio(self, name: str, unit: str, results: Results, above: str, below: str) -> None:
         self.report.figures[f"disk.{name}"] = results[above] / results[below]
@@ -191,12 +208,12 @@ def _operations(subject: Subject) -> Iterator[Results]:
             idle_ms = client.quiet_ms()
             subject.drop_cache()
             client.longest_ms()
-            join_s = seconds(subject.join)
+            join_s = seconds(partial(subject.scale, CITIZENS + 1))
             join_ms = client.longest_ms()
         yield {"join_s": join_s, "copy_s": copy_s, "join_wait_ms": join_ms, "idle_wait_ms": idle_ms}
         memory.citizens += subject.pids()
         peak_mib = memory.peak_mib()  # while the process of the new citizen is there
-        subject.shrink()
+        subject.scale(CITIZENS)
         yield {"backup_s": subject.backup_s()}
         yield {"memory_mb": max(peak_mib, memory.peak_mib()) * 2**20 / 1e6}
     shutdown_s, launch_s = subject.restart_s()

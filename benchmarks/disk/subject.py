@@ -33,6 +33,7 @@ class Subject:
     def __init__(self, directory: Path, limits: paxos_ray.Limits) -> None:
         self._directory = directory
         self._limits = limits
+        self._size = CITIZENS
         self._launch()
         self.accounts = workload.deploy(self.island)
 
@@ -71,14 +72,13 @@ class Subject:
             sleep(POLL_INTERVAL_S)
         return took_s
 
-    def join(self) -> None:
-        """Add a citizen."""
-        self.island.scale(CITIZENS + 1, timeout_s=LIMIT_S, progress=False)
-
-    def shrink(self) -> None:
-        """Remove the citizen that has joined last."""
-        newest = list(self.island.government().citizens)[-1]
-        self.island.scale(CITIZENS, leaving=[newest], timeout_s=LIMIT_S, progress=False)
+    def scale(self, size: int) -> None:
+        """Add citizens, or remove those that have joined last, except the leader."""
+        government = self.island.government()
+        others = [id for id in government.citizens if id != government.leader]
+        leaving = others[size - 1 :]
+        self.island.scale(size, leaving=leaving, timeout_s=LIMIT_S, progress=False)
+        self._size = size
 
     def copy_s(self) -> float:
         """The time to copy and sync the files of one citizen."""
@@ -117,8 +117,9 @@ class Subject:
     def _launch(self) -> None:
         self.island = paxos_ray.launch(
             "disk",
-            CITIZENS,
+            self._size,
             storage=self._directory,
+            parliament_floor=1,  # it is filled with one citizen
             limits=self._limits,
             timeout_s=LIMIT_S,
             progress=False,
