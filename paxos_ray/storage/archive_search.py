@@ -117,17 +117,10 @@ def _is_before(file: ArchiveFile, at: datetime | Position | None) -> bool:
     return at is None or (file.at <= at if isinstance(at, datetime) else file.position <= at)
 
 
-def read_log_after(
-    point: RestorePoint, check: SignatureCheck
-) -> tuple[list[Entry], FailuresByEntry]:
-    """All `entries_after` the state, and their failed calls."""
-    return collected(entries_after(point, check))
-
-
 def collected(
     found: Iterable[tuple[Entry, FailedCalls | None]],
 ) -> tuple[list[Entry], FailuresByEntry]:
-    """Results of `entries_after` in the form of `read_log_after`."""
+    """The entries among these results of `entries_after`, and their failed calls."""
     entries: list[Entry] = []
     outcomes: FailuresByEntry = {}
     for entry, failed in found:

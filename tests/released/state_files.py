@@ -72,7 +72,7 @@ def open_archive(source: Path, scratch: Path) -> Opened:
     """Read the last state of an archive, and the log after it."""
     moment = archive_search.find_restore_point(str(source), None)
     replica, _ = open_backup(Path(moment.state.url), scratch)
-    entries, _ = archive_search.read_log_after(moment, lambda file: None)
+    entries, _ = archive_search.collected(archive_search.entries_after(moment, lambda file: None))
     return replica, _later(replica, entries)
 
 

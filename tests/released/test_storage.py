@@ -103,7 +103,7 @@ def test_an_archive_is_read_whole(path: Path) -> None:
     replica = Replica()
     with BackupFile(Path(moment.state.url), moment.state.url) as file:
         replica.restore(PieceReader(map(memoryview, list(file.content()))).next())
-    entries, _ = archive_search.read_log_after(moment, lambda file: None)
+    entries, _ = archive_search.collected(archive_search.entries_after(moment, lambda file: None))
     assert entries
     try:
         replica.check(entries)

@@ -8,7 +8,7 @@ from typing import Any
 
 from paxos_ray import Position
 from paxos_ray.core import Entry
-from paxos_ray.storage.archive_search import find_restore_point, read_log_after
+from paxos_ray.storage.archive_search import collected, entries_after, find_restore_point
 from paxos_ray.storage.archive_writer import ArchiveWriter
 from paxos_ray.storage.backup import BackupFile
 from paxos_ray.storage.container import Container
@@ -37,6 +37,10 @@ def entries(first: int, last: int, government: int = 1) -> list[Entry]:
 
 def state(own: ArchiveWriter, position: Position, span: str = "1", anew: bool = False) -> None:
     own.write_state(position, span, anew, lambda draft: draft.write(b"state at %d/%d" % position))
+
+
+def read_log_after(point, check):
+    return collected(entries_after(point, check))
 
 
 def restored(url: str, at: datetime | Position | None = None) -> tuple[bytes, Sequence[Entry]]:

@@ -17,11 +17,20 @@ from paxos_ray.machines.level import Feature
 from paxos_ray.machines.operations import encode_batch, encode_pass
 from paxos_ray.storage import archive, archive_writer
 from paxos_ray.storage.archive import spans
-from paxos_ray.storage.archive_search import find_restore_point, read_log_after
+from paxos_ray.storage.archive_search import find_restore_point
 from paxos_ray.storage.archive_writer import ArchiveWriter
 from paxos_ray.storage.locations import delete, names_in, read_bytes, write_bytes
 from tests.citizen import archiving
-from tests.storage.archives import Clock, begun, check, entries, restored, state, writer
+from tests.storage.archives import (
+    Clock,
+    begun,
+    check,
+    entries,
+    read_log_after,
+    restored,
+    state,
+    writer,
+)
 from tests.support.clocks import time_with
 from tests.support.s3 import requests_to
 
