@@ -493,7 +493,10 @@ def launch_first(
             try:
                 start = first.citizen.introduce.remote(None)
                 if queue is not None:
+                    began = time.monotonic()
                     send(queue, content, credentials, start, deadline)
+                    if settings.storage is None:  # it now reads all that it has received
+                        deadline.postpone(2 * (time.monotonic() - began))
                 start.get(deadline.left_s(at_least=0.1))
             except CallFailed as error:
                 who = f"island {name!r}: its first citizen"
