@@ -31,7 +31,7 @@ class RunCopier:
     island was launched, and it must be launched again before they do."""
 
     def __init__(self, island: paxos_ray.Island) -> None:
-        self._client = island._client
+        self._client = island._client  # noqa: SLF001 - commits have no public method
         (latest,) = self._ask("runs", [COMPLETED], 1 << 62, 1)
         run = RunRecord._make(self._ask("run", *latest[:2], True))
         (loaded,) = self._ask("fetch", [("state", run.key)])
