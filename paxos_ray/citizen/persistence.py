@@ -24,6 +24,7 @@ from paxos_ray.machines.classes.deployed_class import PYTHON
 from paxos_ray.machines.stored.tables import Checkpoint
 from paxos_ray.serving.applied_log import end_process
 from paxos_ray.serving.history import copy_history, restore_history
+from paxos_ray.serving.pauses import Pacer
 from paxos_ray.storage.applied import AppliedRecord
 from paxos_ray.storage.directory import claim_directory
 from paxos_ray.storage.disk import CheckpointWriter, Disk, NoRoom, Outdated
@@ -47,6 +48,7 @@ PROOF = "storage"
 """The purpose of the signature in a file, which shows whether its reader knows the secret."""
 
 _STEP_BYTES = 1 << 15  # about those of the rows in one step of a checkpoint
+_PAUSE_SHARE = 0.5  # of the time that writing rows takes
 _BATCH_WEIGHT = 2 << 20  # more than that of the entries in one pulse
 _BACKLOG_STEP = 1 << 20  # bytes: more than a pulse adds
 _FILE_LOCK_TIMEOUT_S = 5.0  # a process that lists the files may have locked this one
@@ -355,10 +357,13 @@ class Persistence:
             disk.checkpoint_bytes += _STEP_BYTES
             if head.is_outdated():
                 raise Outdated
+            pause.share = 0.0 if self.waits_for_rows else _PAUSE_SHARE
+            pause()
 
         try:
             write_head(head)
             disk.add_label(head, label)
+            pause = Pacer()
             self._state_file.write(tables, rows, label, on_step)
         except Exception:
             disk.give_up(head)
@@ -377,6 +382,7 @@ class Persistence:
 
     def delete(self) -> None:
         """Delete the file: this citizen has left the island. It can write nothing after that."""
+        self._state_file.maintain(None)
         delete_files(self.disk.file.path)
 
 

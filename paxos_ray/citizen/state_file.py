@@ -15,7 +15,6 @@ from typing import Any, NoReturn, TypeVar
 from paxos_ray.machines.stored.file import Scan, UnreadableState
 from paxos_ray.machines.stored.tables import Checkpoint, StoredTables
 from paxos_ray.serving.applied_log import end_process
-from paxos_ray.serving.pauses import Pacer
 from paxos_ray.storage import state_copy
 from paxos_ray.storage.disk import NoRoom
 from paxos_ray.storage.disk_space import usable_bytes
@@ -45,7 +44,6 @@ SCRUB_PAUSE_S = 3_600.0
 
 _FIRST_SCRUB_S = 60.0  # after the start, when other work is more urgent
 _PURGE_INTERVAL_S = 10.0
-_PAUSE_SHARE = 0.5  # of the time that a checkpoint works
 
 
 class OwnStateFile:
@@ -180,13 +178,11 @@ class OwnStateFile:
         on_step: Callable[[], object] = bool,
     ) -> None:
         """Write the rows of a checkpoint. Raises `NoRoom`, and whatever `on_step` raises."""
-        pause = Pacer(_PAUSE_SHARE)
 
         def step() -> None:
             if usable_bytes(self.path) < 0:
                 raise self._no_room()
             on_step()
-            pause()
 
         with self._writing():
             if not tables.is_in_file:

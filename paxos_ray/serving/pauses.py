@@ -16,7 +16,7 @@ class Pacer:
     """Gives other threads time to run. Call it between the steps of long work."""
 
     def __init__(self, share: float = 1.0) -> None:
-        self._share = share
+        self.share = share
         self._since = time.perf_counter()
 
     def __call__(self) -> None:
@@ -24,7 +24,7 @@ class Pacer:
         took."""
         worked_s = time.perf_counter() - self._since
         if worked_s >= STEP_S:
-            time.sleep(worked_s * self._share)
+            time.sleep(worked_s * self.share)
             self._since = time.perf_counter()
 
 
