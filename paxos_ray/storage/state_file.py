@@ -108,7 +108,8 @@ class SqliteStateFile:
     def delete(path: Path) -> None:
         """Delete a file that is not open, and its journal."""
         with as_storage_error(path):
-            for suffix in ("-journal", "-wal", "-shm", ""):
+            # In this order: without its journal, a file could seem whole though it is not.
+            for suffix in ("", "-journal", "-wal", "-shm"):
                 path.with_name(path.name + suffix).unlink(missing_ok=True)
 
     def _create(self) -> None:
