@@ -141,7 +141,8 @@ class CitizenEndpoints:
     ) -> int | tuple[Any, ...]:
         """With `copied`, this is `SnapshotTransfer.next_part`, for the reason in `portray`."""
         if copied is not None:
-            return self.citizen.snapshots.next_part(CopyPosition(*copied), with_references)
+            position = CopyPosition(*copied)
+            return self.citizen.snapshots.next_part(position, with_references, streamed)
         return self.citizen.snapshots.begin_snapshot(in_pieces, with_references, streamed)
 
     def fetch(self, number: int, first: int | None = None) -> list[Any] | int | None:

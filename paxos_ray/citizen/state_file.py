@@ -238,14 +238,20 @@ class OwnStateFile:
         self._empty()
         return CopyPosition()
 
-    def write_part(self, part: CopyPart) -> None:
+    def write_part(self, part: CopyPart, on_step: Callable[[], object] = bool) -> None:
         """See `state_copy.write_part`. Raises `NoRoom` as soon as it is known that the whole copy
         does not fit."""
         free = usable_bytes(self.path)
         if max(part.total - self.size_bytes, 2 * part.size) > free:
             needed = f"{part.total / 1e6:,.0f} MB are needed, and {max(free, 0) / 1e6:,.0f} MB free"
             raise self._no_room(f": {needed}")
-        state_copy.write_part(self.file, part)
+
+        def step() -> None:
+            if usable_bytes(self.path) < 0:
+                raise self._no_room()
+            on_step()
+
+        state_copy.write_part(self.file, part, step)
 
     # -- the thread ---------------------------------------------------------------------------
 

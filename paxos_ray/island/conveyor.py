@@ -3,6 +3,7 @@ island, while that starts. Ray's store has only a few pieces at a time."""
 
 from __future__ import annotations
 
+import time
 from collections.abc import Iterable, Iterator
 from contextlib import contextmanager, nullcontext, suppress
 from typing import Any
@@ -47,10 +48,12 @@ def send(
 
     Raises `CallFailed` if it fails or stalls, and whatever `content` raises."""
     limit_s = deadline.left_s(at_least=STALL_S)
+    began = time.monotonic()
     writer = SnapshotWriter(credentials, pause_share=0.0)
 
     def put(item: list[Any]) -> None:
-        deadline.at = Deadline(limit_s).at
+        # It may now sort all rows, or read them into memory. Each is faster than receiving them.
+        deadline.at = Deadline(limit_s + time.monotonic() - began).at
         while True:
             with suppress(Full):
                 queue.put(item, timeout=_WAIT_S)

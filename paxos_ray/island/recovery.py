@@ -306,7 +306,8 @@ def _content_of(
     donor: Member, credentials: Credentials, report: Callable[[str], None]
 ) -> Iterator[bytes | memoryview]:
     """The rows and the snapshot of a donor with a state file. Raises `TimedOut`."""
-    fetcher = RowFetcher(donor.citizen, CopyPosition())
+    # The new citizen reads nothing while it builds the index of its rows.
+    fetcher = RowFetcher(donor.citizen, CopyPosition(), streamed=False)
     try:
         yield from with_rows(
             fetcher.parts(), lambda: SnapshotReader(fetcher.pieces(), credentials).pieces, report
@@ -493,10 +494,7 @@ def launch_first(
             try:
                 start = first.citizen.introduce.remote(None)
                 if queue is not None:
-                    began = time.monotonic()
                     send(queue, content, credentials, start, deadline)
-                    if settings.storage is None:  # it now reads all that it has received
-                        deadline.postpone(2 * (time.monotonic() - began))
                 start.get(deadline.left_s(at_least=0.1))
             except CallFailed as error:
                 who = f"island {name!r}: its first citizen"

@@ -8,7 +8,7 @@ from __future__ import annotations
 
 import struct
 import time
-from collections.abc import Iterator
+from collections.abc import Callable, Iterator
 from typing import IO, Final, NamedTuple
 
 from paxos_ray.machines.values.plain_pickle import dumps, loads
@@ -56,6 +56,14 @@ class CopyPart(NamedTuple):
     def after(self) -> CopyPosition:
         """The position of a copy that has this part."""
         return self.before._replace(last=self.last)
+
+    @property
+    def builds_index(self) -> bool:
+        """Whether it has the last of the rows that were there when the copy began. Those have
+        different keys, and no mark concerns them, so they are stored without an index. Otherwise
+        each small row with a random key would rewrite a page."""
+        began = self.before.began
+        return self.before.last < began <= self.last or not (began or self.before.last)
 
     def plain(self) -> tuple[object, ...]:
         """Its fields as plain values."""
@@ -127,23 +135,29 @@ def read_part(file: SqliteStateFile, position: CopyPosition, sender: str = "") -
     return CopyPart(position, last, size, total, dumps((marks, rows, head)))
 
 
-def write_part(copy: SqliteStateFile, part: CopyPart) -> None:
+def write_part(copy: SqliteStateFile, part: CopyPart, on_step: Callable[[], object] = bool) -> None:
     """Store the next part. A first part replaces all that the file had. The file stays a copy that
-    can go on, until `end_copy`. Raises `StorageError`."""
+    can go on, until `end_copy`. If the part `builds_index`, that takes long, and `on_step` is
+    called again and again. Raises `StorageError`."""
     marks, rows, head = loads(part.content)
     source, began, first = part.before
-    with copy.transaction(use_wal=head is not None) as transaction:  # until then nothing reads it
+    with copy.transaction(use_wal=False) as transaction:
         numbers = transaction.numbers
         if not first:
+            transaction.drop_index()
             transaction.empty()
         elif (numbers.source, numbers.began, numbers.last) != part.before:
             raise StorageError(copy.path, "a part does not continue this copy")
+        if part.builds_index:
+            transaction.build_index(copy.path.parent, on_step)
         for mark in marks:
             transaction.remove(*mark)
         transaction.put_numbered(rows)
         if head is not None:
             transaction.set_head(head)
         transaction.numbers = Numbers(new_id(), part.last, part.last, source, began)
+    if head is not None:  # so it may be read from now on
+        copy.use_wal()
 
 
 class CopyProgress:

@@ -11,8 +11,8 @@ import os
 import sqlite3
 import threading
 from collections import deque
-from collections.abc import Iterable, Iterator, Sequence
-from contextlib import closing, contextmanager
+from collections.abc import Callable, Iterable, Iterator, Sequence
+from contextlib import closing, contextmanager, suppress
 from functools import cache
 from itertools import chain, count
 from pathlib import Path
@@ -39,12 +39,17 @@ FIRST_COMMIT_BYTES: Final = 32 << 20
 """A file without a head has nothing to lose. Its transaction is committed in parts of this size,
 since SQLite's journal would otherwise be as large as the state."""
 
+INSTRUCTIONS_PER_STEP: Final = 100_000
+"""Those of SQLite's virtual machine, while it builds the index."""
+
 _PURGES_PER_TRANSACTION: Final = 10
 _WRITE_CACHE_KIB: Final = 16 << 10
 _DAMAGE: Final = "SQLITE_CORRUPT", "SQLITE_NOTADB", "SQLITE_IOERR_READ", "SQLITE_IOERR_SHORT_READ"
 _APPLICATION_ID: Final = 0x70786F74
-_SCHEMA: Final = """
-CREATE TABLE row (number INTEGER PRIMARY KEY, key BLOB NOT NULL UNIQUE, sum INTEGER, value BLOB);
+_INDEX: Final = "CREATE UNIQUE INDEX IF NOT EXISTS row_key ON row (key)"
+_SCHEMA: Final = f"""
+CREATE TABLE row (number INTEGER PRIMARY KEY, key BLOB NOT NULL, sum INTEGER, value BLOB);
+{_INDEX};
 CREATE TABLE mark (number INTEGER PRIMARY KEY, start BLOB, stop BLOB);
 CREATE TABLE cleared (number INTEGER PRIMARY KEY, start BLOB, stop BLOB);
 CREATE TABLE head (place INTEGER PRIMARY KEY, sum INTEGER, content BLOB);
@@ -293,6 +298,11 @@ class SqliteStateFile:
         with self.transaction() as transaction:
             transaction.numbers = transaction.numbers._replace(id=new_id())
 
+    def use_wal(self) -> None:
+        """Begin to use the write-ahead log: see `transaction`."""
+        with self.transaction():
+            pass
+
     def truncate_wal(self) -> None:
         """Move all changes from SQLite's journal into the file itself."""
         with self._write_lock, self.connection() as db:
@@ -360,6 +370,38 @@ class SqliteTransaction:
         for table in ("row", "mark", "cleared", "head"):
             self._db.execute(f"DELETE FROM {table}")
         self.numbers = Numbers(new_id())
+
+    def drop_index(self) -> None:
+        """Until `build_index`, nothing may be read or removed, and no key be put twice."""
+        self._db.execute("DROP INDEX IF EXISTS row_key")
+
+    def build_index(self, folder: Path, on_step: Callable[[], object]) -> None:
+        """Build the index of the keys, if there is none. SQLite sorts them in temporary files in
+        the `folder`. Raises whatever `on_step` raises."""
+        errors: list[Exception] = []
+
+        def step() -> bool:
+            try:
+                on_step()
+            except Exception as error:  # noqa: BLE001 - SQLite would swallow it
+                errors.append(error)
+            return bool(errors)
+
+        self._set_temporary_folder(str(folder))
+        self._db.set_progress_handler(step, INSTRUCTIONS_PER_STEP)
+        try:
+            self._db.execute(_INDEX)
+        except sqlite3.Error as error:
+            raise errors[0] if errors else error from None
+        finally:
+            self._db.set_progress_handler(None, 0)
+            self._set_temporary_folder("")
+
+    def _set_temporary_folder(self, folder: str) -> None:
+        """For the whole process. The default may be small, or in memory."""
+        quoted = folder.replace("'", "''")
+        with suppress(sqlite3.Error, UnicodeError):
+            self._db.execute(f"PRAGMA temp_store_directory = '{quoted}'")
 
     def end_copy(self) -> None:
         """If the file is a copy, it follows its source no further."""

@@ -32,7 +32,7 @@ _WRITING = "after the head", "amid the rows", "before the adoption"
 POINTS = {
     "conversion": _WRITING,
     "checkpoint": _WRITING,
-    "receiver": ("amid the rows", "between parts", "after the head", "before the adoption"),
+    "receiver": (*_WRITING, "between parts", "after the index"),
     "donor": ("between parts",),
 }
 """The points of each kind of work."""
@@ -96,6 +96,7 @@ def patch_workers() -> None:
     _add_work(SnapshotTransfer, "next_part", lambda *_: "donor")
     _add_point(disk.Disk, "add_label", "after the head")
     _add_point(state_file.SqliteTransaction, "put_numbered", "amid the rows")
+    _add_point(state_file.SqliteTransaction, "build_index", "after the index")
     _add_point(OwnStateFile, "write", "before the adoption")
     _add_point(OwnStateFile, "set_label", "before the adoption")
     _add_point(OwnStateFile, "write_part", "between parts")

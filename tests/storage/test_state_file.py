@@ -341,6 +341,34 @@ def test_a_part_that_does_not_continue_a_copy_is_refused(path, monkeypatch):
         assert part.after.sender == "sender"
 
 
+def test_a_copy_builds_its_index_once_and_again_after_an_interruption(path, monkeypatch):
+    monkeypatch.setattr(state_copy, "PART_BYTES", 1)
+    monkeypatch.setattr(state_file, "INSTRUCTIONS_PER_STEP", 10)
+    folder = path.with_name("it's \udcff")
+    folder.mkdir()
+
+    def has_index():
+        with copy.connection() as db:
+            return bool(db.execute("SELECT 1 FROM sqlite_master WHERE type = 'index'").fetchall())
+
+    def interrupt():
+        raise StorageError(folder, "the disk is full")
+
+    with (
+        closing(SqliteStateFile(path)) as file,
+        closing(SqliteStateFile(folder / "copy", create=True)) as copy,
+    ):
+        while not (part := read_part(file, position_of(copy))).builds_index:
+            write_part(copy, part, interrupt)
+        assert part.before.last and not has_index()
+        with pytest.raises(StorageError, match="the disk is full"):
+            write_part(copy, part, interrupt)
+        assert position_of(copy) == part.before and not has_index()
+        write_part(copy, part)
+        assert has_index() and is_up_to_date(file, position_of(copy))
+        assert run_steps(StoredTables(copy, 0).load().damage()) == []
+
+
 def test_other_files_are_refused(path):
     with pytest.raises(StorageError, match="no such file"):
         SqliteStateFile(path.with_name("missing"))

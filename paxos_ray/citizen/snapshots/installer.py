@@ -42,6 +42,7 @@ ROUNDS_PER_DOUBLING = 50
 
 _INSTALLS = "installs the state"
 _COPIES_ROWS = "copies the state file"
+_SORTS_KEYS = "has copied the rows, and sorts their keys"
 
 
 class SnapshotInstaller:
@@ -151,8 +152,14 @@ class SnapshotInstaller:
             Peer(actor, self._credentials), position, before_request=self._release_log
         )
         progress = CopyProgress(file.size_bytes)
+
+        def on_sorting() -> None:
+            self._activity = _SORTS_KEYS
+            self._read_bytes += 1  # shows that the copy advances
+            fetcher.remind_donor()
+
         for part in fetcher.parts():
-            file.write_part(part)
+            file.write_part(part, on_sorting)
             self._activity = f"{_COPIES_ROWS}: {progress.add(part)}"
             self._read_bytes = progress.done_bytes
             self._stalled_at = part.after

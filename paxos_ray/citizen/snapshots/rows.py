@@ -26,6 +26,8 @@ _T = TypeVar("_T")
 STALL_S = 120.0
 """A copy is given up if its donor sends nothing for this time. That is enough for a restart."""
 
+REMINDER_INTERVAL_S = 10.0
+
 _ANSWER_TIMEOUT_S = 30.0
 _RETRY_DELAY_S = 0.5
 _POLL_INTERVAL_S = 0.02
@@ -79,7 +81,8 @@ class RowSource(NamedTuple):
 
 class RowFetcher:
     """One copy from the citizen `donor`, which goes on from `position`. `before_request` is called
-    before each request to the donor, and so never after the donor has begun the snapshot."""
+    before each request to the donor, and so never after the donor has begun the snapshot. If
+    that is `streamed`, it must be read without long pauses."""
 
     frozen: Frozen
     """The snapshot, once `parts` has ended."""
@@ -90,11 +93,14 @@ class RowFetcher:
         position: CopyPosition,
         with_references: bool = False,
         before_request: Callable[[], None] = lambda: None,
+        streamed: bool = True,
     ) -> None:
         self._donor = donor
         self._position = position
         self._with_references = with_references
         self._before_request = before_request
+        self._streamed = streamed
+        self._asked_at = 0.0
 
     def parts(self) -> Iterator[CopyPart]:
         """The parts that the copy lacks. There are none if the donor has no state file. Raises
@@ -102,10 +108,19 @@ class RowFetcher:
         call = self._ask()
         while len(answer := self._answer_to(call)) != len(Frozen._fields):
             part = part_of(answer)
+            if part.builds_index:  # a snapshot would expire meanwhile
+                yield part
             self._position = part.after
             call = self._ask()  # the donor reads the next part while this one is written
-            yield part
+            if not part.builds_index:
+                yield part
         self.frozen = Frozen(*answer)
+
+    def remind_donor(self) -> None:
+        """Call this often while a part `builds_index`. Asking for that part again keeps the donor
+        from purging the marks that follow it."""
+        if time.monotonic() - self._asked_at >= REMINDER_INTERVAL_S:
+            self._ask()
 
     def pieces(self, on_wait: Callable[[int], object] = bool) -> list[Any]:
         """See `await_pieces`."""
@@ -113,7 +128,9 @@ class RowFetcher:
 
     def _ask(self) -> Any:
         self._before_request()
-        return self._donor.freeze.remote(True, self._with_references, True, tuple(self._position))
+        self._asked_at = time.monotonic()
+        arguments = True, self._with_references, self._streamed, tuple(self._position)
+        return self._donor.freeze.remote(*arguments)
 
     def _answer_to(self, call: Any) -> Any:
         deadline = Deadline(STALL_S)

@@ -91,7 +91,9 @@ class SnapshotTransfer:
         number = self.sender.freeze(copy, applied, in_pieces, self._address() if streamed else None)
         return number, list(references_in(rows))
 
-    def next_part(self, position: CopyPosition, with_references: bool) -> tuple[Any, ...]:
+    def next_part(
+        self, position: CopyPosition, with_references: bool, streamed: bool = True
+    ) -> tuple[Any, ...]:
         """The fields of the `CopyPart` that a copy at this position lacks. If there is none, begins
         the snapshot that completes the copy, and returns the fields of `Frozen`."""
         state = self._state
@@ -104,7 +106,8 @@ class SnapshotTransfer:
         if isinstance(found := source.next(position, freeze), CopyPart):
             return found.plain()
         copy, applied, rows = found
-        number = self.sender.freeze(copy, applied, True, self._address(), is_shared=False)
+        address = self._address() if streamed else None
+        number = self.sender.freeze(copy, applied, True, address, is_shared=False)
         return tuple(Frozen(number, (applied.government, applied.entry), [*references_in(rows)]))
 
     def _donor_replica(self) -> Replica:

@@ -99,9 +99,12 @@ class RowCopy:
     def __init__(self, monkeypatch: pytest.MonkeyPatch, *parts: int) -> None:
         self.steps: list[str] = []
         self.read_bytes: list[int] = []
+        self.asked: list[object] = []
         self._parts = list(parts)
         position = CopyPosition()
         part = SimpleNamespace(before=SimpleNamespace(last=1), after=position, size=10, total=99)
+        part.builds_index = False
+        self.part = part
         file: Any = SimpleNamespace(unfinished_copy=lambda: position, write_part=self._write)
         file.size_bytes = 0
         donor = SimpleNamespace(freeze=SimpleNamespace(remote=self._ask))
@@ -122,8 +125,9 @@ class RowCopy:
         self._parts.pop(0)
         return self.installer.progress.failures
 
-    def _ask(self, *_: object) -> Any:
+    def _ask(self, *arguments: object) -> Any:
         self.steps.append("ask")
+        self.asked.append(arguments[-1])
         return SimpleNamespace(get=self._answer)
 
     def _answer(self, _: float) -> tuple[()]:
@@ -133,7 +137,10 @@ class RowCopy:
         self._parts[0] -= 1
         return ()
 
-    def _write(self, _: object) -> None:
+    def _write(self, part: Any, on_step: Any) -> None:
+        for _ in range(2 * part.builds_index):
+            on_step()
+            self.read_bytes.append(self.installer.progress.read_bytes)
         self.steps.append("write")
 
 
@@ -145,6 +152,19 @@ def test_the_log_is_released_only_before_a_request_for_rows(
     copy.attempt()
     assert copy.steps == ["release", "ask", *["release", "ask", "write"] * 2]
     assert copy.read_bytes == [0, 10, 20]
+
+
+def test_while_keys_are_sorted_the_donor_is_reminded_but_makes_no_snapshot(
+    monkeypatch: pytest.MonkeyPatch,
+) -> None:
+    monkeypatch.setattr(rows, "REMINDER_INTERVAL_S", 0)
+    copy = RowCopy(monkeypatch, 1)
+    copy.part.builds_index = True
+    copy.part.after = CopyPosition(b"donor", 5, 5)
+    copy.attempt()
+    assert copy.steps == [*["release", "ask"] * 3, "write", "release", "ask"]
+    assert copy.asked == [*[CopyPosition()] * 3, copy.part.after]
+    assert copy.read_bytes == [0, 1, 2, 10], "so that `scale` sees it advance"
 
 
 def test_an_attempt_that_has_copied_rows_is_no_failure(monkeypatch: pytest.MonkeyPatch) -> None:
