@@ -120,6 +120,7 @@ class Benchmark:
         """Only collections, since a run cannot be overwritten."""
         keys = workload.new_keys(max(1, self._options.state_bytes // 10 // workload.ACCOUNT_BYTES))
         with self._subject() as subject, self._part(f"overwritten {OVERWRITES} times"):
+            subject.scale(1)
             for _ in range(1 + OVERWRITES):
                 workload.write_documents(subject.accounts, sample(keys, len(keys)))
             self._add_ratio("overwritten_files", "mb", subject.sizes_mb(), "files", "state")
