@@ -23,6 +23,7 @@ from paxos_ray.wire.signing import Credentials
 
 _BATCH_BYTES = 1 << 18  # of entries in one pulse: applying this many small calls takes 0.1 s
 _ABSENCE_SHARE = 0.8  # of a log that raises an alarm: so much is kept for a restarting voter
+_NEWCOMER_TIMEOUT_MS = 60_000  # enough for a restart, after which its copy goes on
 _ACCLIMATION_MS = 365 * 86_400_000  # a copy may take any time; `Joining` notices if it fails
 
 
@@ -75,5 +76,6 @@ class CitizenState:
             log_bytes=limits.log_bytes,
             max_stretch=MAX_STRETCH,
             absence_bytes=1 if settings.storage is None else self.absence_bytes,
+            newcomer_timeout=1 if settings.storage is None else _NEWCOMER_TIMEOUT_MS,
             seed=int.from_bytes(os.urandom(6), "big"),
         )

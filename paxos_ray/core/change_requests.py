@@ -136,7 +136,12 @@ class ChangeRequests(Dissemination):
 
     def _view(self, report: Report) -> LeaderView:
         state, limits = self.state, self.state.limits
-        lost = [id for id, silence in report.silent if silence >= limits.timeout]
+        lost = [
+            id
+            for id, silence in report.silent
+            if silence >= limits.timeout
+            and (id in self.government.acclimated or silence >= limits.newcomer_timeout)
+        ]
         stuck = [id for id in self._stuck() if id not in report.acclimated]
         return LeaderView(
             reached=(state.id, *report.reached),

@@ -44,7 +44,8 @@ class Legislator(LegislatorView):
     trimmed yet `log_bytes` or more. The number of voters is odd: an even `parliament_floor` counts
     as the next odd number. Time limits grow up to `max_stretch` times while messages are large or
     slow, see `patience`. The log is kept for an unreachable voter while it weighs less than
-    `absence_bytes`. Raises `InvalidArgument`.
+    `absence_bytes`. A new citizen that is silent before it has that state is removed only after
+    `newcomer_timeout`, if that is longer than `timeout`. Raises `InvalidArgument`.
     """
 
     def __init__(
@@ -65,6 +66,7 @@ class Legislator(LegislatorView):
         log_bytes: int = 64 << 20,
         max_stretch: int = 1,
         absence_bytes: int = 1,
+        newcomer_timeout: int = 1,
     ) -> None:
         if type(id) is not str or not id:
             raise InvalidArgument(f"id must be a non-empty string, not {id!r}")
@@ -72,7 +74,7 @@ class Legislator(LegislatorView):
             parliament_size, parliament_floor, ping, timeout,
             60 * timeout if acclimation is None else acclimation,
             batch_entries, batch_bytes, catch_up_entries, catch_up_bytes, queue_bytes, log_bytes,
-            max_stretch, absence_bytes,
+            max_stretch, absence_bytes, newcomer_timeout,
         )  # fmt: skip
         for name in ProtocolLimits.__slots__:
             value = getattr(limits, name)

@@ -43,6 +43,7 @@ class ProtocolLimits:
     log_bytes: int  # of the committed entries that are not trimmed
     max_stretch: int  # the largest factor for time limits, see `Patience`
     absence_bytes: int  # of the log that is kept for an unreachable voter
+    newcomer_timeout: int  # ms that a citizen may be silent before it is acclimated
 
 
 @dataclass(slots=True)

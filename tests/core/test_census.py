@@ -149,6 +149,20 @@ def test_a_short_log_is_kept_for_a_silent_voter(size: int, keeps_state: bool) ->
     assert len(island["b"].log) == 1
 
 
+def test_a_silent_newcomer_is_removed_only_after_its_own_timeout() -> None:
+    island = Island("ab", "c", loads=False, newcomer_timeout=10 * TIMEOUT)
+    island.join("d")
+    island.embark("a", "d")
+    island.run(TIMEOUT)
+    for silent, stays in (8 * TIMEOUT, True), (12 * TIMEOUT, False):
+        island.dead.add("d")
+        island.write_through("x")
+        island.run(silent)
+        island.dead.clear()
+        island.run(TIMEOUT)
+        assert ("d" in island["a"].government.citizens) == stays
+
+
 def test_a_citizen_without_the_state_keeps_its_log_until_it_releases_it() -> None:
     island = Island("ab", "c", loads=False)
     newcomer = island.join("d")

@@ -214,6 +214,11 @@ class Membership:
         if not self._alive:
             self._inherit_vacancies(government, alive)
         self._note_losses(alive, now)
+        if router.settings.storage is not None:  # its leader waits long for a silent newcomer
+            for id in government.constituents:
+                is_lost = id in router.members and id not in (*alive, *self._leaving)
+                if is_lost and id not in government.acclimated:
+                    self._leave(id, "is being removed")
         arriving = [id for id in joining.pending if id not in government.citizens]
         self._move(alive)
         wanted = self.target.citizens + (self._moving is not None)
@@ -444,13 +449,14 @@ class Membership:
     def _is_alive(self, id: str) -> bool:
         """Whether the citizen is neither dead nor has hung for so long that it should be replaced.
         After a time without a majority, all get the full time again to come back. A stored
-        voter also gets about the time of a copy of its files, which its return would save."""
+        voter or newcomer also gets about the time of a copy, which its return would save."""
         router, member = self._router, self._router.members[id]
         if member.dead or member.hung_at is None:
             return not member.dead
         silent_s = router.scheduler.since(max(member.hung_at, self._no_quorum_at))
-        is_voter = router.government is not None and id in router.government.parliament
-        copy_s = min(self._file_bytes / READ_BYTES_PER_S, _MAX_ABSENCE_S) if is_voter else 0.0
+        government = router.government
+        is_awaited = government and (id in government.parliament or id not in government.acclimated)
+        copy_s = min(self._file_bytes / READ_BYTES_PER_S, _MAX_ABSENCE_S) if is_awaited else 0.0
         return silent_s <= 2 * router.settings.timeout_ms / 1000 + copy_s
 
     def _handle_outsiders(self, government: Government) -> None:

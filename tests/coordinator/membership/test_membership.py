@@ -269,6 +269,30 @@ def test_a_silent_voter_gets_the_time_of_a_copy_up_to_a_limit(
     asyncio.run(run())
 
 
+@pytest.mark.parametrize(("silent_s", "gone"), [(30, []), (400, ["d"])])
+def test_a_silent_newcomer_is_removed_after_the_time_of_a_copy(
+    silent_s: float, gone: list[str]
+) -> None:
+    async def run() -> None:
+        router = Router("island", Settings(storage="/data"))
+        membership = membership_of(router, TargetSize(2, 4))
+        router.government = government("ab", "c", "d", number=9, acclimated="abc")
+        for id in "abcd":
+            router.members[id] = member = Member(id, Silent())
+            introduction: Any = SimpleNamespace(node="here", target=membership.target)
+            member.introduction = introduction
+        member.hung_at = asyncio.get_running_loop().time() - silent_s
+        membership.on_report(report(storage_bytes=10**10))
+        membership.joining.paused_until = float("inf")
+        left: list[str] = []
+        membership._leave = lambda id, why: left.append(id)  # type: ignore[method-assign]
+        await membership._reconcile()
+        assert left == gone
+        router.close()
+
+    asyncio.run(run())
+
+
 @pytest.mark.parametrize(
     ("size", "sync", "searches"), [(10**10, True, 2), (10**6, True, 0), (10**10, False, 0)]
 )
