@@ -139,11 +139,13 @@ def _check_secret(plan: RestartPlan | None, credentials: Credentials) -> None:
 def _missing_files_error(name: str, plan: RestartPlan) -> MissingFiles:
     directory = Path((*plan.returning, *plan.stale)[0].path).parent
     unusable = "".join(f"{file.path}: {file.problem}. " for file in plan.unusable)
+    advice = "Wait until their nodes have joined the cluster. If they never come back"
+    if {citizen_id_of(file.path) for file in plan.unusable}.issuperset(plan.missing):
+        advice = "If you cannot repair these files or put them back"
     return MissingFiles(
         f"island {name!r} is stored in {directory}, but too few of its voters have a file that can "
         f"be used; missing: {format_missing_voters(plan)}. {unusable}"
-        "Wait until their nodes have joined the cluster. If they never come back, recover the "
-        f"island with `paxos-ray recover {name} --storage {directory.parent}`"
+        f"{advice}, recover the island with `paxos-ray recover {name} --storage {directory.parent}`"
     )
 
 

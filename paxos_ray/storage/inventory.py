@@ -167,7 +167,9 @@ def plan_restart(island: str, files: Iterable[StoredCitizen]) -> RestartPlan | N
             "island instead, run `paxos-ray storage erase`",
         )
     if broken and not usable:
-        raise StorageError(Path(files[0].path).parent, f"no file can be used: {'; '.join(broken)}")
+        advice = "If there are no others, erase the island and restore a backup"
+        reason = f"no file can be used: {'; '.join(broken)}. {advice}"
+        raise StorageError(Path(files[0].path).parent, reason)
     if not usable:
         return None
     roots = sorted({root_of(file.republic) for file in usable})

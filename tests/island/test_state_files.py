@@ -3,9 +3,12 @@
 from __future__ import annotations
 
 import json
+import os
 import shutil
 import sqlite3
 from contextlib import closing
+from pathlib import Path
+from signal import SIGKILL
 from zipfile import ZipFile
 
 import pytest
@@ -15,7 +18,7 @@ from paxos_ray.client.interfaces import CallFailed
 from paxos_ray.island import recovery
 from paxos_ray.storage.file import delete_files
 from paxos_ray.storage.listing import fault
-from paxos_ray.storage.pairing import state_path
+from paxos_ray.storage.pairing import note_damage, state_path
 from tests.island.ledgers import TINY, Ledgers, await_state_files, launch_filled
 from tests.island.stored_files import await_archive, files, is_free
 from tests.support.crash import crash
@@ -110,6 +113,8 @@ def test_missing_state_files_are_named_and_the_last_one_is_recovered(name, tmp_p
         path.unlink()
     with pytest.raises(MissingFiles, match=f"{lost[0].name} cannot be used: there is no such file"):
         launch(name, storage=tmp_path)
+    with pytest.raises(MissingFiles, match="If you cannot repair these files"):
+        launch(name, storage=tmp_path)
     recover(name, storage=tmp_path, accept_loss=True)
     ledgers.check(attach(name))
 
@@ -147,6 +152,19 @@ def test_an_earlier_state_file_is_refused(name, tmp_path):
     shutil.copy(earlier, path)
     with pytest.raises(StorageError, match="of another moment"):
         launch(name, 1, storage=tmp_path)
+
+
+def test_events_name_the_damage_that_has_cost_the_majority(name, tmp_path):
+    island, _ = launch_filled(name, tmp_path)
+    for citizen in island.status().citizens[1:]:
+        note_damage(Path(citizen.storage_file), "a row of the state is damaged")
+        os.kill(citizen.pid, SIGKILL)
+
+    def deaths():
+        return [event.text for event in island.events() if event.kind == "died"]
+
+    until(lambda: len(deaths()) == 2, deaths)
+    assert all("cannot be used: a row of the state is damaged" in text for text in deaths())
 
 
 def test_a_citizen_that_reads_a_damaged_row_is_replaced(name, tmp_path):

@@ -16,6 +16,7 @@ from paxos_ray.core.government import Government
 from paxos_ray.lines.errors import LineLost
 from paxos_ray.retry import spawn
 from paxos_ray.transport.rpc import refusal
+from paxos_ray.wire.errors import StorageError, error_line
 
 log = logging.getLogger("paxos_ray")
 
@@ -58,7 +59,7 @@ class FailureHandler:
         example because of a wrong secret or another version of messages, the reason is noted."""
         if isinstance(error, ActorDiedError):
             if error.actor_id in (None, member.actor_id):
-                self.on_death(member)
+                self.on_death(member, error)
             return
         refused = refusal(error)
         if refused is not None:
@@ -68,7 +69,7 @@ class FailureHandler:
         if not isinstance(error, LineLost):
             log.warning("island %s, citizen %s: %s", self._island, member.id, refused or error)
 
-    def on_death(self, member: Member) -> None:
+    def on_death(self, member: Member, error: Exception | None = None) -> None:
         """Handle Ray's report that this citizen is dead. The others are told at once."""
         if member.dead:
             return
@@ -80,7 +81,7 @@ class FailureHandler:
                 delay_s = 0.0 if other.id in government.majority else NOTIFY_OTHERS_DELAY_S
                 spawn(self._notify(other, (member.id,), delay_s))
         if not member.stopped:
-            self._narrator.on_death(member.id, "Ray reported the end of its process")
+            self._narrator.on_death(member.id, _cause_of_death(error))
         self._changed.notify()
 
     def suspect(
@@ -178,8 +179,8 @@ class FailureHandler:
             )
             results = [future.result() for future in done]
             answered = any(not isinstance(result, Exception) for result in results)
-            if any(isinstance(result, ActorDiedError) for result in results):
-                self.on_death(member)
+            if deaths := [result for result in results if isinstance(result, ActorDiedError)]:
+                self.on_death(member, deaths[0])
             elif results and not answered:
                 await asyncio.sleep(probed_at + interval_s - loop.time())
             # Slower than a `Backoff`, so that the end of a restart is noticed soon.
@@ -190,3 +191,12 @@ class FailureHandler:
         if member.able:
             self._narrator.on_answer(member.id)
         self._scheduler.schedule(member, 0.0)
+
+
+def _cause_of_death(error: Exception | None) -> str:
+    """Ray gives the error of a constructor only as text."""
+    last_line = "" if error is None else error_line(error, -1)
+    _, is_storage, reason = last_line.partition(f"{StorageError.__name__}: ")
+    if is_storage:
+        return f"it cannot start again from {reason}"
+    return "Ray reported the end of its process"

@@ -64,15 +64,16 @@ def lack_of_room(government: Government | None, members: Mapping[str, Member]) -
     lost = {*full, *missing_voters(government, members)}
     if not full or 2 * len(lost) < len(government.parliament):
         return ""
-    names = ", ".join(_name(government, id) for id in full)
+    names = ", ".join(_name(government, id, members[id]) for id in full)
     return f"writes wait until there is more room on the disks of {names}"
 
 
 def _describe(government: Government, id: str, member: Member | None) -> str:
     condition = "does not answer" if member is not None and not member.dead else "is dead"
-    return f"{_name(government, id)} {condition}"
+    return f"{_name(government, id, member)} {condition}"
 
 
-def _name(government: Government, id: str) -> str:
-    node = str(government.citizens[id].properties.get("node", ""))[:8]
-    return f"{id} on node {node}" if node else id
+def _name(government: Government, id: str, member: Member | None) -> str:
+    """The government has the node on which it has joined. That has a new id after a restart."""
+    node = (member and member.node) or str(government.citizens[id].properties.get("node", ""))
+    return f"{id} on node {node[:8]}" if node else id

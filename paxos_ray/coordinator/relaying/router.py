@@ -488,7 +488,8 @@ class Router:
         Returns whether it is."""
         if self.republic in ("", republic):
             return False
-        log.warning("island %s: %s has another cluster id", self.island, member.id)
+        text = "island %s: %s is left from before a recovery, or from another island of this name"
+        log.info(text, self.island, member.id)
         member.stopped = True
         self.forget(member)
         self.foreign[member.id] = member, republic

@@ -34,7 +34,10 @@ def members(**states: str) -> Any:
     """Return members in the given states, such as `a="dead"`."""
     return {
         id: SimpleNamespace(
-            able=state in ("there", "full"), dead=state == "dead", disk_full=state == "full"
+            able=state in ("there", "full"),
+            dead=state == "dead",
+            disk_full=state == "full",
+            node="",
         )
         for id, state in states.items()
     }
@@ -110,3 +113,6 @@ def test_writes_wait_for_room_only_if_they_would_cost_the_majority() -> None:
     assert lack_of_room(three, members(a="there", b="full", c="dead"))
     why = lack_of_room(three, members(a="there", b="full", c="full"))
     assert why.endswith("disks of b on node b-012345, c on node c-012345")
+    restarted = members(a="there", b="full", c="full")
+    restarted["c"].node = "new-0123456789"
+    assert lack_of_room(three, restarted).endswith("c on node new-0123")
