@@ -7,10 +7,10 @@ from __future__ import annotations
 
 import asyncio
 from collections.abc import Callable, Iterable
+from concurrent.futures import wait
 from contextlib import suppress
 from typing import NamedTuple
 
-import ray
 from ray.exceptions import RayError
 
 from paxos_ray.coordinator.membership.nodes import living_nodes
@@ -47,13 +47,13 @@ def needed_bytes(report: IslandReport) -> int:
 
 def room_on(nodes: Iterable[str], directory: str) -> dict[str, int]:
     """The bytes that can be written to this directory, on each of these nodes that says so."""
-    tasks = {node: run_on_node(node, usable_bytes_for, directory) for node in nodes}
-    done, _ = ray.wait(list(tasks.values()), num_returns=len(tasks), timeout=ANSWER_TIMEOUT_S)
+    tasks = {node: run_on_node(node, usable_bytes_for, directory).future() for node in nodes}
+    done, _ = wait(tasks.values(), ANSWER_TIMEOUT_S)
     room = {}
     for node, task in tasks.items():
         with suppress(RayError):  # the node is lost, or its release lacks the function
             if task in done:
-                room[node] = max(0, ray.get(task))
+                room[node] = max(0, task.result())
     return room
 
 
