@@ -180,7 +180,8 @@ class OwnStateFile:
         """Write the rows of a checkpoint. Raises `NoRoom`, and whatever `on_step` raises."""
 
         def step() -> None:
-            if usable_bytes(self.path) < 0:
+            # The commit writes the pages in the journal once more.
+            if usable_bytes(self.path) < self.file.wal_bytes:
                 raise self._no_room()
             on_step()
 
@@ -193,6 +194,8 @@ class OwnStateFile:
         with suppress(NoRoom, OSError), self._writing():
             while self.file.purge_ranges(self._cleared):
                 step()
+        with suppress(StorageError):  # else the next transaction frees that room
+            self.file.truncate_wal()
 
     def _empty(self) -> None:
         """Make the file anew. It may be left from an earlier state, or an interrupted attempt."""

@@ -99,6 +99,7 @@ class SqliteStateFile:
         self._sync = sync
         self._idle: deque[sqlite3.Connection] = deque()
         self._write_lock = threading.Lock()
+        self._written: Numbers | None = None  # by the last transaction
         if not create and not path.is_file():
             raise StorageError(path, "there is no such file")
         try:
@@ -262,12 +263,15 @@ class SqliteStateFile:
             db.execute(f"PRAGMA cache_size = -{_WRITE_CACHE_KIB}")
             db.execute("BEGIN IMMEDIATE")
             transaction = SqliteTransaction(db)
+            if self._written not in (None, transaction.numbers):
+                raise _Damaged(self.path, "it was replaced while it was in use")
             yield transaction
             db.execute(
                 f"UPDATE numbers SET ({', '.join(Numbers._fields)}) = ({_places(5)})",
                 transaction.numbers,
             )
             db.execute("COMMIT")
+            self._written = transaction.numbers
 
     def purge(self, needed_after: int | None = None) -> bool:
         """Delete some rows of ranges that were removed, and some marks. Returns whether there were
@@ -297,6 +301,14 @@ class SqliteStateFile:
         gives other rows the numbers that they have."""
         with self.transaction() as transaction:
             transaction.numbers = transaction.numbers._replace(id=new_id())
+
+    @property
+    def wal_bytes(self) -> int:
+        """The size of the write-ahead log."""
+        try:
+            return os.stat(f"{self.path}-wal").st_size
+        except FileNotFoundError:
+            return 0
 
     def use_wal(self) -> None:
         """Begin to use the write-ahead log: see `transaction`."""

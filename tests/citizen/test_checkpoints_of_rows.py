@@ -236,6 +236,17 @@ def test_a_conversion_that_fills_the_disk_leaves_the_old_file_usable(voter, monk
     assert voter.digest() == before
 
 
+def test_a_checkpoint_needs_room_to_write_its_journal_into_the_file(voter, monkeypatch):
+    voter.add_keys()
+    voter.endpoints.save()
+    voter.add_keys()
+    monkeypatch.setattr(state_file, "usable_bytes", lambda _: 1_000)
+    monkeypatch.setattr(state_file.SqliteStateFile, "wal_bytes", 1_001)
+    assert voter.endpoints.save() is None
+    monkeypatch.setattr(state_file.SqliteStateFile, "wal_bytes", 1_000)
+    assert voter.endpoints.save() is not None
+
+
 def test_the_scan_ends_a_citizen_that_lacks_a_row(voter, monkeypatch):
     voter.convert()
     directory = voter.copy_files()

@@ -369,6 +369,18 @@ def test_a_copy_builds_its_index_once_and_again_after_an_interruption(path, monk
         assert run_steps(StoredTables(copy, 0).load().damage()) == []
 
 
+def test_a_file_that_was_put_back_while_it_is_open_takes_no_further_rows(path):
+    with closing(SqliteStateFile(path)) as file:
+        earlier = path.read_bytes()
+        with file.transaction() as transaction:
+            transaction.put([(b"key", b"value")])
+        file.truncate_wal()
+        path.write_bytes(earlier)
+        with pytest.raises(StorageError, match="it was replaced") as raised:
+            file.purge()
+    assert state_file.is_damage(raised.value)
+
+
 def test_other_files_are_refused(path):
     with pytest.raises(StorageError, match="no such file"):
         SqliteStateFile(path.with_name("missing"))
