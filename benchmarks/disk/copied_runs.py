@@ -76,7 +76,7 @@ class RunCopier:
             for key in keys
         ]
         commit = Commit(host, slots, states, [], [], [], [], [], []).plain()
-        arguments = commit, [], [each.plain() for each in runs]
+        arguments: tuple[Any, ...] = commit, [], [each.plain() for each in runs]
         operation = "accounts", "actors.commit_with_items", arguments
         accepted, *_ = self._client.write(operation).result(LIMIT_S)
         self._commits.update((slot, epochs[slot]) for slot in accepted)
