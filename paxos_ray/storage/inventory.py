@@ -167,7 +167,7 @@ def plan_restart(island: str, files: Iterable[StoredCitizen]) -> RestartPlan | N
             "island instead, run `paxos-ray storage erase`",
         )
     if broken and not usable:
-        advice = "If there are no others, erase the island and restore a backup"
+        advice = "If they are damaged for good, restore a backup into another directory"
         reason = f"no file can be used: {'; '.join(broken)}. {advice}"
         raise StorageError(Path(files[0].path).parent, reason)
     if not usable:
