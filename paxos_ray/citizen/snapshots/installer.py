@@ -86,6 +86,7 @@ class SnapshotInstaller:
         self._release_log = release_log
         self._activity = ""
         self._read_bytes = 0  # of rows; 0 until this attempt has written a part
+        self._sorting_steps = 0  # they count as bytes, to show that the copy advances
         self._reader: SnapshotReader | None = None
         self._stalled_at: CopyPosition | None = None  # where the last copy of rows has failed
         self._failures = 0
@@ -99,7 +100,8 @@ class SnapshotInstaller:
     @property
     def progress(self) -> InstallProgress:
         """The progress of the installation, and earlier failures."""
-        reader, activity, read_bytes = self._reader, self._activity, self._read_bytes
+        reader, activity = self._reader, self._activity
+        read_bytes = self._read_bytes + self._sorting_steps
         if reader is not None:
             activity = f"{activity}: {reader.read_bytes / 1e6:,.0f} MB"
             read_bytes += reader.read_bytes
@@ -131,7 +133,7 @@ class SnapshotInstaller:
             self._last_error = f"{type(error).__name__}: {error}".partition("\n")[0]
             log.warning("a snapshot could not be installed: %s", escaped(self._last_error))
         finally:
-            self._read_bytes = 0
+            self._read_bytes = self._sorting_steps = 0
             self._reader, self.copied, self._activity = None, None, ""
 
     def _copy_rows(self, address: RowsAddress) -> list[Any]:
@@ -155,7 +157,7 @@ class SnapshotInstaller:
 
         def on_sorting() -> None:
             self._activity = _SORTS_KEYS
-            self._read_bytes += 1  # shows that the copy advances
+            self._sorting_steps += 1
             fetcher.remind_donor()
 
         for part in fetcher.parts():

@@ -6,6 +6,7 @@ import threading
 from collections.abc import Callable, Sequence
 from types import SimpleNamespace
 from typing import Any
+from unittest.mock import Mock
 
 import pytest
 
@@ -164,7 +165,14 @@ def test_while_keys_are_sorted_the_donor_is_reminded_but_makes_no_snapshot(
     copy.attempt()
     assert copy.steps == [*["release", "ask"] * 3, "write", "release", "ask"]
     assert copy.asked == [*[CopyPosition()] * 3, copy.part.after]
-    assert copy.read_bytes == [0, 1, 2, 10], "so that `scale` sees it advance"
+    assert copy.read_bytes == [0, 1, 2, 12], "so that `scale` sees it advance"
+
+
+def test_an_attempt_that_fails_while_it_sorts_is_a_failure(monkeypatch: pytest.MonkeyPatch) -> None:
+    monkeypatch.setattr(rows.RowFetcher, "remind_donor", Mock(side_effect=OSError("it is full")))
+    copy = RowCopy(monkeypatch, 1, 1)
+    copy.part.builds_index = True
+    assert [copy.attempt(), copy.attempt()] == [1, 2]
 
 
 def test_an_attempt_that_has_copied_rows_is_no_failure(monkeypatch: pytest.MonkeyPatch) -> None:
