@@ -103,7 +103,7 @@ def check_leaving(
 ) -> tuple[str, ...]:
     """The ids of the citizens to remove first, as a tuple of `str`. `surplus` is the number of
     citizens to remove. Raises `InvalidArgument` if there are more ids than that, or if one is
-    listed twice or is not a citizen of the `government`; `NotEnoughCitizens` for the only voter."""
+    listed twice or is not a citizen of the `government`."""
     known = () if government is None else government.citizens
     ids = () if isinstance(leaving, str) else tuple(native(id) for id in leaving)
     unknown = [id for id in ids if id not in known]
@@ -117,12 +117,17 @@ def check_leaving(
         raise InvalidArgument(
             f"leaving has {len(ids)} ids, but the island is to shrink by {max(0, surplus)} citizens"
         )
-    if government is not None and len(known) < 3 and government.leader in ids:
-        raise NotEnoughCitizens(
-            f"{government.leader} is the only voter, which cannot be replaced: scale the island to "
-            "three citizens first"
-        )
     return ids
+
+
+def check_only_voter(leaving: Sequence[str], government: Government | None, citizens: int) -> None:
+    """Raise `NotEnoughCitizens` if the only voter is to leave, and too few stay to replace it."""
+    voters = () if government is None else government.parliament
+    if citizens < 3 and len(voters) == 1 and voters[0] in leaving:
+        raise NotEnoughCitizens(
+            f"{voters[0]} is the only voter, which cannot be replaced: scale the island to three "
+            "citizens first"
+        )
 
 
 def check_disks(control: Control, settings: Settings, citizens: int, deadline: Deadline) -> None:

@@ -195,6 +195,7 @@ class Island(IslandActors):
             checks.check_disks(self._control, settings, citizens, deadline)
         if leaving:
             leaving = checks.check_leaving(leaving, government, current.target.citizens - citizens)
+            checks.check_only_voter(leaving, government, citizens)
         target = self._control.set_target(
             "want", current.target, deadline, citizens, tuple(leaving)
         )
