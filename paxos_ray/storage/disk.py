@@ -205,8 +205,8 @@ class Disk:
             if self._has_garbage:
                 with self._file_lock:
                     before = min((draft.checkpoint for draft in self._drafts), default=1 << 62)
-                    self._has_garbage = self._guarded(self.file.drop_piece, before)
-                    self._has_garbage |= self._guarded(self.file.drop_entries)
+                    had_piece = self._guarded(self.file.drop_piece, before)
+                    self._has_garbage = self._guarded(self.file.drop_entries) or had_piece
             pause_s = (
                 _DELETE_PAUSE_S + time.monotonic() - began
                 if self._has_garbage

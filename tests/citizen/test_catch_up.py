@@ -3,6 +3,7 @@ citizens have no actors."""
 
 from __future__ import annotations
 
+import time
 from collections.abc import Callable
 from dataclasses import replace
 from pathlib import Path
@@ -79,9 +80,8 @@ class Pair:
 
     def restart_b(self) -> None:
         disk = self.b.citizen.persistence.disk
-        with disk._file_lock:
-            disk._has_garbage = False
-            disk.file.close()
+        disk._file_lock.acquire()  # for ever: its thread would end the process at the closed file
+        disk.file.close()
         disk.kept_log.clear()
         self.b = CitizenEndpoints(self._identity._replace(returns=True), *self._options)
 
@@ -192,7 +192,12 @@ def test_it_reads_no_further_while_entries_wait_for_a_checkpoint(
     assert len(unapplied) >= 10 and not any(unapplied)
 
 
-def test_a_citizen_that_copies_rows_trims_its_log_in_memory_and_on_disk(pair: Pair) -> None:
+def test_a_citizen_that_copies_rows_trims_its_log_in_memory_and_on_disk(
+    pair: Pair, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    file = pair.b.citizen.persistence.disk.file
+    drop_entries = file.drop_entries
+    monkeypatch.setattr(file, "drop_entries", lambda: time.sleep(0.05) or drop_entries())
     pair.b.citizen.persistence.disk.kept_log.limit = 0
     first = pair.gap.entries[0]
     pair.send_gap()
