@@ -61,11 +61,11 @@ def test_citizens_leave_a_node_before_it_is_gone(nodes: Cluster, user: Client, n
     victim = status.citizens[0]
     machine = work.machine_of(status, victim.id)
     user.call(work.begin_load, name)
+    user.call(work.occupy, str(victim.node_id))
     drain(nodes, str(victim.node_id))
     after = user.call(work.await_status, name, work.without, victim.id)
-    # Ray ends a drained node before its deadline only when it is idle. The status then omits it.
-    left = [node for node in after.nodes if node.id == victim.node_id]
-    assert [(node.alive, node.draining, node.citizens) for node in left] in ([], [(True, True, ())])
+    (left,) = [node for node in after.nodes if node.id == victim.node_id]
+    assert (left.alive, left.draining, left.citizens) == (True, True, ())
     known = {citizen.id for citizen in status.citizens}
     assert len(known & {citizen.id for citizen in after.citizens}) == 2
     nodes.kill(machine)

@@ -12,6 +12,7 @@ from typing import Any
 
 import ray
 from ray.core.generated import autoscaler_pb2
+from ray.util.scheduling_strategies import NodeAffinitySchedulingStrategy
 
 import paxos_ray
 from paxos_ray import IslandStatus, StoredIsland
@@ -162,6 +163,17 @@ def drain(node: str, notice_s: float) -> None:
     reason = messages.DRAIN_NODE_REASON_PREEMPTION
     is_accepted, why = worker.gcs_client.drain_node(node, reason, "test", deadline_ms)
     assert is_accepted, why
+
+
+def occupy(node: str) -> None:
+    """Keep a node busy until it ends. Ray would end a drained node as soon as it is idle."""
+
+    @ray.remote(num_cpus=0.01, scheduling_strategy=NodeAffinitySchedulingStrategy(node, False))
+    class Occupant:
+        pass
+
+    occupant = Occupant.options(lifetime="detached").remote()  # type: ignore[attr-defined]
+    ray.get(occupant.__ray_ready__.remote())
 
 
 # -- load in the background -----------------------------------------------------------------------
