@@ -22,6 +22,11 @@ not move to the file at all: writing them whole costs no more, and no call has t
 MIN_WAIT_BYTES = 8 << 20
 """No entry waits for fewer changes, however small the cache is."""
 
+_ROOM_PER_STEP = 64 << 10
+_MAX_ROOM_IN_LIMITS = 8
+"""A checkpoint that removes a large range takes many steps, however few its changes are. Each step
+makes room for further changes, up to this many times the limit."""
+
 _ROOM_FACTOR = 1.5  # the file is larger than its rows
 _MOVE_CHECK_INTERVAL_S = 1.0
 _NO_ROOM_PAUSE_S = 10.0
@@ -36,6 +41,8 @@ class ChangedRows:
         self.limit_bytes = int(SHARE_OF_CACHE * cache_bytes)
         self.moving_bytes = 0
         """The size of the tables, while their first checkpoint is being written."""
+        self.steps = 0
+        """Those of the checkpoint that is being written."""
         self._frozen_weight: int | None = None  # of the log, while rows are being written
         self._check_at = 0.0
         self._paused_until = 0.0
@@ -74,11 +81,13 @@ class ChangedRows:
             return False
         most = 2 * max(self.limit_bytes, self._disk.due_weight)
         size = self._disk.log_weight - self._frozen_weight + _changed_bytes(replica)
-        return size > max(most, self.moving_bytes, MIN_WAIT_BYTES)
+        earned = min(self.steps * _ROOM_PER_STEP, _MAX_ROOM_IN_LIMITS * self.limit_bytes)
+        return size > max(most, earned, self.moving_bytes, MIN_WAIT_BYTES)
 
     def begin(self, replica: Replica) -> None:
         """A checkpoint with rows begins."""
         self._frozen_weight = self._disk.log_weight
+        self.steps = 0
         self.moving_bytes = 0 if replica.is_in_file else replica.table_bytes
 
     def end(self) -> None:

@@ -353,12 +353,14 @@ class Persistence:
         assert tables is not None
         label = new_label(position)
 
-        def on_step() -> None:
+        def on_step() -> bool:
             disk.checkpoint_bytes += _STEP_BYTES
+            self._changed_rows.steps += 1
             if head.is_outdated():
                 raise Outdated
             pause.share = 0.0 if self.waits_for_rows else _PAUSE_SHARE
             pause()
+            return self.waits_for_rows
 
         try:
             write_head(head)

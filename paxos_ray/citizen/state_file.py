@@ -177,13 +177,14 @@ class OwnStateFile:
         label: bytes,
         on_step: Callable[[], object] = bool,
     ) -> None:
-        """Write the rows of a checkpoint. Raises `NoRoom`, and whatever `on_step` raises."""
+        """Write the rows of a checkpoint. `on_step` returns whether entries wait for it. Raises
+        `NoRoom`, and whatever `on_step` raises."""
 
-        def step() -> None:
+        def step() -> object:
             # The commit writes the pages in the journal once more.
             if usable_bytes(self.path) < self.file.wal_bytes:
                 raise self._no_room()
-            on_step()
+            return on_step()
 
         with self._writing():
             if not tables.is_in_file:
@@ -193,7 +194,8 @@ class OwnStateFile:
         # The checkpoint counts by now, so it must not fail.
         with suppress(NoRoom, OSError), self._writing():
             while self.file.purge_ranges(self._cleared):
-                step()
+                if step():  # a slow read is better than no writes, so `_purge` does the rest
+                    break
         with suppress(StorageError):  # else the next transaction frees that room
             self.file.truncate_wal()
 

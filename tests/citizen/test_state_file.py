@@ -5,6 +5,7 @@ from __future__ import annotations
 import os
 import traceback
 from pathlib import Path
+from types import SimpleNamespace
 
 import pytest
 
@@ -186,6 +187,31 @@ def test_a_checkpoint_purges_only_rows_that_reads_could_come_across(
     save()
     assert own.file.has_garbage(needed_after=0) == is_dropped
     own.delete_unused()
+
+
+def test_entries_do_not_wait_until_a_removed_range_is_purged(tmp_path: Path) -> None:
+    own = state_file.OwnStateFile(tmp_path / "a.citizen", sync=False, cache_bytes=0)
+    tables = own.new_tables()
+    rows = tables.open("group", "items")
+    for number in range(15_000):
+        rows.add(number, (number,))
+    for _ in range(2):
+        checkpoint = tables.freeze()
+        own.write(tables, checkpoint, b"label", on_step=lambda: True)
+        tables.finish(checkpoint)
+        rows.discard(1, 15_000)
+    assert own.file.purge_ranges([0, 1 << 60]), "some are left for later"
+    assert [key for key, _ in rows.in_file.items(0, 15_000, False)] == [0]
+
+
+def test_a_checkpoint_of_many_steps_has_bounded_room_for_further_changes() -> None:
+    disk = SimpleNamespace(log_weight=0, due_weight=0)
+    replica = SimpleNamespace(is_in_file=True, stored=None)
+    changes = changed_rows.ChangedRows(disk, cache_bytes=64 << 20)
+    changes.begin(replica)
+    for steps, mib, must_wait in ((0, 40, True), (2_000, 100, False), (10**6, 130, True)):
+        changes.steps, disk.log_weight = steps, mib << 20
+        assert changes.are_too_many(replica) == must_wait
 
 
 def test_a_restore_without_room_for_its_rows_fails_with_a_storage_error(
