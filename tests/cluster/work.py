@@ -168,11 +168,13 @@ def drain(node: str, notice_s: float) -> None:
 def occupy(node: str) -> None:
     """Keep a node busy until it ends. Ray would end a drained node as soon as it is idle."""
 
-    @ray.remote(num_cpus=0.01, scheduling_strategy=NodeAffinitySchedulingStrategy(node, False))
     class Occupant:
         pass
 
-    occupant = Occupant.options(lifetime="detached").remote()  # type: ignore[attr-defined]
+    remote: Any = ray.remote(Occupant)
+    affinity = NodeAffinitySchedulingStrategy(node, soft=False)
+    options = {"num_cpus": 0.01, "scheduling_strategy": affinity, "lifetime": "detached"}
+    occupant = remote.options(**options).remote()
     ray.get(occupant.__ray_ready__.remote())
 
 
