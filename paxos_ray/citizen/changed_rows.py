@@ -42,7 +42,7 @@ class ChangedRows:
         self.moving_bytes = 0
         """The size of the tables, while their first checkpoint is being written."""
         self.steps = 0
-        """Those of the checkpoint that is being written."""
+        """The number of steps that the checkpoint which is being written has taken."""
         self._frozen_weight: int | None = None  # of the log, while rows are being written
         self._check_at = 0.0
         self._paused_until = 0.0

@@ -80,7 +80,8 @@ class Pair:
 
     def restart_b(self) -> None:
         disk = self.b.citizen.persistence.disk
-        disk._file_lock.acquire()  # for ever: its thread would end the process at the closed file
+        # Never released: the disk's thread would find the file closed, and end the process.
+        disk._file_lock.acquire()
         disk.file.close()
         disk.kept_log.clear()
         self.b = CitizenEndpoints(self._identity._replace(returns=True), *self._options)
@@ -197,6 +198,7 @@ def test_a_citizen_that_copies_rows_trims_its_log_in_memory_and_on_disk(
 ) -> None:
     file = pair.b.citizen.persistence.disk.file
     drop_entries = file.drop_entries
+    # Slowed, so that the wait below sees each moment between two deletions.
     monkeypatch.setattr(file, "drop_entries", lambda: time.sleep(0.05) or drop_entries())
     pair.b.citizen.persistence.disk.kept_log.limit = 0
     first = pair.gap.entries[0]
