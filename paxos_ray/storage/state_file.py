@@ -45,6 +45,8 @@ INSTRUCTIONS_PER_STEP: Final = 100_000
 _PURGES_PER_TRANSACTION: Final = 10
 _WRITE_CACHE_KIB: Final = 16 << 10
 _DAMAGE: Final = "SQLITE_CORRUPT", "SQLITE_NOTADB", "SQLITE_IOERR_READ", "SQLITE_IOERR_SHORT_READ"
+_REPLACED: Final = "it was replaced while it was in use"
+_CHANGE_COUNTER: Final = 4, 24  # its size and offset in the header of an SQLite file
 _APPLICATION_ID: Final = 0x70786F74
 _INDEX: Final = "CREATE UNIQUE INDEX IF NOT EXISTS row_key ON row (key)"
 _SCHEMA: Final = f"""
@@ -102,10 +104,15 @@ class SqliteStateFile:
         self._written: Numbers | None = None  # by the last transaction
         if not create and not path.is_file():
             raise StorageError(path, "there is no such file")
+        with as_storage_error(path):
+            # It stays open: closing it would release the locks of all connections.
+            self._descriptor = os.open(path, os.O_CREAT | os.O_EXCL if create else 0, 0o600)
+        self._changes = b""  # the change counter is at least this, see `_check_changes`
         try:
             if create:
                 self._create()
             self._check()
+            self._changes = self._check_changes()
         except BaseException:
             self.close()
             raise
@@ -119,8 +126,6 @@ class SqliteStateFile:
                 path.with_name(path.name + suffix).unlink(missing_ok=True)
 
     def _create(self) -> None:
-        with as_storage_error(self.path):
-            os.close(os.open(self.path, os.O_CREAT | os.O_EXCL | os.O_RDWR, 0o600))
         with self.connection() as db:
             marks = f"PRAGMA application_id = {_APPLICATION_ID}; PRAGMA user_version = {FORMAT};"
             db.executescript(f"BEGIN; {marks} {_SCHEMA}")
@@ -141,10 +146,24 @@ class SqliteStateFile:
                 self.path, f"{reason}: install the release that wrote it, or a later one"
             )
 
+    def _check_changes(self) -> bytes:
+        """Raise an error if an earlier copy was written over the file. Returns the change counter
+        in its header, which a copy overwrites first. So a read before this check was not stale.
+
+        A query could not tell: it may find the current `Numbers` in SQLite's cache or journal."""
+        least = self._changes  # first, since another thread may raise both
+        changes = os.pread(self._descriptor, *_CHANGE_COUNTER)
+        if changes < least:
+            raise _Damaged(self.path, _REPLACED)
+        return changes
+
     def close(self) -> None:
         """Close the file. No thread may be using it."""
         while self._idle:
             self._idle.pop().close()
+        if self._descriptor >= 0:
+            os.close(self._descriptor)
+            self._descriptor = -1
 
     @contextmanager
     def connection(self) -> Iterator[sqlite3.Connection]:
@@ -153,6 +172,7 @@ class SqliteStateFile:
             db = self._take_connection()
             try:
                 yield db
+                self._check_changes()
             finally:
                 db.rollback()
                 self._idle.append(db)
@@ -167,6 +187,9 @@ class SqliteStateFile:
         existing = f"{self.path.absolute().as_uri()}?mode=rw"
         db = sqlite3.connect(existing, isolation_level=None, check_same_thread=False, uri=True)
         try:
+            if not os.path.samestat(os.stat(self.path), os.fstat(self._descriptor)):
+                raise _Damaged(self.path, _REPLACED)
+            db.execute("PRAGMA wal_autocheckpoint = 0")  # see `_empty_wal`
             db.execute("PRAGMA secure_delete = OFF")  # Debian's SQLite overwrites by default
             db.execute(f"PRAGMA synchronous = {'FULL' if self._sync else 'OFF'}")
             db.execute("PRAGMA fullfsync = ON")  # or macOS leaves commits in the drive's cache
@@ -186,6 +209,7 @@ class SqliteStateFile:
                 for some in _in_statements(keys):
                     rows = db.execute(_lookup(len(some)), some).fetchall()
                     found.update(map(self.checked, rows))
+                self._check_changes()
             finally:
                 self._idle.append(db)
         return found
@@ -259,13 +283,14 @@ class SqliteStateFile:
             if use_wal:
                 db.execute("PRAGMA journal_mode = WAL")
             # SQLite does not wait for reads by itself, so with many its journal grows for ever.
-            db.execute("PRAGMA wal_checkpoint(TRUNCATE)")
+            self._empty_wal(db)
             db.execute(f"PRAGMA cache_size = -{_WRITE_CACHE_KIB}")
             db.execute("BEGIN IMMEDIATE")
             transaction = SqliteTransaction(db)
             if self._written not in (None, transaction.numbers):
-                raise _Damaged(self.path, "it was replaced while it was in use")
+                raise _Damaged(self.path, _REPLACED)
             yield transaction
+            db.execute(f"PRAGMA user_version = {FORMAT}")  # this raises the change counter
             db.execute(
                 f"UPDATE numbers SET ({', '.join(Numbers._fields)}) = ({_places(5)})",
                 transaction.numbers,
@@ -318,7 +343,12 @@ class SqliteStateFile:
     def truncate_wal(self) -> None:
         """Move all changes from SQLite's journal into the file itself."""
         with self._write_lock, self.connection() as db:
-            db.execute("PRAGMA wal_checkpoint(TRUNCATE)")
+            self._empty_wal(db)
+
+    def _empty_wal(self, db: sqlite3.Connection) -> None:
+        self._check_changes()  # afterwards an earlier copy would have the current header
+        db.execute("PRAGMA wal_checkpoint(TRUNCATE)")
+        self._changes = self._check_changes()
 
 
 class SqliteTransaction:
@@ -360,6 +390,7 @@ class SqliteTransaction:
             if self._uncommitted_bytes > FIRST_COMMIT_BYTES:
                 self._uncommitted_bytes = 0
                 self._db.execute("COMMIT")
+                self._db.execute("PRAGMA wal_checkpoint")
                 self._db.execute("BEGIN IMMEDIATE")
 
     def put_numbered(self, rows: Iterable[tuple[int, Row]]) -> None:

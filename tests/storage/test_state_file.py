@@ -2,6 +2,7 @@
 two operations; and damaged files."""
 
 import pickle
+import shutil
 import sqlite3
 import threading
 from contextlib import closing, contextmanager
@@ -369,16 +370,64 @@ def test_a_copy_builds_its_index_once_and_again_after_an_interruption(path, monk
         assert run_steps(StoredTables(copy, 0).load().damage()) == []
 
 
-def test_a_file_that_was_put_back_while_it_is_open_takes_no_further_rows(path):
+USES = {
+    "get": lambda file: file.get([b"key"]),
+    "scan": lambda file: file.scan(b"k", b"l", False, 1),
+    "copy": lambda file: read_part(file, state_copy.CopyPosition()),
+    "purge": SqliteStateFile.purge,
+    "truncate": SqliteStateFile.truncate_wal,
+}
+
+
+def put(file, value):
+    with file.transaction() as transaction:
+        transaction.put([(b"key", value)])
+
+
+@pytest.mark.parametrize("has_journal", [False, True])
+@pytest.mark.parametrize("use", USES)
+def test_a_file_that_was_overwritten_by_an_earlier_copy_is_used_no_more(path, use, has_journal):
+    """SQLite mixes its pages with those in its cache and its journal, which can look current."""
     with closing(SqliteStateFile(path)) as file:
-        earlier = path.read_bytes()
-        with file.transaction() as transaction:
-            transaction.put([(b"key", b"value")])
+        put(file, b"stale")
         file.truncate_wal()
+        earlier = path.read_bytes()
+        put(file, b"fresh")
+        file.truncate_wal()
+        if has_journal:
+            file.purge()
+        position_of(file)
         path.write_bytes(earlier)
         with pytest.raises(StorageError, match="it was replaced") as raised:
-            file.purge()
+            USES[use](file)
     assert state_file.is_damage(raised.value)
+
+
+def test_a_copy_that_was_renamed_onto_a_file_is_never_read(path):
+    with closing(SqliteStateFile(path)) as file:
+        put(file, b"stale")
+        file.truncate_wal()
+        earlier = shutil.copy(path, path.with_name("earlier"))
+        put(file, b"fresh")
+        file.truncate_wal()
+        earlier.replace(path)
+        assert file.get([b"key"]) == {b"key": b"fresh"}
+        # While another thread has the open connection, a read needs a new one.
+        with file.connection(), pytest.raises(StorageError, match="it was replaced"):
+            file.get([b"key"])
+
+
+def test_a_file_that_was_overwritten_by_a_later_one_takes_no_further_rows(path):
+    with (
+        closing(SqliteStateFile(shutil.copy(path, path.with_name("other")))) as other,
+        closing(SqliteStateFile(path)) as file,
+    ):
+        for each in (file, other, other):
+            put(each, b"value")
+            each.truncate_wal()
+        shutil.copy(other.path, path)
+        with pytest.raises(StorageError, match="it was replaced"):
+            file.purge()
 
 
 def test_other_files_are_refused(path):
