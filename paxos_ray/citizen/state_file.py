@@ -63,7 +63,8 @@ class OwnStateFile:
         self._jobs: SimpleQueue[Callable[[], None]] = SimpleQueue()
         self._thread: threading.Thread | None = None
         self._needed = {int(time.monotonic()): 0}  # by the second: the last mark that copies had
-        self._cleared: Sequence[int] = ()  # the ranges of the last transaction
+        self._cleared: list[int] = []  # the ranges whose rows reads may still have to step over
+        self._written = 0  # rows and marks, by the last transaction
         self._scrub: Generator[None, None, Any] | None = None
         self._tables: StoredTables | None = None  # those whose rows the file has
 
@@ -108,8 +109,10 @@ class OwnStateFile:
         """See `StateFile.transaction`."""
         with self.file.transaction() as transaction:
             transaction.end_copy()
+            before = transaction.numbers.last
             yield transaction
-            self._cleared = transaction.cleared
+        self._cleared += transaction.cleared
+        self._written = transaction.numbers.last - before
 
     def _fail(self, error: StorageError) -> NoReturn:
         if is_damage(error):
@@ -193,9 +196,12 @@ class OwnStateFile:
         # Until then, reads would step over the rows. Before `finish`, they skip the whole range.
         # The checkpoint counts by now, so it must not fail.
         with suppress(NoRoom, OSError), self._writing():
-            while self.file.purge_ranges(self._cleared):
+            while self._purge_cleared():
                 if step():  # a slow read is better than no writes, so `_purge` does the rest
                     break
+            # The thread has no time for this while one checkpoint follows another.
+            for _ in range(self._written // self.file.rows_per_purge):
+                self._purge()
         with suppress(StorageError):  # else the next transaction frees that room
             self.file.truncate_wal()
 
@@ -268,7 +274,7 @@ class OwnStateFile:
             try:
                 with suppress(Empty):
                     self._jobs.get(timeout=None if self._tables is None else wait_s)()
-                if self._tables is not None and time.monotonic() >= purge_at:
+                if self._tables is not None and (self._cleared or time.monotonic() >= purge_at):
                     purge_at = self._purge() + time.monotonic()
                 if self._tables is not None and time.monotonic() >= scrub_at:
                     scrub_at = self._look_for_damage(self._tables) + time.monotonic()
@@ -284,10 +290,17 @@ class OwnStateFile:
             self._needed = {at: number for at, number in self._needed.items() if at >= since}
             needed_after = min(self._needed.values(), default=None)
         with suppress(NoRoom), self._writing():
+            if self._purge_cleared():
+                return time.monotonic() - began
             if self.file.has_garbage(needed_after):
                 self.file.purge(needed_after)
                 return 4 * (time.monotonic() - began)
         return _PURGE_INTERVAL_S
+
+    def _purge_cleared(self) -> bool:
+        if not self.file.purge_ranges(self._cleared):
+            self._cleared = []
+        return bool(self._cleared)
 
     def _look_for_damage(self, tables: StoredTables) -> float:
         """Read the next rows. Returns the pause until the next call."""

@@ -298,6 +298,11 @@ class SqliteStateFile:
             db.execute("COMMIT")
             self._written = transaction.numbers
 
+    @property
+    def rows_per_purge(self) -> int:
+        """The most rows, and the most marks, that one call of `purge` deletes."""
+        return _PURGES_PER_TRANSACTION * ROWS_PER_STATEMENT
+
     def purge(self, needed_after: int | None = None) -> bool:
         """Delete some rows of ranges that were removed, and some marks. Returns whether there were
         any. Marks above the number `needed_after` stay for a copy."""

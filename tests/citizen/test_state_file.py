@@ -17,6 +17,7 @@ from paxos_ray.citizen.snapshots.chunks import SnapshotWriter, in_store
 from paxos_ray.island.restart import start_error
 from paxos_ray.machines import encode_batch, encode_open
 from paxos_ray.machines.operations import Operation, with_key
+from paxos_ray.machines.stored.tables import Checkpoint, StoredTables
 from paxos_ray.storage.file import size_on_disk
 from paxos_ray.storage.pairing import check_pair, note_damage
 from paxos_ray.storage.state_copy import END_OF_PARTS, CopyPosition, read_part
@@ -196,12 +197,78 @@ def test_entries_do_not_wait_until_a_removed_range_is_purged(tmp_path: Path) -> 
     for number in range(15_000):
         rows.add(number, (number,))
     for _ in range(2):
-        checkpoint = tables.freeze()
-        own.write(tables, checkpoint, b"label", on_step=lambda: True)
-        tables.finish(checkpoint)
+        save_while_entries_wait(own, tables)
         rows.discard(1, 15_000)
     assert own.file.purge_ranges([0, 1 << 60]), "some are left for later"
     assert [key for key, _ in rows.in_file.items(0, 15_000, False)] == [0]
+
+
+def save_while_entries_wait(own: state_file.OwnStateFile, tables: StoredTables) -> None:
+    checkpoint = tables.freeze()
+    own.write(tables, checkpoint, b"label", on_step=lambda: True)
+    tables.finish(checkpoint)
+
+
+def rows_in(own: state_file.OwnStateFile, table: str) -> int:
+    with own.file.connection() as db:
+        return db.execute(f"SELECT count(*) FROM {table}").fetchone()[0]
+
+
+@pytest.mark.parametrize("garbage", ["row", "mark"])
+def test_garbage_does_not_pile_up_while_one_checkpoint_follows_another(
+    tmp_path: Path, monkeypatch: pytest.MonkeyPatch, garbage: str
+) -> None:
+    monkeypatch.setattr("paxos_ray.storage.state_file.ROWS_PER_STATEMENT", 10)
+    monkeypatch.setattr(state_file, "KEEP_MARKS_S", 0.0)
+    own = state_file.OwnStateFile(tmp_path / "a.citizen", sync=False, cache_bytes=0)
+    tables = own.new_tables()
+    rows = tables.open("items")
+    for start in range(0, 10_000, 1_000):
+        keys = [key for key, _ in rows.items()] if garbage == "mark" else None
+        rows.discard(0, start, keys)
+        for number in range(start, start + 1_000):
+            rows.add(number, (number,))
+        save_while_entries_wait(own, tables)
+    assert rows_in(own, garbage) <= 2_000
+
+
+def test_rows_that_slow_reads_down_are_purged_first_and_without_delay(
+    tmp_path: Path, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    monkeypatch.setattr("paxos_ray.storage.state_file.ROWS_PER_STATEMENT", 10)
+    own = state_file.OwnStateFile(tmp_path / "a.citizen", sync=False, cache_bytes=0)
+    tables = own.new_tables()
+    for number in range(1_000):
+        tables.open("retired").add(number, (number,))
+        tables.open("items").add(number, (number,))
+    save_while_entries_wait(own, tables)
+    tables.drop("retired")
+    save_while_entries_wait(own, tables)
+    monkeypatch.setattr(own.file, "purge", lambda _: True)  # as with millions of retired rows
+    tables.open("items").discard(1, 1_000)
+    save_while_entries_wait(own, tables)
+    save_while_entries_wait(own, tables)
+    assert rows_in(own, "cleared") == 2
+    own.maintain(tables)
+    until(lambda: rows_in(own, "cleared") == 1)
+    own.maintain(None).result()
+
+
+def test_a_checkpoint_counts_its_steps_and_learns_whether_entries_wait(
+    founder: Founder, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    assert founder.save()
+    seen = []
+
+    def write(tables: StoredTables, rows: Checkpoint, label: bytes, on_step) -> None:
+        for waits in (True, False):
+            founder.persistence.waits_for_rows = waits
+            seen.append((on_step(), founder.persistence._changed_rows.steps))
+        tables.write(rows, [label])
+
+    monkeypatch.setattr(founder.state_file, "write", write)
+    assert founder.save()
+    assert seen == [(True, 1), (False, 2)]
 
 
 def test_a_checkpoint_of_many_steps_has_bounded_room_for_further_changes() -> None:
