@@ -65,6 +65,7 @@ class OwnStateFile:
         self._needed = {int(time.monotonic()): 0}  # by the second: the last mark that copies had
         self._cleared: list[int] = []  # the ranges whose rows reads may still have to step over
         self._written = 0  # rows and marks, by the last transaction
+        self._sort_bytes = 0  # of the keys that a copy has received, and not sorted yet
         self._scrub: Generator[None, None, Any] | None = None
         self._tables: StoredTables | None = None  # those whose rows the file has
 
@@ -251,18 +252,23 @@ class OwnStateFile:
 
     def write_part(self, part: CopyPart, on_step: Callable[[], object] = bool) -> None:
         """See `state_copy.write_part`. Raises `NoRoom` as soon as it is known that the whole copy
-        does not fit."""
-        free = usable_bytes(self.path)
-        if max(part.total - self.size_bytes, 2 * part.size) > free:
-            needed = f"{part.total / 1e6:,.0f} MB are needed, and {max(free, 0) / 1e6:,.0f} MB free"
-            raise self._no_room(f": {needed}")
+        does not fit, with the temporary files for its index."""
+        if not 0 < part.before.last < part.before.began:
+            self._sort_bytes = 0
+        size = self.size_bytes
+        needed = max(part.total + self._sort_bytes, size + 2 * part.size)
+        if needed > (room := size + usable_bytes(self.path)):
+            raise self._no_room(
+                f": the copy needs at least {needed / 1e6:,.0f} MB, "
+                f"and has room for {max(room, 0) / 1e6:,.0f} MB"
+            )
 
         def step() -> None:
             if usable_bytes(self.path) < 0:
                 raise self._no_room()
             on_step()
 
-        state_copy.write_part(self.file, part, step)
+        self._sort_bytes += state_copy.write_part(self.file, part, step)
 
     # -- the thread ---------------------------------------------------------------------------
 

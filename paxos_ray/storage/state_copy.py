@@ -21,6 +21,7 @@ PART_BYTES: Final = 4 << 20
 
 _LENGTH = struct.Struct(">Q")
 _ROW_BYTES: Final = 40  # that a row takes in a file, besides its key and its value
+_SORTED_KEY_BYTES: Final = 7  # that a key takes in a sort, besides its own
 _FIRST_ESTIMATE_S: Final = 2.0
 
 END_OF_PARTS: Final = _LENGTH.pack(0)
@@ -135,10 +136,11 @@ def read_part(file: SqliteStateFile, position: CopyPosition, sender: str = "") -
     return CopyPart(position, last, size, total, dumps((marks, rows, head)))
 
 
-def write_part(copy: SqliteStateFile, part: CopyPart, on_step: Callable[[], object] = bool) -> None:
+def write_part(copy: SqliteStateFile, part: CopyPart, on_step: Callable[[], object] = bool) -> int:
     """Store the next part. A first part replaces all that the file had. The file stays a copy that
     can go on, until `end_copy`. If the part `builds_index`, that takes long, and `on_step` is
-    called again and again. Raises `StorageError`."""
+    called again and again. Returns the size that its keys have in the temporary files of that sort.
+    Raises `StorageError`."""
     marks, rows, head = loads(part.content)
     source, began, first = part.before
     with copy.transaction(use_wal=False) as transaction:
@@ -158,6 +160,7 @@ def write_part(copy: SqliteStateFile, part: CopyPart, on_step: Callable[[], obje
         transaction.numbers = Numbers(new_id(), part.last, part.last, source, began)
     if head is not None:  # so it may be read from now on
         copy.use_wal()
+    return sum(len(key) + _SORTED_KEY_BYTES for _, (key, _) in rows)
 
 
 class CopyProgress:

@@ -4,6 +4,7 @@ from __future__ import annotations
 
 import os
 import traceback
+from contextlib import nullcontext
 from pathlib import Path
 from types import SimpleNamespace
 
@@ -279,6 +280,28 @@ def test_a_checkpoint_of_many_steps_has_bounded_room_for_further_changes() -> No
     for steps, mib, must_wait in ((0, 40, True), (2_000, 100, False), (10**6, 130, True)):
         changes.steps, disk.log_weight = steps, mib << 20
         assert changes.are_too_many(replica) == must_wait
+
+
+@pytest.mark.parametrize("fits", [True, False])
+def test_the_room_for_a_copy_includes_that_for_sorting_its_keys(
+    tmp_path: Path, monkeypatch: pytest.MonkeyPatch, fits: bool
+) -> None:
+    """Otherwise it would copy all rows, and fail only then."""
+    donor = state_file.OwnStateFile(tmp_path / "a.citizen", sync=False, cache_bytes=0)
+    tables = donor.new_tables()
+    for number in range(10_000):
+        tables.open("keys").add(f"{number:0100}", (number,))
+    save_while_entries_wait(donor, tables)
+    monkeypatch.setattr("paxos_ray.storage.state_copy.PART_BYTES", 1)
+    capacity = donor.size_bytes + (1_200_000 if fits else 500_000)
+    monkeypatch.setattr(state_file, "usable_bytes", lambda path: capacity - size_on_disk(path))
+    own = state_file.OwnStateFile(tmp_path / "b.citizen", sync=False, cache_bytes=0)
+    part = read_part(donor.file, own.unfinished_copy())
+    with nullcontext() if fits else pytest.raises(StorageError, match="the disk is full"):
+        while part.size:
+            own.write_part(part)
+            part = read_part(donor.file, part.after)
+    assert fits or not part.builds_index
 
 
 def test_a_restore_without_room_for_its_rows_fails_with_a_storage_error(
