@@ -16,7 +16,7 @@ from paxos_ray.released_names import keep_names
 from paxos_ray.storage.file import SUFFIX, USED, CitizenFile, FileSummary, size_on_disk
 from paxos_ray.storage.filesystems import filesystem_of
 from paxos_ray.storage.locations import make_directory
-from paxos_ray.storage.pairing import check_pair
+from paxos_ray.storage.pairing import check_pair, state_path
 from paxos_ray.wire.errors import StorageError
 from paxos_ray.wire.signing import recovery_count, root_of
 
@@ -75,7 +75,7 @@ def inspect_directory(directory: str, create: bool) -> NodeDirectory:
             probe = path / f".{os.getpid()}"
             probe.write_bytes(b"")
             probe.unlink()
-        files = sorted(path.glob(f"*{SUFFIX}")) if path.is_dir() else []
+        files = citizen_paths(path) if path.is_dir() else []
     except OSError as error:
         needed = "written" if create else "read"
         raise StorageError(path, f"it cannot be {needed}: {error.strerror or error}") from None
@@ -83,11 +83,21 @@ def inspect_directory(directory: str, create: bool) -> NodeDirectory:
     return NodeDirectory(kind, source, tuple(map(describe_file, files)))
 
 
+def citizen_paths(directory: Path) -> list[Path]:
+    """The paths of the citizens' files, including missing ones whose state file is left."""
+    pattern = Path(f"*{SUFFIX}")
+    found = (*directory.glob(pattern.name), *directory.glob(state_path(pattern).name))
+    return sorted({path.with_suffix(SUFFIX) for path in found})
+
+
 def describe_file(path: Path) -> StoredCitizen:
     """Summarize a citizen's file, or say why it cannot be used."""
     if path.name == RESTORE_MARK:
         return StoredCitizen(str(path), 0, problem="a restore was interrupted", unfinished=True)
     size = size_on_disk(path)
+    if not path.exists() and state_path(path).exists():
+        reason = "it is missing, and its state file is of no use without it"
+        return StoredCitizen(str(path), size, problem=reason)
     try:
         file = CitizenFile(path)
     except StorageError as error:

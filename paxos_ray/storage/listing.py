@@ -14,7 +14,12 @@ from typing import NamedTuple
 
 from paxos_ray.storage.directory import delete_lock
 from paxos_ray.storage.file import SUFFIX, CitizenFile, StoredLog, size_on_disk
-from paxos_ray.storage.inventory import NodeDirectory, StoredCitizen, inspect_directory
+from paxos_ray.storage.inventory import (
+    NodeDirectory,
+    StoredCitizen,
+    citizen_paths,
+    inspect_directory,
+)
 from paxos_ray.storage.large_values import files_in, folder_of, folders_in, is_intact
 from paxos_ray.storage.pairing import check_rows
 from paxos_ray.wire.errors import StorageError
@@ -43,7 +48,7 @@ def browse(storage: str, only: str | None, running: Collection[str]) -> dict[str
 
 
 def _unopened(directory: Path) -> NodeDirectory:
-    files = sorted(directory.glob(f"*{SUFFIX}"))
+    files = citizen_paths(directory)
     return NodeDirectory(
         "", "", tuple(StoredCitizen(str(file), size_on_disk(file)) for file in files)
     )

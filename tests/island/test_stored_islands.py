@@ -16,6 +16,7 @@ import paxos_ray
 from paxos_ray import InvalidArgument, Position, RecoveryRefused, StorageError, UnknownIsland
 from paxos_ray.island import stored_islands
 from paxos_ray.storage.file import CitizenFile
+from paxos_ray.storage.pairing import state_path
 from paxos_ray.storage.tables import with_checksum
 from paxos_ray.wire.large_values import digest_of
 from paxos_ray.wire.reports import Node
@@ -86,6 +87,23 @@ def test_the_missing_voters_are_named(running: list[str], tmp_path: Path) -> Non
     assert shop.missing == ("a", "c")
     assert shop.problem is not None
     assert "missing: a (node of a), c (node of c)" in shop.problem
+
+
+def test_a_state_file_without_its_citizen_is_listed_and_erased(
+    running: list[str], tmp_path: Path
+) -> None:
+    path = store(tmp_path, "shop", "a")
+    path.replace(state_path(path))
+    (shop,) = paxos_ray.stored_islands(tmp_path)
+    (file,) = shop.files
+    assert (file.citizen, file.size) == ("a", state_path(path).stat().st_size)
+    assert file.problem == "it is missing, and its state file is of no use without it"
+    assert "no file can be used" in str(shop.problem), "it must not start empty"
+    running.append("shop")
+    assert paxos_ray.stored_islands(tmp_path)[0].size == file.size
+    running.clear()
+    paxos_ray.erase("shop", tmp_path)
+    assert list(tmp_path.iterdir()) == []
 
 
 def test_files_of_a_running_island_are_not_opened(

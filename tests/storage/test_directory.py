@@ -18,6 +18,7 @@ def test_only_the_files_of_former_citizens_are_swept(tmp_path: Path, values: boo
     for path in paths.values():
         path.with_suffix(".values").mkdir()
         path.with_suffix(".citizen-applied").touch()
+        path.with_suffix(".citizen-state").touch()
     for id in ("damaged", "odd"):
         paths[id].write_bytes(b"no database")
     paths["deleted"].unlink()
