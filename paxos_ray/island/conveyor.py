@@ -11,15 +11,21 @@ from typing import Any
 from ray.exceptions import RayError
 from ray.util.queue import Full, Queue
 
-from paxos_ray.citizen.snapshots.chunks import SnapshotWriter
+from paxos_ray.citizen.snapshots.chunks import PIECE_BYTES, SnapshotWriter
 from paxos_ray.citizen.snapshots.rows import STALL_S
-from paxos_ray.citizen.snapshots.stream import WINDOW
 from paxos_ray.client.interfaces import NoAnswer
 from paxos_ray.retry import Deadline
+from paxos_ray.storage.state_copy import PART_BYTES
 from paxos_ray.transport.peer import PendingCall
 from paxos_ray.transport.ray_calls import call_ray
 from paxos_ray.wire.errors import IslandError
 from paxos_ray.wire.signing import Credentials
+
+_QUEUED_PIECES = 2
+
+UNDERWAY_BYTES = (_QUEUED_PIECES + 2) * PIECE_BYTES + PART_BYTES
+"""The most that was sent, but is not stored yet: the queue, a piece at each of its ends, and the
+part that the citizen is writing."""
 
 _WAIT_S = 1.0
 _CHECK_S = 0.01
@@ -28,7 +34,7 @@ _CHECK_S = 0.01
 @contextmanager
 def conveyor() -> Iterator[Queue]:
     """A queue for the pieces, which is the only reference in `InitialState.snapshot`."""
-    queue: Queue = call_ray(Queue, WINDOW, {"num_cpus": 0})
+    queue: Queue = call_ray(Queue, _QUEUED_PIECES, {"num_cpus": 0})
     try:
         yield queue
     finally:

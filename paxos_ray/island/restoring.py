@@ -31,6 +31,7 @@ from paxos_ray.coordinator.relaying.members import Member, find
 from paxos_ray.core.log import ENTRY_HEFT, Entry, heft
 from paxos_ray.core.position import Position
 from paxos_ray.core.retirement import EPOCH, next_epoch
+from paxos_ray.island.conveyor import UNDERWAY_BYTES
 from paxos_ray.island.large_values import (
     FOLDER,
     stored_values,
@@ -122,7 +123,7 @@ def saved_state(
             batches = _in_batches(
                 takewhile(lambda each: each[0].position <= top, following()), report
             )
-            content = chain(_reported(file, "copied", report), batches)
+            content = chain(_reported(file, "copied", report, UNDERWAY_BYTES), batches)
             yield SavedState(initial([], top), values_folder, content)
             return
         snapshot = SnapshotWriter(credentials)
@@ -136,11 +137,16 @@ def saved_state(
         yield SavedState(state._replace(outcomes=outcomes or None), values_folder)
 
 
-def _reported(file: BackupFile, done: str, report: Callable[[str], None]) -> Iterator[bytes]:
+def _reported(
+    file: BackupFile, done: str, report: Callable[[str], None], underway_bytes: int = 0
+) -> Iterator[bytes]:
     progress = CopyProgress()
+    passed_bytes = 0
     for part in file.content():
         yield part
-        report(f"{done} {progress.add_bytes(len(part), file.content_bytes)}")
+        passed_bytes += len(part)
+        arrived_bytes = max(0, passed_bytes - underway_bytes - progress.done_bytes)
+        report(f"{done} {progress.add_bytes(arrived_bytes, file.content_bytes)}")
 
 
 def _in_batches(
@@ -157,6 +163,7 @@ def _in_batches(
             report(f"replayed the log up to {entry.position}")
             batch, size = [], 0
     yield seal(collected(batch))
+    report("the first citizen stores the rest of the state")
 
 
 def _check_signature(origin: Credentials, purpose: str, file: Container) -> None:
