@@ -26,6 +26,8 @@ from paxos_ray.serving.event_feed import WATCH_GROUP, WATCH_THREADS
 from paxos_ray.serving.queries import QUERY_GROUP, QUERY_THREADS
 from paxos_ray.transport.line_rpc import ServedMethod, line_methods
 from paxos_ray.transport.rpc import pack_answer, signed_methods, unpack
+from paxos_ray.transport.worker_process import hide_crash_dump
+from paxos_ray.wire.errors import StorageError
 from paxos_ray.wire.reports import LineAddress
 
 log = logging.getLogger("paxos_ray")
@@ -39,7 +41,12 @@ class CitizenActor(CitizenEndpoints):
     results that it must not sign as a whole."""
 
     def __init__(self, *arguments: Any) -> None:
-        super().__init__(*arguments)
+        try:
+            super().__init__(*arguments)
+        except StorageError as error:
+            log.error("this citizen cannot start: %s", error)
+            hide_crash_dump()
+            raise
         state = self.citizen.state
         own_island[:] = filter(None, [state.settings.island])
         if state.ray_address is not None and state.settings.lines:

@@ -45,6 +45,7 @@ from paxos_ray.wire.errors import (
     TimedOut,
     WrongSecret,
     error_line,
+    storage_error_in,
 )
 from paxos_ray.wire.events import DAMAGE, counted, event_now
 from paxos_ray.wire.settings import CITIZEN, Settings, TargetSize
@@ -241,13 +242,8 @@ def _find_damage(file: StoredCitizen) -> str | None:
 
 
 def start_error(citizen: str, last_line: str) -> StorageError | TimedOut:
-    """The error for a citizen that did not start. Ray gives the error of a constructor only as
-    text: `last_line` is its last line."""
-    _, is_storage, message = last_line.partition(f"{StorageError.__name__}: ")
-    if is_storage:
-        path, _, reason = message.partition(": ")
-        return StorageError(path, reason)
-    return TimedOut(f"{citizen} did not start: {last_line}")
+    """The error for a citizen that did not start. `last_line` is that of Ray's error."""
+    return storage_error_in(last_line) or TimedOut(f"{citizen} did not start: {last_line}")
 
 
 @contextlib.contextmanager

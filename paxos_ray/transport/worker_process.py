@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import os
 import warnings
 from collections.abc import Callable
 
@@ -53,6 +54,13 @@ def when_actor_ends(callback: Callable[[], object]) -> bool:
         setattr(shutdown, _MARK, True)
         setattr(cls, _SHUTDOWN, shutdown)
     return True
+
+
+def hide_crash_dump() -> None:
+    """Discard all further error output of a worker whose actor's constructor is about to raise. If
+    the actor has concurrency groups, Ray reports the error, and then aborts with a long dump."""
+    if in_worker():
+        os.dup2(os.open(os.devnull, os.O_WRONLY), 2)
 
 
 def was_restarted() -> bool:

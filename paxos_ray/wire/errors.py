@@ -232,4 +232,12 @@ def error_line(error: BaseException, index: int = 0) -> str:
     return (str(error).strip().splitlines() or [type(error).__name__])[index]
 
 
+def storage_error_in(last_line: str) -> StorageError | None:
+    """The error that ends a traceback with this line, if it is a `StorageError`. Ray gives the
+    error of a constructor only as text."""
+    _, is_storage, message = last_line.partition(f"{StorageError.__name__}: ")
+    path, _, why = message.partition(": ")
+    return StorageError(path, why) if is_storage else None
+
+
 keep_names(__name__)

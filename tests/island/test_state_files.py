@@ -6,7 +6,7 @@ import json
 import os
 import shutil
 import sqlite3
-from contextlib import closing
+from contextlib import closing, nullcontext
 from pathlib import Path
 from signal import SIGKILL
 from zipfile import ZipFile
@@ -15,8 +15,8 @@ import pytest
 
 from paxos_ray import MissingFiles, StorageError, TimedOut, attach, launch, recover, restore
 from paxos_ray.client.interfaces import CallFailed
-from paxos_ray.island import recovery
-from paxos_ray.storage.file import delete_files
+from paxos_ray.island import launcher, recovery
+from paxos_ray.storage.file import delete_files, size_on_disk
 from paxos_ray.storage.listing import fault
 from paxos_ray.storage.pairing import note_damage, state_path
 from tests.island.ledgers import TINY, Ledgers, await_state_files, launch_filled
@@ -89,6 +89,25 @@ def test_a_backup_has_the_rows_and_the_later_changes(name, tmp_path, is_stored):
     ledgers.check(island)
     until(lambda: have_one_digest(island))
     island.shutdown()
+
+
+def test_the_progress_of_a_restore_is_not_ahead_of_its_file(name, tmp_path, monkeypatch):
+    island, ledgers = launch_filled(name, tmp_path / "first", citizens=1)
+    for _ in range(2):
+        ledgers.add(island, entry_bytes=400_000)
+    backup = island.backup(tmp_path / "backup")
+    island.shutdown()
+    progress = []
+
+    def report(text):
+        if text.startswith("copied"):
+            stored = sum(map(size_on_disk, (tmp_path / "second").rglob("*-state")))
+            progress.append((int(text.split()[1]), round(stored / 1e6)))
+
+    monkeypatch.setattr(launcher, "display", lambda *_: nullcontext(report))
+    restore(name, backup.url, 1, storage=tmp_path / "second").shutdown()
+    assert any(reported for reported, _ in progress)
+    assert all(reported <= stored for reported, stored in progress), progress
 
 
 def test_an_archive_begins_with_the_rows_and_goes_on_with_the_log(name, tmp_path):
@@ -165,6 +184,22 @@ def test_events_name_the_damage_that_has_cost_the_majority(name, tmp_path):
 
     until(lambda: len(deaths()) == 2, deaths)
     assert all("cannot be used: a row of the state is damaged" in text for text in deaths())
+
+
+def test_a_citizen_that_refuses_its_files_says_why_without_a_crash_dump(name, tmp_path):
+    island, _ = launch_filled(name, tmp_path, citizens=1)
+    (citizen,) = island.status().citizens
+    logs = Path(os.readlink(f"/proc/{citizen.pid}/fd/2")).parent
+    note_damage(Path(citizen.storage_file), "a row of the state is damaged")
+    os.kill(citizen.pid, SIGKILL)
+
+    def refusals():
+        texts = ((path, path.read_text(errors="replace")) for path in logs.glob("worker-*.err"))
+        return [path for path, text in texts if f"{citizen.storage_file}: its state file" in text]
+
+    (path,) = until(refusals)
+    until(lambda: not Path("/proc", path.stem.rpartition("-")[2], "fd", "2").exists())
+    assert "SIGABRT" not in path.read_text() + path.with_suffix(".out").read_text()
 
 
 def test_a_citizen_that_reads_a_damaged_row_is_replaced(name, tmp_path):

@@ -16,7 +16,7 @@ from paxos_ray.core.government import Government
 from paxos_ray.lines.errors import LineLost
 from paxos_ray.retry import spawn
 from paxos_ray.transport.rpc import refusal
-from paxos_ray.wire.errors import StorageError, error_line
+from paxos_ray.wire.errors import error_line, storage_error_in
 
 log = logging.getLogger("paxos_ray")
 
@@ -194,9 +194,6 @@ class FailureHandler:
 
 
 def _cause_of_death(error: Exception | None) -> str:
-    """Ray gives the error of a constructor only as text."""
-    last_line = "" if error is None else error_line(error, -1)
-    _, is_storage, reason = last_line.partition(f"{StorageError.__name__}: ")
-    if is_storage:
-        return f"it cannot start again from {reason}"
+    if error is not None and (cause := storage_error_in(error_line(error, -1))):
+        return f"it cannot start again from {cause}"
     return "Ray reported the end of its process"
