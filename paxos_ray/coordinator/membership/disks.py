@@ -110,7 +110,8 @@ class Disks:
         if room is None or room >= (joining + 1) * self._needed_bytes:
             return True
         self._shortages = {id: self._shortages[id] for id in self.too_small()}
-        self._shortages[node] = _Shortage(room, self._clock())
+        left = max(0, room - joining * self._needed_bytes)
+        self._shortages[node] = _Shortage(left, self._clock())
         return False
 
     def describe(self) -> str:

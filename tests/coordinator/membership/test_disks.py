@@ -89,6 +89,13 @@ def test_citizens_are_launched_only_while_a_disk_has_room(
     asyncio.run(run())
 
 
+def test_the_room_that_is_reported_excludes_that_of_joining_citizens(room: dict[str, int]) -> None:
+    checked = disks.Disks("/data", lambda: 0.0)
+    checked.on_report(stored())
+    assert not asyncio.run(checked.has_room("large", joining=2))
+    assert "the most that a node has is 5.0 GB" in checked.describe()
+
+
 def test_a_node_that_does_not_answer_is_tried(room: dict[str, int]) -> None:
     async def run() -> None:
         scene = Scene()
