@@ -28,7 +28,7 @@ _MAX_ROOM_IN_LIMITS = 8
 makes room for further changes, up to this many times the limit."""
 
 _ROOM_FACTOR = 1.5  # the file is larger than its rows
-_MOVE_CHECK_INTERVAL_S = 1.0
+_SIZE_CHECK_INTERVAL_S = 1.0
 _NO_ROOM_PAUSE_S = 10.0
 
 
@@ -44,6 +44,7 @@ class ChangedRows:
         self.steps = 0
         """The number of steps that the checkpoint which is being written has taken."""
         self._frozen_weight: int | None = None  # of the log, while rows are being written
+        self._largest_bytes = 0  # of the tables, since the last checkpoint began
         self._check_at = 0.0
         self._paused_until = 0.0
         self._has_warned = False
@@ -54,7 +55,7 @@ class ChangedRows:
         now = time.monotonic()
         if now < self._paused_until or (now < self._check_at and not at_once):
             return False
-        self._check_at = now + _MOVE_CHECK_INTERVAL_S
+        self._check_at = now + _SIZE_CHECK_INTERVAL_S
         if replica.level < Feature.STATE_FILE or (size := replica.table_bytes) <= self.limit_bytes:
             return False
         path, needed = self._disk.file.path, _ROOM_FACTOR * size
@@ -73,7 +74,13 @@ class ChangedRows:
         """Whether the changes of tables in a file should be written."""
         due_bytes = max(self.limit_bytes, self._disk.due_weight)
         is_due = self._disk.is_due or self._disk.log_weight + _changed_bytes(replica) > due_bytes
-        return is_due and time.monotonic() >= self._paused_until
+        now = time.monotonic()
+        # A large removal is a small change, but until it is written, copies get the removed rows.
+        if now >= self._check_at:
+            self._check_at = now + _SIZE_CHECK_INTERVAL_S
+            self._largest_bytes = max(self._largest_bytes, replica.table_bytes)
+            is_due |= self._largest_bytes - replica.table_bytes > due_bytes
+        return is_due and now >= self._paused_until
 
     def are_too_many(self, replica: Replica) -> bool:
         """Whether no entry may be applied until the rows that are being written are freed."""
@@ -87,6 +94,7 @@ class ChangedRows:
     def begin(self, replica: Replica) -> None:
         """A checkpoint with rows begins."""
         self._frozen_weight = self._disk.log_weight
+        self._largest_bytes = replica.table_bytes
         self.steps = 0
         self.moving_bytes = 0 if replica.is_in_file else replica.table_bytes
 

@@ -272,9 +272,22 @@ def test_a_checkpoint_counts_its_steps_and_learns_whether_entries_wait(
     assert seen == [(True, 1), (False, 2)]
 
 
+def test_a_checkpoint_is_due_after_much_was_removed(monkeypatch: pytest.MonkeyPatch) -> None:
+    """That is a small change, but until it is written, each copy of the file has all those rows."""
+    monkeypatch.setattr(changed_rows, "_SIZE_CHECK_INTERVAL_S", 0.0)
+    disk = SimpleNamespace(log_weight=0, due_weight=0, is_due=False)
+    replica = SimpleNamespace(is_in_file=True, stored=None)
+    changes = changed_rows.ChangedRows(disk, cache_bytes=64 << 20)
+    for mib, is_due in ((100, False), (90, False), (80, True)):
+        replica.table_bytes = mib << 20
+        assert changes.are_due(replica) == is_due
+    changes.begin(replica)
+    assert not changes.are_due(replica)
+
+
 def test_a_checkpoint_of_many_steps_has_bounded_room_for_further_changes() -> None:
     disk = SimpleNamespace(log_weight=0, due_weight=0)
-    replica = SimpleNamespace(is_in_file=True, stored=None)
+    replica = SimpleNamespace(is_in_file=True, stored=None, table_bytes=0)
     changes = changed_rows.ChangedRows(disk, cache_bytes=64 << 20)
     changes.begin(replica)
     for steps, mib, must_wait in ((0, 40, True), (2_000, 100, False), (10**6, 130, True)):
