@@ -210,6 +210,8 @@ class Feature:
     """The log says whether the island is stored. If so, only its quota bounds the keys."""
     RETIRED_KEYS: Final = 17
     """The idempotency keys of a retired object are removed over several entries."""
+    PINNED_RUNS: Final = 17
+    """The store knows the version of each run's code, and keeps the deployments that runs need."""
 
 
 # Earlier releases have these names here.

@@ -19,6 +19,7 @@ from paxos_ray.machines.actors.methods.limit_methods import LimitMethods, withou
 from paxos_ray.machines.actors.methods.message_methods import MessageMethods
 from paxos_ray.machines.actors.methods.run_methods import RunMethods
 from paxos_ray.machines.actors.methods.step_methods import StepMethods
+from paxos_ray.machines.actors.methods.version_methods import VersionMethods
 from paxos_ray.machines.actors.runs.island_services import IslandServices
 from paxos_ray.machines.actors.schema.answers import (
     CommitResult,
@@ -78,6 +79,7 @@ _WHILE_HELD: Final = frozenset(
         *MessageMethods.changes,
         *RunMethods.changes,
         *FamilyMethods.changes,
+        *VersionMethods.changes,
         "set_limits",
         "free_permits",
     )
@@ -95,6 +97,7 @@ class ActorStore(
     MessageMethods,
     RunMethods,
     StepMethods,
+    VersionMethods,
 ):
     """The actors called `name`. The registry calls `connect`."""
 
@@ -332,17 +335,23 @@ class ActorStore(
                 run_id = self._runs.active(key)
                 loaded = (*actor, run_id) if run_id else tuple(actor)  # a plain `LoadedActor`
                 return loaded, ITEM_BYTES + len(key) + len(actor.state) + len(actor.timers)
-            case "journal", str(key), int(epoch), str(id), int(start):
-                if self._hosts.slots[slot_of(key)].epoch != epoch:
+            case ("journal" | "journal and version") as kind, str(key), int(epoch), str(id), int(
+                start
+            ):
+                slot = self._hosts.slots[slot_of(key)]
+                if slot.epoch != epoch:
                     return None, 0  # the host has lost the slot
-                run = self._runs.get(key, id)
-                if run is None:
-                    entries = UNKNOWN_RUN
-                else:
-                    entries = self._runs.journals.page(
-                        run, is_output=False, start=start, limit_bytes=left
-                    )
-                return tuple(entries), sum(ITEM_BYTES + len(row) for row in entries.rows)
+                if (run := self._runs.get(key, id)) is None:
+                    return UNKNOWN_RUN[:-1], 0
+                entries = self._runs.journals.page(
+                    run, is_output=False, start=start, limit_bytes=left
+                )
+                answer: Fields = entries[:-1]
+                if kind != "journal" and run.entries:
+                    version = self._runs.versions.of(run)
+                    if version != (slot.version, False, False, ""):
+                        answer += (tuple(version),)
+                return answer, sum(ITEM_BYTES + len(row) for row in entries.rows)
             case "items", str(key), int(epoch), wanted if PAGE_REQUEST.fits(wanted):
                 if self._hosts.slots[slot_of(key)].epoch != epoch:
                     return None, 0  # rule "consistent items"
@@ -403,6 +412,7 @@ class ActorStore(
             "without_node": self._runs.steps.without_node(),
             "dying": self._runs.steps.dying(),
             **self._limits_summary(),
+            **self._versions_summary(latest_paused),
         }
         if not summary["detached"]:
             del summary["detached"], summary["without_node"]

@@ -39,9 +39,11 @@ from paxos_ray.machines.actors.schema.run_rows import (
     RUNNING,
     SIGNAL_RUN,
     Expiry,
+    KeptDeployment,
     OldRows,
     RunKey,
     RunRecord,
+    RunVersion,
 )
 from paxos_ray.machines.actors.schema.step_rows import (
     ALARMING_DEATHS,
@@ -55,6 +57,7 @@ from paxos_ray.machines.standard.backlog import DeadRow
 from paxos_ray.machines.standard.schedule import Schedule
 from paxos_ray.machines.standard.table import Table
 from paxos_ray.machines.stored.tables import TablePlace
+from paxos_ray.machines.values.sizes import heft_of
 
 _ALWAYS: Final = "states", "marks", "replies", "mail", "dead", "timers", "wall timers"
 """Snapshots have these tables even if they are empty."""
@@ -95,6 +98,13 @@ class Tables:
         return None if self.place is None else self.place.within(name)
 
     def _declare_turns(self) -> None:
+        # by version
+        self.kept_deployments: Table[int, KeptDeployment] = Table(
+            KeptDeployment,
+            size=lambda _, fields: heft_of(fields),
+            place=self._at("kept deployments"),
+        )
+
         # by actor
         self.states: Table[str, StoredState] = Table(
             StoredState,
@@ -198,6 +208,9 @@ class Tables:
         )
 
         self.expiry: Schedule[RunKey, Expiry] = Schedule(Expiry, place=self._at("expiry"))
+        self.run_versions: Table[RunKey, RunVersion] = Table(
+            RunVersion, size=lambda _, misfit: len(misfit), place=self._at("run versions")
+        )
         self.unread_signals: Table[RunKey, Number] = Table(Number, place=self._at("unread signals"))
         # by the number of the run
         self.old_output: Table[int, OldRows] = Table(OldRows, place=self._at("old output"))

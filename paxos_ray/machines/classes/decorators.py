@@ -42,6 +42,7 @@ _MARK = "__paxos_replicated__"
 _QUERY = "__paxos_query__"
 _SHRINKS = "__paxos_shrinks__"
 WORKFLOW_MARK = "__paxos_workflow__"
+PINNED = "pinned"
 _CONCURRENT = "concurrent"
 
 
@@ -156,6 +157,11 @@ def is_shrinking(method: object) -> bool:
 def is_workflow(method: object) -> bool:
     """Whether a method is marked with `workflow`."""
     return hasattr(method, WORKFLOW_MARK)
+
+
+def is_pinned(method: object) -> bool:
+    """Whether a method is marked with `workflow(pinned=True)`."""
+    return getattr(method, WORKFLOW_MARK, False) == PINNED
 
 
 def is_concurrent(method: object) -> bool:

@@ -56,7 +56,7 @@ class StoreBase(Standard):
         self.island: IslandServices = None  # type: ignore[assignment]
         self.name = ""
         self._tables = tables = Tables(place)
-        self._hosts = ActorHosts()
+        self._hosts = ActorHosts(tables)
         self._faults = CodeFaults(self._hosts)
         self._items = ActorItems(tables)
         self._states = ActorStates(tables, self._items)

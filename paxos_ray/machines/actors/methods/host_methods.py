@@ -88,6 +88,7 @@ class HostMethods(StoreBase):
     @change(host=TEXT, version=POSITIVE, node=TEXT, pid=NATURAL)
     def join(self, context: Context, host: str, version: int, node: str, pid: int) -> bool:
         """A host is ready for slots."""
+        self._runs.versions.note_upgrade(context)
         return self._hosts.join(context, host, version, node, pid)
 
     @change(host=TEXT, slots=list_of(SLOT))

@@ -131,26 +131,30 @@ class RunMethods(StoreBase):
 
     @_for_runs
     @change(key=TEXT, id=TEXT)
-    def retry_run(self, context: Context, key: str, id: str) -> None:
-        """Have a failed or paused run replayed."""
+    def retry_run(self, context: Context, key: str, id: str) -> int | None:
+        """Have a failed or paused run replayed. Returns as `_version_after_retry`."""
         run = self._known(key, id)
         if run.state == FAILED:
-            self._check_workflow(run.method)
+            self._check_retry(run)
             self._runs.retry(context, run)
         elif run.state == PAUSED:
+            if (row := self._runs.versions.of(run)).is_pinned:
+                self._runs.versions.change(context, run, row._replace(is_moving=True, misfit=""))
             self._runs.send(context, key, id, RESUME_RUN)
         else:
             raise WrongRunState(f"the run {id!r} cannot be retried: it is {run.state}, not failed")
+        return self._version_after_retry(context, run)
 
     @since(Feature.JOURNALS_2)
     @change(key=TEXT, id=TEXT, options=BYTES)
-    def retry_run_with(self, context: Context, key: str, id: str, options: bytes) -> None:
-        """Have a failed run replayed. Its host reads the `options`."""
+    def retry_run_with(self, context: Context, key: str, id: str, options: bytes) -> int | None:
+        """As `retry_run`, for a failed run. Its host reads the `options`."""
         run = self._known(key, id)
         if run.state != FAILED:
             raise WrongRunState(f"the run {id!r} cannot go back: it is {run.state}, not failed")
-        self._check_workflow(run.method)
+        self._check_retry(run)
         self._runs.retry(context, run, options)
+        return self._version_after_retry(context, run)
 
     @_for_runs
     @change(key=TEXT, id=TEXT)
@@ -212,13 +216,25 @@ class RunMethods(StoreBase):
     @query(key=TEXT, id=TEXT, with_reply=FLAG)
     def run_with_output(self, key: str, id: str, with_reply: bool) -> Fields:
         """As `run`, in a `RunsWithOutput`."""
-        return self._with_output([self.run(key, id, with_reply)])
+        return self._with_output([self.run(key, id, with_reply)])[:-1]
 
     @since(Feature.LATEST_OUTPUT)
     @query(states=list_of(TEXT), before=POSITIVE, most=POSITIVE)
     def runs_with_output(self, states: list[str], before: int, most: int) -> Fields:
         """As `runs`, in a `RunsWithOutput`."""
-        return self._with_output(self.runs(states, before, most))
+        return self._with_output(self.runs(states, before, most))[:-1]
+
+    @since(Feature.PINNED_RUNS)
+    @query(key=TEXT, id=TEXT, with_reply=FLAG)
+    def run_with_version(self, key: str, id: str, with_reply: bool) -> Fields:
+        """As `run_with_output`, with the `versions`."""
+        return self._with_versions([self.run(key, id, with_reply)])
+
+    @since(Feature.PINNED_RUNS)
+    @query(states=list_of(TEXT), before=POSITIVE, most=POSITIVE)
+    def runs_with_versions(self, states: list[str], before: int, most: int) -> Fields:
+        """As `runs_with_output`, with the `versions`."""
+        return self._with_versions(self.runs(states, before, most))
 
     @_for_runs
     @query(key=TEXT, id=TEXT, is_output=FLAG, start=NATURAL)
@@ -230,7 +246,7 @@ class RunMethods(StoreBase):
                 f"the run {id!r} has dropped its oldest output: follow it with after={dropped}, or "
                 "upgrade paxos_ray in this process"
             )
-        return tuple(self._runs.journals.page(run, is_output, start, PAGE_BYTES))
+        return self._runs.journals.page(run, is_output, start, PAGE_BYTES)[:-1]
 
     @since(Feature.NEW_KEYS)
     @query(key=TEXT, id=TEXT, tags=list_of(TEXT))
@@ -323,7 +339,23 @@ class RunMethods(StoreBase):
             name = f"{deployment['class']}.{method}"
             raise UnknownMethod(f"{name} is not marked with @paxos_ray.workflow")
 
-    def _with_output(self, records: list[Fields]) -> Fields:
+    def _check_retry(self, run: RunRecord) -> None:
+        if not self._runs.versions.of(run).is_pinned:
+            self._check_workflow(run.method)
+
+    def _version_after_retry(self, context: Context, run: RunRecord) -> int | None:
+        """0 if its host has yet to choose between two. None below `Feature.PINNED_RUNS`."""
+        if context.level < Feature.PINNED_RUNS:
+            return None
+        row = self._runs.versions.of(run)
+        current = self._hosts.version
+        return 0 if row.is_pinned and row.version != current else current
+
+    def _with_versions(self, records: list[Fields]) -> Fields:
+        versions = [tuple(self._runs.versions.of(RunRecord._make(each))) for each in records]
+        return tuple(self._with_output(records)._replace(versions=versions))
+
+    def _with_output(self, records: list[Fields]) -> RunsWithOutput:
         limit_bytes = min(_OUTPUT_BYTES, _PAGE_OUTPUT_BYTES // max(len(records), 1))
         ends = [
             self._runs.journals.output_end(RunRecord._make(each), limit_bytes) for each in records
@@ -333,4 +365,4 @@ class RunMethods(StoreBase):
             current: Any = self._hosts.deployment
             deployment = {"class": current["class"], "layouts": current.get("layouts", [])[-1:]}
             found = found._replace(deployment=deployment)
-        return tuple(found)
+        return found

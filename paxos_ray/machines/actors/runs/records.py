@@ -25,6 +25,7 @@ from paxos_ray.machines.actors.runs.retained import RetainedRuns
 from paxos_ray.machines.actors.runs.shared_places import SharedPlaces
 from paxos_ray.machines.actors.runs.steps import ActorSteps
 from paxos_ray.machines.actors.runs.timer_runs import TimerRuns
+from paxos_ray.machines.actors.runs.versions import RunVersions
 from paxos_ray.machines.actors.schema.family_rows import ParentId, PlaceOwner
 from paxos_ray.machines.actors.schema.holders import (
     RUN_HOLDER_LENGTH,
@@ -39,6 +40,7 @@ from paxos_ray.machines.actors.schema.rows import (
     DEAD,
     HANDLED,
     NO_TIMER,
+    UNREADABLE,
     AttemptRow,
     Delivery,
     Mail,
@@ -67,6 +69,7 @@ from paxos_ray.machines.actors.schema.run_rows import (
     UNCHANGED,
     RunRecord,
     RunRow,
+    RunVersion,
     topic,
 )
 from paxos_ray.machines.actors.schema.step_rows import StepOrder
@@ -98,7 +101,7 @@ class ActorRuns:
 
     __slots__ = (
         *("_expiry", "_hosts", "_last", "_mail", "_of_timers", "_places", "_runs", "_tables"),
-        *("families", "island", "journals", "max_runs", "queues", "retained", "steps"),
+        *("families", "island", "journals", "max_runs", "queues", "retained", "steps", "versions"),
     )
 
     island: IslandServices
@@ -124,6 +127,7 @@ class ActorRuns:
         self.queues = LimitQueues(tables, permits)
         self.retained = RetainedRuns(tables)
         self.steps = ActorSteps(tables, permits)
+        self.versions = RunVersions(tables, hosts)
         self.max_runs = NO_BOUND
 
     @property
@@ -254,6 +258,8 @@ class ActorRuns:
     def apply(self, context: Context, row: RunRow) -> None:
         """Apply the row of a commit. A call, a timer or a plain message creates its run so."""
         old = self._runs.get((row.key, row.id))
+        if old is not None and (row.version or row.state in (PAUSED, CONTINUED)):
+            self._apply_version(context, old, row)
         if row.state == NOTE:
             if old is not None and old.entries:  # it may have been deleted, and started anew
                 self._add_notes(context, old, row.entries)
@@ -294,6 +300,14 @@ class ActorRuns:
         if row.output and row.state not in ENDED:  # when the run ends, `_replace` publishes this
             context.publish(topic(row.key, row.id), topic(row.key, row.id))
 
+    def _apply_version(self, context: Context, run: RunRecord, row: RunRow) -> None:
+        if row.version:
+            self.versions.report(context, run, RunVersion._make(row.version))
+        elif row.state == PAUSED:  # a host that gives up an activation says no more
+            self.versions.report(context, run, RunVersion(misfit=row.note))
+        if row.state == CONTINUED:  # it begins anew, with the code of its host
+            self.versions.change(context, run, self.versions.of(run)._replace(is_pinned=False))
+
     def add_output(self, context: Context, key: str, id: str, rows: tuple[bytes, ...]) -> None:
         """Add the output of a detached step."""
         run = self.get(key, id)
@@ -309,6 +323,8 @@ class ActorRuns:
         dead message, so this returns the attempt as the mail is to note it."""
         if not self._last:
             return attempt  # the group has never had a run
+        if attempt.outcome == UNREADABLE:
+            return attempt._replace(outcome=DEAD)
         mail = self._mail.get(attempt.slot, attempt.number)
         if mail is None or attempt.outcome not in (HANDLED, DEAD):
             return attempt
@@ -407,6 +423,7 @@ class ActorRuns:
         if run.state not in FINAL:
             self._close(context, run)
         self.retained.remove(run.key, run.id)
+        self.versions.remove(run)
         self.families.remove((run.key, run.id))
         self.island.values.drop(context, self.holder(run.key, run.id))
         self._runs.pop((run.key, run.id))
@@ -449,6 +466,7 @@ class ActorRuns:
     @contextmanager
     def changing_deployment(self, context: Context) -> Iterator[None]:
         """Within this, another deployment may become the current one."""
+        self.versions.note_upgrade(context)
         former_ms = self._keep_ms if self._last else 0
         yield
         if former_ms and self._keep_ms < former_ms:
@@ -519,9 +537,12 @@ class ActorRuns:
 
     def _replace(self, context: Context, old: RunRecord | None, new: RunRecord) -> None:
         """Store a record. If its state is new, do all that follows from that."""
-        self._runs.put((new.key, new.id), new)
         if old is not None and old.state == new.state:
+            self._runs.put((new.key, new.id), new)
             return
+        if (new.state in BEGUN) if old is None else not (old.state in BEGUN and new.state in BEGUN):
+            self.versions.note_state(context, old, new)
+        self._runs.put((new.key, new.id), new)
         if new.state in ENDED or new.state == PAUSED:
             self.queues.withdraw_run(new.key, new.id)  # it would never use an offer
             self.pass_on_order(new)
@@ -542,6 +563,7 @@ class ActorRuns:
     def snapshot(self) -> dict[str, Any]:
         """Its part of the head."""
         head = {"last run": self._last, **self.families.snapshot(), **self._expiry.snapshot()}
+        head |= self.versions.snapshot()
         if self.max_runs:  # snapshots of earlier feature levels must not have this key
             head["max runs"] = self.max_runs
         return head
@@ -552,6 +574,7 @@ class ActorRuns:
         self.max_runs = natural(head.get("max runs", NO_BOUND))
         self.families.load(head)
         self._expiry.load(head)
+        self.versions.load(head)
 
 
 def _was_retried(context: Context, queued: RunRecord) -> bool:

@@ -248,7 +248,14 @@ class LimitsSummary(TypedDict, total=False):
     departed: list[str]  # the hosts with permits that are not among its `hosts`
 
 
-class Summary(HostsSummary, BacklogCounts, LimitsSummary, _Contents, _Hold):
+class VersionsSummary(TypedDict, total=False):
+    """The part of `Summary` about the code of runs; from release 0.13 on."""
+
+    versions: dict[int, Fields]  # the `VersionUse` of each that has runs
+    is_paused_pinned: bool  # whether the latest paused run is pinned
+
+
+class Summary(HostsSummary, BacklogCounts, LimitsSummary, VersionsSummary, _Contents, _Hold):
     """A group of actors: `ActorsStatus` describes its fields."""
 
     alarms: NotRequired[list[str]]  # from release 0.8 on

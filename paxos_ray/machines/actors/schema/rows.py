@@ -19,7 +19,9 @@ from paxos_ray.machines.values.paged_snapshot import Fields
 HANDLED: Final = 0
 FAILED: Final = 1
 DEAD: Final = 2
-"""The outcomes of an attempt at a message. After `FAILED` it is tried again."""
+UNREADABLE: Final = 3
+"""The outcomes of an attempt at a message. After `FAILED` it is tried again. A signal that is
+`UNREADABLE` becomes a dead message, while one that is `DEAD` goes to its run, which has ended."""
 
 CANCEL: Final = 0
 AFTER: Final = 1

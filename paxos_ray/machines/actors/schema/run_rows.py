@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+from collections.abc import Sequence
 from typing import Any, Final, Literal, NamedTuple, get_args
 
 from paxos_ray.machines.actors.schema.item_rows import are_pairs
@@ -53,6 +54,9 @@ FOR_RUNS: Final = frozenset((SIGNAL_RUN, CANCEL_RUN, END_RUN, RESUME_RUN, RUN_TI
 """In place of a method, for the messages to a run. Their id is that of the run, except for that of
 its timer, whose payload is the time at which it was due. That of an offer is the key of a step."""
 
+MOVE: Final = b"move"
+"""The payload of a `RESUME_RUN` that asks for a replay, even if the run is in memory."""
+
 STARTS: Final = "actors.start_run", "actors.start_child"
 """The changes that create a run."""
 
@@ -65,13 +69,39 @@ def topic(key: str, id: str) -> str:
     return f"{len(key)}{key}{id}"
 
 
+class RunVersion(NamedTuple):
+    """The `version` of the deployment whose code a run last ran with. If it `is_moving`, its next
+    replay tries the code of its host first. `misfit` says why that code did not fit last time."""
+
+    version: int = 0
+    is_pinned: bool = False
+    is_moving: bool = False
+    misfit: str = ""
+
+
+NO_VERSION: Final = RunVersion()
+
+
+class VersionUse(NamedTuple):
+    """The runs that need a version: the `open` ones, and the `failed` ones that are pinned."""
+
+    open: int = 0
+    failed: int = 0
+
+
+class KeptDeployment(NamedTuple):
+    """The `fields` of a deployment that was replaced."""
+
+    fields: Any
+
+
 class RunRow(NamedTuple):
     """A row of a commit: the run `id` of the actor `key` has more `entries` and `output`. Its timer
     is due at `wake_ms` of the wall clock, unless that is 0. The rest is as in `RunRecord`; the
     `steps` are added. The idempotency keys of their calls are `spent`, each with its object. So
     many signals in its journal are `unread`. A run that is continued goes on retaining the
     `children` with these ids, and the large values with these digests. Each of the `orders` is a
-    plain `StepOrder`."""
+    plain `StepOrder`, and the `version` a plain `RunVersion`: see `RunVersions.report`."""
 
     slot: int
     key: str
@@ -88,17 +118,22 @@ class RunRow(NamedTuple):
     unread: int = UNCHANGED
     children: tuple[str, ...] = ()
     orders: tuple[Fields, ...] = ()
+    version: Fields = ()
 
     def plain(self) -> Fields:
         """As it is sent. At earlier feature levels, rows lack the last fields."""
         if self[_SHORT:] == _LAST_DEFAULTS:
             return self[:_SHORT]
-        return tuple(self) if self.orders else self[:-1]
+        if self.version:
+            return tuple(self)
+        return self[:-1] if self.orders else self[:-2]
 
 
 _SHORT: Final = RunRow._fields.index("unread")
 _LAST_DEFAULTS: Final = RunRow(0, "", "", "", "")[_SHORT:]
-_MISSING: Final = {_SHORT: _LAST_DEFAULTS, len(RunRow._fields) - 1: _LAST_DEFAULTS[-1:]}
+_MISSING: Final = {
+    len(RunRow._fields) - count: _LAST_DEFAULTS[-count:] for count in (1, 2, len(_LAST_DEFAULTS))
+}
 
 
 class RunRecord(NamedTuple):
@@ -164,13 +199,24 @@ class Expiry(NamedTuple):
 
 class RunPage(NamedTuple):
     """The next `rows` of a run's journal or output, of which there are `total`. Both together have
-    `size` bytes, without the output from before its last continuation."""
+    `size` bytes, without the output from before its last continuation.
+
+    Only a host that asks for it gets the run's `version`, and only if the run is pinned, or has
+    other code than its slot. Otherwise that field is not sent."""
 
     method: str
     state: str
     total: int
     size: int
     rows: list[bytes]
+    version: RunVersion = NO_VERSION
+
+    @classmethod
+    def parse(cls, fields: Fields) -> RunPage:
+        """The page in an answer."""
+        if len(fields) < len(cls._fields):
+            return cls(*fields)
+        return cls._make((*fields[:-1], RunVersion._make(fields[-1])))
 
 
 class OutputPage(NamedTuple):
@@ -192,11 +238,13 @@ RESET_ENDING: Final = b"C\x00\x94\x86\x94."
 
 class RunsWithOutput(NamedTuple):
     """Plain `RunRecord`s, and the end of the output of each. The `deployment` has the `class` and
-    the present `layouts`, with which to read the output; it is None if there is no output."""
+    the present `layouts`, with which to read the output; it is None if there is no output. The
+    plain `versions` of the runs are only in the answers of `Feature.PINNED_RUNS`."""
 
     records: list[Fields]
     ends: list[OutputEnd]
     deployment: Any = None
+    versions: Sequence[Fields] = ()
 
 
 UNKNOWN_RUN: Final = RunPage(method="", state=QUEUED, total=0, size=0, rows=[])
@@ -210,6 +258,7 @@ def _is_valid(row: RunRow) -> bool:
         and (not row.children or {str}.issuperset(map(type, row.children)))
         and (not row.spent or are_pairs(row.spent))
         and (not row.orders or _are_orders(row.orders))
+        and (not row.version or _VERSIONS.fits([row.version]))
     )
 
 
@@ -232,4 +281,5 @@ def _are_valid(rows: object) -> bool:
 _ROW_STATES = frozenset((*STATES, NOTE, CONTINUED))
 _ROWS = rows_of(RunRow)
 _ORDERS = rows_of(StepOrder)
+_VERSIONS = rows_of(RunVersion)
 RUNS: Final = ArgumentKind("a list of changes of runs", _are_valid)

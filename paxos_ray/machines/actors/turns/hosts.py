@@ -19,8 +19,10 @@ from paxos_ray.machines.actors.schema.answers import (
     SlotView,
     StartError,
 )
-from paxos_ray.machines.actors.schema.keys import SLOTS
+from paxos_ray.machines.actors.schema.keys import SLOTS, slot_of
 from paxos_ray.machines.actors.schema.rows import SlotCommit, TurnName, plain
+from paxos_ray.machines.actors.tables import Tables
+from paxos_ray.machines.actors.turns.kept_deployments import KeptDeployments
 from paxos_ray.machines.context import Context
 from paxos_ray.machines.errors import AlreadyDeployed
 from paxos_ray.machines.level import Feature
@@ -125,10 +127,11 @@ class ActorHosts:
 
     __slots__ = (
         *("_declared", "_deployments", "_error", "_hosts", "_last_host", "_last_version"),
-        *("_wanted", "dismissed", "group_id", "slots"),
+        *("_wanted", "dismissed", "group_id", "kept", "slots"),
     )
 
-    def __init__(self) -> None:
+    def __init__(self, tables: Tables) -> None:
+        self.kept = KeptDeployments(tables)
         self.group_id = ""
         """Differs from that of earlier groups with this name."""
         self.slots = [Slot() for _ in range(SLOTS)]
@@ -158,6 +161,38 @@ class ActorHosts:
         """The current deployment, after the earlier one if that can still become current again."""
         return list(self._deployments.values())
 
+    @property
+    def oldest_version(self) -> int:
+        """The version of the first of the `deployments`."""
+        return min(self._deployments)
+
+    # -- for runs -----------------------------------------------------------------------------
+
+    def deployment_of(self, version: int) -> StoredDeployment | None:
+        """The deployment of this version, unless it was dropped."""
+        return self._deployments.get(version) or self.kept.get(version)
+
+    def version_for(self, key: str) -> int:
+        """The version with which a run of this actor begins."""
+        version = self.slots[slot_of(key)].version
+        is_known = version in self._deployments or version in self.kept.uses
+        return version if is_known else self.version
+
+    def count_runs(self, version: int, is_failed: bool, change: int) -> None:
+        """So many more runs need this version."""
+        self.kept.count(version, is_failed, change)
+        if version not in self._deployments and not any(self.kept.uses[version]):
+            self._drop_unused()
+
+    def _retire(self, context: Context, version: int) -> None:
+        """A deployment can never be the current one again."""
+        deployment = self._deployments.pop(version)
+        if context.level >= Feature.PINNED_RUNS:
+            self.kept.add(version, deployment)
+
+    def _drop_unused(self) -> None:
+        self.kept.drop_unused([host.version for host in self._hosts.values()])
+
     # -- for programs -------------------------------------------------------------------------
 
     def deploy(
@@ -169,7 +204,7 @@ class ActorHosts:
             raise AlreadyDeployed("another program has deployed these actors at the same time")
         self._last_version += 1
         if len(self._deployments) > 1:
-            del self._deployments[replaces]  # it has never run
+            self._retire(context, replaces)  # it has never run
         self._deployments[self._last_version] = deployment
         self.group_id = self.group_id or id
         self._wanted = hosts
@@ -233,12 +268,12 @@ class ActorHosts:
         if error is not None and record.version == self.version:
             self._error = StartError(record.version, error)
             if len(self._deployments) > 1:
-                self._roll_back()
+                self._roll_back(context)
         self._plan(context)
 
-    def _roll_back(self) -> None:
+    def _roll_back(self, context: Context) -> None:
         """Drop the current deployment, so that the one before it is current again."""
-        del self._deployments[self.version]
+        self._retire(context, self.version)
         for id, record in self._hosts.items():
             if record.version == self.version:  # it has no successor to make room for
                 self._hosts[id] = record._replace(evicted=False)
@@ -289,8 +324,9 @@ class ActorHosts:
             # A host repeats its request if the answer is lost, and then gets the same answer.
             return (record.node, record.pid) == (node, pid)
         self._hosts[host] = record._replace(node=node, pid=pid)
-        # This code can start, so the deployment before it is no longer needed.
-        self._deployments = {version: self._deployments[version]}
+        # This code can start, so no host needs the deployment before it any more.
+        for other in [each for each in self._deployments if each != version]:
+            self._retire(context, other)
         if self._error is not None and self._error.version == version:
             self._error = None
         self._plan(context)
@@ -361,6 +397,7 @@ class ActorHosts:
                 del hosts[id]
         self.dismissed = [id for id in hosts if id in self.dismissed]
         self._add_missing_hosts()
+        self._drop_unused()
         context.publish(HOSTS_CHANGED)
 
     def _rank(self, host: str) -> tuple[bool, bool, bool, HostRecord]:
@@ -421,6 +458,7 @@ class ActorHosts:
             "deployments": self._deployments.copy(),
             "hosts": [(id, *host) for id, host in self._hosts.items()],
             "slots": [slot.plain() for slot in self.slots],
+            **self.kept.snapshot(),
         }
         if self.dismissed:  # snapshots of earlier feature levels must not have this key
             snapshot["dismissed"] = self.dismissed.copy()
@@ -436,4 +474,5 @@ class ActorHosts:
         self._hosts = {id: HostRecord(*fields) for id, *fields in snapshot["hosts"]}
         self.dismissed = list(snapshot.get("dismissed", ()))
         self.slots = list(map(Slot.parse, snapshot["slots"]))
+        self.kept.load(snapshot)
         assert len(self.slots) == SLOTS and DEPLOYMENT.fits(self.deployment)

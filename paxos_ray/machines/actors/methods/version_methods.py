@@ -1,0 +1,87 @@
+"""The methods of the store of durable actors that concern the code of runs."""
+
+from __future__ import annotations
+
+from collections.abc import Sequence
+from typing import Final
+
+from paxos_ray.machines.actors.methods.base import StoreBase
+from paxos_ray.machines.actors.schema.answers import VersionsSummary
+from paxos_ray.machines.actors.schema.item_rows import are_pairs
+from paxos_ray.machines.actors.schema.run_rows import (
+    BEGUN,
+    MOVE,
+    PAUSED,
+    RESUME_RUN,
+    RunKey,
+    RunRecord,
+)
+from paxos_ray.machines.context import Context
+from paxos_ray.machines.errors import UnknownObject, WrongRunState
+from paxos_ray.machines.level import Feature
+from paxos_ray.machines.standard.method_spec import change, query, since
+from paxos_ray.machines.values.argument_kinds import POSITIVE, TEXT, ArgumentKind, list_of
+from paxos_ray.machines.values.paged_snapshot import Fields
+
+_RUNS: Final = list_of(ArgumentKind("a key and an id", lambda value: are_pairs([value])))
+_for_pinned_runs = since(Feature.PINNED_RUNS)
+
+
+class VersionMethods(StoreBase):
+    """A base of `ActorStore`."""
+
+    __slots__ = ()
+
+    @_for_pinned_runs
+    @change(key=TEXT, id=TEXT)
+    def pin_run(self, context: Context, key: str, id: str) -> int:
+        """Pin a run to the code that it last ran with. Returns its version."""
+        run = self._known(key, id)
+        if run.state not in BEGUN:
+            raise WrongRunState(f"the run {id!r} cannot be pinned: it is {run.state}")
+        versions = self._runs.versions
+        row = versions.of(run)
+        versions.change(context, run, row._replace(is_pinned=True, is_moving=False))
+        if run.state == PAUSED:
+            self._runs.send(context, key, id, RESUME_RUN)
+        return row.version
+
+    @_for_pinned_runs
+    @change(runs=_RUNS)
+    def move_runs(self, context: Context, runs: Sequence[RunKey]) -> None:
+        """Have the current code tried on those of the runs that have begun with other code, and
+        have not ended."""
+        versions = self._runs.versions
+        for key, id in runs:
+            run = self._runs.get(key, id)
+            if run is None or run.state not in BEGUN:
+                continue
+            row = versions.of(run)
+            if row.version != self._hosts.version and not row.is_moving:
+                versions.change(context, run, row._replace(is_moving=True, misfit=""))
+                self._runs.send(context, key, id, RESUME_RUN, MOVE)
+
+    @_for_pinned_runs
+    @query(runs=_RUNS)
+    def run_versions(self, runs: Sequence[RunKey]) -> list[tuple[Fields, Fields] | None]:
+        """The `RunRecord` and the `RunVersion` of each of the runs; None for one that is gone."""
+        found = (self._runs.get(key, id) for key, id in runs)
+        versions = self._runs.versions
+        return [run and (self._for_programs(run, b""), tuple(versions.of(run))) for run in found]
+
+    @_for_pinned_runs
+    @query(version=POSITIVE)
+    def deployment_of(self, version: int) -> dict[str, object]:
+        """As `deployment` with all fields, for a version that runs have."""
+        deployment = self._hosts.deployment_of(version)
+        if deployment is None:
+            raise UnknownObject(f"the actors {self.name!r} have no version {version} any more")
+        return {**deployment, "version": version, "id": self._hosts.group_id}
+
+    def _versions_summary(self, latest_paused: list[Fields]) -> VersionsSummary:
+        summary: VersionsSummary = {}
+        if uses := self._runs.versions.uses():
+            summary["versions"] = {version: tuple(use) for version, use in uses.items()}
+        for paused in map(RunRecord._make, latest_paused):
+            summary["is_paused_pinned"] = self._runs.versions.of(paused).is_pinned
+        return summary

@@ -1,0 +1,121 @@
+"""The version of the code that each run has: a part of `ActorRuns`.
+
+A run gets the version of its host when it begins. From then on, its host reports each change. The
+run keeps that deployment in the store while it is open; if it is pinned, also while it has failed.
+"""
+
+from __future__ import annotations
+
+from typing import Any
+
+from paxos_ray.machines.actors.schema.run_rows import (
+    BEGUN,
+    FAILED,
+    FINAL,
+    NO_VERSION,
+    QUEUED,
+    RunRecord,
+    RunVersion,
+    VersionUse,
+)
+from paxos_ray.machines.actors.tables import Tables
+from paxos_ray.machines.actors.turns.hosts import ActorHosts
+from paxos_ray.machines.context import Context
+from paxos_ray.machines.level import Feature
+from paxos_ray.machines.standard.base import natural
+
+
+class RunVersions:
+    """The runs that were open at `Feature.PINNED_RUNS` have no rows. They count as having the code
+    that was deployed then."""
+
+    __slots__ = ("_at_upgrade", "_hosts", "_rows", "_tables")
+
+    def __init__(self, tables: Tables, hosts: ActorHosts) -> None:
+        self._tables = tables
+        self._rows = tables.run_versions
+        self._hosts = hosts
+        self._at_upgrade = 0  # that version, once anything has changed since
+
+    def of(self, run: RunRecord) -> RunVersion:
+        """That of a run; `NO_VERSION` if it has none."""
+        if (row := self._rows.get((run.key, run.id))) is not None:
+            return row
+        if run.state not in BEGUN:
+            return NO_VERSION
+        return RunVersion(self._at_upgrade or self._hosts.oldest_version)
+
+    def uses(self) -> dict[int, VersionUse]:
+        """The runs of each version that has any."""
+        uses = self._hosts.kept.uses
+        if not self._at_upgrade:
+            uses = {self._hosts.oldest_version: VersionUse(open=self._begun_count)}
+        return {version: use for version, use in sorted(uses.items()) if any(use)}
+
+    def note_upgrade(self, context: Context) -> None:
+        """Call this before the deployments, a run's state, or its version change."""
+        if not self._at_upgrade and context.level >= Feature.PINNED_RUNS and self._hosts.version:
+            self._at_upgrade = self._hosts.oldest_version
+            self._hosts.kept.count(self._at_upgrade, False, self._begun_count)
+
+    def note_state(self, context: Context, old: RunRecord | None, new: RunRecord) -> None:
+        """A run is about to get another state. Those among `BEGUN` make no difference."""
+        if context.level < Feature.PINNED_RUNS:
+            return
+        if not self._at_upgrade:
+            self.note_upgrade(context)
+        before = after = NO_VERSION if old is None or _is_new(old) else self.of(old)
+        if before.is_pinned:
+            if new.state == QUEUED:  # it is retried
+                after = before._replace(is_moving=True, misfit="")
+        elif new.state in BEGUN:
+            after = RunVersion(self._hosts.version_for(new.key))
+        if after is not before:
+            self._rows.put((new.key, new.id), after)
+        self._count(after, new.state, 1)
+        if old is not None:
+            self._count(before, old.state, -1)
+
+    def report(self, context: Context, run: RunRecord, reported: RunVersion) -> None:
+        """A host has given a run its own code; or without a version, has found a `misfit`."""
+        before = self.of(run)
+        if reported.version:
+            # Unless the run was to move, its host has not known of a pin.
+            is_pinned = reported.is_pinned or (before.is_pinned and not before.is_moving)
+            self.change(context, run, RunVersion(reported.version, is_pinned))
+        elif before.is_moving:
+            self.change(context, run, before._replace(is_moving=False, misfit=reported.misfit))
+
+    def change(self, context: Context, run: RunRecord, version: RunVersion) -> None:
+        """Give a run this version, if it has another one."""
+        before = self.of(run)
+        if before not in (NO_VERSION, version):
+            self.note_upgrade(context)
+            self._rows.put((run.key, run.id), version)
+            self._count(version, run.state, 1)
+            self._count(before, run.state, -1)
+
+    def remove(self, run: RunRecord) -> None:
+        """A run that has ended is deleted."""
+        if (row := self._rows.pop((run.key, run.id))) is not None:
+            self._count(row, run.state, -1)
+
+    @property
+    def _begun_count(self) -> int:
+        return sum(self._tables.runs_per_state.get(state, 0) for state in BEGUN)
+
+    def _count(self, row: RunVersion, state: str, change: int) -> None:
+        if row.version and (state in BEGUN or (row.is_pinned and state not in FINAL)):
+            self._hosts.count_runs(row.version, state == FAILED, change)
+
+    def snapshot(self) -> dict[str, Any]:
+        """Its part of the head. Snapshots of earlier feature levels must not have that key."""
+        return {"version at upgrade": self._at_upgrade} if self._at_upgrade else {}
+
+    def load(self, head: Any) -> None:
+        """See `Standard.load`."""
+        self._at_upgrade = natural(head.get("version at upgrade", 0))
+
+
+def _is_new(run: RunRecord) -> bool:
+    return run.state == QUEUED and not run.entries

@@ -1,0 +1,53 @@
+"""The replaced deployments of a group that runs still need: a part of `ActorHosts`."""
+
+from __future__ import annotations
+
+from collections.abc import Container, Mapping
+from typing import Any
+
+from paxos_ray.machines.actors.schema.run_rows import VersionUse
+from paxos_ray.machines.actors.tables import Tables
+
+
+class KeptDeployments:
+    """Also counts the runs that need each version, whether that was replaced or not."""
+
+    __slots__ = ("_rows", "uses")
+
+    def __init__(self, tables: Tables) -> None:
+        self._rows = tables.kept_deployments
+        self.uses: dict[int, VersionUse] = {}
+        """By version. All that are kept are among them."""
+
+    def get(self, version: int) -> Any:
+        """The deployment of this version, if it is kept."""
+        row = self._rows.get(version)
+        return None if row is None else row.fields
+
+    def add(self, version: int, deployment: Mapping[str, Any]) -> None:
+        """Keep a deployment until `drop_unused` finds no need for it."""
+        self._rows.put(version, (deployment,))
+        self.uses.setdefault(version, VersionUse())
+
+    def count(self, version: int, is_failed: bool, change: int) -> None:
+        """So many more runs need this version."""
+        open, failed = self.uses.get(version, (0, 0))
+        use = (open, failed + change) if is_failed else (open + change, failed)
+        self.uses[version] = tuple.__new__(VersionUse, use)
+
+    def drop_unused(self, of_hosts: Container[int]) -> None:
+        """Drop the versions without runs. Those `of_hosts` stay, since these may start runs."""
+        for version, use in list(self.uses.items()):
+            if not any(use) and version not in of_hosts:
+                del self.uses[version]
+                self._rows.pop(version)
+
+    def snapshot(self) -> dict[str, Any]:
+        """Its part of the head. Snapshots of earlier feature levels must not have that key."""
+        uses = {version: tuple(use) for version, use in self.uses.items()}
+        return {"version uses": uses} if uses else {}
+
+    def load(self, head: Any) -> None:
+        """See `Standard.load`."""
+        uses = head.get("version uses", {})
+        self.uses = {version: VersionUse._make(use) for version, use in uses.items()}
