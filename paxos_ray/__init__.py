@@ -76,6 +76,7 @@ if TYPE_CHECKING:  # the names that `_WHERE` lists, for type checkers
     from paxos_ray.durable.workflows.api import StepCaller as StepCaller
     from paxos_ray.durable.workflows.api import step as step
     from paxos_ray.durable.workflows.api import workflow as workflow
+    from paxos_ray.durable.workflows.moves import RunMove as RunMove
     from paxos_ray.durable.workflows.reports import RunEvent as RunEvent
     from paxos_ray.durable.workflows.reports import RunHistory as RunHistory
     from paxos_ray.durable.workflows.reports import RunOutput as RunOutput
@@ -250,6 +251,7 @@ _WHERE = {
     "durable.workflows.api": "StepCaller step workflow",
     "durable.workflows.stored": "Stored",
     "durable.workflow_contexts": "RunContext StepContext",
+    "durable.workflows.moves": "RunMove",
     "durable.workflows.reports": "RunEvent RunHistory RunOutput RunStatus RunStep StepAttempt",
     "durable.workflows.run": "Run RunFollower",
     "handles.messages": "DeadMessage Messages",

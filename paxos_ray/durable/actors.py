@@ -29,14 +29,15 @@ from paxos_ray.durable.handles import ActorHandle, ActorMethod
 from paxos_ray.durable.inspection import ActorInspection, inspection_of
 from paxos_ray.durable.status import ActorsStatus, status_of
 from paxos_ray.durable.workflows import reports
+from paxos_ray.durable.workflows.moves import RunMove, move
 from paxos_ray.durable.workflows.reports import RunStatus
 from paxos_ray.durable.workflows.run import Run
 from paxos_ray.handles.messages import TIMEOUT_S, Messages
 from paxos_ray.machines.actors.schema.answers import Inspection, Summary, hosts_in, start_error_in
 from paxos_ray.machines.actors.schema.keys import SLOTS, ActorKey, bounds_of, decode_key, encode_key
 from paxos_ray.machines.actors.schema.rows import DeadMail
-from paxos_ray.machines.actors.schema.run_rows import STATES, RunState
-from paxos_ray.machines.errors import InvalidClass, island_held
+from paxos_ray.machines.actors.schema.run_rows import FINAL, STATES, RunState
+from paxos_ray.machines.errors import InvalidClass, WrongRunState, island_held
 from paxos_ray.machines.level import Feature
 from paxos_ray.machines.values.checks import Duration, flag, integer, native, seconds, text
 from paxos_ray.retry import Deadline
@@ -250,6 +251,54 @@ class Actors(Messages, Generic[T]):
         ask = partial(waiter.ask, self.name, timeout_s=timeout_s)
         return await reports.read_statuses(ask, states, before, integer("limit", limit, 1))
 
+    def move_runs(
+        self,
+        runs: Run[Any] | int,
+        *,
+        timeout_s: Duration | None = None,
+        progress: bool | None = None,
+    ) -> RunMove:
+        """Move a run, or all runs of the version with this number, to the current code. A run that
+        does not fit that code stays as it is, and is listed in the result. So is a pinned run that
+        has failed: retry or delete it.
+
+        A run's host checks the fit, by a replay on a migrated copy of the actor. Whatever a
+        migration does by calls or outside the island is really done, also if the run then stays. A
+        run that has moved is pinned again if its method is pinned in the current code.
+
+        No step is repeated. So a run begins no further steps until its running ones have ended, and
+        it stays if that takes longer than `drain_s`. It does not wait for detached steps, which
+        finish their attempt with the earlier code, nor for calls of handles.
+
+        `progress` is as for `scale`. By default this waits until all runs were tried. Raises
+        `TimedOut`, `InvalidArgument`, `UnknownRun`, `IslandHeld`, `UpgradeNeeded`; `WrongRunState`
+        for a run that has completed or was cancelled."""
+        deadline = Deadline(limit_of(timeout_s))
+        if isinstance(runs, Run) and runs != self.run(runs.key, runs.id):
+            raise InvalidArgument(f"{runs!r} is not a run of {self!r}")
+        version = None if isinstance(runs, Run) else integer("a version", runs, 1)
+        feature_level.require(self._client, Feature.PINNED_RUNS)
+        current = self.status().version
+        if version is not None and version > current:
+            raise InvalidArgument(f"{self.name!r} have no version {version}: theirs is {current}")
+        self.await_hosts(serves_current_code, None, deadline, progress)
+        chosen: Iterable[RunStatus] = ()
+        if isinstance(runs, Run):
+            if (status := runs.status()).state in FINAL:
+                raise WrongRunState(f"{runs!r} cannot be moved: it is {status.state}")
+            chosen = [] if status.version in (None, current) else [status]
+        elif version != current:
+            chosen = (run for run in self._unfinished_runs() if run.version == version)
+        with display(f"runs of {self.name!r}", progress) as show:
+            return move(Blocking(self._client), self.name, chosen, deadline, show)
+
+    def _unfinished_runs(self) -> Iterator[RunStatus]:
+        states = [state for state in STATES if state not in FINAL]
+        last = None
+        while page := self.runs(states, after=last, limit=PAGE_KEYS):
+            yield from page
+            last = page[-1]
+
     def status(self, *, timeout_s: Duration = TIMEOUT_S) -> ActorsStatus:
         """The numbers of actors and messages, and the hosts."""
         return status_of(self.name, self._read("summary", timeout_s=timeout_s))
@@ -370,7 +419,17 @@ class Actors(Messages, Generic[T]):
         return bool(call.remote(*args).result(limit_s))
 
     def _describe(self, target: str, content: Any) -> tuple[Any, Any, dict[str, Any]]:
-        return decode_key(target), *self._unpack(DeadMail._make(content).payload)
+        first, second = self._unpack(DeadMail._make(content).payload)
+        packed: Any = second
+        if not isinstance(packed, bytes):
+            return decode_key(target), first, second
+        values, _ = self._unpack(packed)  # a signal has its name, and the pickle of its value
+        return decode_key(target), (first, *(values or ())), {}
+
+
+def serves_current_code(summary: Summary) -> bool:
+    """Whether a group has hosts with slots, and all of these have its current code."""
+    return {host.version for host in hosts_in(summary) if host.slots} == {summary["version"]}
 
 
 def _checked_states(state: object) -> list[Any]:

@@ -20,7 +20,7 @@ from paxos_ray.machines.actors.schema.answers import (
 )
 from paxos_ray.machines.actors.schema.keys import SLOTS, ActorKey, decode_key
 from paxos_ray.machines.actors.schema.limit_rows import LimitUse
-from paxos_ray.machines.actors.schema.run_rows import PAUSED, RunRecord
+from paxos_ray.machines.actors.schema.run_rows import PAUSED, RunRecord, VersionUse
 from paxos_ray.machines.actors.schema.step_rows import (
     AttemptName,
     AttemptRecord,
@@ -78,6 +78,8 @@ class ActorsStatus:
     - `size_bytes`: about the memory of its states, items and messages in each citizen.
     - `runs`: the number of runs in each state that has any: see `RunStatus`.
     - `limits`: the use of each limit by its name, which is `"max_runs"` for that on runs.
+    - `versions`: for each version that runs need, how many are `"open"`, and how many pinned ones
+      have `"failed"`. Queued runs count only if they are pinned.
     """
 
     name: str
@@ -97,6 +99,7 @@ class ActorsStatus:
     size_bytes: int = 0
     runs: dict[str, int] = field(default_factory=dict, hash=False)
     limits: dict[str, LimitStatus] = field(default_factory=dict, hash=False)
+    versions: dict[int, dict[str, int]] = field(default_factory=dict, hash=False)
 
     @property
     def running_hosts(self) -> int:
@@ -133,6 +136,10 @@ def status_of(
         size_bytes=summary.get("size", 0),
         runs=summary.get("runs", {}),
         limits=limits_in(summary),
+        versions={
+            version: VersionUse._make(use)._asdict()
+            for version, use in summary.get("versions", {}).items()
+        },
     )
 
 
@@ -241,7 +248,12 @@ def _run_alarms(island: str, whose: str, name: str, summary: Summary) -> Iterato
     for run in map(RunRecord._make, summary.get("stuck", ())):
         if run.state == PAUSED:
             state = "is paused"
-            remedy = "deploy code that fits, or use `runs cancel --force`"
+            remedy = "deploy code that fits, "
+            if summary.get("is_paused_pinned"):
+                remedy += "and use `runs move`, "
+            elif "is_paused_pinned" in summary:
+                remedy += "use `runs pin` to let it finish on the code that it last ran with, "
+            remedy += "or use `runs cancel --force`"
         else:
             state = "has failed"
             remedy = "use `runs retry` or `runs delete`"

@@ -16,6 +16,7 @@ from paxos_ray.simulation.workloads.actor_schedule import ActorSchedule
 from paxos_ray.simulation.workloads.counter_schedule import CounterSchedule
 from paxos_ray.simulation.workloads.limit_schedule import LimitSchedule
 from paxos_ray.simulation.workloads.object_schedule import ObjectSchedule
+from paxos_ray.simulation.workloads.pinned_schedule import PinnedSchedule
 from paxos_ray.simulation.workloads.workflow_schedule import WorkflowSchedule
 from paxos_ray.simulation.world.base import MakeLegislator
 from paxos_ray.simulation.world.random_world import RandomWorld
@@ -42,6 +43,7 @@ class Workload(StrEnum):
     SLOW = "slow"  # write large entries, too, while links and processes are slow
     WORKFLOWS = "workflows"  # as `ACTORS`, and start, signal, cancel and retry runs
     LIMITS = "limits"  # as `WORKFLOWS`, with more runs, which compete for limits
+    PINNED = "pinned"  # as `WORKFLOWS`, with many releases, and runs that keep their code
     STORED = "stored"  # one of the last three, always with a second replica on a state file
 
     @property
@@ -65,6 +67,7 @@ _ON_ONE_LOG: dict[Workload, Callable[[int, Callable[[str], None] | None], ActorS
     Workload.ACTORS: ActorSchedule,
     Workload.WORKFLOWS: WorkflowSchedule,
     Workload.LIMITS: LimitSchedule,
+    Workload.PINNED: PinnedSchedule,
     Workload.STORED: _stored_schedule,
 }
 _SCHEDULES = {

@@ -56,6 +56,7 @@ class Job:
     def __init__(self):
         self.taken = []
         self.payments = []
+        self.migrations = []
 
     def version(self): return VERSION
 
@@ -68,8 +69,10 @@ class Job:
 
     def take(self, *signals): ledger().take(self.taken, signals)
 
-    @paxos_ray.workflow
+    @paxos_ray.workflow(pinned=PINNED)
     async def run(self, part):
+        if PINNED:  # every other release does not fit
+            context().island.counter("releases").increment.send(VERSION % 2)
         with ledger().running(part, self.taken):
             await getattr(self, part)()
         return part
@@ -98,9 +101,11 @@ class DrawnMethod:
         self.parts: list[str] = []
         self.first = self._part(continuations=random.choice((0, 0, 0, 1, 2)))
 
-    def source(self, ledger: str, version: int) -> str:
+    def source(self, ledger: str, version: int, is_pinned: bool = False) -> str:
         methods = indent("\n".join(self.parts), "    ")
-        return f"LEDGER = {ledger!r}\nVERSION = {version}\n{_PRELUDE}\n{methods}"
+        return (
+            f"LEDGER = {ledger!r}\nVERSION = {version}\nPINNED = {is_pinned}\n{_PRELUDE}\n{methods}"
+        )
 
     def _name(self, prefix: str) -> str:
         return f"{prefix}{next(self._numbers)}"

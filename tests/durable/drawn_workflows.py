@@ -1,6 +1,7 @@
 """Draws workflows, and runs each on a test island under kills, cancellations, retries, outages,
 deployments and days of waiting. A ledger of the real effects must agree with `steps()`, each signal
-must be accounted for, and the run must end.
+must be accounted for, and the run must end. Every third seed pins its runs. Its releases then
+migrate, go back, and do not fit each other's journals, and the runs are also moved.
 
 python -m tests.durable.drawn_workflows FIRST_SEED COUNT
 
@@ -40,13 +41,16 @@ _OPEN = ("queued", "running", "waiting", "paused")
 class Trial:
     """One drawn workflow on its island. `log` says what was done to it."""
 
-    def __init__(self, name: str, random: Random, island: testing.LocalIsland) -> None:
+    def __init__(
+        self, name: str, random: Random, island: testing.LocalIsland, is_pinned: bool
+    ) -> None:
         self.log: list[str] = []
         self.method = DrawnMethod(random)
         self.ledger = Ledger(self.method.sites, island._hosts.now_ms)
         self._name = name
         self._random = random
         self._island = island
+        self._is_pinned = is_pinned
         self._version = 0
         self._signals: list[int] = []  # those that were accepted
         self._is_forced = False
@@ -54,7 +58,8 @@ class Trial:
     def perform(self) -> None:
         self._others = self._deploy("others")
         # The test needs the history of the parent, however many days have passed.
-        self._run = self._deploy("jobs")["job"].run.start(self.method.first)
+        self._jobs = self._deploy("jobs")
+        self._run = self._jobs["job"].run.start(self.method.first)
         actions = {
             self._release: 8,
             self._signal: 5,
@@ -67,6 +72,8 @@ class Trial:
             self._retry_child: 1,
             self._cancel: 1.5,
         }
+        if self._is_pinned:
+            actions |= {self._redeploy: 4, self._roll_back: 1.5, self._move: 2}
         for _ in range(ACTIONS):
             if self._random.random() < 0.7:  # or the action races with the one before
                 self._settle()
@@ -143,6 +150,17 @@ class Trial:
         self._deploy(group)
         self.ledger.note_lost_hosts()
 
+    def _roll_back(self) -> None:
+        version = self._random.randint(0, self._version)
+        self.log.append(f"go back to {version}")
+        self._deploy("jobs", version)
+        self.ledger.note_lost_hosts()
+
+    def _move(self) -> None:
+        for group in (self._jobs, self._others):
+            for version in group.status().versions:
+                self.log.append(f"move {group.name} of {version}: {group.move_runs(version).moved}")
+
     def _outage(self) -> None:
         self.log.append("outage")
         unended = {effect.label for effect in self.ledger.unended()}
@@ -194,11 +212,15 @@ class Trial:
             self.log.append(f"advance {seconds} s")
         self._island.advance(1000 * seconds, hanging=self.ledger.hanging())
 
-    def _deploy(self, group: str) -> Any:
+    def _deploy(self, group: str, earlier: int | None = None) -> Any:
+        version = self._version if earlier is None else earlier
         module = ModuleType(self._name)
         sys.modules[self._name] = module
-        exec(self.method.source(self._name, self._version), vars(module))
+        exec(self.method.source(self._name, version, self._is_pinned), vars(module))
         options = {"keep_runs_s": 1000 * DAY_S} if group == "jobs" else {}
+        if self._is_pinned:
+            migration = {f"to {version}": lambda job: job.migrations.append(version)}
+            options |= {"migrate": migration, "downgrade": earlier is not None}
         return self._island.actors(group, module.Job, hosts=1, drain_s=0.02, **options)
 
     # -- checks ---------------------------------------------------------------------------------
@@ -226,6 +248,10 @@ class Trial:
         history = self._run.history()
         self.ledger.check_payments(self._others["bank"].paid(), history.steps)
         self._check_signals(history)
+        for group in (self._jobs, self._others):
+            for key in group:
+                had = group.inspect(key).attributes["migrations"]
+                assert len(had) == len(set(had)), f"{key} has had the migrations {had}"
 
     def _check_signals(self, history: RunHistory) -> None:
         unread = [event.value for event in history.events if event.kind == "unread signal"]
@@ -249,7 +275,7 @@ def check(seed: int) -> None:
     island = testing.island(reload=random.random() < 0.2, replay=random.random() < 0.3)
     with island, warnings.catch_warnings():
         warnings.simplefilter("ignore", testing.UnheardError)
-        trial = Trial(name, random, island)
+        trial = Trial(name, random, island, is_pinned=seed % 3 == 2)
         ledgers[name] = trial.ledger
         try:
             trial.perform()

@@ -12,6 +12,7 @@ from tests.mutants import (
     limits,
     long_steps,
     network,
+    pinned_runs,
     promises,
     reads,
     sessions,
@@ -36,6 +37,7 @@ AREAS = {
     "Workflows": workflows,
     "Detached steps and checkpoints": long_steps,
     "Limits": limits,
+    "Pinned runs": pinned_runs,
     "Tables in a state file": state_file,
 }
 

@@ -11,11 +11,11 @@ import pytest
 
 from paxos_ray import Limit, check_runs, testing
 from paxos_ray.machines.classes.deployed_class import PYTHON
-from tests.released import batches, contents, outputs, trainings
-from tests.released.groups import adopt
+from tests.released import batches, contents, outputs, pinned, trainings
+from tests.released.groups import Placeholder, adopt
 from tests.released.journals import FOLDER, RESULTS
 from tests.released.shop import HERE
-from tests.support.soon import SOON_S
+from tests.support.soon import SOON_S, until
 
 pytestmark = pytest.mark.skipif(PYTHON != "3.11", reason="the code was compiled by Python 3.11")
 
@@ -111,3 +111,29 @@ def test_runs_go_on_with_their_limits_labels_children_and_schedules():
         island.advance(timedelta(days=2))
         assert island.counter("nights").value() >= 1
         assert [timer.cron for timer in group.inspect("clock").timers] == ["30 2 * * *"]
+
+
+def test_pinned_runs_finish_with_their_code():
+    with testing.island() as island:
+        orders = adopt(island, "orders", pickle.loads(pinned.FILE.read_bytes()))
+        assert [(run.version, bool(run.misfit)) for run in orders.runs()] == [(2, False), (1, True)]
+        for release in (1, 2):
+            orders.run(release, "first").signal("go")
+            assert orders.run(release, "first").result(SOON_S) == f"rope of release {release}"
+
+
+def test_the_open_runs_of_earlier_releases_have_the_code_of_the_upgrade():
+    stored = pickle.loads((FOLDER / "orders.pickle").read_bytes())
+    with testing.island() as island:
+        orders = adopt(island, "orders", stored)
+        waiting = orders.runs("waiting")
+        (version,) = {run.version for run in waiting}
+        assert orders.status().versions == {version: {"open": len(waiting), "failed": 0}}
+        island.actors("orders", Placeholder)
+        name, result = next(iter(RESULTS.items()))
+        run = orders.run(name, name)
+        run.signal("go", None)
+        until(lambda: run.status().state == "paused")
+        assert run.pin() == version
+        assert run.result(SOON_S) == result
+        assert orders.status().versions[version]["open"] == len(waiting) - 1

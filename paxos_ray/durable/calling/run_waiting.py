@@ -181,7 +181,7 @@ async def output_of(
         with suppress(UnknownMethod):  # from a citizen of release 0.12 or earlier
             return OutputPage._make(await ask("run_output", key, id, start))
         record = await ask("run", key, id, False)  # first, or output before its end could be missed
-        page = RunPage._make(await ask("run_page", key, id, True, start))
+        page = RunPage.parse(await ask("run_page", key, id, True, start))
         return OutputPage(record, 0, page.rows)
 
     ask = partial(_ask, client, group)

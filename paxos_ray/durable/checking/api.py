@@ -67,7 +67,10 @@ class RunCheck:
     """Those of them that could not go on, each with the `state` and the `error` that it would get.
     A run is `"paused"` if the code does not fit its journal, or its migration raises. It has
     `"failed"` if the method raises where the run now stands, or does not take the arguments of a
-    queued run. It is `"cancelled"` if a migration deletes its actor."""
+    queued run. It is `"cancelled"` if a migration deletes its actor.
+
+    To let such a run finish on the code that it has, call its `Run.pin`. A run that is pinned
+    already is replayed with its own code, and with the files and packages of this process."""
 
     unchecked: list[RunStatus] = field(default_factory=list)
     """The runs that could not be checked, each with the reason as its `error`."""
@@ -223,6 +226,8 @@ class _Checker:
         if run.occupies_actor:
             self._stored.complete(run)
             return self._dry_runs.problem_of(run, partial(self._stored.items, run))
+        if run.status.is_pinned:  # it is retried, with its own code if need be
+            return None
         if run.status.method not in self._dry_runs.workflows:
             return RunUpdate(FAILED, not_a_workflow(run.status.method))
         error = start.error if start else ""

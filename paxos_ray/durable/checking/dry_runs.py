@@ -7,8 +7,7 @@ begin the steps. So all that is replaced here are the few things that an activat
 from __future__ import annotations
 
 import sys
-from bisect import bisect_left
-from collections.abc import Callable, Sequence
+from collections.abc import Callable
 from concurrent.futures import Future, wait
 from contextlib import suppress
 from contextvars import Context
@@ -22,19 +21,22 @@ from paxos_ray.client.client import Client
 from paxos_ray.durable.checking.read_only_client import ReadOnlyClient
 from paxos_ray.durable.checking.stored_calls import StoredCall
 from paxos_ray.durable.checking.stored_runs import StoredRun
-from paxos_ray.durable.collections.table import ItemChanges
 from paxos_ray.durable.data.deployment_fields import Deployed
+from paxos_ray.durable.data.protocol import NO_RESULT
 from paxos_ray.durable.host.outcomes import unpack_timers
 from paxos_ray.durable.host.slots import ActiveRun, Actor, Outcome, RunUpdate, Slot, Turn
-from paxos_ray.durable.runtime.activations import Activations, LoadedRun
+from paxos_ray.durable.runtime.activations import Activations
+from paxos_ray.durable.runtime.earlier_code import EarlierCode
+from paxos_ray.durable.runtime.loaded_run import LoadedRun
 from paxos_ray.durable.runtime.misuse import check_arguments
 from paxos_ray.durable.runtime.monitor import line_of
 from paxos_ray.durable.runtime.notices import Notices
 from paxos_ray.durable.runtime.runner import Runner
+from paxos_ray.durable.runtime.trials import with_changes
 from paxos_ray.machines.actors.schema.answers import LoadedActor
-from paxos_ray.machines.actors.schema.item_rows import ItemsPage, PageRequest, StoredItem
+from paxos_ray.machines.actors.schema.item_rows import ItemsPage, PageRequest
 from paxos_ray.machines.actors.schema.keys import decode_key, slot_of
-from paxos_ray.machines.actors.schema.run_rows import CANCELLED, FAILED, PAUSED
+from paxos_ray.machines.actors.schema.run_rows import CANCELLED, FAILED, PAUSED, RunVersion
 from paxos_ray.machines.classes.running_method import outside_workflow
 from paxos_ray.machines.errors import InvalidArguments
 from paxos_ray.wire.errors import PaxosError, TimedOut
@@ -75,9 +77,7 @@ class _Items:
 
     def __init__(self, read_stored: Callable[[PageRequest], ItemsPage]) -> None:
         self._read_stored = read_stored
-        self.changes: Sequence[ItemChanges] = ()
-        self.version = 0
-        """That of the code which has pickled the changes."""
+        self.migration = Outcome(NO_RESULT)
         self.error: PaxosError | None = None
         """That of a read which has failed. It is no fault of the code that gets it."""
 
@@ -88,17 +88,7 @@ class _Items:
         except PaxosError as error:
             self.error = error
             raise
-        items = dict(zip(page.keys, page.items, strict=True))
-        for changes in self.changes:
-            if changes.collection == request.collection:
-                for start, end in changes.removed:
-                    for key in page.keys[_between(page.keys, start, end)]:
-                        items.pop(key, None)
-                part = _between(changes.keys, page.start, page.end)
-                for key, packed in zip(changes.keys[part], changes.items[part], strict=True):
-                    items[key] = StoredItem(self.version, packed)
-        keys = sorted(items)
-        return page._replace(keys=keys, items=[items[key] for key in keys])
+        return with_changes(page, request.collection, self.migration)
 
 
 class DryRuns:
@@ -109,21 +99,25 @@ class DryRuns:
         self.client = ReadOnlyClient(client, name, deployment)
         self._limit_s = limit_s
         self._items: _Items  # of the present run
-        self._runner = Runner(
+        make = partial(
+            Runner,
             self.client,
             name,
-            deployment,
             full=dict,
             on_failed_migration=lambda *_: None,
             read_items=lambda _, request: self._items.read(request),
             notices=_Warnings,
         )
-        self._activations = _DryActivations(self._runner, deployment["cache_bytes"])
+        self._runner = make(deployment)
+        self._earlier = EarlierCode(client, self._runner, make)
+        cache_bytes = deployment["cache_bytes"]
+        self._activations = _DryActivations(self._runner, self._earlier.runner_of, cache_bytes)
         self.workflows = self._runner.code.workflows
 
     def close(self) -> None:
         """Close the event loops of migrations."""
         self._runner.close()
+        self._earlier.close()
 
     def problem_of(
         self, run: StoredRun, read_items: Callable[[PageRequest], ItemsPage]
@@ -163,13 +157,14 @@ class DryRuns:
         turn.make_activation(ActiveRun(run.status.id))
         turn.method = run.journal.method
         turn.journal = run.journal
+        if run.status.is_pinned and run.status.version:
+            turn.journal = run.journal._replace(version=RunVersion(run.status.version, True))
         outcome = self._take_turn(turn, f"the replay of the run {run.status.id!r}")
         assert outcome.run is not None
         if outcome.run.is_put_off:  # it was only migrated
             actor.state = outcome.state
             actor.version = outcome.version
-            self._items.changes = outcome.items
-            self._items.version = outcome.version
+            self._items.migration = outcome
             return self._activate(run, actor)
         was_deleted = outcome.run.state == CANCELLED and outcome.state == b""  # by a migration
         return outcome.run if was_deleted or outcome.run.state in (PAUSED, FAILED) else None
@@ -206,8 +201,3 @@ class DryRuns:
 def _actor_of(key: str, stored: LoadedActor) -> Actor:
     slot = Slot(slot_of(key), epoch=0, needed=0, suspicious_until=0, starts={})
     return Actor(key, slot, stored.state, stored.version, unpack_timers(stored.timers))
-
-
-def _between(keys: Sequence[str], start: str, end: str) -> slice:
-    """The part of sorted keys from `start` on and below `end`."""
-    return slice(bisect_left(keys, start), bisect_left(keys, end))

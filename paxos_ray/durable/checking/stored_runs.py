@@ -65,7 +65,7 @@ class StoredRuns:
                 status = statuses[done]
                 key = keys[done]
                 is_atomic = journal is not None  # None also if its slot has moved
-                page = RunPage._make(journal) if is_atomic else self._page(key, status.id, 0)
+                page = RunPage.parse(journal) if is_atomic else self._page(key, status.id, 0)
                 yield StoredRun(status, key, LoadedActor(*actor or ()), page, is_atomic)
                 done += 1
 
@@ -110,6 +110,6 @@ class StoredRuns:
     def _page(self, key: str, id: str, start: int) -> RunPage:
         is_output = False
         try:
-            return RunPage._make(self._ask("run_page", key, id, is_output, start))
+            return RunPage.parse(self._ask("run_page", key, id, is_output, start))
         except UnknownRun:
             return UNKNOWN_RUN

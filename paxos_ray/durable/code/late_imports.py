@@ -13,7 +13,7 @@ from types import CodeType, FunctionType
 from paxos_ray.durable.code.class_survey import Survey
 from paxos_ray.durable.code.code_reader import digest_of
 from paxos_ray.durable.code.constant_identity import differs_from_copies
-from paxos_ray.durable.data.deployment_fields import Parts
+from paxos_ray.durable.data.deployment_fields import Deployment, Parts, imports_of
 from paxos_ray.machines.pickling.bytecode import global_names, imported_by, nested_code
 
 
@@ -55,6 +55,18 @@ def changed_file_alarms(modules: Iterable[str], parts: Parts) -> Iterator[str]:
                     "function imports it in its body. Deploy the class again, or give the hosts "
                     "the deployed files with a working_dir"
                 )
+
+
+def outdated_imports(earlier: Deployment, current: Deployment) -> Iterator[str]:
+    """For a host of the `current` deployment: the modules that an `earlier` one imports, and would
+    not get as it had them. The host may have imported a file before that was put back."""
+    for module in imports_of(earlier):
+        is_same = False
+        with suppress(Exception):  # the file is gone, or cannot be compiled
+            name, digest = import_part(module, _compiled(module))
+            is_same = digest == earlier["parts"][name] == current["parts"].get(name, digest)
+        if not is_same:
+            yield module
 
 
 def second_copy_warnings(survey: Survey) -> Iterator[str]:

@@ -209,6 +209,16 @@ def environment_of(deployment: Mapping[str, Any]) -> EnvironmentRecord | None:
     return None if fields is None else EnvironmentRecord._make(fields)
 
 
+def imports_of(deployment: Deployment) -> list[str]:
+    """The user's modules that its functions import in their bodies."""
+    return deployment["imports"] if has_related(deployment) else []
+
+
+def has_related(deployment: Deployment) -> bool:
+    """A release before 0.8 writes no `related` and `imports`, or leaves those of earlier code."""
+    return deployment.get("related to") == deployment["fingerprint"]
+
+
 def layouts_of(deployment: Layouts) -> list[LayoutChange]:
     """The layouts of a deployment's classes, the earliest first."""
     return named(LayoutChange, deployment["layouts"])

@@ -11,7 +11,7 @@ from typing import Any, NamedTuple, cast
 from paxos_ray.client import feature_level
 from paxos_ray.client.client import Client
 from paxos_ray.client.home import AtHome
-from paxos_ray.durable.actors import HOSTS_TIMEOUT_S, Actors, check_hosts
+from paxos_ray.durable.actors import HOSTS_TIMEOUT_S, Actors, check_hosts, serves_current_code
 from paxos_ray.durable.code import deployment
 from paxos_ray.durable.code.code_reader import unwrap
 from paxos_ray.durable.code.migrations import Given
@@ -22,7 +22,8 @@ from paxos_ray.durable.deploy.environment import portable_options, with_environm
 from paxos_ray.durable.handles import about
 from paxos_ray.durable.limits import GivenLimits
 from paxos_ray.handles.messages import TIMEOUT_S
-from paxos_ray.machines.actors.schema.answers import Summary, hosts_in
+from paxos_ray.machines.actors.schema.answers import Summary
+from paxos_ray.machines.classes.decorators import is_pinned
 from paxos_ray.machines.errors import AlreadyDeployed, UnknownObject
 from paxos_ray.machines.level import Feature
 from paxos_ray.machines.values.checks import integer, seconds
@@ -101,7 +102,7 @@ def deploy(
     wanted = wanted._replace(cls=cls, settings=settings)
     with AtHome(client):
         code = deployment.describe_code(cls, tuple(wanted.args), dict(wanted.kwargs))
-    _require_features(client, code, settings)
+    _require_features(client, cls, code, settings)
     client.link.hosts.check_options(ray_options or {})
     warn_of_class(name, cls, code, _variables_of_hosts(client, ray_options or {}))
     while True:
@@ -111,10 +112,8 @@ def deploy(
             break
 
     def is_done(summary: Summary) -> bool:
-        versions = {host.version for host in hosts_in(summary) if host.slots}
-        serves_current_code = versions == {summary["version"]}
         # A program that has changed nothing need not wait for hosts that are missing or replaced.
-        return summary["settled"] or (not has_changed and serves_current_code)
+        return summary["settled"] or (not has_changed and serves_current_code(summary))
 
     actors: Actors[Any] = Actors(client, name)
     actors.await_hosts(is_done, version, deadline, progress, awaits_turns=limit_s is None)
@@ -131,7 +130,7 @@ def _with_class_options(ray_options: Any, class_options: Mapping[str, Any]) -> A
     return ray_options
 
 
-def _require_features(client: Client, code: Code, settings: Mapping[str, Any]) -> None:
+def _require_features(client: Client, cls: type, code: Code, settings: Mapping[str, Any]) -> None:
     """Raises `UpgradeNeeded` if the island's feature level is too low for this deployment."""
     if code["concurrent"] or "drain_s" in settings or "turn_timeout_s" in settings:
         feature_level.require(client, Feature.LONG_TURNS)
@@ -139,6 +138,8 @@ def _require_features(client: Client, code: Code, settings: Mapping[str, Any]) -
         feature_level.require(client, Feature.DURABLE_ACTORS)
     if code["workflows"]:
         feature_level.require(client, Feature.WORKFLOWS)
+    if any(map(is_pinned, deployment.functions_of(cls).values())):
+        feature_level.require(client, Feature.PINNED_RUNS)
 
 
 def _variables_of_hosts(client: Client, ray_options: Mapping[str, Any]) -> set[str]:
@@ -205,7 +206,7 @@ def planned(client: Client, name: str, wanted: Wanted) -> Deployed:
     wanted = wanted._replace(cls=cls)
     with AtHome(client):
         code = deployment.describe_code(cls, tuple(wanted.args), dict(wanted.kwargs))
-    _require_features(client, code, settings)
+    _require_features(client, cls, code, settings)
     if (group := _read(client, name)) is None:
         raise UnknownObject(f"there are no durable actors named {name!r}")
     current = group.deployment

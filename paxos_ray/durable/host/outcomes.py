@@ -33,6 +33,7 @@ from paxos_ray.machines.actors.schema.rows import (
     DEAD,
     FAILED,
     HANDLED,
+    UNREADABLE,
     AttemptRow,
     ResultRow,
     SentRow,
@@ -220,6 +221,7 @@ def _add_run(batch: Batch, turn: Turn, update: RunUpdate) -> None:
         update.unread,
         tuple(update.children),
         tuple(map(tuple, effects.orders)) if effects.orders else (),
+        () if update.version is None else tuple(update.version),
     )
     batch.runs.append(row)
     items = row.entries + row.output
@@ -232,7 +234,10 @@ def _add_run(batch: Batch, turn: Turn, update: RunUpdate) -> None:
         # If the run is ended without its method, the store keeps the signals, as of any ended run.
         used_up = DEAD if update.state in ENDED and not update.entries else HANDLED
         for message in (turn, *turn.delivery.signals):
-            if message.number:  # it is in the store
+            if message in update.unreadable:
+                error = update.unreadable[message]
+                batch.handled.append(AttemptRow(row.slot, message.number, UNREADABLE, error))
+            elif message.number:  # it is in the store
                 outcome = FAILED if message in untaken else used_up
                 batch.handled.append(AttemptRow(row.slot, message.number, outcome))
 

@@ -20,6 +20,7 @@ from paxos_ray.durable.data.protocol import BATCH_BYTES, NO_RESULT, Origin, enco
 from paxos_ray.durable.host.cache import ActorCache
 from paxos_ray.durable.host.growing_runs import GrowingRuns
 from paxos_ray.durable.host.handover import Handover
+from paxos_ray.durable.host.moving_runs import MovingRuns
 from paxos_ray.durable.host.permits import to_ask_for
 from paxos_ray.durable.host.slots import (
     CALLS,
@@ -50,6 +51,7 @@ from paxos_ray.machines.actors.schema.run_rows import (
     CONTINUED,
     END_RUN,
     ENDED,
+    MOVE,
     NOTE,
     OFFER,
     PAUSED,
@@ -62,6 +64,7 @@ from paxos_ray.machines.actors.schema.run_rows import (
     WAITING,
     RunPage,
     RunRow,
+    RunVersion,
 )
 from paxos_ray.machines.errors import UnknownMethod, format_error
 from paxos_ray.machines.level import FIRST, Feature
@@ -75,6 +78,7 @@ _UNUSED = Outcome(NO_RESULT, "its run has ended", retry=False)  # see `ActorRuns
 class _Turns(Protocol):
     """See `Turns`."""
 
+    now: float
     cache: ActorCache
     handovers: dict[Slot, Handover]
 
@@ -90,7 +94,7 @@ class _Turns(Protocol):
 class Runs:
     """The part of `turns` that concerns workflows."""
 
-    def __init__(self, turns: _Turns, store: StoreClient, code: HostedCode) -> None:
+    def __init__(self, turns: _Turns, store: StoreClient, code: HostedCode, drain_s: float) -> None:
         self._turns = turns
         self._store = store
         self.level = FIRST
@@ -107,6 +111,7 @@ class Runs:
             code.report_overtaken,
         )
         self.growing = GrowingRuns(lambda: self.steps.is_island_full, turns.advance)
+        self.moving = MovingRuns(self._unload_for_move, self._give_up_move, drain_s)
 
     def may_start(self, turn: Turn) -> bool:
         """Whether a turn may be the start of a run, even of one that this code does not know."""
@@ -153,7 +158,7 @@ class Runs:
         has_mail = bool(run.mail) and not (actor.slot.draining or self.growing.hold(actor, run))
         if actor.instance is None and run.journal is None:
             if has_mail and not (run.is_retried and self.steps.stopped.hold_retry(actor, run.id)):
-                run.is_retried = False
+                run.is_retried = run.is_resumed = False
                 run.noted_bytes = 0
                 run.is_blocked = True  # until the answer or a message during the read ends that
                 actor.begin_wait(Wait.JOURNAL)
@@ -181,11 +186,8 @@ class Runs:
         for actor in slot.actors.values():
             if actor.run is None or actor.turn is not None:
                 continue
-            waiting = (each for each in actor.run.attempts if each not in self.steps.running)
-            not_begun = [each for each in waiting if not each.is_detached]  # the store has those
-            if not_begun:
-                entry = Entry(journal.HANDOVER, stopped=tuple(each.step.key for each in not_begun))
-                self._record(actor, RunUpdate(RUNNING, entries=[entry.pack()], is_put_off=True))
+            if entries := self._entries_for_handover(actor.run):
+                self._record(actor, RunUpdate(RUNNING, entries=entries, is_put_off=True))
 
     def forget(self, slot: Slot) -> None:
         """Stop the steps of a slot's runs, and drop these from memory."""
@@ -263,6 +265,31 @@ class Runs:
             batch.size += ITEM_BYTES * len(rows)
             self._store.unsent_bytes += ITEM_BYTES * len(rows)
 
+    def _entries_for_handover(self, run: ActiveRun) -> list[bytes]:
+        waiting = (each for each in run.attempts if each not in self.steps.running)
+        not_begun = tuple(
+            each.step.key for each in waiting if not each.is_detached
+        )  # the store has those
+        return [Entry(journal.HANDOVER, stopped=not_begun).pack()] if not_begun else []
+
+    def _unload_for_move(self, actor: Actor) -> None:
+        assert actor.run is not None
+        if actor.instance is None:
+            _release_moves(actor.run)
+        else:
+            entries = self._entries_for_handover(actor.run)
+            self._record(actor, RunUpdate(RUNNING, entries=entries, is_put_off=True))
+        self._turns.advance(actor)
+
+    def _give_up_move(self, actor: Actor, why: str) -> None:
+        run = actor.run
+        assert run is not None
+        version = tuple(RunVersion(misfit=why))
+        row = RunRow(actor.slot.index, actor.key, run.id, "", NOTE, version=version)
+        self._store.batch(actor.slot).runs.append(row)
+        _release_moves(run)
+        self._turns.advance(actor)
+
     def _on_started(self, turn: Turn) -> None:
         actor = turn.actor
         is_nested = turn.origin is not None
@@ -303,19 +330,21 @@ class Runs:
         state = update.state
         self.steps.stop_all(run, continues=state not in ENDED and state != CONTINUED)
         self._turns.cache.set_instance(actor, None)
+        if run.moves:
+            _release_moves(run)
         if state in ENDED:
             actor.run = None
             for each in run.mail:
                 self._drop(each)
             return
         # A new one, since the thread of a cancelled activation may still take the old one's events.
-        is_paused = state == PAUSED
+        is_paused = state == PAUSED and not run.is_resumed
         actor.run = ActiveRun(run.id, mail=run.mail, is_paused=is_paused, is_retried=is_paused)
         if state == CONTINUED:
             actor.run.is_nested = run.is_nested
         untaken = turn.untaken(update)  # they are still in the store, and come after the replay
         run.mail.extendleft(map(_again, reversed(untaken)))
-        if not (untaken or is_paused):
+        if not (untaken or is_paused or state == NOTE):
             run.mail.append(Turn.resumption(actor))
 
     def _drop(self, message: Turn) -> None:
@@ -337,9 +366,12 @@ class Runs:
             self._turns.record(turn, _HANDLED)
         else:
             turn.delivery = RunDelivery(_entry_of(turn))
-            run.mail.append(turn)
+            is_move = turn.method == RESUME_RUN and turn.payload == MOVE
+            if not (is_move and self.moving.hold(run, turn, self._turns.now)):
+                run.mail.append(turn)
             if turn.method == RESUME_RUN:
                 run.is_paused = False
+                run.is_resumed = True
             if turn.method in (RESUME_RUN, CANCEL_RUN):
                 run.is_blocked = False
 
@@ -355,7 +387,7 @@ class Runs:
     def _on_record(self, turn: Turn, page: RunPage) -> None:
         actor = turn.actor
         actor.end_wait(Wait.RUN_RECORD)
-        if turn.method in self._workflows:
+        if turn.method in self._workflows or page.version.is_pinned:
             turn.make_start(page)
             if page.state != QUEUED:  # an earlier call had the same idempotency key
                 reply = encode_run_id(actor.key, turn.run_id)
@@ -398,7 +430,7 @@ class Runs:
             else:
                 then(page)
 
-        self._store.load_journal(actor, id, start, on_page)
+        self._store.load_journal(actor, id, start, self.level, on_page)
 
     def _activate(self, run: ActiveRun, turn: Turn) -> None:
         turn.make_activation(run)
@@ -430,6 +462,12 @@ def not_a_workflow(method: str) -> str:
 def _note_outdated(turn: Turn, is_outdated: bool) -> None:
     if is_outdated != turn.start.is_outdated:
         turn.start = replace(turn.start, is_outdated=is_outdated)
+
+
+def _release_moves(run: ActiveRun) -> None:
+    """The messages that have asked for a move become plain resumptions."""
+    run.mail.extend(run.moves)
+    run.moves = ()
 
 
 def _take_signals(run: ActiveRun) -> tuple[Turn, ...]:

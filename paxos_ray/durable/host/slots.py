@@ -36,6 +36,7 @@ from paxos_ray.machines.actors.schema.run_rows import (
     UNCHANGED,
     RunPage,
     RunRow,
+    RunVersion,
 )
 
 
@@ -66,7 +67,8 @@ class HostedCode(NamedTuple):
 
 class RunUpdate(NamedTuple):
     """What a turn does to a run: see `RunRow`. Only an activation has `effects`. A run that
-    `is_put_off` is unloaded, and gets the message of this turn after its next replay."""
+    `is_put_off` is unloaded, and gets the message of this turn after its next replay. The messages
+    of `unreadable` signals die with these errors."""
 
     state: str
     note: str = ""
@@ -77,6 +79,8 @@ class RunUpdate(NamedTuple):
     children: Sequence[str] = ()
     effects: Effects = Effects()  # the default is shared, so nothing may change it
     is_put_off: bool = False
+    version: RunVersion | None = None
+    unreadable: Mapping[Turn, str] = {}
 
 
 class Outcome(NamedTuple):
@@ -200,7 +204,8 @@ class Stream:
 class ActiveRun:
     """The run that occupies an actor. It `is_nested` if another actor's method has called it. Its
     `mail` and `events` wait for activations, and its `journal` for the one that replays it. It has
-    the outcomes of attempts as `unrecorded` until an activation has put them into the journal."""
+    the outcomes of attempts as `unrecorded` until an activation has put them into the journal.
+    While it has `moves`, it begins no step: see `moving_runs`."""
 
     id: str
     method: str = ""
@@ -208,10 +213,12 @@ class ActiveRun:
     is_paused: bool = False
     is_blocked: bool = False  # by `max_runs`, as far as the host knows
     is_retried: bool = False  # and has not been replayed since
+    is_resumed: bool = False  # since its journal was read, which may have missed a pin
     has_begun_steps: bool = False  # in its last activation
     noted_bytes: int = 0  # of the notes since its journal was read
     journal: RunPage | None = None
     mail: deque[Turn] = field(default_factory=deque)
+    moves: Sequence[Turn] = ()
     events: deque[Event] = field(default_factory=deque)
     attempts: dict[Attempt, None] = field(default_factory=dict)
     unrecorded: dict[Attempt, Entry] = field(default_factory=dict)
@@ -251,7 +258,7 @@ class Actor:
     def is_busy(self) -> bool:
         """Whether anything is under way that needs its state or its instance."""
         run = self.run
-        has_work = run is not None and (run.attempts or run.events or run.mail)
+        has_work = run is not None and (run.attempts or run.events or run.mail or run.moves)
         return bool(self.turn or self.waits_for or self.run_mail or has_work)
 
     def begin_wait(self, wait: Wait) -> None:

@@ -67,7 +67,7 @@ class StepQueue:
         self.is_island_full = False
         self.running: dict[Attempt, None] = {}
         self.postponed: list[Attempt] = []
-        """Those that may not begin now: their slot is leaving, or the island is full."""
+        """Those that may not begin now: their slot or run is moving, or the island is full."""
         self.abandoned: set[Attempt] = set()
         """Those that were stopped, and still have a thread."""
         self.collecting: dict[Actor, None] = {}
@@ -300,9 +300,9 @@ class StepQueue:
 
     def _must_wait(self, attempt: Attempt) -> bool:
         """A leaving slot begins a step only if the turns or steps that it waits for may need it."""
-        if self.is_island_full:
-            return True
         actor: Actor = attempt.actor
+        if self.is_island_full or (actor.run is not None and actor.run.moves):
+            return True
         handover = self._handovers.get(actor.slot)
         if handover is None:
             return False

@@ -138,11 +138,12 @@ class StoreClient:
         self._load(("items", key, slot.epoch, tuple(request)), slot, ItemsPage.parse, then)
 
     def load_journal(
-        self, actor: Actor, id: str, start: int, then: Callable[[RunPage | None], None]
+        self, actor: Actor, id: str, start: int, level: int, then: Callable[[RunPage | None], None]
     ) -> None:
         """Read a run's entries from the index `start` on; None if the slot has another epoch."""
-        request = "journal", actor.key, actor.slot.epoch, id, start
-        self._load(request, actor.slot, RunPage._make, then)
+        kind = "journal and version" if level >= Feature.PINNED_RUNS else "journal"
+        request = kind, actor.key, actor.slot.epoch, id, start
+        self._load(request, actor.slot, RunPage.parse, then)
 
     def load_replies(
         self, slot: Slot, caller: str, after: int, then: Callable[[RepliesPage | None], None]

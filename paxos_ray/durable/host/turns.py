@@ -105,7 +105,7 @@ class Turns:
         """The calls of other actors' methods that wait in a queue."""
         self.handovers: dict[Slot, Handover] = {}
         """The slots that are assigned to another host."""
-        self.runs = Runs(self, store, code)
+        self.runs = Runs(self, store, code, settings.drain_s)
         self.failing: dict[Actor, float] = {}
         """The actors whose first message has failed, and since when."""
         self.abandoned: set[Turn] = set()
@@ -181,6 +181,7 @@ class Turns:
         self._refuse_deepest()
         self.runs.steps.tick(self.now)
         self.runs.growing.tick()
+        self.runs.moving.tick(self.now)
         self.cache.evict(self.now)
 
     def finish(self, turn: Turn, outcome: Outcome, time_s: float = 0.0) -> None:

@@ -9,26 +9,24 @@ import sys
 import threading
 import time
 import weakref
-from collections.abc import Callable, Coroutine, Iterator
-from contextlib import contextmanager, suppress
+from collections.abc import Callable, Sequence
+from contextlib import suppress
 from functools import cache, partial
-from math import inf
 from queue import SimpleQueue
 from typing import Any, Final
 
 from paxos_ray.durable.calling import large_values
 from paxos_ray.durable.calling.large_values import LARGE_BYTES, RunName
-from paxos_ray.durable.collections.owner import ActorCollections, current_collections
 from paxos_ray.durable.data.effects import Outgoing
-from paxos_ray.durable.data.invocation import DetachedInvocation
 from paxos_ray.durable.data.protocol import NO_RESULT, encode_run_id
 from paxos_ray.durable.data.values import MESSAGE_BYTES
 from paxos_ray.durable.host.runs import paused
 from paxos_ray.durable.host.slots import STARTS, Outcome, RunDelivery, RunUpdate, Turn, TurnKind
-from paxos_ray.durable.runtime.interfaces import WorkflowClass, WorkflowRunner
+from paxos_ray.durable.runtime.interfaces import WorkflowRunner
+from paxos_ray.durable.runtime.loaded_run import LoadedRun, moving_value
 from paxos_ray.durable.runtime.misuse import encode_raised, for_user
-from paxos_ray.durable.runtime.storing import CACHE_SHARE, Instance
-from paxos_ray.durable.workflow_contexts import RunContext
+from paxos_ray.durable.runtime.storing import CACHE_SHARE
+from paxos_ray.durable.runtime.trials import after_migration
 from paxos_ray.durable.workflows import journal
 from paxos_ray.durable.workflows.argument_check import ArgumentCheck
 from paxos_ray.durable.workflows.effects import Effects
@@ -44,138 +42,23 @@ from paxos_ray.machines.actors.schema.run_rows import (
     CONTINUED,
     FAILED,
     MAX_RUN_BYTES,
+    NO_VERSION,
+    NOTE,
+    PAUSED,
     RUNNING,
     WAITING,
+    RunVersion,
 )
 from paxos_ray.machines.classes.results import failure_of, raised
-from paxos_ray.machines.context import current_context
-from paxos_ray.machines.errors import NestedCall, TooLarge, format_error
+from paxos_ray.machines.errors import InvalidArguments, NestedCall, TooLarge, format_error
 from paxos_ray.machines.level import Feature
 from paxos_ray.wire.errors import UpgradeNeeded
-
-RUN_BYTES: Final = 12_000
-"""The memory of a run that waits, without its journal and its large values."""
 
 MAX_CONTINUATIONS: Final = 100
 """A cancellation waits through this many continuations of a method that never waits. Then the run
 ends, as if it had been cancelled before its first line."""
 
 _MAX_NOTE_LENGTH: Final = 8_192
-
-
-class _UserWorkflow:
-    """The `Workflow` of a method of this object. `turn` is the activation that runs, if any. It
-    has given the method large values of `value_bytes`. `on_read` is shown each value first."""
-
-    def __init__(
-        self, code: WorkflowClass, method: str, actor: Any, warn: Callable[..., None]
-    ) -> None:
-        self.warn = warn
-        self._class = code
-        self._method = method
-        self._actor = actor
-        self.turn: Turn | None = None
-        self.value_bytes = 0
-        self.on_read: Callable[[Any], None] | None = None
-
-    def call(self, start: Entry) -> Coroutine[Any, Any, Any]:
-        if self._method not in self._class.workflows:
-            raise Misfit(f"{self._class.name} has no workflow {self._method} any more")
-        args, kwargs = self._read(self._class.arguments, start.payload)
-        function = self._class.functions[self._method]
-        coroutine: Coroutine[Any, Any, Any] = function(self._actor, *args, **kwargs)
-        return coroutine
-
-    def load(self, entry: Entry) -> Any:
-        if entry.kind == journal.SIGNAL:
-            (value,), _ = self._read(self._class.arguments, entry.payload)
-            return value
-        if entry.kind == journal.ERROR:
-            return self._class.load_error(entry.payload, entry.error)
-        return self._read(self._class.load_value, entry.payload, entry.version)
-
-    def _read(self, load: Callable[..., Any], payload: bytes, *arguments: Any) -> Any:
-        content = large_values.content_of(payload)
-        if content is None or self.turn is None:
-            value = load(payload, *arguments)
-        else:
-            self.value_bytes += content.size
-            with _moving_value(self.turn):
-                value = load(payload, *arguments)
-        if self.on_read:
-            self.on_read(value)
-        return value
-
-
-class _Active:
-    """Within this, a turn can read these collections, and run the method of a `run` if it has one.
-    Unlike `contextmanager`, a class needs no generator for each activation."""
-
-    __slots__ = ("_collections", "_collections_token", "_context_token", "_reader", "_run", "_turn")
-
-    def __init__(
-        self,
-        runner: WorkflowRunner,
-        turn: Turn,
-        collections: ActorCollections,
-        run: LoadedRun | None = None,
-    ) -> None:
-        self._turn = turn
-        self._collections = collections
-        self._reader = partial(runner.read_items, turn)
-        self._run = run
-
-    def __enter__(self) -> None:
-        self._collections.reader = self._reader
-        self._collections_token = current_collections.set(self._collections)
-        if self._run is not None:
-            self._run.workflow.turn = self._turn
-            self._context_token = current_context.set(self._run.context)
-
-    def __exit__(self, *_: object) -> None:
-        self._collections.reader = None
-        current_collections.reset(self._collections_token)
-        if self._run is not None:
-            self._run.workflow.turn = None
-            current_context.reset(self._context_token)
-
-
-class LoadedRun:
-    """A run in memory. It has a copy of its actor that nothing else uses."""
-
-    def __init__(self, runner: WorkflowRunner, turn: Turn, start: Entry) -> None:
-        self.instance = Instance(runner.states.new_collections())
-        self.size = 0
-        self.contents: dict[tuple[str, str], str] = {}
-        """For `step_changes`: what its steps could reach after its last activation."""
-        self._runner = runner
-        with _Active(runner, turn, self.instance.collections):
-            runner.load(turn, self.instance)
-        warn = partial(runner.report_mistake, turn.actor.key, turn.run_id)
-        self.workflow = _UserWorkflow(runner.code, turn.method, self.instance.object, warn)
-        arguments = ArgumentCheck(self.instance.object, runner.code.version, warn)
-        self.execution = Execution(self.workflow, start, arguments)
-        invocation = DetachedInvocation(
-            turn.actor.key,
-            id=self.execution.seed,
-            method=turn.method,
-            active_timers=turn.actor.timers,
-            instance=self.instance,
-        )
-        self.context = RunContext(runner, invocation, turn.run_id, self.execution)
-
-    @property
-    def memory_bytes(self) -> int:
-        """About its memory, if the method has kept all that it has got."""
-        return RUN_BYTES + self.size + self.workflow.value_bytes
-
-    def note_given(self) -> None:
-        """Show the check of arguments all that the method gets from its journal."""
-        self.workflow.on_read = self.execution.arguments.note_given
-
-    def active(self, turn: Turn) -> _Active:
-        """Within this, the method can run."""
-        return _Active(self._runner, turn, self.instance.collections, self)
 
 
 class _RunInstance:
@@ -189,10 +72,14 @@ class _RunInstance:
 
 
 class Activations:
-    """For the actors of `runner`. Nothing that a user's code raises leaves `run`."""
+    """For the actors of `runner`. `runner_of` returns that of an earlier version, and raises
+    `Misfit`. Nothing that a user's code raises leaves `run`."""
 
-    def __init__(self, runner: WorkflowRunner, cache_bytes: int) -> None:
+    def __init__(
+        self, runner: WorkflowRunner, runner_of: Callable[[int], WorkflowRunner], cache_bytes: int
+    ) -> None:
         self._runner = runner
+        self._runner_of = runner_of
         self._most_bytes = cache_bytes // CACHE_SHARE
 
     def run(self, turn: Turn) -> Outcome:
@@ -204,16 +91,11 @@ class Activations:
             return self._runner.run(turn)
         turn.thread = threading.get_ident()
         try:
-            if turn.instance is None and self._runner.needs_migration(turn.actor):
-                return self._migrate(turn)
-            return self._activate(turn)
+            if turn.instance is None:
+                return self._choose_code(turn)
+            return self._activate(turn, turn.instance.loaded.runner)
         except BaseException as error:  # noqa: BLE001 - the turn must end in any case
-            why = str(error) if type(error) is Misfit else format_error(error)
-            why = why[:_MAX_NOTE_LENGTH]
-            if turn.journal and journal.ends_with_retry(turn.journal.rows):
-                why = f"it cannot be retried with this code and this state of its actor: {why}"
-                return Outcome(NO_RESULT, run=RunUpdate(FAILED, why))
-            return paused(why)
+            return _stopped(turn, _describe(error))
 
     def _new_seed(self) -> str:
         """The simulator replaces this and `_instance_of`, which are not deterministic."""
@@ -223,9 +105,11 @@ class Activations:
         return _RunInstance(loaded)
 
     def _start(self, turn: Turn) -> Outcome:
+        if turn.journal and turn.journal.version.is_pinned and turn.actor.state:
+            return Outcome(NO_RESULT)  # a retry, whose activation decides on the migration
         if not turn.payload.startswith(PLACEHOLDER):
             return self._runner.run(turn)
-        with _moving_value(turn):  # the runner checks the arguments
+        with moving_value(turn):  # the runner checks the arguments
             return self._runner.run(turn)
 
     def _started(self, turn: Turn, outcome: Outcome) -> Outcome:
@@ -256,7 +140,7 @@ class Activations:
             return pickled
         client = self._runner.island._client  # noqa: SLF001 - of this package
         subject = f"the {'arguments' if is_call else 'result'} of {turn.method}"
-        with _moving_value(turn):
+        with moving_value(turn):
             content = large_values.keep(client, self._name_of(turn), pickled, subject)
         return large_values.placeholder(content, is_call)
 
@@ -264,9 +148,82 @@ class Activations:
         version = journal.version_at(self._runner.level())
         return Entry(journal.START, journal.seed_for(version, self._new_seed()), arguments)
 
-    def _migrate(self, turn: Turn) -> Outcome:
+    def _choose_code(self, turn: Turn) -> Outcome:
+        """Activate a run that is not in memory."""
+        runner = self._runner
+        known = NO_VERSION if turn.journal is None else turn.journal.version
+        if known.is_pinned and not known.is_moving:
+            return self._activate_pinned(turn, known.version)
+        migration = self._migrate(turn, runner) if runner.needs_migration(turn.actor) else None
+        is_new_code = known.version not in (0, runner.version)
+        # The run can go back to its code only until the actor is migrated: rule "fit comes first".
+        if is_new_code and (known.is_moving or migration) and (stop := self._try(turn, migration)):
+            if known.is_moving:
+                return self._stay(turn, stop.note)
+            if stop.state == PAUSED:
+                return _stopped(turn, stop.note)
+        outcome = migration or self._activate(turn, runner)
+        is_pinned = turn.method in runner.code.pinned
+        if (known.version or is_pinned) and outcome.run and outcome.run.state != PAUSED:
+            return _with_version(outcome, RunVersion(runner.version, is_pinned))
+        return outcome
+
+    def _activate_pinned(self, turn: Turn, version: int) -> Outcome:
+        runner = self._runner
+        if version != runner.version:
+            with moving_value(turn):
+                runner = self._runner_of(version)
+        if turn.actor.version > runner.code.generation:  # rule "old code reads old states"
+            raise Misfit(
+                f"it is pinned to version {version}, but newer code has changed its actor. Deploy "
+                "code that fits its journal, and retry it"
+            )
+        if runner.needs_migration(turn.actor):
+            return self._migrate(turn, runner)
+        return self._activate(turn, runner)
+
+    def _try(self, turn: Turn, migration: Outcome | None) -> RunUpdate | None:
+        """Replay a run with the host's own code, without effects. Returns what would become of it,
+        unless it could go on."""
+        assert turn.journal is not None
+        runner = self._runner
+        if migration is not None:
+            if migration.run is None or not migration.run.is_put_off:
+                return migration.run
+            runner = after_migration(runner, migration)
+        history = History(turn.journal.rows)
+        try:
+            loaded = LoadedRun(runner, turn, history.entries[0])
+            with loaded.active(turn):
+                try:
+                    loaded.workflow.check_method()  # a run that has not begun calls none
+                    self._complete(turn, history, loaded)
+                    error = _error_of(loaded.execution.main)
+                finally:
+                    loaded.execution.unwind()
+        except BaseException as misfit:  # noqa: BLE001 - a replay can raise anything
+            return RunUpdate(PAUSED, _describe(misfit))
+        finally:
+            turn.timed_from = time.monotonic()  # the real replay gets its own time
+        return None if error is None else RunUpdate(FAILED, f"the code raises {_describe(error)}")
+
+    def _stay(self, turn: Turn, misfit: str) -> Outcome:
+        """The outcome for a run that was to move, and does not fit."""
+        assert turn.journal is not None
+        if turn.journal.version.is_pinned:
+            try:
+                outcome = self._activate_pinned(turn, turn.journal.version.version)
+            except BaseException as error:  # noqa: BLE001 - the turn must end in any case
+                outcome = _stopped(turn, f"{_describe(error)}. With the current code, {misfit}")
+        elif turn.journal.state == RUNNING:  # it cannot wait for other code
+            outcome = paused(misfit)
+        else:
+            outcome = Outcome(NO_RESULT, run=RunUpdate(NOTE, is_put_off=True))
+        return _with_version(outcome, RunVersion(misfit=misfit))
+
+    def _migrate(self, turn: Turn, runner: WorkflowRunner) -> Outcome:
         """A migration must not be part of each replay, so its result is stored first."""
-        outcome = self._runner.run(turn)
+        outcome = runner.run(turn)
         turn.instance = None
         if outcome.error is not None:
             return paused(outcome.error)
@@ -274,14 +231,16 @@ class Activations:
             return outcome._replace(run=RunUpdate(CANCELLED, "a migration has deleted its actor"))
         return outcome._replace(run=RunUpdate(RUNNING, is_put_off=True))
 
-    def _activate(self, turn: Turn) -> Outcome:
+    def _activate(self, turn: Turn, runner: WorkflowRunner) -> Outcome:
         assert turn.run is not None
         if turn.instance is None:
-            self._replay(turn)
+            self._replay(turn, runner)
         loaded: LoadedRun = turn.instance.loaded
         with loaded.active(turn):
             loaded.execution.attempts.level = self._runner.level()
-            messages = turn, *turn.delivery.signals
+            messages: Sequence[Turn] = turn, *turn.delivery.signals
+            if unreadable := runner is not self._runner and _unreadable(loaded, messages):
+                messages = [each for each in messages if each not in unreadable]
             mail = [each.delivery.entry for each in messages if each.delivery.entry is not None]
             effects = loaded.execution.activate(mail, turn.run.events, self._runner.now_ms())
             loaded.size += effects.size - effects.passing_bytes
@@ -291,6 +250,8 @@ class Activations:
                 outcome = self._outcome(turn, loaded, effects)
             except BaseException as error:  # noqa: BLE001 - the run's callers get it
                 outcome = _with_effects(self._failed(turn, loaded, error), effects)
+        if unreadable and outcome.run:
+            outcome = outcome._replace(run=outcome.run._replace(unreadable=unreadable))
         has_signals = loaded.execution.inbox.total and self._runner.level() >= Feature.JOURNALS_2
         return self._with_unread(turn, loaded.execution, outcome) if has_signals else outcome
 
@@ -305,23 +266,26 @@ class Activations:
             self._runner.report_unread(turn.actor.key, turn.run_id, names)
         return outcome._replace(run=outcome.run._replace(unread=unread))
 
-    def _replay(self, turn: Turn) -> None:
+    def _replay(self, turn: Turn, runner: WorkflowRunner) -> None:
         assert turn.journal is not None
         history = History(turn.journal.rows)
-        loaded = self._load(turn, history)
+        loaded = self._load(turn, history, runner)
         turn.instance = self._instance_of(loaded)
         loaded.size = turn.journal.size
-        loaded.execution.attempts.level = self._runner.level()
         with loaded.active(turn):
-            again = partial(self._rehearse, turn, history, loaded.execution.arguments)
-            Replay(loaded.execution, history).complete(self._runner.now_ms(), again)
+            self._complete(turn, history, loaded)
 
-    def _rehearse(self, turn: Turn, history: History, first: ArgumentCheck) -> ArgumentCheck:
+    def _complete(self, turn: Turn, history: History, loaded: LoadedRun) -> None:
+        loaded.execution.attempts.level = self._runner.level()
+        again = partial(self._rehearse, turn, history, loaded)
+        Replay(loaded.execution, history).complete(self._runner.now_ms(), again)
+
+    def _rehearse(self, turn: Turn, history: History, first: LoadedRun) -> ArgumentCheck:
         """Replay a copy of a run, which has no effects: rule "same content"."""
         turn.timed_from = time.monotonic()  # a run that fitted the time limit must still do so
-        copy = LoadedRun(self._runner, turn, history.entries[0])
+        copy = LoadedRun(first.runner, turn, history.entries[0])
         copy.execution.attempts.level = self._runner.level()
-        if first.is_unsure:
+        if first.execution.arguments.is_unsure:
             copy.note_given()
         with copy.active(turn):
             try:
@@ -330,8 +294,8 @@ class Activations:
                 copy.execution.unwind()
         return copy.execution.arguments
 
-    def _load(self, turn: Turn, history: History) -> LoadedRun:
-        return LoadedRun(self._runner, turn, history.entries[0])
+    def _load(self, turn: Turn, history: History, runner: WorkflowRunner) -> LoadedRun:
+        return LoadedRun(runner, turn, history.entries[0])
 
     def _check(self, turn: Turn, loaded: LoadedRun, effects: Effects) -> None:
         """A test island raises an error here to fail the run."""
@@ -369,11 +333,11 @@ class Activations:
             if turn.delivery.continuations >= MAX_CONTINUATIONS:
                 return Outcome(NO_RESULT, run=RunUpdate(CANCELLED, "it was cancelled"))
             return self._continued(turn, loaded, order)
-        result = self._runner.pack_result(main.result(), LARGE_BYTES)
+        result = loaded.runner.pack_result(main.result(), LARGE_BYTES)
         update = RunUpdate(COMPLETED, reply=self._payload_for(turn, result, is_call=False))
         if loaded.context.deletes:
             return Outcome(NO_RESULT, state=b"", run=update)
-        outcome = self._runner.states.outcome(
+        outcome = loaded.runner.states.outcome(
             turn, loaded.instance, loaded.context, reply=NO_RESULT, before=None
         )
         return outcome._replace(run=update)
@@ -395,7 +359,7 @@ class Activations:
             )
         children = set(order.children)
         with noting_runs(children):
-            outcome = self._runner.states.outcome(
+            outcome = loaded.runner.states.outcome(
                 turn, loaded.instance, loaded.context, reply=NO_RESULT, before=None
             )
         # If the method has ended before it got a cancellation, that one stays for the next.
@@ -428,15 +392,48 @@ class Activations:
         return Outcome(NO_RESULT, text, run=RunUpdate(FAILED, text, encode_raised(reply)))
 
 
-@contextmanager
-def _moving_value(turn: Turn) -> Iterator[None]:
-    """A large value takes as long as the network and the voters need, which is not the method's
-    fault. A limit for that time could pause a run at each replay."""
-    turn.timed_from = inf
-    try:
-        yield
-    finally:
-        turn.timed_from = time.monotonic()
+def _describe(error: BaseException) -> str:
+    why = str(error) if type(error) is Misfit else format_error(error)
+    return why[:_MAX_NOTE_LENGTH]
+
+
+def _stopped(turn: Turn, why: str) -> Outcome:
+    """The outcome for a run that cannot go on with its code."""
+    if turn.journal and journal.ends_with_retry(turn.journal.rows):
+        why = f"it cannot be retried with this code and this state of its actor: {why}"
+        return Outcome(NO_RESULT, run=RunUpdate(FAILED, why))
+    return paused(why)
+
+
+def _error_of(main: asyncio.Task[Any] | None) -> BaseException | None:
+    """The exception with which a method has failed, if any."""
+    if main is None or not main.done() or main.cancelled() or _continuation(main):
+        return None
+    return main.exception()
+
+
+def _unreadable(loaded: LoadedRun, messages: Sequence[Turn]) -> dict[Turn, str]:
+    """The signals that the earlier code of a run cannot load, with their errors."""
+    errors = {}
+    for message in messages:
+        entry = message.delivery.entry
+        try:
+            if entry is not None and entry.kind == journal.SIGNAL:
+                loaded.runner.code.arguments(entry.payload)
+        except InvalidArguments as error:
+            errors[message] = format_error(
+                InvalidArguments(
+                    f"the run {message.message_id!r} is pinned to version {loaded.runner.version}, "
+                    f"and has not got this signal: {error}. Send a value that its code knows, or "
+                    "move the run and revive this message"
+                )
+            )
+    return errors
+
+
+def _with_version(outcome: Outcome, version: RunVersion) -> Outcome:
+    assert outcome.run is not None
+    return outcome._replace(run=outcome.run._replace(version=version))
 
 
 def _continuation(main: asyncio.Task[Any]) -> ContinueAsNew | None:

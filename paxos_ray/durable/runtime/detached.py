@@ -14,7 +14,6 @@ from typing import Any, Final, NamedTuple, NoReturn
 from paxos_ray.client.client import Client
 from paxos_ray.client.event_loop import in_thread, shared_loop
 from paxos_ray.durable.calling.port import ask_island
-from paxos_ray.durable.data.deployment_fields import Deployed
 from paxos_ray.durable.host.permits import START_S
 from paxos_ray.durable.runtime.attempt_reports import AttemptReports, claim, is_claimed_by
 from paxos_ray.durable.runtime.attempt_watch import AttemptWatch, name_of
@@ -44,7 +43,6 @@ class DetachedSteps:
         self,
         client: Client,
         runner: Runner,
-        deployment: Deployed,
         processes: StepProcesses,
         observe: Callable[[Attempt, int, float], None],
         report: Callable[[Attempt, Entry], None],
@@ -52,7 +50,6 @@ class DetachedSteps:
     ) -> None:
         self._client = client
         self._runner = runner
-        self._deployment = deployment
         self._processes = processes
         self._observe = observe
         self._report = report
@@ -95,8 +92,10 @@ class DetachedSteps:
     def _job_for(self, attempt: Attempt) -> StepJob:
         step = attempt.step
         options = step.options._replace(ray_options=None)
+        run = step.variables[current_context]
+        runner: Runner = run._group  # noqa: SLF001 - not for users
         try:
-            call = self._runner.code.pack_value((step.call, step.target, options), is_result=False)
+            call = runner.code.pack_value((step.call, step.target, options), is_result=False)
         except BaseException as error:  # noqa: BLE001 - pickling can raise anything
             raise InvalidArguments(
                 f"the step {attempt.method} is detached, but its function or its arguments cannot "
@@ -105,11 +104,8 @@ class DetachedSteps:
         fields = {name: getattr(step, name) for name in _STEP_FIELDS}
         if step.is_cleanup:  # a process of an earlier release does not know this field
             fields["is_cleanup"] = True
-        run_call_id = step.variables[current_context].call_id
         name = name_of(attempt)
-        return StepJob(
-            self._runner.name, self._deployment, name, step.key, call, run_call_id, fields
-        )
+        return StepJob(runner.name, runner.deployment, name, step.key, call, run.call_id, fields)
 
 
 class _Run(NamedTuple):

@@ -96,10 +96,11 @@ class Runner:
         notices: type[Notices] = Notices,
     ) -> None:
         self._notices = notices(client, name, deployment["version"])
-        self.code = ActorClass(client, deployment, self.warn)
+        self.code = ActorClass(client, deployment, self._notices.warn)
         self._client = client
         self._on_failed_migration = on_failed_migration
-        self._deployment = deployment
+        self.deployment = deployment
+        self.version = deployment["version"]
         self.read_items = read_items
         self.report_unread = self._notices.unread_signals
         self.report_mistake = self._notices.run_mistake
@@ -277,7 +278,7 @@ class Runner:
     def needs_migration(self, actor: Actor) -> bool:
         """Whether loading an actor would migrate it."""
         _, writers = Writers.split(actor.state or b".", actor.version)
-        return bool(writers.due(self._deployment))
+        return bool(writers.due(self.deployment))
 
     def load(self, turn: Turn, instance: Instance) -> bool:
         """Create or load the object of a turn's actor. Returns whether it has a state that is not
@@ -300,8 +301,8 @@ class Runner:
         code = self.code
         actor = turn.actor
         state, writers = Writers.split(stored, actor.version)
-        migrations = writers.due(self._deployment)
-        instance.suffix = writers.suffix(self._deployment)
+        migrations = writers.due(self.deployment)
+        instance.suffix = writers.suffix(self.deployment)
         migrate = partial(self._migrate, turn, instance, migrations) if migrations else None
         try:
             instance.object = code.load(state, actor.version, migrate, is_copy=actor.is_copy)

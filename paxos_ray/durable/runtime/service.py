@@ -28,6 +28,7 @@ from paxos_ray.durable.runtime.attempt_watch import name_of
 from paxos_ray.durable.runtime.awaited_runs import admit_awaited
 from paxos_ray.durable.runtime.circles import SUSPECT_AFTER_S, circle_error, find_circle
 from paxos_ray.durable.runtime.detached import DetachedSteps
+from paxos_ray.durable.runtime.earlier_code import EarlierCode
 from paxos_ray.durable.runtime.hints import Hints
 from paxos_ray.durable.runtime.monitor import activity_of
 from paxos_ray.durable.runtime.own_limits import OwnLimits
@@ -86,7 +87,7 @@ class HostService:
         id: str,
         deployment: Deployed,
         processes: StepProcesses,
-        activations: Callable[[Runner, int], Activations] = WatchedActivations,
+        activations: Callable[..., Activations] = WatchedActivations,
     ) -> None:
         self._client = client
         self._name = name
@@ -100,23 +101,17 @@ class HostService:
         self._wake = Waker(self._loop, self._flush)
         self._failed_migrations: dict[str, None] = {}
         self._circle_checks: dict[Turn | ActiveRun, _CircleCheck] = {}
-        self._runner = Runner(
-            client,
-            name,
-            deployment,
-            self.full,
-            self._on_failed_migration,
-            self._read_items,
-        )
+        self._runner = self._runner_for(deployment)
+        self._earlier = EarlierCode(client, self._runner, self._runner_for)
         self._steps = StepRunner(client, self._runner, self._report)
         self._detached = DetachedSteps(
-            client, self._runner, deployment, processes, self._observe, self._report, self._add
+            client, self._runner, processes, self._observe, self._report, self._add
         )
         fields: Mapping[str, Any] = deployment
         settings = HostSettings(**{n: fields[n] for n in HostSettings._fields if n in fields})
         port = ClientPort(client, self._wake.from_loop, self._lock)
         self.host = Host(name, id, port, settings, self._hosted_code())
-        self._activations = activations(self._runner, settings.cache_bytes)
+        self._activations = activations(self._runner, self._earlier.runner_of, settings.cache_bytes)
         turns = self.host.turns
         lanes = Lane(turns, self._run_turn), Lane(turns.runs.steps, self._run_step)
         self._workers = Workers(*lanes, self._lock, self._wake)
@@ -157,6 +152,7 @@ class HostService:
                     self.host.turns.runs.forget(slot)
             self._steps.close()
             self._runner.close()
+            self._earlier.close()
 
     def full(self) -> dict[str, int]:
         """`Host.full`, for turns."""
@@ -245,6 +241,10 @@ class HostService:
         actor = self._actor(key)
         run = None if actor is None else actor.run
         return [] if run is None else list(run.attempts.copy())
+
+    def _runner_for(self, deployment: Deployed) -> Runner:
+        callbacks = self.full, self._on_failed_migration, self._read_items
+        return Runner(self._client, self._name, deployment, *callbacks)
 
     def _hosted_code(self) -> HostedCode:
         functions = self._runner.functions

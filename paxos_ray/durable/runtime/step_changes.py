@@ -18,7 +18,9 @@ from typing import Any, Final
 from typing_extensions import override
 
 from paxos_ray.durable.host.slots import Outcome, Turn
-from paxos_ray.durable.runtime.activations import Activations, LoadedRun
+from paxos_ray.durable.runtime.activations import Activations
+from paxos_ray.durable.runtime.interfaces import WorkflowRunner
+from paxos_ray.durable.runtime.loaded_run import LoadedRun
 from paxos_ray.durable.runtime.runner import Runner
 from paxos_ray.durable.states.state_pickling import attributes_of
 from paxos_ray.durable.workflows.step_identity import digest_of
@@ -37,19 +39,21 @@ class WatchedActivations(Activations):
 
     _runner: Runner
 
-    def __init__(self, runner: Runner, cache_bytes: int) -> None:
-        super().__init__(runner, cache_bytes)
+    def __init__(
+        self, runner: Runner, runner_of: Callable[[int], Runner], cache_bytes: int
+    ) -> None:
+        super().__init__(runner, runner_of, cache_bytes)
         self._samples = Counter[str]()
 
     @override
-    def _activate(self, turn: Turn) -> Outcome:
+    def _activate(self, turn: Turn, runner: WorkflowRunner) -> Outcome:
         if turn.instance is not None and turn.instance.loaded.contents:
             loaded: LoadedRun = turn.instance.loaded
             if change := change_since(loaded, self._read(turn, loaded)):
                 text = "is not deterministic: {}"
                 self._runner.report_mistake(turn.actor.key, turn.run_id, text, change)
             loaded.contents = {}
-        outcome = super()._activate(turn)
+        outcome = super()._activate(turn, runner)
         if self._samples[turn.method] < _SAMPLES and turn.instance is not None:
             loaded = turn.instance.loaded
             if loaded.execution.attempts.under_way:
@@ -61,7 +65,7 @@ class WatchedActivations(Activations):
         began = time.monotonic()
         contents = {}
         with suppress(Exception):  # a warning must not pause a run
-            contents = shared_contents(loaded, self._runner.code.transients, with_closures=True)
+            contents = shared_contents(loaded, loaded.runner.code.transients, with_closures=True)
         if time.monotonic() - began > _SLOW_S:
             self._samples[turn.method] = _SAMPLES
         return contents

@@ -193,7 +193,8 @@ class StepRunner:
         if step.redone:  # its work may have been undone, so it must not count as a repetition
             id += f" {step.redone}"
         invocation = DetachedInvocation(attempt.actor.key, id, attempts=step.failures)
-        attempt.context = StepContext(self._runner, invocation, outer.run_id, attempt, self._report)
+        runner = getattr(outer, "_group", self._runner)  # the run may be pinned to earlier code
+        attempt.context = StepContext(runner, invocation, outer.run_id, attempt, self._report)
         current_context.set(attempt.context)
         current_step.set(attempt.context)
         if attempt.number > 1 and attempt.context._is_repeat:  # noqa: SLF001 - not for users
@@ -325,7 +326,7 @@ class StepRunner:
         return entry._replace(time_ms=self._runner.now_ms()) if attempt.is_over else entry
 
     def _success(self, attempt: Attempt, result: Any) -> Entry:
-        code = self._runner.code
+        code = attempt.context._group.code  # noqa: SLF001 - not for users
         try:
             payload = self._values.pack(attempt, result)
         except BaseException as error:  # noqa: BLE001 - pickling can raise anything

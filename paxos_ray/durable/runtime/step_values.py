@@ -16,7 +16,7 @@ from paxos_ray.durable.calling.large_values import RunName
 from paxos_ray.durable.code.code_reader import remote_name
 from paxos_ray.durable.data.values import MESSAGE_BYTES, plain_pickle
 from paxos_ray.durable.runtime.runner import Runner
-from paxos_ray.durable.states.actor_class import FreshValue
+from paxos_ray.durable.states.actor_class import ActorClass, FreshValue
 from paxos_ray.durable.workflows.journal import RESULT, Entry
 from paxos_ray.durable.workflows.steps import Attempt
 from paxos_ray.durable.workflows.stored import Stored
@@ -47,7 +47,7 @@ class StepValues:
             return call
         if Stored not in map(type, (*call.args, *call.keywords.values())):
             return call
-        replace = partial(self._value_of, is_for_ray=bool(remote_name(call.func)))
+        replace = partial(self._value_of, attempt, is_for_ray=bool(remote_name(call.func)))
         args = list(map(replace, call.args))
         keywords = {name: replace(value) for name, value in call.keywords.items()}
         if attempt.is_over:
@@ -59,7 +59,7 @@ class StepValues:
         """The pickle of a result, of any size. Raises whatever pickling raises."""
         if attempt.step.options.by_reference:
             return _pack_for_anybody(self._client, result)
-        return self._runner.code.pack_value(result)
+        return _code_of(attempt).pack_value(result)
 
     def must_store(self, attempt: Attempt, entry: Entry) -> bool:
         """Whether an outcome has a result of `pack` that needs `store`."""
@@ -70,7 +70,7 @@ class StepValues:
         """Store a result, and return the entry that refers to it. It blocks. Raises `TooLarge`,
         `StorageError`."""
         keeper = self._keeper(attempt)
-        code = self._runner.code
+        code = _code_of(attempt)
         if attempt.step.options.by_reference:
             return entry._replace(payload=code.pack_value(keeper.keep(entry.payload)))
         content = large_values.keep(self._client, keeper.run, entry.payload, keeper.subject)
@@ -89,22 +89,28 @@ class StepValues:
             return None
         if isinstance(outcome, Exception):
             raise outcome
-        code = self._runner.code
+        code = _code_of(attempt)
         return Entry(RESULT, attempt.step.key, code.pack_value(outcome), code.generation)
 
-    def _value_of(self, argument: Any, is_for_ray: bool) -> Any:
+    def _value_of(self, attempt: Attempt, argument: Any, is_for_ray: bool) -> Any:
         if type(argument) is not Stored:
             return argument
         hosts = self._client.link.hosts
         if is_for_ray and (reference := hosts.begin_task(_read_value, argument)) is not None:
             return reference
-        (value,), _ = self._runner.code.arguments(argument._read())  # noqa: SLF001 - not for users
+        (value,), _ = _code_of(attempt).arguments(argument._read())  # noqa: SLF001 - not for users
         return value
 
     def _keeper(self, attempt: Attempt) -> _Keeper:
         run = RunName(self._runner.name, attempt.actor.key, attempt.run_id)
         holder = holder_of_run(self._runner.id, run.key, run.id)
         return _Keeper(self._client, run, holder, f"the result of the step {attempt.method}")
+
+
+def _code_of(attempt: Attempt) -> ActorClass:
+    """That of its run, which may be pinned to an earlier version."""
+    code: ActorClass = attempt.context._group.code  # noqa: SLF001 - not for users
+    return code
 
 
 class _Keeper:

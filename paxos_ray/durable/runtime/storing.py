@@ -158,12 +158,14 @@ class StateWriter:
         if instance.collections.known:
             feature_level.require(self._client, Feature.ACTOR_ITEMS)
         self._limit.check(instance.object, len(state), len(turn.actor.state or b""))
-        is_changed = state != instance.state or not instance.is_stored
+        version = self._class.generation
+        # No item is newer than its actor's state: rule "old code reads old states".
+        has_newer_items = changes and turn.actor.version != version
+        is_changed = state != instance.state or not instance.is_stored or has_newer_items
         new_state = state + instance.suffix if is_changed else None
         # From here on, no thread of the method can add an effect that the outcome would lack.
         context._close()  # noqa: SLF001 - not for users
         timers = tuple(context.timers.values())
-        version = self._class.generation
         outcome = Outcome(reply, None, new_state, version, timers, context.messages, changes)
         if OVER_QUOTA in self._full() and limits.grows(turn, outcome):
             raise island_full()

@@ -24,7 +24,13 @@ from paxos_ray.durable.code.shared_values import GlobalValueWatch, SharedValueWa
 from paxos_ray.durable.code.task_errors import TASK_MARK, as_task_error
 from paxos_ray.durable.collections.base import DurableCollection, being_pickled
 from paxos_ray.durable.collections.owner import current_collections, touched_items
-from paxos_ray.durable.data.deployment_fields import Deployment, Migration, layouts_of
+from paxos_ray.durable.data.deployment_fields import (
+    Deployment,
+    Migration,
+    has_related,
+    imports_of,
+    layouts_of,
+)
 from paxos_ray.durable.data.values import plain_pickle
 from paxos_ray.durable.states.class_table import ClassTable
 from paxos_ray.durable.states.pickled_names import lend_names
@@ -40,7 +46,7 @@ from paxos_ray.durable.states.state_pickling import (
 from paxos_ray.durable.states.state_reducer import StateReducer
 from paxos_ray.durable.transient import transient_names
 from paxos_ray.machines.actors.runs.values import PLACEHOLDER
-from paxos_ray.machines.classes.decorators import is_workflow
+from paxos_ray.machines.classes.decorators import is_pinned, is_workflow
 from paxos_ray.machines.classes.deployed_class import PYTHON
 from paxos_ray.machines.errors import (
     CannotSnapshot,
@@ -100,16 +106,14 @@ class ActorClass:
                 f"{self.name} was compiled by Python {deployment['python']}, and the cluster runs "
                 f"{PYTHON}: deploy it again with island.actors. The states are kept"
             )
-        # A release before 0.8 writes no `related` and `imports`, or leaves those of earlier code.
-        has_related = deployment.get("related to") == deployment["fingerprint"]
-        imports = deployment["imports"] if has_related else []
+        imports = imports_of(deployment)
         self.alarms = list(changed_file_alarms(imports, deployment.get("parts", {})))
         """Those that are known from the start."""
         self._table = ClassTable(imports, warn)
         try:
             with AtHome(client):
                 self.cls: Any = self._table.load(deployment["code"])
-                own = self._load_other_classes(has_related)
+                own = self._load_other_classes()
         except BaseException as error:  # noqa: BLE001 - unpickling can raise anything
             raise InvalidClass(f"{self.name} cannot be loaded: {format_error(error)}") from None
         self.functions = functions_of(self.cls)
@@ -117,6 +121,7 @@ class ActorClass:
         self.workflows = frozenset(
             name for name, function in self.functions.items() if is_workflow(function)
         )
+        self.pinned = frozenset(name for name in self.workflows if is_pinned(self.functions[name]))
         self.transients = transient_names(self.cls)
         self.catalogue = Catalogue(own)
         self.catalogue.find_successor = self._find_class
@@ -133,7 +138,7 @@ class ActorClass:
         self._named_functions = named_functions(survey.functions)
         self._has_finalizers = any(map(has_finalizer, self._table.classes.values()))
 
-    def _load_other_classes(self, has_related: bool) -> dict[Key, type]:
+    def _load_other_classes(self) -> dict[Key, type]:
         """Add the deployment's classes to the table. Returns those that states refer to by name."""
         deployment = self._deployment
         table = self._table
@@ -145,7 +150,7 @@ class ActorClass:
                 key = module, name
                 own.setdefault(key, table.load(packed))
                 table.classes[key] = own[key]
-        if has_related:
+        if has_related(deployment):
             for _module, _name, packed in deployment["related"]:
                 with suppress(Exception):  # then it arrives with its instances
                     table.load(packed)

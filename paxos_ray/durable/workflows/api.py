@@ -24,7 +24,7 @@ from paxos_ray.durable.workflows.step_identity import (
 from paxos_ray.durable.workflows.step_orders import check_ray_options
 from paxos_ray.durable.workflows.steps import StepOptions
 from paxos_ray.durable.workflows.stored import Stored
-from paxos_ray.machines.classes.decorators import WORKFLOW_MARK
+from paxos_ray.machines.classes.decorators import PINNED, WORKFLOW_MARK
 from paxos_ray.machines.errors import InvalidClass, NoContext
 from paxos_ray.machines.values.checks import Duration, flag, integer, seconds, text
 from paxos_ray.wire.errors import InvalidArgument
@@ -37,12 +37,26 @@ _MAX_NAME_LENGTH: Final = 80
 _MAX_LABEL_LENGTH: Final = 100
 
 
-def workflow(method: F) -> F:
+@overload
+def workflow(method: F) -> F: ...
+@overload
+def workflow(*, pinned: bool = ...) -> Callable[[F], F]: ...
+def workflow(method: F | None = None, *, pinned: bool = False) -> F | Callable[[F], F]:
     """Mark an `async` method of a durable actor as a workflow: after a crash it goes on at the
     `step` where it stopped, and while it waits it holds no thread.
 
     The code between its steps runs again in each replay, so it must be deterministic. The actor's
     attributes change once, when the method returns. Raises `InvalidClass`.
+
+    With `pinned=True`, each run keeps the code with which it has begun: the method, its steps, and
+    their classes and constants. Its actor is migrated after the run. `continue_as_new` takes the
+    current code, as do children and queued runs. Queries have the current code, too, and each
+    migrates a copy of the actor for itself.
+
+    A pinned run has the current Python, packages, `runtime_env` and settings. It is paused if its
+    code cannot be loaded with these, if its functions import a module in their bodies whose file
+    has changed, or if it cannot load what a step has got from newer code. A signal that it cannot
+    load becomes a dead message. Its timers and messages are for the current code.
 
     In the method itself, calling a handle raises `NestedCall`, and so does awaiting a socket, a
     thread or a Ray reference. Iterate over a set in `sorted` order, unless all its members are
@@ -78,11 +92,18 @@ def workflow(method: F) -> F:
     On a full island, no step begins, and queued runs wait for room, as do those that a timer or a
     message starts. An open run wakes up once more, so that it can end, and then waits, too. You can
     still cancel it, but its steps for cleaning up wait for room."""
-    if not (isinstance(method, FunctionType) and inspect.iscoroutinefunction(method)):
-        name = getattr(method, "__qualname__", repr(method))
-        raise InvalidClass(f"{name} cannot be a workflow: write it with `async def`, without yield")
-    setattr(method, WORKFLOW_MARK, True)
-    return method
+    if type(pinned) is not bool:
+        raise InvalidClass(f"pinned must be True or False, not {pinned!r}")
+
+    def mark(method: F) -> F:
+        if not (isinstance(method, FunctionType) and inspect.iscoroutinefunction(method)):
+            name = getattr(method, "__qualname__", repr(method))
+            why = "write it with `async def`, without yield"
+            raise InvalidClass(f"{name} cannot be a workflow: {why}")
+        setattr(method, WORKFLOW_MARK, PINNED if pinned else True)
+        return method
+
+    return mark if method is None else mark(method)
 
 
 class StepCaller:

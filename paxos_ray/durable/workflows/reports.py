@@ -7,6 +7,7 @@ from collections.abc import Awaitable, Callable, Iterable
 from contextlib import suppress
 from dataclasses import dataclass, field, replace
 from datetime import datetime
+from itertools import repeat
 from sys import maxsize
 from typing import Any, Final, Literal, cast
 
@@ -28,6 +29,7 @@ from paxos_ray.machines.actors.schema.run_rows import (
     RunRecord,
     RunState,
     RunsWithOutput,
+    RunVersion,
 )
 from paxos_ray.machines.actors.schema.step_phases import Phase, Whereabouts, whereabouts_of
 from paxos_ray.machines.actors.schema.step_rows import AttemptName, AttemptRecord
@@ -68,7 +70,11 @@ class RunStatus:
     `latest_output` is the last value that it has emitted, read as `Actors.inspect` reads. Output
     that a reset has made void is skipped. It is None if there is no output, or if the last valid
     one lies far back. A value above 64 KiB appears as `LargeValue(size=…)`, and so does one above
-    its equal share of 4 MiB in a page of `Actors.runs`. `Run.follow` has all of it."""
+    its equal share of 4 MiB in a page of `Actors.runs`. `Run.follow` has all of it.
+
+    `version` is that of the deployment whose code it last ran with: see `ActorsStatus`. It is None
+    until the run has begun, and below feature level 17. A run that `is_pinned` keeps that code.
+    `misfit` says why its last move or retry has not taken the current code."""
 
     key: ActorKey
     id: str
@@ -83,6 +89,9 @@ class RunStatus:
     number: int
     unread_signals: int = 0
     latest_output: Any = field(default=None, compare=False)
+    version: int | None = None
+    is_pinned: bool = False
+    misfit: str | None = None
 
     @property
     def has_ended(self) -> bool:
@@ -197,9 +206,10 @@ class RunOutput:
     keep: int | None = None
 
 
-def status_of(fields: Fields, output: Any = None) -> RunStatus:
-    """The status in a plain `RunRecord`, with its latest `output`."""
+def status_of(fields: Fields, output: Any = None, version: Fields = ()) -> RunStatus:
+    """The status in a plain `RunRecord`, with its latest `output` and its plain `RunVersion`."""
     run = RunRecord._make(fields)
+    code = RunVersion(*version)
     error = None
     waits_for = None
     if run.state in (FAILED, PAUSED):
@@ -220,13 +230,16 @@ def status_of(fields: Fields, output: Any = None) -> RunStatus:
         number=run.number,
         unread_signals=cast(int, run.signals or 0),
         latest_output=output,
+        version=code.version or None,
+        is_pinned=code.is_pinned,
+        misfit=code.misfit or None,
     )
 
 
 def statuses_in(found: RunsWithOutput) -> list[RunStatus]:
     """The statuses in an answer of the store."""
     outputs = (latest_output(end, found.deployment) for end in found.ends)
-    return list(map(status_of, found.records, outputs))
+    return list(map(status_of, found.records, outputs, found.versions or repeat(())))
 
 
 async def read_status(ask: Ask, key: str, id: str) -> RunStatus:
@@ -237,19 +250,17 @@ async def read_status(ask: Ask, key: str, id: str) -> RunStatus:
 
 async def read_statuses(ask: Ask, states: list[str], before: int, most: int) -> list[RunStatus]:
     """See `Actors.runs`."""
-    try:
-        return statuses_in(
-            RunsWithOutput._make(await ask("runs_with_output", states, before, most))
-        )
-    except UnknownMethod:  # from a citizen of release 0.11 or earlier
-        return list(map(status_of, await ask("runs", states, before, most)))
+    for method in ("runs_with_versions", "runs_with_output"):
+        with suppress(UnknownMethod):  # from a citizen of an earlier release
+            return statuses_in(RunsWithOutput(*await ask(method, states, before, most)))
+    return list(map(status_of, await ask("runs", states, before, most)))
 
 
 async def _read_run(ask: Ask, key: str, id: str, with_reply: bool) -> RunsWithOutput:
-    try:
-        return RunsWithOutput._make(await ask("run_with_output", key, id, with_reply))
-    except UnknownMethod:  # likewise
-        return RunsWithOutput([await ask("run", key, id, with_reply)], ends=[[]])
+    for method in ("run_with_version", "run_with_output"):
+        with suppress(UnknownMethod):  # likewise
+            return RunsWithOutput(*await ask(method, key, id, with_reply))
+    return RunsWithOutput([await ask("run", key, id, with_reply)], ends=[[]])
 
 
 async def read_history(ask: Ask, key: str, id: str) -> RunHistory:
@@ -435,7 +446,7 @@ async def read_entries(ask: Ask, run: RunRecord, add: Callable[[Entry], None]) -
     """Pass each entry of a run's journal to `add`."""
     count = 0
     while count < run.entries:
-        rows = RunPage._make(await ask("run_page", run.key, run.id, False, count)).rows
+        rows = RunPage.parse(await ask("run_page", run.key, run.id, False, count)).rows
         if not rows:
             return
         # The journal may have grown since the record was read.

@@ -268,9 +268,15 @@ class Run(Identified, Generic[R]):
         """Async version of `cancel`."""
         return await self._awaiting.cancel(force, children)
 
-    def retry(self, *, from_step: str | None = None, new_keys: bool | None = None) -> None:
-        """Let a failed or paused run go on, with the present code. Steps whose errors were the last
+    def retry(self, *, from_step: str | None = None, new_keys: bool | None = None) -> int | None:
+        """Let a failed or paused run go on, with the current code. Steps whose errors were the last
         that happened run again, and no others that have an outcome. Raises `WrongRunState`.
+
+        It returns the version of the code that the run takes. A pinned run keeps its own if the
+        current one does not fit, and then this logs why. But it fails again if newer code has
+        changed its actor meanwhile. The version is None if such a run has to wait, as for another
+        run of its actor, or for more than 10 s; its status has it later. It is also None below
+        feature level 17.
 
         If the method took other steps, sent messages or finished a wait after a step's error, as in
         a `finally` block, that step raises its recorded error again. This keeps a run that has
@@ -304,13 +310,24 @@ class Run(Identified, Generic[R]):
 
         A retry that goes back past a completed step with `undo=True` always warns of the steps and
         the starts of runs that it keeps."""
-        finish(self._blocking.retry(from_step, new_keys))
+        return finish(self._blocking.retry(from_step, new_keys))
 
     async def retry_async(
         self, *, from_step: str | None = None, new_keys: bool | None = None
-    ) -> None:
+    ) -> int | None:
         """Async version of `retry`."""
-        await self._awaiting.retry(from_step, new_keys)
+        return await self._awaiting.retry(from_step, new_keys)
+
+    def pin(self) -> int:
+        """Let the run finish on the code that it last ran with, as if its workflow were `pinned`,
+        and return that version. A paused run then goes on. The pin lasts until the run continues as
+        new, or is moved or retried to the current code. Raises `WrongRunState` if the run is queued
+        or has ended; `UpgradeNeeded`."""
+        return finish(self._blocking.pin())
+
+    async def pin_async(self) -> int:
+        """Async version of `pin`."""
+        return await self._awaiting.pin()
 
     def restart_step(self, name: str, *, timeout_s: Duration = TIMEOUT_S) -> bool:
         """Cancel the running attempt at the step with this `name` or `id`, and begin a new one at

@@ -7,7 +7,7 @@ import pickle
 from contextlib import suppress
 from functools import partial
 from sys import maxsize
-from typing import Any, Final
+from typing import Any, Final, cast
 
 from paxos_ray.client.flow_control import CALL_BYTES
 from paxos_ray.client.live_iterator import limit_of
@@ -21,6 +21,7 @@ from paxos_ray.durable.calling.waiters import Waiter
 from paxos_ray.durable.data.protocol import RESTART_STEP
 from paxos_ray.durable.data.values import MESSAGE_BYTES, pack_arguments
 from paxos_ray.durable.workflows.kept_calls import find_kept
+from paxos_ray.durable.workflows.moves import POLL_INTERVAL_S
 from paxos_ray.durable.workflows.relatives import Family, read_family
 from paxos_ray.durable.workflows.reports import (
     RunHistory,
@@ -32,13 +33,17 @@ from paxos_ray.durable.workflows.reports import (
 from paxos_ray.durable.workflows.steps import Callee
 from paxos_ray.handles.idempotency import IdempotencyKey, current_step
 from paxos_ray.handles.sending import Message, send_with_turn, sending_context
+from paxos_ray.machines.actors.schema.answers import LoadedActor
 from paxos_ray.machines.actors.schema.run_rows import (
     CANCEL_RUN,
     END_RUN,
+    ENDED,
     FAILED,
+    QUEUED,
     RUNNING,
     SIGNAL_RUN,
     RunRecord,
+    RunVersion,
     topic,
 )
 from paxos_ray.machines.errors import WrongRunState
@@ -47,11 +52,21 @@ from paxos_ray.machines.operations import Operation
 from paxos_ray.machines.values.checks import Duration, flag, text
 from paxos_ray.machines.values.reprs import escaped
 from paxos_ray.retry import Deadline
-from paxos_ray.wire.errors import InvalidArgument, OutcomeUnknown, TimedOut, UpgradeNeeded
+from paxos_ray.wire.errors import (
+    InvalidArgument,
+    OutcomeUnknown,
+    PaxosError,
+    TimedOut,
+    UpgradeNeeded,
+)
 from paxos_ray.wire.large_values import Content
 
 log = logging.getLogger("paxos_ray")
 
+CHOICE_TIMEOUT_S: Final = 10.0
+"""How long a retry waits to learn which code a pinned run takes."""
+
+_MISFIT: Final = "%r keeps version %d, because the current code does not fit it: %s"
 _KEYS_PER_WRITE: Final = 1_000
 _RESTART_DELAY_S: Final = 0.1
 _CHILD_ADVICE: Final = (
@@ -145,14 +160,47 @@ class RunRequests:
             return True
         return bool(await self._write(self._operation("cancel_tree", force, False)))
 
-    async def retry(self, from_step: str | None, new_keys: bool | None) -> None:
+    async def retry(self, from_step: str | None, new_keys: bool | None) -> int | None:
         """See `Run.retry`."""
+        version = await self._retry(from_step, new_keys)
+        return await self._chosen_version() if version == 0 else version
+
+    async def pin(self) -> int:
+        """See `Run.pin`."""
+        await self._waiter.require(Feature.PINNED_RUNS)
+        return int(await self._write(self._operation("pin_run")))
+
+    async def _chosen_version(self) -> int | None:
+        """Wait until the host of a pinned run has tried the current code. The run is retried in any
+        case, so this raises no error of the island."""
+        deadline = Deadline(CHOICE_TIMEOUT_S)
+        names = [(self._name.key, self._name.id)]
+        with suppress(PaxosError):
+            while not deadline.expired:
+                (found,) = await self._ask("run_versions", names, timeout_s=CHOICE_TIMEOUT_S)
+                if found is None:
+                    break
+                record, version = RunRecord._make(found[0]), RunVersion._make(found[1])
+                if record.state in ENDED or not version.is_moving:
+                    if version.misfit:
+                        log.warning(_MISFIT, self._handle, version.version, escaped(version.misfit))
+                    return version.version
+                if record.state == QUEUED and await self._is_held_up(record):
+                    break
+                await self._waiter.sleep(POLL_INTERVAL_S)
+        return None
+
+    async def _is_held_up(self, queued: RunRecord) -> bool:
+        """Whether a run waits for more than its host."""
+        (actor,) = await self._ask("fetch", [("state", queued.key)])
+        return bool(queued.note) or LoadedActor(*actor or ()).run not in ("", queued.id)
+
+    async def _retry(self, from_step: str | None, new_keys: bool | None) -> int | None:
         has_new_keys = new_keys is not None and flag("new_keys", new_keys)
         if from_step is None:
             if has_new_keys:
                 raise InvalidArgument("new_keys needs a from_step: name the step to go back to")
-            await self._write(self._operation("retry_run"))
-            return
+            return cast("int | None", await self._write(self._operation("retry_run")))
         name = text("from_step", from_step)
         await self._waiter.require(Feature.NEW_KEYS if has_new_keys else Feature.JOURNALS_2)
         history = await self.history()
@@ -171,7 +219,7 @@ class RunRequests:
         # A host of release 0.12 or earlier reads only `from_step`, and would keep the keys.
         option = "new_keys_from" if has_new_keys else "from_step"
         options = pickle.dumps(((), {option: ids[0]}), 5)
-        await self._write(self._operation("retry_run_with", options))
+        version: int | None = await self._write(self._operation("retry_run_with", options))
         if new_keys is None and kept.calls:
             log.warning(
                 "%r is being retried, but these calls count as made, and will not be made again: "
@@ -197,6 +245,7 @@ class RunRequests:
                 escaped(kept.undos),
                 escaped(kept.before_undos),
             )
+        return version
 
     async def restart_step(self, name: str, timeout_s: Duration) -> bool:
         """See `Run.restart_step`."""

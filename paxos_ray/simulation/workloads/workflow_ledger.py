@@ -32,12 +32,14 @@ from paxos_ray.machines.actors.schema.run_rows import (
     COMPLETED,
     CONTINUED,
     ENDED,
+    PAUSED,
     RUN_ENDED,
     SIGNAL_RUN,
     STATES,
     RunPage,
     RunRecord,
     RunRow,
+    RunVersion,
     topic,
 )
 from paxos_ray.machines.actors.schema.step_rows import ASK, RESET, AttemptName, StepOrder
@@ -81,6 +83,9 @@ ACCOUNTED: Final = "each signal is received or unread"
 LATE: Final = "late outcomes are kept and used"
 CLEANUP: Final = "cleanup waits"
 LIFETIMES: Final = "keys live as long as their steps"
+PINNED: Final = "a pinned run keeps its code"
+OLD_STATE: Final = "old code reads old states"
+KEPT: Final = "deployments are kept while needed"
 LEFT: Final = "nothing is left"
 """The names of the checks."""
 
@@ -140,6 +145,9 @@ class RunHistory:
     entries: int = 0
     is_patched: bool = False
     was_retried: bool = False
+    version: int = 0  # of the code that it last ran with, once a host has reported one
+    is_pinned: bool = False
+    may_move: bool = False
     first_places: list[int] = field(default_factory=lambda: [0])  # in the path, by continuation
     running: dict[Attempt, None] = field(default_factory=dict)  # in truth, even if stopped
     owed: set[tuple[str, int]] = field(default_factory=set)  # the attempts that need a late note
@@ -154,7 +162,18 @@ class RunHistory:
     def continue_as_new(self, entries: int) -> None:
         """The run has a new journal of this length."""
         self.entries = entries
+        self.is_pinned = False
         self.first_places.append(len(self.path))
+
+    def add_version(self, row: RunRow) -> None:
+        """Check what a row of a commit says of the run's code."""
+        reported = RunVersion(*row.version)
+        if reported.version:
+            if self.is_pinned and not self.may_move and reported.version != self.version:
+                raise Violation(PINNED, f"{self.job} goes from {self.version} to {reported}")
+            self.version, self.is_pinned = reported.version, reported.is_pinned
+        if row.state == PAUSED and self.is_pinned and is_misfit(row.note):
+            raise Violation(PINNED, f"{self.job} is paused: {row.note}")
 
     def add_note(self, note: Entry) -> None:
         """A note about an attempt is committed."""
@@ -262,6 +281,11 @@ class RunHistory:
         self.orders.append(order)
 
 
+def is_misfit(note: str) -> bool:
+    """Whether its code has paused a run, and not a time limit or the deaths of its hosts."""
+    return not note.startswith(("TurnCancelled", "HostCrashed", "its activation was cancelled"))
+
+
 def _is_passed_on(attempt: Attempt) -> bool:
     """Whether its host has left it, so that the next one adopts it."""
     return attempt.is_detached and attempt.is_left
@@ -311,6 +335,9 @@ class WorkflowLedger(Ledger):
         """Check a row of a commit. Returns the notices that the commit must send."""
         entries = list(map(Entry.unpack, row.entries))
         self.counts.update([f"run {row.state}", *(f"entry {entry.kind}" for entry in entries)])
+        if row.version or row.state == PAUSED:
+            self.counts["run stays" if row.version[:1] == (0,) else "run takes code"] += 1
+            self.latest[row.key, row.id].add_version(row)
         if row.state == CONTINUED:
             run = self.latest[row.key, row.id]
             notices = list(filter(None, map(run.add_output, row.output)))
@@ -458,6 +485,10 @@ class WorkflowIsland(ActorIsland):
         """See `ActorIsland.check_operation`."""
         if method == "actors.claim_attempt":
             self.steps.claim(AttemptName._make(arguments[0]))
+        elif method in ("actors.move_runs", "actors.retry_run"):
+            for name in arguments[0] if method == "actors.move_runs" else [arguments]:
+                if name in self.ledger.latest:
+                    self.ledger.latest[name].may_move = True
         elif method == "actors.delete_run":
             self.steps.release(*arguments[:2])
         elif method == "actors.give_up_attempt":
@@ -486,7 +517,7 @@ class WorkflowIsland(ActorIsland):
         """The rows of a run's output that the ledger does not have."""
         known = len(self.ledger.latest[key, id].output)
         try:
-            return RunPage._make(self.ask("run_page", key, id, True, known)).rows
+            return RunPage.parse(self.ask("run_page", key, id, True, known)).rows
         except UnknownRun:
             return []
 
@@ -509,7 +540,7 @@ class WorkflowIsland(ActorIsland):
         if run.state == CANCELLED and not is_wanted:
             raise Violation(SIGNALS, f"nobody has cancelled {run}")
         if (history := self._history_of(run)) is not None:
-            page = RunPage._make(self.ask("run_page", run.key, run.id, True, 0))
+            page = RunPage.parse(self.ask("run_page", run.key, run.id, True, 0))
             if page.rows != history.output:
                 raise Violation(OUTPUT, f"the store has other output of {run} than was committed")
         else:

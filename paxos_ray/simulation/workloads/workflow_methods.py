@@ -41,13 +41,16 @@ _DAY_S: Final = 86_400
 
 class Code(NamedTuple):
     """The code in a host. It goes through a set in this `order`. Unless it `fits`, it asks for
-    other steps than the recorded ones. The number `long_steps`, if not 0, chooses options."""
+    other steps than the recorded ones. The number `long_steps`, if not 0, chooses options. It does
+    not fit the journals of another `shape`."""
 
     order: str
     fits: bool
     is_patched: bool
     migrates: bool
     long_steps: int = 0
+    shape: int = 0
+    is_pinned: bool = False
 
 
 class Work(NamedTuple):

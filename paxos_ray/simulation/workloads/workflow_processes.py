@@ -4,6 +4,7 @@ from __future__ import annotations
 
 import pickle
 from collections.abc import Callable, Mapping
+from contextlib import suppress
 from functools import partial
 from types import SimpleNamespace
 from typing import Any, Final, NamedTuple
@@ -17,16 +18,18 @@ from paxos_ray.durable.data.deployment_fields import HostSettings
 from paxos_ray.durable.data.effects import Outgoing
 from paxos_ray.durable.data.protocol import NO_RESULT, Keyed, Origin, encode_error
 from paxos_ray.durable.host.slots import Actor, HostedCode, Outcome, Turn, TurnKind
-from paxos_ray.durable.runtime.activations import Activations, LoadedRun
+from paxos_ray.durable.runtime.activations import Activations
 from paxos_ray.durable.runtime.attempt_watch import AttemptWatch, name_of
 from paxos_ray.durable.runtime.interfaces import WorkflowRunner
+from paxos_ray.durable.runtime.loaded_run import LoadedRun
 from paxos_ray.durable.runtime.storing import Instance
+from paxos_ray.durable.workflows.execution import Misfit
 from paxos_ray.durable.workflows.journal import OUTPUT, RESULT, Entry
 from paxos_ray.durable.workflows.steps import Attempt, error_entry
 from paxos_ray.machines.actors.schema.item_rows import ItemsPage, PageRequest
 from paxos_ray.machines.actors.schema.run_rows import COMPLETED, FAILED, PAUSED
 from paxos_ray.machines.actors.schema.step_rows import AttemptRecord
-from paxos_ray.machines.errors import InvalidArguments
+from paxos_ray.machines.errors import InvalidArguments, UnknownObject
 from paxos_ray.machines.level import LEVEL
 from paxos_ray.machines.pickling.exceptions import raised_here
 from paxos_ray.machines.standard.backlog import MAX_WAITING
@@ -37,6 +40,7 @@ from paxos_ray.simulation.workloads.coroutines import ask, drive
 from paxos_ray.simulation.workloads.long_steps import LongStep
 from paxos_ray.simulation.workloads.step_processes import RayClient, SimulatedRay, job_for
 from paxos_ray.simulation.workloads.workflow_ledger import (
+    OLD_STATE,
     PATH,
     WORKFLOW,
     RunHistory,
@@ -63,8 +67,11 @@ class _Class:
     name = SimulatedActor.__name__
     version = ""
     workflows = frozenset([WORKFLOW])
+    transients = ()
 
-    def __init__(self) -> None:
+    def __init__(self, generation: int, is_pinned: bool) -> None:
+        self.generation = generation
+        self.pinned = self.workflows if is_pinned else ()
         self.functions: Mapping[str, Callable[..., Any]] = {WORKFLOW: SimulatedActor.work}
 
     def arguments(self, payload: bytes) -> tuple[tuple[Any, ...], dict[str, Any]]:
@@ -105,15 +112,24 @@ class _States:
 
 
 class _Runner:
-    """The `WorkflowRunner` of a simulated host."""
+    """The `WorkflowRunner` of a version in a simulated host. `code_of` returns the code of each
+    version, and `on_load` is shown each actor of a run."""
 
-    def __init__(self, island: WorkflowIsland, code: Code, version: int) -> None:
+    def __init__(
+        self,
+        island: WorkflowIsland,
+        version: int,
+        code_of: Callable[[int], Code],
+        on_load: Callable[[SimulatedActor], None],
+        offset_ms: int,
+    ) -> None:
         self._ledger = island.ledger
         self._clock = island.clock
-        self._code = code
-        self._version = version
-        self._offset_ms = WALL_OFFSET_MS + island.random.choice((0, 0, -100, 100))
-        self.code = _Class()
+        self._code_of = code_of
+        self._on_load = on_load
+        self.version = version
+        self._offset_ms = offset_ms
+        self.code = _Class(version, code_of(version).is_pinned)
         self.states = _States(island, version)
         self.name = GROUP
         self.id = GROUP
@@ -144,13 +160,20 @@ class _Runner:
         if turn.kind is not TurnKind.ACTIVATION and self._ledger.happens("constructor raises"):
             self._ledger.note_failure(turn)
             return Outcome(encode_error(InvalidArguments("no actor")), "no actor")
-        return Outcome(NO_RESULT, state=turn.actor.state or b"0", version=self._version)
+        return Outcome(NO_RESULT, state=turn.actor.state or b"0", version=self.version)
 
     def needs_migration(self, actor: Actor) -> bool:
-        return self._code.migrates and actor.version < self._version
+        return self._code_of(self.version).migrates and actor.version < self.version
 
     def load(self, turn: Turn, instance: Instance) -> None:
-        instance.object = SimulatedActor(self._ledger, self._code, int(turn.actor.state or 0))
+        assert turn.journal is not None
+        code = self._code_of(self.version)
+        earlier = self._code_of(turn.journal.version.version or self.version)
+        code = code._replace(fits=code.fits and code.shape == earlier.shape)
+        instance.object = SimulatedActor(self._ledger, code, int(turn.actor.state or 0))
+        if turn.actor.version > self.version:
+            instance.object.violation = Violation(OLD_STATE, f"{self.version} loads {turn.actor}")
+        self._on_load(instance.object)
 
     def read_items(self, turn: Turn, request: PageRequest) -> ItemsPage:
         raise AssertionError("no simulated workflow has collections")
@@ -169,8 +192,14 @@ class _RunInstance(NamedTuple):
 class _Activations(Activations):
     """Keeps all runs that it has `loaded`, so that no garbage collector ends them."""
 
-    def __init__(self, island: WorkflowIsland, runner: WorkflowRunner, cache_bytes: int) -> None:
-        super().__init__(runner, cache_bytes)
+    def __init__(
+        self,
+        island: WorkflowIsland,
+        runner: WorkflowRunner,
+        runner_of: Callable[[int], WorkflowRunner],
+        cache_bytes: int,
+    ) -> None:
+        super().__init__(runner, runner_of, cache_bytes)
         self._random = island.random
         self.loaded: list[LoadedRun] = []
 
@@ -183,7 +212,7 @@ class _Activations(Activations):
 
 
 class WorkflowHost(HostProcess):
-    """A host with this `code`."""
+    """A host of this `version`. `code_of` returns the code of each."""
 
     island: WorkflowIsland
     hosted = HostedCode(queries={**HostProcess.hosted.queries, QUERY: False}, workflows={WORKFLOW})
@@ -195,7 +224,7 @@ class WorkflowHost(HostProcess):
         version: int,
         settings: HostSettings,
         batch_bytes: int,
-        code: Code,
+        code_of: Callable[[int], Code],
         ray: SimulatedRay,
     ) -> None:
         self.hosted = self.hosted._replace(
@@ -203,13 +232,25 @@ class WorkflowHost(HostProcess):
             await_processes=lambda attempt: drive(self._admit(attempt)),
         )
         super().__init__(island, id, version, settings, batch_bytes)
-        runner = _Runner(island, code, version)
+        offset_ms = WALL_OFFSET_MS + island.random.choice((0, 0, -100, 100))
+        self._replayed: list[SimulatedActor] = []  # in the present activation
+
+        def runner_of(version: int) -> _Runner:
+            return _Runner(island, version, code_of, self._replayed.append, offset_ms)
+
+        def earlier_runner(version: int) -> _Runner:
+            island.ledger.counts["earlier code is loaded"] += 1
+            with suppress(UnknownObject):  # only a host that has lost the run's slot finds none
+                return runner_of(island.ask("deployment_of", version)["version"])
+            raise Misfit(f"version {version} is gone")
+
+        runner = runner_of(version)
         self._now_ms = runner.now_ms
-        self._has_long_steps = bool(code.long_steps)
+        self._has_long_steps = bool(code_of(version).long_steps)
         self._processes = RayClient(ray, self)
         self.host.turns.runs.level = LEVEL
         self._steps = self.host.turns.runs.steps
-        self._activations = _Activations(island, runner, settings.cache_bytes)
+        self._activations = _Activations(island, runner, earlier_runner, settings.cache_bytes)
 
     @property
     def has_runs(self) -> bool:
@@ -249,13 +290,15 @@ class WorkflowHost(HostProcess):
             self.after(0, self._activate, turn)
 
     def _activate(self, turn: Turn) -> None:
+        self._replayed.clear()
         island, outcome = self.island, self._activations.run(turn)
         if (update := outcome.run) is not None:
             entries = [Entry.unpack(each).kind for each in update.entries]
             island.note(self.name, "activates", turn.run_id, entries, update.state, update.note)
-            if turn.kind is TurnKind.ACTIVATION and not update.is_put_off:
-                assert turn.instance is not None, update.note
+            if turn.kind is TurnKind.ACTIVATION and turn.instance and not update.is_put_off:
                 _check_activation(turn.instance.loaded, update.state, update.note)
+            elif update.state == PAUSED and self._replayed and self._replayed[-1].fits:
+                raise Violation(PATH, f"a trial pauses a run, though it fits: {update.note}")
             if update.state == PAUSED:
                 island.ledger.misfits.add(update.note)
             elif update.state == FAILED:  # the size of a traceback differs between installations

@@ -131,16 +131,29 @@ class WorkflowSchedule(ActorSchedule):
     def _choose_keys(self) -> None:
         del self._keys[self._random.randint(1, 2) :]  # so that the few jobs meet
 
-    def _new_host(self, id: str, version: int) -> WorkflowHost:
-        code = Code(
+    def _code_of(self, version: int) -> Code:
+        return Code(
             order="".join(self._random.sample("xyz", 3)),
             fits=version != self._misfit,
             is_patched=version >= self._first_patched,
             migrates=version == self._migration,
             long_steps=self._long_steps[len(self._hosts) % len(self._long_steps)],
         )
+
+    def _earlier_code(self, version: int, current: Code) -> Code:
+        """Only its shape matters, as long as no run is pinned."""
+        return current
+
+    def _new_host(self, id: str, version: int) -> WorkflowHost:
+        code = self._code_of(version)
         host = WorkflowHost(
-            self._island, id, version, self._settings, self._batch_bytes, code, self._ray
+            self._island,
+            id,
+            version,
+            self._settings,
+            self._batch_bytes,
+            lambda wanted: code if wanted == version else self._earlier_code(wanted, code),
+            self._ray,
         )
         self._workflow_hosts.append(host)
         return host

@@ -5,7 +5,7 @@
 from __future__ import annotations
 
 from collections import Counter
-from collections.abc import Iterator
+from collections.abc import Callable, Iterator
 from contextlib import suppress
 from functools import partial
 from itertools import zip_longest
@@ -15,7 +15,8 @@ from typing_extensions import override
 
 from paxos_ray.durable.data.effects import Outgoing
 from paxos_ray.durable.host.slots import Outcome, Turn
-from paxos_ray.durable.runtime.activations import Activations, LoadedRun
+from paxos_ray.durable.runtime.activations import Activations
+from paxos_ray.durable.runtime.loaded_run import LoadedRun
 from paxos_ray.durable.runtime.runner import Runner
 from paxos_ray.durable.runtime.step_changes import (
     WatchedActivations,
@@ -44,7 +45,7 @@ _ADVICE: Final = (
 class _TracedRun(LoadedRun):
     """A run that keeps its journal in `rows`, and all that its method has `sent`."""
 
-    _runner: Runner
+    runner: Runner
 
     def __init__(self, runner: Runner, turn: Turn, start: Entry) -> None:
         super().__init__(runner, turn, start)
@@ -65,7 +66,7 @@ class _TracedRun(LoadedRun):
 
     def ending(self) -> dict[str, Any]:
         """Copies of what the method leaves behind, by their descriptions."""
-        main, code = self.execution.main, self._runner.code
+        main, code = self.execution.main, self.runner.code
         if main is None or not main.done():
             return {"the run": "waiting"}
         if main.cancelled():
@@ -86,17 +87,19 @@ class _TracedRun(LoadedRun):
         if isinstance(first, tuple) and isinstance(second, tuple):
             return len(first) == len(second) and all(map(self.has_same_values, first, second))
         with suppress(InvalidArguments):  # they are no pickles
-            load = self._runner.code.arguments
+            load = self.runner.code.arguments
             return digest(load(first)) == digest(load(second)) != b""
         return False
 
 
 class LocalActivations(WatchedActivations):
-    """Those of a test island with this `plan`, for this `version` of a deployment."""
+    """Those of a test island with this `plan`."""
 
-    def __init__(self, plan: Plan, version: int, runner: Runner, cache_bytes: int) -> None:
-        super().__init__(runner, cache_bytes)
-        self._plan, self._version = plan, version
+    def __init__(
+        self, plan: Plan, runner: Runner, runner_of: Callable[[int], Runner], cache_bytes: int
+    ) -> None:
+        super().__init__(runner, runner_of, cache_bytes)
+        self._plan = plan
 
     @override
     def run(self, turn: Turn) -> Outcome:
@@ -108,34 +111,34 @@ class LocalActivations(WatchedActivations):
         return outcome
 
     @override
-    def _load(self, turn: Turn, history: History) -> LoadedRun:
+    def _load(self, turn: Turn, history: History, runner: Any) -> LoadedRun:
         if self._plan.killed:  # the steps are not to blame, so they neither wait nor are given up
             history.unfinished = {k: v._replace(deaths=1) for k, v in history.unfinished.items()}
         kind = _TracedRun if self._plan.replay else LoadedRun
-        loaded = kind(self._runner, turn, history.entries[0])
-        self._plan.first_versions.setdefault(loaded.execution.seed, self._version)
+        loaded = kind(runner, turn, history.entries[0])
+        self._plan.first_versions.setdefault(loaded.execution.seed, runner.version)
         return loaded
 
     @override
-    def _activate(self, turn: Turn) -> Outcome:
+    def _activate(self, turn: Turn, runner: Any) -> Outcome:
         if not self._plan.replay:
-            return super()._activate(turn)
+            return super()._activate(turn, runner)
         if turn.instance is None:
             try:
-                with (watch := ClockWatch(self._runner.package)).watching():
-                    self._replay(turn)
+                with (watch := ClockWatch(runner.package)).watching():
+                    self._replay(turn, runner)
             except Misfit as misfit:
                 loaded = _run_of(turn)
                 is_retry = ends_with_retry(loaded.rows)
-                if is_retry or self._plan.first_versions[loaded.execution.seed] != self._version:
+                if is_retry or self._plan.first_versions[loaded.execution.seed] != runner.version:
                     raise  # the actor's state or the code may have changed
                 return self._failed(turn, loaded, _error(turn, f"in a replay, {misfit}. {_ADVICE}"))
             _run_of(turn).watch = watch
         run = _run_of(turn)
-        transients = self._runner.code.transients
+        transients = runner.code.transients
         run.mistake = change_since(run, shared_contents(run, transients)) or run.mistake
         with run.watch.watching():
-            outcome = Activations._activate(self, turn)  # without the warning
+            outcome = Activations._activate(self, turn, runner)  # without the warning
         run.contents = shared_contents(run, transients)
         return outcome
 
@@ -154,7 +157,7 @@ class LocalActivations(WatchedActivations):
 
     def _mistake_in_replay(self, turn: Turn, run: _TracedRun) -> str:
         history, ending = History(run.rows), run.ending()
-        replay = _TracedRun(self._runner, turn, history.entries[0])
+        replay = _TracedRun(run.runner, turn, history.entries[0])
         try:
             with replay.active(turn), replay.watch.watching():
                 Replay(replay.execution, history).complete(self._runner.now_ms())

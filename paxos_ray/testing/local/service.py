@@ -44,7 +44,7 @@ class LocalService(HostService):
         is_full: Callable[[], bool],
     ) -> None:
         self._is_full = is_full
-        activations = partial(LocalActivations, plan, deployment["version"])
+        activations = partial(LocalActivations, plan)
         super().__init__(client, name, id, deployment, processes, activations)
         self._plan, self._task, self._is_killed = plan, asyncio.current_task(), False
         self.deadlines: dict[tuple[Attempt, str, float], int] = {}

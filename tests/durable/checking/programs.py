@@ -2,9 +2,13 @@
 
 from __future__ import annotations
 
+import sys
 from collections.abc import Callable, Iterator
 from contextlib import contextmanager
+from textwrap import dedent
 from types import ModuleType
+
+import pytest
 
 from paxos_ray import testing
 from tests.durable import outside
@@ -36,3 +40,15 @@ def no_effects(island: testing.LocalIsland) -> Iterator[None]:
     yield
     assert not island._client.writing
     assert (island._server.top, outside.notes) == (top, notes)
+
+
+@pytest.fixture
+def program(monkeypatch: pytest.MonkeyPatch) -> Program:
+    def load(source: str) -> ModuleType:
+        module = ModuleType("shop")
+        monkeypatch.setitem(sys.modules, "shop", module)
+        source = source if source.startswith(HEAD[:20]) else HEAD + dedent(source)
+        exec(compile(source, "shop.py", "exec", dont_inherit=True), vars(module))
+        return module
+
+    return load

@@ -1,0 +1,155 @@
+"""A run in a host's memory: its method, with the code and the actor that it runs on."""
+
+from __future__ import annotations
+
+import time
+from collections.abc import Callable, Coroutine, Iterator
+from contextlib import contextmanager
+from functools import partial
+from math import inf
+from typing import Any, Final
+
+from paxos_ray.durable.calling import large_values
+from paxos_ray.durable.collections.owner import ActorCollections, current_collections
+from paxos_ray.durable.data.invocation import DetachedInvocation
+from paxos_ray.durable.host.slots import Turn
+from paxos_ray.durable.runtime.interfaces import WorkflowClass, WorkflowRunner
+from paxos_ray.durable.runtime.storing import Instance
+from paxos_ray.durable.workflow_contexts import RunContext
+from paxos_ray.durable.workflows import journal
+from paxos_ray.durable.workflows.argument_check import ArgumentCheck
+from paxos_ray.durable.workflows.execution import Execution, Misfit
+from paxos_ray.durable.workflows.journal import Entry
+from paxos_ray.machines.context import current_context
+
+RUN_BYTES: Final = 12_000
+"""The memory of a run that waits, without its journal and its large values."""
+
+
+class _UserWorkflow:
+    """The `Workflow` of a method of this object. `turn` is the activation that runs, if any. It
+    has given the method large values of `value_bytes`. `on_read` is shown each value first."""
+
+    def __init__(
+        self, code: WorkflowClass, method: str, actor: Any, warn: Callable[..., None]
+    ) -> None:
+        self.warn = warn
+        self._class = code
+        self._method = method
+        self._actor = actor
+        self.turn: Turn | None = None
+        self.value_bytes = 0
+        self.on_read: Callable[[Any], None] | None = None
+
+    def check_method(self) -> None:
+        if self._method not in self._class.workflows:
+            raise Misfit(f"{self._class.name} has no workflow {self._method} any more")
+
+    def call(self, start: Entry) -> Coroutine[Any, Any, Any]:
+        self.check_method()
+        args, kwargs = self._read(self._class.arguments, start.payload)
+        function = self._class.functions[self._method]
+        coroutine: Coroutine[Any, Any, Any] = function(self._actor, *args, **kwargs)
+        return coroutine
+
+    def load(self, entry: Entry) -> Any:
+        if entry.kind == journal.SIGNAL:
+            (value,), _ = self._read(self._class.arguments, entry.payload)
+            return value
+        if entry.kind == journal.ERROR:
+            return self._class.load_error(entry.payload, entry.error)
+        return self._read(self._class.load_value, entry.payload, entry.version)
+
+    def _read(self, load: Callable[..., Any], payload: bytes, *arguments: Any) -> Any:
+        content = large_values.content_of(payload)
+        if content is None or self.turn is None:
+            value = load(payload, *arguments)
+        else:
+            self.value_bytes += content.size
+            with moving_value(self.turn):
+                value = load(payload, *arguments)
+        if self.on_read:
+            self.on_read(value)
+        return value
+
+
+class _Active:
+    """Within this, a turn can read these collections, and run the method of a `run` if it has one.
+    Unlike `contextmanager`, a class needs no generator for each activation."""
+
+    __slots__ = ("_collections", "_collections_token", "_context_token", "_reader", "_run", "_turn")
+
+    def __init__(
+        self,
+        runner: WorkflowRunner,
+        turn: Turn,
+        collections: ActorCollections,
+        run: LoadedRun | None = None,
+    ) -> None:
+        self._turn = turn
+        self._collections = collections
+        self._reader = partial(runner.read_items, turn)
+        self._run = run
+
+    def __enter__(self) -> None:
+        self._collections.reader = self._reader
+        self._collections_token = current_collections.set(self._collections)
+        if self._run is not None:
+            self._run.workflow.turn = self._turn
+            self._context_token = current_context.set(self._run.context)
+
+    def __exit__(self, *_: object) -> None:
+        self._collections.reader = None
+        current_collections.reset(self._collections_token)
+        if self._run is not None:
+            self._run.workflow.turn = None
+            current_context.reset(self._context_token)
+
+
+class LoadedRun:
+    """A run in memory. It has a copy of its actor that nothing else uses."""
+
+    def __init__(self, runner: WorkflowRunner, turn: Turn, start: Entry) -> None:
+        self.instance = Instance(runner.states.new_collections())
+        self.size = 0
+        self.contents: dict[tuple[str, str], str] = {}
+        """For `step_changes`: what its steps could reach after its last activation."""
+        self.runner = runner
+        with _Active(runner, turn, self.instance.collections):
+            runner.load(turn, self.instance)
+        warn = partial(runner.report_mistake, turn.actor.key, turn.run_id)
+        self.workflow = _UserWorkflow(runner.code, turn.method, self.instance.object, warn)
+        arguments = ArgumentCheck(self.instance.object, runner.code.version, warn)
+        self.execution = Execution(self.workflow, start, arguments)
+        invocation = DetachedInvocation(
+            turn.actor.key,
+            id=self.execution.seed,
+            method=turn.method,
+            active_timers=turn.actor.timers,
+            instance=self.instance,
+        )
+        self.context = RunContext(runner, invocation, turn.run_id, self.execution)
+
+    @property
+    def memory_bytes(self) -> int:
+        """About its memory, if the method has kept all that it has got."""
+        return RUN_BYTES + self.size + self.workflow.value_bytes
+
+    def note_given(self) -> None:
+        """Show the check of arguments all that the method gets from its journal."""
+        self.workflow.on_read = self.execution.arguments.note_given
+
+    def active(self, turn: Turn) -> _Active:
+        """Within this, the method can run."""
+        return _Active(self.runner, turn, self.instance.collections, self)
+
+
+@contextmanager
+def moving_value(turn: Turn) -> Iterator[None]:
+    """A large value takes as long as the network and the voters need, which is not the method's
+    fault. A limit for that time could pause a run at each replay."""
+    turn.timed_from = inf
+    try:
+        yield
+    finally:
+        turn.timed_from = time.monotonic()

@@ -1,0 +1,90 @@
+"""Moves runs to the current code, for `Actors.move_runs`. Their hosts check whether it fits."""
+
+from __future__ import annotations
+
+import time
+from collections.abc import Callable, Iterable
+from dataclasses import dataclass, field, replace
+from itertools import islice
+from typing import Final
+
+from paxos_ray.durable.calling.waiters import Blocking, finish
+from paxos_ray.durable.workflows.reports import RunStatus, status_of
+from paxos_ray.machines.actors.schema.keys import encode_key
+from paxos_ray.machines.actors.schema.run_rows import BEGUN, FAILED, FINAL, QUEUED, RunVersion
+from paxos_ray.retry import Deadline
+from paxos_ray.wire.errors import TimedOut
+
+MAX_MOVING: Final = 1_000
+"""The most runs that one call moves at once. Each has a message, which counts as waiting."""
+
+POLL_INTERVAL_S: Final = 0.05
+
+_NOT_TRIED: Final = {
+    FAILED: "it has failed. A retry takes the current code if that fits",
+    QUEUED: "it is queued for a retry, which takes the current code if that fits",
+}
+
+
+@dataclass(slots=True)
+class RunMove:
+    """The result of `Actors.move_runs`."""
+
+    moved: int = 0
+    """The number of runs that have taken the current code."""
+
+    left: list[RunStatus] = field(default_factory=list)
+    """The runs that keep their code, each with the reason as its `misfit`."""
+
+
+def move(
+    waiter: Blocking,
+    group: str,
+    runs: Iterable[RunStatus],
+    deadline: Deadline,
+    show: Callable[[str], None],
+) -> RunMove:
+    """Move runs that have earlier code, and wait for their hosts. Raises `TimedOut`."""
+    result = RunMove()
+    unasked = iter(runs)
+    moving: list[RunStatus] = []
+    while True:
+        if new := list(islice(unasked, MAX_MOVING - len(moving))):
+            finish(waiter.write((group, "actors.move_runs", (_names_of(new),))))
+        elif not moving:
+            return result
+        elif deadline.expired:
+            raise TimedOut(
+                f"{result.moved:,} runs were moved, and {len(result.left):,} do not fit. "
+                f"{len(moving):,} will be tried when their running steps have ended, such as "
+                f"{moving[0].id!r} of {group}[{moving[0].key!r}]. Call again for the rest"
+            )
+        else:
+            time.sleep(POLL_INTERVAL_S)
+        asked = moving + new
+        moving = []
+        answers = finish(waiter.ask(group, "run_versions", _names_of(asked)))
+        for before, answer in zip(asked, answers, strict=True):
+            if answer is not None and _is_undecided(result, before, *answer):
+                moving.append(before)
+        show(f"{result.moved:,} moved, {len(result.left):,} left, {len(moving):,} being tried")
+
+
+def _is_undecided(
+    result: RunMove, before: RunStatus, record: tuple[object, ...], version: tuple[object, ...]
+) -> bool:
+    """Add a run to the result, unless its host has yet to try it."""
+    run = status_of(record, before.latest_output, version)
+    if run.version not in (before.version, None):
+        result.moved += 1
+    elif run.state in BEGUN and RunVersion._make(version).is_moving:
+        return True
+    elif run.state in BEGUN:
+        result.left.append(replace(run, misfit=run.misfit or "it was pinned meanwhile"))
+    elif run.state not in FINAL and run.is_pinned:
+        result.left.append(replace(run, misfit=_NOT_TRIED[run.state]))
+    return False
+
+
+def _names_of(runs: list[RunStatus]) -> list[tuple[str, str]]:
+    return [(encode_key(run.key), run.id) for run in runs]

@@ -1,0 +1,57 @@
+"""The rules of pinned runs."""
+
+from __future__ import annotations
+
+import pytest
+
+from paxos_ray.durable.host.moving_runs import MovingRuns
+from paxos_ray.durable.runtime.activations import Activations
+from paxos_ray.machines.actors.runs.versions import RunVersions
+from paxos_ray.machines.actors.turns.hosts import ActorHosts
+from paxos_ray.simulation.workloads.pinned_schedule import PinnedSchedule
+from paxos_ray.simulation.workloads.workflow_ledger import HANDOVER, KEPT, OLD_STATE, PINNED
+from tests.core.harness import plant
+from tests.mutants.mutant import PROGRESS, mutant
+
+
+def pinned(seed: int) -> str | None:
+    """Run the schedule of that seed with pinned runs."""
+    return PinnedSchedule(seed).run().failure
+
+
+@mutant(PINNED, run=pinned)
+def pin_is_ignored(patch: pytest.MonkeyPatch) -> None:
+    """A new host replays a pinned run with its own code."""
+    plant(patch, Activations, "_choose_code", "known.is_pinned and not known.is_moving", "False")
+
+
+@mutant(PINNED, PROGRESS, run=pinned)
+def migration_before_the_fit(patch: pytest.MonkeyPatch) -> None:
+    """Fit comes first: the actor of a run is migrated, although the run then pauses."""
+    plant(patch, Activations, "_choose_code", "known.is_moving or migration", "known.is_moving")
+
+
+@mutant(OLD_STATE, run=pinned)
+def old_code_gets_a_new_state(patch: pytest.MonkeyPatch) -> None:
+    """Old code reads old states: a retry keeps its code, although newer code has had its actor."""
+    plant(
+        patch, Activations, "_activate_pinned", "turn.actor.version > runner.code.generation", "0"
+    )
+
+
+@mutant(HANDOVER, run=pinned)
+def move_repeats_a_step(patch: pytest.MonkeyPatch) -> None:
+    """Moves wait for steps: a run is replayed with the new code while its steps are running."""
+    plant(patch, MovingRuns, "tick", "with_steps.get(actor)", "None")
+
+
+@mutant(KEPT, run=pinned)
+def code_of_a_host_is_dropped(patch: pytest.MonkeyPatch) -> None:
+    """Kept deployments: one goes with its last run, although an outdated host can start another."""
+    plant(patch, ActorHosts, "_drop_unused", "self._hosts.values()", "()")
+
+
+@mutant(KEPT, run=pinned)
+def failed_run_loses_its_code(patch: pytest.MonkeyPatch) -> None:
+    """Kept deployments: a pinned run does not count while it has failed."""
+    plant(patch, RunVersions, "_count", "row.is_pinned and state not in FINAL", "False")
