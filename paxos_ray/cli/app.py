@@ -29,6 +29,7 @@ from paxos_ray.cli.commands import (
     registration,
     replay,
     run_check,
+    run_versions,
     runs,
     storage,
     swarm,
@@ -126,6 +127,8 @@ registration.add(
     wrong="a run could not go on, or could not be checked",
     timeout="a replay took longer than --timeout, or the island did not answer",
 )
+registration.add(runs.app, run_versions.move, cls=TakesNumbers, wrong="a run was left")
+registration.add(runs.app, run_versions.pin, cls=TakesNumbers)
 app.add_typer(counters.app)
 app.add_typer(data.maps)
 app.add_typer(data.queues)

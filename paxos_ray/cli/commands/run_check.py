@@ -133,5 +133,7 @@ def _print_result(result: RunCheck) -> None:
     found = ", ".join(f"{count:,} {fate}" for fate, count in counts.items())
     total = texts.count(result.checked + len(result.unchecked), "open run")
     say(f"{total}: {found or 'none would pause'}.")
+    if any(run.version and not run.is_pinned for run in result.problems):
+        say("`paxos-ray runs pin` lets a run finish on the code that it has.")
     if result.calls:
         say(f"{texts.count(len(result.calls), 'stored call')} would fail.")

@@ -62,10 +62,16 @@ def phase_text(attempt: StepAttempt) -> str:
 
 
 def status_row(run: RunStatus) -> list[object]:
-    """The fields of a run in a list. The last is its latest output, if it has any."""
+    """The fields of a run in a list."""
     key = texts.key_text(run.key)
     row = [run.number, key, run.id, run.method, run.state, moment(run.created), remark(run)]
-    return row if run.latest_output is None else [*row, texts.literal(run.latest_output, 200)]
+    output = "" if run.latest_output is None else texts.literal(run.latest_output, 200)
+    return [*row, output, f"version {version_text(run)}" if run.version else ""]
+
+
+def version_text(run: RunStatus) -> str:
+    """Such as `3` or `3, pinned`; empty if the run has no version."""
+    return f"{run.version or ''}{', pinned' if run.is_pinned else ''}"
 
 
 def status_json(run: RunStatus) -> dict[str, Any]:
@@ -111,6 +117,10 @@ def history_lines(group: str, history: RunHistory, is_whole: bool) -> Iterator[s
     if history.dropped_outputs:
         counts += f" (the oldest {history.dropped_outputs:,} were dropped)"
     yield f"run {run.id!r} of {group}[{run.key!r}].{run.method}: {run.state}, {counts}"
+    if run.version:
+        yield f"code: version {version_text(run)}"
+    if run.misfit:
+        yield f"the current code did not fit: {texts.plain(last_exception(run.misfit), 500)}"
     yield from _summary_lines(history.steps)
     if run.latest_output is not None:
         yield f"latest output: {texts.literal(run.latest_output)}"

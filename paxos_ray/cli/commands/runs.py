@@ -104,7 +104,7 @@ def ls(
     """List the runs of a group, the latest first.
 
     A line has the run's number, key, id, method, state and time of creation; its error or what it
-    waits for; and its latest output, if it has any.
+    waits for; its latest output; and the version of its code.
     """
     wanted: list[Any] = [state.value for state in states or State]
     left = count or sys.maxsize
@@ -316,16 +316,18 @@ def retry(
         ),
     ] = None,
 ) -> None:
-    """Let a failed or paused run go on, with the present code.
+    """Let a failed or paused run go on, with the current code.
 
-    Steps that have completed do not run again, unless --from-step goes back before them.
+    Steps that have completed do not run again, unless --from-step goes back before them. A pinned
+    run keeps its own code if the current one does not fit.
     """
     with _found(name, group, actor, id, key_type, address, timeout) as run:
-        within(timeout, partial(run.retry, from_step=from_step, new_keys=new_keys))
+        version = within(timeout, partial(run.retry, from_step=from_step, new_keys=new_keys))
     if as_json:
-        print_json(_run_json(name, run))
+        print_json({**_run_json(name, run), "version": version})
     else:
-        say("The run is being retried. `paxos-ray runs follow` waits for its end.")
+        code = f", with version {version}" if version else ""
+        say(f"The run is being retried{code}. `paxos-ray runs follow` waits for its end.")
 
 
 def restart_step(

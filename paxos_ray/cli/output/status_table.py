@@ -111,6 +111,17 @@ def runs_text(group: ActorsStatus) -> str:
     return ", ".join(f"{count:,} {state}" for state, count in group.runs.items())
 
 
+def version_notes(group: ActorsStatus) -> Iterator[str]:
+    """A line with the runs of each version, if any has earlier code."""
+    if group.versions.keys() - {group.version}:
+        uses = (
+            f"{version}{' (current)' if version == group.version else ''}: {use['open']:,} open"
+            + (f", {use['failed']:,} failed" if use["failed"] else "")
+            for version, use in group.versions.items()
+        )
+        yield f"runs of {group.name} by version: {'; '.join(uses)}"
+
+
 def limit_notes(group: ActorsStatus) -> Iterator[str]:
     """A line for each limit of a group."""
     for name, limit in group.limits.items():
@@ -188,6 +199,7 @@ def notes(status: IslandStatus) -> Iterator[str]:
         if group.runs:
             steps = sum(host.activity.steps for host in group.hosts if host.activity)
             yield f"runs of {group.name}: {runs_text(group)}; steps under way {steps:,}"
+        yield from version_notes(group)
         yield from limit_notes(group)
     if status.waiting_messages or status.dead_messages:
         yield (

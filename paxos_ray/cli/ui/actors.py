@@ -53,6 +53,7 @@ def group_sheet(request: Request, dead_after: int, runs_before: int) -> Sheet:
     return request.sheet(
         facts,
         *([runs_table(request, status.runs, runs_before)] if status.runs else []),
+        *([_versions(status)] if status.versions else []),
         *([_limits(status)] if status.limits else []),
         _hosts(status, activity),
         _turns(group, activity.values()),
@@ -182,6 +183,18 @@ def _waiting_messages(messages: Collection[WaitingMessage]) -> Table:
     ]
     columns = ["Call", "Failed attempts", "Last error", "Next attempt", "Id"]
     return first_rows("Waiting messages", columns, rows, "No message waits.")
+
+
+def _versions(status: ActorsStatus) -> Table:
+    rows: list[list[Cell]] = [
+        [
+            f"{version} (current)" if version == status.version else str(version),
+            f"{use['open']:,}",
+            f"{use['failed']:,}",
+        ]
+        for version, use in reversed(status.versions.items())
+    ]
+    return first_rows("Versions of the code", ["Version", "Open runs", "Failed, pinned"], rows, "")
 
 
 def _limits(status: ActorsStatus) -> Table:

@@ -12,6 +12,7 @@ from paxos_ray.cli.commands.run_output import (
     duration,
     remark,
     totals_row,
+    version_text,
 )
 from paxos_ray.cli.commands.step_summary import totals_by_name
 from paxos_ray.cli.ui import texts, timeline
@@ -50,6 +51,7 @@ def runs_table(request: Request, counts: dict[str, int], before: int) -> Table:
             run_link(group, run.key, run.id),
             actor_link(group, run.key),
             {"code": texts.plain(run.method)},
+            version_text(run),
             f"{run.created:%Y-%m-%d %H:%M:%S} UTC",
             *progress_cells(run),
         ]
@@ -58,7 +60,7 @@ def runs_table(request: Request, counts: dict[str, int], before: int) -> Table:
     choices = [Choice(each, each, count) for each, count in counts.items()]
     return Table(
         "Runs",
-        ["Run", "Actor", "Method", "Created", *PROGRESS_COLUMNS],
+        ["Run", "Actor", "Method", "Version", "Created", *PROGRESS_COLUMNS],
         rows,
         "No run is in this state.",
         cursor="before",
@@ -96,6 +98,8 @@ class RunSheets:
             "Created": f"{run.created:%Y-%m-%d %H:%M:%S} UTC",
             "Took" if run.has_ended else "Age": duration(end - run.created),
         }
+        if run.version:
+            facts["Version"] = version_text(run)
         start = int(request.start or 0)
         page = timeline.page_of(journal.rows, request.choice, request.search, start, now)
         family = request.viewer.family(request.name, run.key, id, PAGE_ROWS)
@@ -121,6 +125,8 @@ def _outcome(group: str, history: RunHistory) -> Table:
     cells = {"Actor": actor_link(group, run.key)}
     if run.latest_output is not None:
         cells["Latest output"] = code(run.latest_output)
+    if run.misfit:
+        cells["Why the current code did not fit"] = error(run.misfit)
     if history.dropped_outputs:
         cells["Dropped outputs"] = f"the oldest {history.dropped_outputs:,}"
     if run.state == "completed":

@@ -1,0 +1,86 @@
+"""`paxos-ray runs move` and `runs pin`: choose the code of runs."""
+
+from __future__ import annotations
+
+from typing import Annotated
+
+import typer
+
+from paxos_ray.cli import cluster
+from paxos_ray.cli.commands.actor_lookup import (
+    Group,
+    Key,
+    KeyType,
+    OfType,
+    actor_json,
+    find_actors,
+    parse_key,
+    within,
+)
+from paxos_ray.cli.commands.run_output import status_json
+from paxos_ray.cli.commands.runs import RunId
+from paxos_ray.cli.exit_codes import Exit
+from paxos_ray.cli.options import Address, IslandName, Json, Timeout, number
+from paxos_ray.cli.output.render import print_json, print_row, say
+from paxos_ray.cli.ui import texts
+from paxos_ray.machines.values.reprs import last_exception
+
+_ANSWER_TIMEOUT_S = 30.0
+
+
+def move(
+    name: IslandName,
+    group: Group,
+    actor: Annotated[
+        str | None, typer.Argument(metavar="KEY", help="The key of one run's actor.")
+    ] = None,
+    id: Annotated[str | None, typer.Argument(metavar="ID", help="The id of that run.")] = None,
+    version: Annotated[int | None, number("Move all runs of this version instead.")] = None,
+    key_type: OfType = KeyType.TEXT,
+    address: Address = None,
+    timeout: Annotated[
+        float | None,
+        typer.Option(min=0.1, metavar="SECONDS", help="By default, it waits for all runs."),
+    ] = None,
+    as_json: Json = False,
+) -> None:
+    """Move a run, or all runs of a version, to the current code.
+
+    Each run first finishes its running steps. One that does not fit the current code stays as it
+    is, and gets a line with its key, id and method, and the reason.
+    """
+    if (id is None) == (version is None) or (id is None) != (actor is None):
+        raise typer.BadParameter("pass either a KEY and an ID, or --version.")
+    key = parse_key(actor or "", key_type) if version is None else ""
+    with cluster.running(address):
+        actors = find_actors(name, group, _ANSWER_TIMEOUT_S)
+        result = actors.move_runs(version or actors.run(key, id or ""), timeout_s=timeout)
+    if as_json:
+        left = list(map(status_json, result.left))
+        print_json({"island": name, "group": group, "moved": result.moved, "left": left})
+    else:
+        for run in result.left:
+            print_row(texts.key_text(run.key), run.id, run.method, last_exception(run.misfit or ""))
+        say(f"Moved {texts.count(result.moved, 'run')}, and left {len(result.left):,}.")
+    if result.left:
+        raise typer.Exit(Exit.WRONG)
+
+
+def pin(
+    name: IslandName,
+    group: Group,
+    actor: Key,
+    id: RunId,
+    key_type: OfType = KeyType.TEXT,
+    address: Address = None,
+    timeout: Timeout = 30.0,
+    as_json: Json = False,
+) -> None:
+    """Let a run finish on the code that it last ran with. A paused run then goes on."""
+    key = parse_key(actor, key_type)
+    with cluster.running(address):
+        version = within(timeout, find_actors(name, group, timeout, key).run(key, id).pin)
+    if as_json:
+        print_json({**actor_json(name, group, key), "id": id, "version": version})
+    else:
+        say(f"The run is pinned to version {version}.")
