@@ -141,6 +141,15 @@ def limits(json: Json = None, trials: int = 3, queued: int = 100_000) -> None:
 
 
 @app.command()
+def pinned_runs(json: Json = None, versions: int = 50, releases: int = 500) -> None:
+    """Open runs of many `--versions`, and what is left after many `--releases`."""
+    from benchmarks.pinned_runs import measure
+
+    console = Console(file=sys.stdout)  # still prints while the output of Ray is hidden
+    _finish(measure(console, versions, releases), console, json)
+
+
+@app.command()
 def large_put(json: Json = None, trials: int = 5) -> None:
     """One part of `workflows`: `large_map.put` of 200 MB, compared with three synced files."""
     from benchmarks.large_put import measure

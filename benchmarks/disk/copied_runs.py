@@ -35,7 +35,7 @@ class RunCopier:
         (latest,) = self._ask("runs", [COMPLETED], 1 << 62, 1)
         run = RunRecord._make(self._ask("run", *latest[:2], True))
         (loaded,) = self._ask("fetch", [("state", run.key)])
-        journal = RunPage._make(self._ask("run_page", run.key, run.id, False, 0))
+        journal = RunPage.parse(self._ask("run_page", run.key, run.id, False, 0))
         assert len(journal.rows) == run.entries
         self._run = run
         self._actor = None if loaded is None else LoadedActor(*loaded)

@@ -8,6 +8,8 @@
     curl localhost:8000/chats/ann/q1/approvals/ID --json '{"approved": true}'   # ID is in the event
     curl -X POST localhost:8000/chats/ann/q1/stop
 
+Its runs are pinned, so you can change it and deploy it while conversations are open.
+
 The model is scripted, so it needs neither a key nor a network. The server has no login.
 """
 
@@ -30,14 +32,17 @@ import paxos_ray
 
 # -- the model and a tool -------------------------------------------------------------------------
 
+PROMPT = "Begin with: I am sorry about that."
 
-async def script(messages: list[ModelMessage], _: AgentInfo) -> AsyncIterator[Any]:
+
+async def script(messages: list[ModelMessage], info: AgentInfo) -> AsyncIterator[Any]:
     """Stands for a model: it asks for a refund, and then tells the outcome word by word."""
     last = messages[-1].parts[-1]
     if last.part_kind == "user-prompt":
         yield {0: DeltaToolCall("refund", '{"euros": 30}')}
         return
-    for word in f"I am sorry about that. Your refund was {last.content}.".split():
+    opening = str(info.instructions).removeprefix("Begin with: ")
+    for word in f"{opening} Your refund was {last.content}.".split():
         yield f"{word} "
         await asyncio.sleep(0.2)
 
@@ -90,11 +95,12 @@ class Chat:
     def __init__(self) -> None:
         self.history: list[ModelMessage] = []
 
-    @paxos_ray.workflow
+    @paxos_ray.workflow(pinned=True)
     async def ask(self, text: str) -> str:
         """Let the agent answer. For a real model, pass its name to `DurableModel`."""
         model = DurableModel(FunctionModel(stream_function=script))
-        agent = Agent(model, toolsets=[ApprovedTools(FunctionToolset([refund]))])
+        tools = ApprovedTools(FunctionToolset([refund]))
+        agent = Agent(model, instructions=PROMPT, toolsets=[tools])
         result = await agent.run(text, message_history=self.history)
         self.history = result.all_messages()
         return result.output

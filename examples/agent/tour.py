@@ -1,4 +1,5 @@
-"""Starts the agent's server, and uses it with curl while the agent's host is killed twice.
+"""Starts the agent's server, and uses it with curl while the agent's host is killed twice. Then
+five releases change the agent, each while a conversation waits for its approval.
 
     python examples/agent/tour.py
 
@@ -9,14 +10,26 @@ import json
 import os
 import signal
 import subprocess
+import sys
 from collections.abc import Iterator
+from pathlib import Path
 from socket import socket
+from types import ModuleType
 from typing import Any, NamedTuple
 
 import server
 from ray import serve
 
 CURL = ["curl", "--silent", "--show-error", "--no-buffer", "--noproxy", "*", "--max-time", "180"]
+
+RELEASES = [
+    {"I am sorry about that.": "What a pity."},
+    {'"refund"': '"pay_back"', "def refund": "def pay_back", "[refund]": "[pay_back]"},
+    {'"euros": 30': '"cents": 500', "(euros: int)": "(cents: int)", "(euros)": "(cents // 100)"},
+    {"DurableModel": "RecordedModel", 'key="model"': 'key="think"', "What a pity.": "Oh dear."},
+    {"self.history": "self.messages"},
+]
+"""Their edits of server.py. The last one needs a migration."""
 
 
 class Event(NamedTuple):
@@ -53,6 +66,11 @@ def kill_the_host() -> None:
     """The island starts another one."""
     os.kill(chats.status().hosts[0].pid, signal.SIGKILL)
     print("the host was killed")
+
+
+def rename_history(chat: Any) -> None:
+    """A migration."""
+    chat.messages = vars(chat).pop("history")
 
 
 with socket() as free:
@@ -93,5 +111,29 @@ assert post(f"/ann/q2/approvals/{approval.data['id']}", approved=True) == 409
 
 assert island.counter("refunded").value() == 30
 print("one refund was paid, once")
+
+# Each conversation ends with the prompt, the tool and the classes with which it has begun.
+source = Path(server.__file__).read_text()
+for number, edits in enumerate(RELEASES):
+    assert post(f"/{number}", "q1", text="My mast broke") == 202
+    next(events(f"/{number}/q1"))
+    for old, new in edits.items():
+        source = source.replace(old, new)
+    release = sys.modules["server"] = ModuleType("server")
+    exec(source, vars(release))
+    island.actors("chats", release.Chat, migrate=[rename_history] * (edits is RELEASES[-1]))
+assert len(chats.status().versions) == len(RELEASES)
+for number in range(len(RELEASES)):
+    approval = next(events(f"/{number}/q1"))
+    assert post(f"/{number}/q1/approvals/{approval.data['id']}", approved=True) == 200
+openings = [chats.run(str(n), "q1").result(180).split(" Your")[0] for n in range(len(RELEASES))]
+assert openings == ["I am sorry about that.", *["What a pity."] * 3, "Oh dear."]
+assert island.counter("refunded").value() == 30 + 3 * 30 + 2 * 5
+
+# The next question gets the newest code, and the migrated conversation.
+assert post("/0", "q2", text="And my oar") == 202
+assert next(events("/0/q2")).data["arguments"] == {"cents": 500}
+assert len(chats.inspect("0").attributes["messages"]) == 4
+print("five releases have paused no conversation")
 serve.shutdown()
 island.shutdown()
