@@ -267,8 +267,12 @@ class Actors(Messages, Generic[T]):
         run that has moved is pinned again if its method is pinned in the current code.
 
         No step is repeated. So a run begins no further steps until its running ones have ended, and
-        it stays if that takes longer than `drain_s`. It does not wait for detached steps, which
-        finish their attempt with the earlier code, nor for calls of handles.
+        it stays if that takes longer than `drain_s`. It does not wait for calls of handles, nor for
+        detached steps, which finish their attempt with the earlier code. While one of these runs, a
+        pinned run stays if the fields of any class have changed.
+
+        The new code must also be able to load the checkpoints, results and signals that a pinned
+        run has yet to use.
 
         `progress` is as for `scale`. By default this waits until all runs were tried. Raises
         `TimedOut`, `InvalidArgument`, `UnknownRun`, `IslandHeld`, `UpgradeNeeded`; `WrongRunState`
@@ -276,6 +280,8 @@ class Actors(Messages, Generic[T]):
         deadline = Deadline(limit_of(timeout_s))
         if isinstance(runs, Run) and runs != self.run(runs.key, runs.id):
             raise InvalidArgument(f"{runs!r} is not a run of {self!r}")
+        if not isinstance(runs, Run) and type(native(runs)) is not int:
+            raise InvalidArgument(f"pass one Run, or the number of a version, not {runs!r}")
         version = None if isinstance(runs, Run) else integer("a version", runs, 1)
         feature_level.require(self._client, Feature.PINNED_RUNS)
         current = self.status().version

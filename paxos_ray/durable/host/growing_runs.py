@@ -2,7 +2,7 @@
 
 An activation cannot be refused, since a replay could not repeat that. So a run gets one, in which
 it may end or make room, and then waits for room. It still records the outcomes of its steps, and
-can be cancelled.
+can be cancelled or moved.
 """
 
 from __future__ import annotations
@@ -32,8 +32,9 @@ class GrowingRuns:
         """Returns whether the messages of a run have to wait. Its actor is advanced later."""
         if self._grown.get(actor.key) != run.id:
             return False
-        if any((entry := each.delivery.entry) and entry.kind == CANCEL for each in run.mail):
-            return False
+        for each in run.mail:
+            if each.is_move or ((entry := each.delivery.entry) and entry.kind == CANCEL):
+                return False
         self.postponed[actor] = None
         return True
 

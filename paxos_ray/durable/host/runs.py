@@ -51,7 +51,8 @@ from paxos_ray.machines.actors.schema.run_rows import (
     CONTINUED,
     END_RUN,
     ENDED,
-    MOVE,
+    FAILED,
+    NO_VERSION,
     NOTE,
     OFFER,
     PAUSED,
@@ -267,9 +268,8 @@ class Runs:
 
     def _entries_for_handover(self, run: ActiveRun) -> list[bytes]:
         waiting = (each for each in run.attempts if each not in self.steps.running)
-        not_begun = tuple(
-            each.step.key for each in waiting if not each.is_detached
-        )  # the store has those
+        # The store has the detached ones.
+        not_begun = tuple(each.step.key for each in waiting if not each.is_detached)
         return [Entry(journal.HANDOVER, stopped=not_begun).pack()] if not_begun else []
 
     def _unload_for_move(self, actor: Actor) -> None:
@@ -286,7 +286,9 @@ class Runs:
         assert run is not None
         version = tuple(RunVersion(misfit=why))
         row = RunRow(actor.slot.index, actor.key, run.id, "", NOTE, version=version)
-        self._store.batch(actor.slot).runs.append(row)
+        batch = self._store.batch(actor.slot)
+        batch.runs.append(row)
+        actor.commit = batch.number  # so that a replay reads the version only afterwards
         _release_moves(run)
         self._turns.advance(actor)
 
@@ -297,6 +299,7 @@ class Runs:
         if not turn.is_retry:
             self.steps.stopped.disown(actor, turn.run_id)
         actor.run.mail.append(Turn.resumption(actor))
+        actor.has_failed_run = False
         actor.has_concurrent = True  # no query waits for a run
         self._turns.cache.set_instance(actor, None)  # the method begins with the stored state
 
@@ -334,6 +337,7 @@ class Runs:
             _release_moves(run)
         if state in ENDED:
             actor.run = None
+            actor.has_failed_run |= state == FAILED
             for each in run.mail:
                 self._drop(each)
             return
@@ -366,8 +370,7 @@ class Runs:
             self._turns.record(turn, _HANDLED)
         else:
             turn.delivery = RunDelivery(_entry_of(turn))
-            is_move = turn.method == RESUME_RUN and turn.payload == MOVE
-            if not (is_move and self.moving.hold(run, turn, self._turns.now)):
+            if not (turn.is_move and self.moving.hold(run, turn, self._turns.now)):
                 run.mail.append(turn)
             if turn.method == RESUME_RUN:
                 run.is_paused = False
@@ -451,6 +454,17 @@ class Runs:
 def paused(error: str | None) -> Outcome:
     """The outcome of an activation that could not be finished. It has used up no message."""
     return Outcome(NO_RESULT, run=RunUpdate(PAUSED, error or "its activation was cancelled"))
+
+
+def given_up(activation: Turn, error: str | None) -> Outcome:
+    """As `paused`. But if it has tried other code on its run, the run only keeps its own."""
+    outcome = paused(error)
+    assert outcome.run is not None
+    known = NO_VERSION if activation.journal is None else activation.journal.version
+    if not known.is_moving:
+        return outcome
+    update = RunUpdate(RUNNING, is_put_off=True) if known.is_pinned else outcome.run
+    return outcome._replace(run=update._replace(version=RunVersion(misfit=outcome.run.note)))
 
 
 def not_a_workflow(method: str) -> str:

@@ -31,6 +31,7 @@ from paxos_ray.machines.actors.schema.rows import (
 )
 from paxos_ray.machines.actors.schema.run_rows import (
     CONTINUED,
+    MOVE,
     PAUSED,
     RESUME_RUN,
     UNCHANGED,
@@ -251,6 +252,7 @@ class Actor:
     item_bytes: int = 0  # the part of its size that the collections of its instance take
     used_at: float = 0.0
     was_loaded: bool = False
+    has_failed_run: bool = False  # whose retry may need its state as it is
     run: ActiveRun | None = None
     run_mail: list[Turn] = field(default_factory=list)  # not passed on to its run yet
 
@@ -431,6 +433,11 @@ class Turn:
     def is_call(self) -> bool:
         """Whether a caller waits for it."""
         return self.kind in CALLS
+
+    @property
+    def is_move(self) -> bool:
+        """Whether it asks that the current code be tried on a run."""
+        return self.method == RESUME_RUN and self.payload == MOVE
 
     @property
     def is_retry(self) -> bool:

@@ -122,9 +122,14 @@ class StoreClient:
     # Each `load_…` has `then` called with the answer of a linearizable read that begins later,
     # unless the slot is forgotten by then.
 
-    def load_state(self, slot: Slot, key: str, then: Callable[[LoadedActor | None], None]) -> None:
+    def load_state(
+        self, actor: Actor, level: int, then: Callable[[LoadedActor | None], None]
+    ) -> None:
         """Read an actor, when the host has room for it; None if it does not exist."""
-        self._loads[key] = _read(("state", key), slot, lambda fields: LoadedActor(*fields), then)
+        request = "state and failure" if level >= Feature.PINNED_RUNS else "state", actor.key
+        self._loads[actor.key] = _read(
+            request, actor.slot, lambda fields: LoadedActor(*fields), then
+        )
 
     def hurry(self, key: str) -> None:
         """Read this actor without waiting for room, if it is to be read."""

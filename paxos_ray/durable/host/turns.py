@@ -30,7 +30,7 @@ from paxos_ray.durable.host.handover import Handover
 from paxos_ray.durable.host.isolation import Isolation
 from paxos_ray.durable.host.item_reads import ItemReads
 from paxos_ray.durable.host.outcomes import RESUME, OutcomeRecorder, unpack_timers
-from paxos_ray.durable.host.runs import Runs, paused
+from paxos_ray.durable.host.runs import Runs, given_up
 from paxos_ray.durable.host.scheduler import Scheduler
 from paxos_ray.durable.host.slots import (
     CALLS,
@@ -302,7 +302,7 @@ class Turns:
     def load(self, actor: Actor, is_urgent: bool) -> None:
         """Read an actor's state; if that `is_urgent`, without waiting for room."""
         actor.begin_wait(Wait.STATE)
-        self._store.load_state(actor.slot, actor.key, partial(self._on_state, actor))
+        self._store.load_state(actor, self.runs.level, partial(self._on_state, actor))
         if is_urgent:
             self._store.hurry(actor.key)
 
@@ -428,6 +428,7 @@ class Turns:
     def _on_state(self, actor: Actor, stored: LoadedActor | None) -> None:
         stored = stored or LoadedActor()
         actor.version = stored.version
+        actor.has_failed_run = stored.has_failed_run
         actor.timers = unpack_timers(stored.timers)
         self.cache.set_state(actor, stored.state)
         # If only its state was evicted, the host still has its run, with the run's messages.
@@ -574,7 +575,7 @@ class Turns:
         """Apply an outcome to its actor, and add it to the next commit."""
         actor = turn.actor
         if turn.kind is TurnKind.ACTIVATION and outcome.run is None:  # it was cancelled or given up
-            outcome = paused(outcome.error)
+            outcome = given_up(turn, outcome.error)
         if turn.start.is_outdated and outcome.error is not None:
             outcome = self.runs.put_off(turn, outcome)
         if outcome.state is not None:

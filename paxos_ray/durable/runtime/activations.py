@@ -26,7 +26,7 @@ from paxos_ray.durable.runtime.interfaces import WorkflowRunner
 from paxos_ray.durable.runtime.loaded_run import LoadedRun, moving_value
 from paxos_ray.durable.runtime.misuse import encode_raised, for_user
 from paxos_ray.durable.runtime.storing import CACHE_SHARE
-from paxos_ray.durable.runtime.trials import after_migration
+from paxos_ray.durable.runtime.trials import after_migration, check_detached, check_waiting_values
 from paxos_ray.durable.workflows import journal
 from paxos_ray.durable.workflows.argument_check import ArgumentCheck
 from paxos_ray.durable.workflows.effects import Effects
@@ -105,12 +105,29 @@ class Activations:
         return _RunInstance(loaded)
 
     def _start(self, turn: Turn) -> Outcome:
-        if turn.journal and turn.journal.version.is_pinned and turn.actor.state:
-            return Outcome(NO_RESULT)  # a retry, whose activation decides on the migration
+        if turn.journal and turn.journal.version.is_pinned:
+            if turn.actor.state:
+                return Outcome(NO_RESULT)  # a retry, whose activation decides on the migration
+            with suppress(Misfit):
+                return self._create_actor(turn, turn.journal.version.version)
         if not turn.payload.startswith(PLACEHOLDER):
             return self._runner.run(turn)
         with moving_value(turn):  # the runner checks the arguments
             return self._runner.run(turn)
+
+    def _create_actor(self, turn: Turn, version: int) -> Outcome:
+        """For the retry of a pinned run whose actor was deleted. Raises `Misfit`."""
+        runner = self._runner_for(turn, version)
+        turn.instance = None  # its collections belong to one version
+        outcome = runner.run(turn)
+        turn.instance = None
+        return outcome
+
+    def _runner_for(self, turn: Turn, version: int) -> WorkflowRunner:
+        if version == self._runner.version:
+            return self._runner
+        with moving_value(turn):
+            return self._runner_of(version)
 
     def _started(self, turn: Turn, outcome: Outcome) -> Outcome:
         """The runner has only created or migrated the actor. The method begins with the stored
@@ -169,10 +186,7 @@ class Activations:
         return outcome
 
     def _activate_pinned(self, turn: Turn, version: int) -> Outcome:
-        runner = self._runner
-        if version != runner.version:
-            with moving_value(turn):
-                runner = self._runner_of(version)
+        runner = self._runner_for(turn, version)
         if turn.actor.version > runner.code.generation:  # rule "old code reads old states"
             raise Misfit(
                 f"it is pinned to version {version}, but newer code has changed its actor. Deploy "
@@ -191,13 +205,20 @@ class Activations:
             if migration.run is None or not migration.run.is_put_off:
                 return migration.run
             runner = after_migration(runner, migration)
+        known = turn.journal.version
         history = History(turn.journal.rows)
         try:
             loaded = LoadedRun(runner, turn, history.entries[0])
             with loaded.active(turn):
                 try:
-                    loaded.workflow.check_method()  # a run that has not begun calls none
                     self._complete(turn, history, loaded)
+                    if loaded.execution.main is None:
+                        loaded.workflow.call(history.entries[0]).close()
+                    if known.is_pinned:
+                        check_waiting_values(turn, history, loaded)
+                        check_detached(
+                            history, lambda: self._runner_for(turn, known.version).code, loaded
+                        )
                     error = _error_of(loaded.execution.main)
                 finally:
                     loaded.execution.unwind()
@@ -239,7 +260,7 @@ class Activations:
         with loaded.active(turn):
             loaded.execution.attempts.level = self._runner.level()
             messages: Sequence[Turn] = turn, *turn.delivery.signals
-            if unreadable := runner is not self._runner and _unreadable(loaded, messages):
+            if unreadable := loaded.is_pinned and _unreadable(loaded, messages):
                 messages = [each for each in messages if each not in unreadable]
             mail = [each.delivery.entry for each in messages if each.delivery.entry is not None]
             effects = loaded.execution.activate(mail, turn.run.events, self._runner.now_ms())
@@ -413,7 +434,7 @@ def _error_of(main: asyncio.Task[Any] | None) -> BaseException | None:
 
 
 def _unreadable(loaded: LoadedRun, messages: Sequence[Turn]) -> dict[Turn, str]:
-    """The signals that the earlier code of a run cannot load, with their errors."""
+    """The signals that the code of a pinned run cannot load, with their errors."""
     errors = {}
     for message in messages:
         entry = message.delivery.entry

@@ -41,15 +41,17 @@ class _UserWorkflow:
         self.value_bytes = 0
         self.on_read: Callable[[Any], None] | None = None
 
-    def check_method(self) -> None:
+    def call(self, start: Entry) -> Coroutine[Any, Any, Any]:
         if self._method not in self._class.workflows:
             raise Misfit(f"{self._class.name} has no workflow {self._method} any more")
-
-    def call(self, start: Entry) -> Coroutine[Any, Any, Any]:
-        self.check_method()
         args, kwargs = self._read(self._class.arguments, start.payload)
         function = self._class.functions[self._method]
-        coroutine: Coroutine[Any, Any, Any] = function(self._actor, *args, **kwargs)
+        try:
+            coroutine: Coroutine[Any, Any, Any] = function(self._actor, *args, **kwargs)
+        except TypeError as error:
+            raise Misfit(
+                f"its method does not take its arguments: {error}. Give new parameters defaults"
+            ) from None
         return coroutine
 
     def load(self, entry: Entry) -> Any:
@@ -115,6 +117,7 @@ class LoadedRun:
         self.contents: dict[tuple[str, str], str] = {}
         """For `step_changes`: what its steps could reach after its last activation."""
         self.runner = runner
+        self.is_pinned = turn.method in runner.code.pinned or _is_pinned(turn)
         with _Active(runner, turn, self.instance.collections):
             runner.load(turn, self.instance)
         warn = partial(runner.report_mistake, turn.actor.key, turn.run_id)
@@ -142,6 +145,10 @@ class LoadedRun:
     def active(self, turn: Turn) -> _Active:
         """Within this, the method can run."""
         return _Active(self.runner, turn, self.instance.collections, self)
+
+
+def _is_pinned(turn: Turn) -> bool:
+    return turn.journal is not None and turn.journal.version.is_pinned
 
 
 @contextmanager

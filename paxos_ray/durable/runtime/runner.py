@@ -8,6 +8,7 @@ from __future__ import annotations
 
 import asyncio
 import inspect
+import pickle
 import weakref
 from collections.abc import Callable, Mapping
 from contextlib import suppress
@@ -18,6 +19,7 @@ from typing import Any
 from paxos_ray.client.client import Client
 from paxos_ray.client.home import AtHome
 from paxos_ray.client.repeats import Repeat, repeats
+from paxos_ray.durable.calling.large_values import with_patience
 from paxos_ray.durable.collections.owner import current_collections
 from paxos_ray.durable.context import ActorContext
 from paxos_ray.durable.data.cron import Cron
@@ -38,9 +40,11 @@ from paxos_ray.durable.runtime.storing import Instance, StateWriter
 from paxos_ray.durable.states.actor_class import ActorClass
 from paxos_ray.durable.states.state_pickling import attributes_of, reduce_slotted
 from paxos_ray.durable.states.writers import Writers
+from paxos_ray.handles.messages import TIMEOUT_S
 from paxos_ray.machines.actors.schema.cron_rows import Question
 from paxos_ray.machines.actors.schema.item_rows import ItemsPage, PageRequest
 from paxos_ray.machines.classes.results import failure_of, raised
+from paxos_ray.machines.classes.running_method import outside_workflow
 from paxos_ray.machines.context import current_context, runs_durable_actors
 from paxos_ray.machines.errors import (
     DoNotRetry,
@@ -279,6 +283,14 @@ class Runner:
         """Whether loading an actor would migrate it."""
         _, writers = Writers.split(actor.state or b".", actor.version)
         return bool(writers.due(self.deployment))
+
+    def read_checkpoint(self, turn: Turn, tag: str) -> tuple[bytes, int] | None:
+        """The arguments of `load_value` for that of a step of a turn's run, if it has one. It
+        blocks while the island is away."""
+        query = self.name, "actors.last_checkpoint", (turn.actor.key, turn.run_id, tag)
+        with outside_workflow():
+            packed = with_patience(lambda: self._client.read(query).result(TIMEOUT_S))
+        return pickle.loads(packed)[:2] if packed else None
 
     def load(self, turn: Turn, instance: Instance) -> bool:
         """Create or load the object of a turn's actor. Returns whether it has a state that is not

@@ -95,7 +95,7 @@ def change_since(run: LoadedRun, after: Contents) -> str:
     for key, what in before | after if before and after else ():
         if before.get((key, what)) != after.get((key, what)):
             return (
-                f"{what} was changed during {run.execution._open_steps()}, which a replay "
+                f"{what} was changed during {run.execution._describe_steps()}, which a replay "
                 "does not run. Let the step return the value, and store it in the method"
             )
     return ""

@@ -113,7 +113,7 @@ class StateWriter:
                         "actor; that was undone"
                     )
                 # A new state is stored if there is room, or it could differ next time.
-                if instance.is_stored or OVER_QUOTA in self._full():
+                if instance.is_stored or OVER_QUOTA in self._full() or self._must_stay(turn):
                     turn.instance = instance if instance.is_stored else None
                     self._settle(instance, state, changes)
                     return Outcome(reply, is_query=True)
@@ -131,6 +131,11 @@ class StateWriter:
         for number in changed:  # a new collection can be sent ahead in drafts
             instance.collections.rewrite(number)
         return self.outcome(turn, instance, context, reply, before=None)
+
+    def _must_stay(self, query: Turn) -> bool:
+        """Whether a pinned run that has failed may need the actor without its migration."""
+        actor = query.actor
+        return actor.has_failed_run and bool(actor.state) and actor.version < self._class.generation
 
     def undo_if_unchanged(self, instance: Instance) -> bool:
         """After a failure: whether the actor is as it was before, and so can take further turns."""

@@ -1,17 +1,71 @@
-"""Lets a run be replayed on the outcome of a migration that is not stored."""
+"""What a host needs to try other code on a run, without effects: rule "fit comes first"."""
 
 from __future__ import annotations
 
 from bisect import bisect_left
-from collections.abc import Sequence
+from collections.abc import Callable, Iterator, Sequence
 from copy import copy
 from dataclasses import replace
+from functools import partial
 from typing import Any
 
 from paxos_ray.durable.host.slots import Actor, Outcome, Turn
-from paxos_ray.durable.runtime.interfaces import WorkflowRunner
+from paxos_ray.durable.runtime.interfaces import WorkflowClass, WorkflowRunner
+from paxos_ray.durable.runtime.loaded_run import LoadedRun, moving_value
 from paxos_ray.durable.runtime.storing import Instance
+from paxos_ray.durable.workflows import journal
+from paxos_ray.durable.workflows.execution import Misfit
+from paxos_ray.durable.workflows.history import History
 from paxos_ray.machines.actors.schema.item_rows import ItemsPage, PageRequest, StoredItem
+from paxos_ray.machines.errors import format_error
+
+
+def check_waiting_values(turn: Turn, history: History, loaded: LoadedRun) -> None:
+    """Raises `Misfit` unless a run that was replayed can load what its method has yet to get."""
+    for subject, load in _waiting_values(turn, history, loaded):
+        try:
+            load()
+        except Exception as error:  # noqa: BLE001 - unpickling can raise anything
+            raise Misfit(f"{subject} cannot be loaded: {format_error(error)}") from None
+
+
+def check_detached(history: History, earlier: Callable[[], WorkflowClass], new: LoadedRun) -> None:
+    """Raises `Misfit` if a detached step still runs with the `earlier` code, and could return a
+    value that the `new` one cannot load."""
+    running = [key for key, each in history.unfinished.items() if each.is_detached]
+    if not running:
+        return
+    try:
+        layouts = earlier().layouts
+    except Misfit:  # the run could not stay, either
+        return
+    for (module, name), layout in layouts.items():
+        if new.runner.code.layouts.get((module, name)) != layout:
+            raise Misfit(
+                f"its detached step {journal.name_in(running[0])} still runs with the earlier "
+                f"code, and the class {name} has changed since. Move it when that step has ended"
+            )
+
+
+def _waiting_values(
+    turn: Turn, history: History, loaded: LoadedRun
+) -> Iterator[tuple[str, Callable[[], object]]]:
+    """The name of each, and a function that loads it."""
+    load = loaded.workflow.load
+    mail = [each.delivery.entry for each in (turn, *turn.delivery.signals)]
+    for entry in (*loaded.execution.inbox.unread(), *mail):
+        if entry is not None and entry.kind == journal.SIGNAL:
+            yield f"its unread signal {entry.name!r}", partial(load, entry)
+    for step in loaded.execution.open_steps:
+        name = step.target.name
+        if step.key in history.late:
+            yield f"the result of the step {name}", partial(load, history.late[step.key])
+        if step.key in history.with_checkpoint or step.key in history.ever_detached:
+            with moving_value(turn):
+                stored = loaded.runner.read_checkpoint(turn, step.tag)
+            if stored is not None:
+                load_value = loaded.runner.code.load_value
+                yield f"the checkpoint of the step {name}", partial(load_value, *stored)
 
 
 def after_migration(runner: WorkflowRunner, migration: Outcome) -> WorkflowRunner:

@@ -129,6 +129,8 @@ class ActorClass:
         self._former_modules = {"__main__", *deployment["modules"]} - {module for module, _ in own}
         self._is_simple = _has_only_attributes(self.cls)
         self._layouts = [(change.since, change.unpack()) for change in layouts_of(deployment)]
+        _, self.layouts = self._layouts[-1]
+        """Those of its classes that declare fields or members."""
         survey = survey_of(self.cls)
         self.shared = SharedValueWatch(survey)
         self.globals = GlobalValueWatch(survey)

@@ -147,6 +147,11 @@ class Execution:
         return self.main is not None and self.main.done()
 
     @property
+    def open_steps(self) -> Collection[Step]:
+        """Those that the method waits for."""
+        return self._steps.values()
+
+    @property
     def wake_ms(self) -> int:
         """When its next timer or attempt is due; 0 if there is none."""
         timer = self.loop.next_timer()
@@ -160,7 +165,7 @@ class Execution:
         if (step := self._due.first()) is not None:
             waits.append(f"the next attempt at {step.target.name}")
         elif self._steps:
-            waits.append(self._open_steps())
+            waits.append(self._describe_steps())
         if self._steps:
             waits[-1] += self._queued.describe(len(self._steps) - len(self._undos.waiting))
             if self._undos.open:
@@ -557,7 +562,7 @@ class Execution:
         error = None if self.main.cancelled() else self.main.exception()
         return f"the code has raised {format_error(error)}" if error else "the code has ended"
 
-    def _open_steps(self) -> str:
+    def _describe_steps(self) -> str:
         undos = self._undos.waiting
         steps: Collection[Step] = self._steps.values()
         count = len(steps) - len(undos)

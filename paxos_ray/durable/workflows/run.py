@@ -275,8 +275,8 @@ class Run(Identified, Generic[R]):
         It returns the version of the code that the run takes. A pinned run keeps its own if the
         current one does not fit, and then this logs why. But it fails again if newer code has
         changed its actor meanwhile. The version is None if such a run has to wait, as for another
-        run of its actor, or for more than 10 s; its status has it later. It is also None below
-        feature level 17.
+        run of its actor, or for more than 10 s, and if a paused run is not pinned. The status has
+        it later. It is also None below feature level 17.
 
         If the method took other steps, sent messages or finished a wait after a step's error, as in
         a `finally` block, that step raises its recorded error again. This keeps a run that has

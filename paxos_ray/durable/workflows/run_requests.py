@@ -46,6 +46,7 @@ from paxos_ray.machines.actors.schema.run_rows import (
     RunVersion,
     topic,
 )
+from paxos_ray.machines.context import current_context
 from paxos_ray.machines.errors import WrongRunState
 from paxos_ray.machines.level import Feature
 from paxos_ray.machines.operations import Operation
@@ -163,7 +164,14 @@ class RunRequests:
     async def retry(self, from_step: str | None, new_keys: bool | None) -> int | None:
         """See `Run.retry`."""
         version = await self._retry(from_step, new_keys)
-        return await self._chosen_version() if version == 0 else version
+        if version != 0:
+            return version
+        return None if self._is_in_own_actor() else await self._chosen_version()
+
+    def _is_in_own_actor(self) -> bool:
+        """Whether the caller is a method of the run's actor, for which the run has to wait."""
+        is_of = getattr(current_context.get(), "is_of", None)
+        return is_of is not None and is_of(self._client.island, self._name[:2])
 
     async def pin(self) -> int:
         """See `Run.pin`."""

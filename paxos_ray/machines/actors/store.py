@@ -329,15 +329,16 @@ class ActorStore(
     def _fetch(self, request: Fields, left: int) -> tuple[object, int]:
         """The answer to one request, and its size. Pages end after `left` bytes."""
         match request:
-            case "state", str(key):
+            case ("state" | "state and failure") as kind, str(key):
                 if (actor := self._states.get(key)) is None:
                     return None, 0
                 run_id = self._runs.active(key)
-                loaded = (*actor, run_id) if run_id else tuple(actor)  # a plain `LoadedActor`
+                # a plain `LoadedActor`
+                loaded: Fields = (*actor, run_id) if run_id else tuple(actor)
+                if kind != "state" and self._runs.versions.failed.get(key):
+                    loaded = *actor, run_id, True
                 return loaded, ITEM_BYTES + len(key) + len(actor.state) + len(actor.timers)
-            case ("journal" | "journal and version") as kind, str(key), int(epoch), str(id), int(
-                start
-            ):
+            case "journal" | "journal and version", str(key), int(epoch), str(id), int(start):
                 slot = self._hosts.slots[slot_of(key)]
                 if slot.epoch != epoch:
                     return None, 0  # the host has lost the slot
@@ -347,7 +348,7 @@ class ActorStore(
                     run, is_output=False, start=start, limit_bytes=left
                 )
                 answer: Fields = entries[:-1]
-                if kind != "journal" and run.entries:
+                if request[0] != "journal" and run.entries:
                     version = self._runs.versions.of(run)
                     if version != (slot.version, False, False, ""):
                         answer += (tuple(version),)

@@ -211,6 +211,10 @@ class Tables:
         self.run_versions: Table[RunKey, RunVersion] = Table(
             RunVersion, size=lambda _, misfit: len(misfit), place=self._at("run versions")
         )
+        # by actor, the number of its pinned runs that have failed
+        self.failed_pinned_runs: Table[str, Number] = Table(
+            Number, place=self._at("failed pinned runs")
+        )
         self.unread_signals: Table[RunKey, Number] = Table(Number, place=self._at("unread signals"))
         # by the number of the run
         self.old_output: Table[int, OldRows] = Table(OldRows, place=self._at("old output"))

@@ -71,6 +71,7 @@ class _Class:
 
     def __init__(self, generation: int, is_pinned: bool) -> None:
         self.generation = generation
+        self.layouts: Mapping[Any, Any] = {}
         self.pinned = self.workflows if is_pinned else ()
         self.functions: Mapping[str, Callable[..., Any]] = {WORKFLOW: SimulatedActor.work}
 
@@ -177,6 +178,9 @@ class _Runner:
 
     def read_items(self, turn: Turn, request: PageRequest) -> ItemsPage:
         raise AssertionError("no simulated workflow has collections")
+
+    def read_checkpoint(self, turn: Turn, tag: str) -> None:
+        """All versions can load all checkpoints."""
 
     def pack_arguments(self, method: str, args: tuple[Any, ...]) -> bytes:
         return pickle.dumps(args[0], 5)

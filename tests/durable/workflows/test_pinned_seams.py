@@ -286,3 +286,17 @@ def test_a_move_does_not_wait_for_room_on_a_full_island(island, code, deploy):
     island.advance(1_000)
     result = chats.move_runs(run, timeout_s=5)
     assert result.moved + len(result.left) == 1
+
+
+def test_a_retry_names_no_version_for_a_run_that_may_pause_again(program, deploy):
+    source = SOURCE.replace("(pinned=True)", "")
+
+    def code(step):
+        body = f"        await step({step})\n        await go()"
+        return program(source.format(body=body, field="text", parameters="", ask=step))
+
+    run = begin(deploy(code("ask")))
+    deploy(code("other"))
+    run.signal("go")
+    reaches(run, "paused")
+    assert run.retry() is None

@@ -344,12 +344,15 @@ class RunMethods(StoreBase):
             self._check_workflow(run.method)
 
     def _version_after_retry(self, context: Context, run: RunRecord) -> int | None:
-        """0 if its host has yet to choose between two. None below `Feature.PINNED_RUNS`."""
+        """0 if its host has yet to choose between two. None below `Feature.PINNED_RUNS`, and for a
+        run that is not pinned and may pause again."""
         if context.level < Feature.PINNED_RUNS:
             return None
         row = self._runs.versions.of(run)
         current = self._hosts.version
-        return 0 if row.is_pinned and row.version != current else current
+        if row.version in (0, current):
+            return current
+        return 0 if row.is_pinned else None if run.state == PAUSED else current
 
     def _with_versions(self, records: list[Fields]) -> Fields:
         versions = [tuple(self._runs.versions.of(RunRecord._make(each))) for each in records]

@@ -29,11 +29,12 @@ class RunVersions:
     """The runs that were open at `Feature.PINNED_RUNS` have no rows. They count as having the code
     that was deployed then."""
 
-    __slots__ = ("_at_upgrade", "_hosts", "_rows", "_tables")
+    __slots__ = ("_at_upgrade", "_hosts", "_rows", "_tables", "failed")
 
     def __init__(self, tables: Tables, hosts: ActorHosts) -> None:
         self._tables = tables
         self._rows = tables.run_versions
+        self.failed = tables.failed_pinned_runs
         self._hosts = hosts
         self._at_upgrade = 0  # that version, once anything has changed since
 
@@ -72,9 +73,9 @@ class RunVersions:
             after = RunVersion(self._hosts.version_for(new.key))
         if after is not before:
             self._rows.put((new.key, new.id), after)
-        self._count(after, new.state, 1)
+        self._count(after, new, 1)
         if old is not None:
-            self._count(before, old.state, -1)
+            self._count(before, old, -1)
 
     def report(self, context: Context, run: RunRecord, reported: RunVersion) -> None:
         """A host has given a run its own code; or without a version, has found a `misfit`."""
@@ -92,21 +93,26 @@ class RunVersions:
         if before not in (NO_VERSION, version):
             self.note_upgrade(context)
             self._rows.put((run.key, run.id), version)
-            self._count(version, run.state, 1)
-            self._count(before, run.state, -1)
+            self._count(version, run, 1)
+            self._count(before, run, -1)
 
     def remove(self, run: RunRecord) -> None:
         """A run that has ended is deleted."""
         if (row := self._rows.pop((run.key, run.id))) is not None:
-            self._count(row, run.state, -1)
+            self._count(row, run, -1)
 
     @property
     def _begun_count(self) -> int:
         return sum(self._tables.runs_per_state.get(state, 0) for state in BEGUN)
 
-    def _count(self, row: RunVersion, state: str, change: int) -> None:
+    def _count(self, row: RunVersion, run: RunRecord, change: int) -> None:
+        state = run.state
         if row.version and (state in BEGUN or (row.is_pinned and state not in FINAL)):
             self._hosts.count_runs(row.version, state == FAILED, change)
+            if state == FAILED:
+                (before,) = self.failed.pop(run.key) or (0,)
+                if before + change:
+                    self.failed.put(run.key, (before + change,))
 
     def snapshot(self) -> dict[str, Any]:
         """Its part of the head. Snapshots of earlier feature levels must not have that key."""

@@ -57,13 +57,14 @@ class ClaimedSlot(NamedTuple):
 
 
 class LoadedActor(NamedTuple):
-    """A `StoredState`, and the id of the `run` that occupies the actor. Without one, that field is
-    not sent."""
+    """A `StoredState`, and the id of the `run` that occupies the actor. It `has_failed_run` if a
+    pinned one waits for a retry. Empty fields at the end are not sent."""
 
     state: bytes = b""
     version: int = 0
     timers: bytes = b""
     run: str = ""
+    has_failed_run: bool = False
 
 
 class Owner(NamedTuple):
