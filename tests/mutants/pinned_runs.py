@@ -11,7 +11,7 @@ from paxos_ray.machines.actors.turns.hosts import ActorHosts
 from paxos_ray.simulation.workloads.pinned_schedule import PinnedSchedule
 from paxos_ray.simulation.workloads.workflow_ledger import HANDOVER, KEPT, OLD_STATE, PINNED
 from tests.core.harness import plant
-from tests.mutants.mutant import PROGRESS, mutant
+from tests.mutants.mutant import mutant
 
 
 def pinned(seed: int) -> str | None:
@@ -25,7 +25,7 @@ def pin_is_ignored(patch: pytest.MonkeyPatch) -> None:
     plant(patch, Activations, "_choose_code", "known.is_pinned and not known.is_moving", "False")
 
 
-@mutant(PINNED, PROGRESS, run=pinned)
+@mutant(PINNED, run=pinned)
 def migration_before_the_fit(patch: pytest.MonkeyPatch) -> None:
     """Fit comes first: the actor of a run is migrated, although the run then pauses."""
     plant(patch, Activations, "_choose_code", "known.is_moving or migration", "known.is_moving")

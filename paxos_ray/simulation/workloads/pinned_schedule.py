@@ -16,6 +16,7 @@ from paxos_ray.machines.actors.schema.run_rows import (
     FAILED,
     FINAL,
     PAUSED,
+    RUNNING,
     RunRecord,
     RunVersion,
     VersionUse,
@@ -29,6 +30,7 @@ from paxos_ray.simulation.workloads.workflow_schedule import WorkflowSchedule
 from paxos_ray.simulation.world.monitor import Violation
 
 _CHECK_INTERVAL_MS: Final = 50
+_MOVE_INTERVAL_MS: Final = 70
 
 
 class PinnedSchedule(WorkflowSchedule):
@@ -68,7 +70,15 @@ class PinnedSchedule(WorkflowSchedule):
             clock.at(self._busy_time(), self._inject, "new version")
         for _ in range(random.randint(0, 4)):
             clock.at(random.randrange(100, FAULTS_MS), self._choose_code, random.random() < 0.2)
+        if random.random() < 0.5:
+            for time_ms in range(0, 2 * FAULTS_MS, _MOVE_INTERVAL_MS):
+                clock.at(time_ms, self._move_busy_runs)
         self._check_versions()
+
+    def _move_busy_runs(self) -> None:
+        """Random times seldom meet a step that runs on earlier code."""
+        busy = [(run.key, run.id) for run in self._island.runs() if run.state == RUNNING]
+        self._island.change("move_runs", busy)
 
     def _choose_code(self, pins: bool) -> None:
         for run in self._island.runs():

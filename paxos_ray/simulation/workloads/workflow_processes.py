@@ -24,7 +24,7 @@ from paxos_ray.durable.runtime.interfaces import WorkflowRunner
 from paxos_ray.durable.runtime.loaded_run import LoadedRun
 from paxos_ray.durable.runtime.storing import Instance
 from paxos_ray.durable.workflows.execution import Misfit
-from paxos_ray.durable.workflows.journal import OUTPUT, RESULT, Entry
+from paxos_ray.durable.workflows.journal import OUTPUT, RESULT, RETRY, Entry
 from paxos_ray.durable.workflows.steps import Attempt, error_entry
 from paxos_ray.machines.actors.schema.item_rows import ItemsPage, PageRequest
 from paxos_ray.machines.actors.schema.run_rows import COMPLETED, FAILED, PAUSED
@@ -42,6 +42,7 @@ from paxos_ray.simulation.workloads.step_processes import RayClient, SimulatedRa
 from paxos_ray.simulation.workloads.workflow_ledger import (
     OLD_STATE,
     PATH,
+    PINNED,
     WORKFLOW,
     RunHistory,
     StepResult,
@@ -250,6 +251,7 @@ class WorkflowHost(HostProcess):
 
         runner = runner_of(version)
         self._now_ms = runner.now_ms
+        self._code_of = code_of
         self._has_long_steps = bool(code_of(version).long_steps)
         self._processes = RayClient(ray, self)
         self.host.turns.runs.level = LEVEL
@@ -303,6 +305,8 @@ class WorkflowHost(HostProcess):
                 _check_activation(turn.instance.loaded, update.state, update.note)
             elif update.state == PAUSED and self._replayed and self._replayed[-1].fits:
                 raise Violation(PATH, f"a trial pauses a run, though it fits: {update.note}")
+            if update.version is not None and update.version.version and update.is_put_off:
+                self._check_migration(turn, update.version.version)
             if update.state == PAUSED:
                 island.ledger.misfits.add(update.note)
             elif update.state == FAILED:  # the size of a traceback differs between installations
@@ -314,6 +318,14 @@ class WorkflowHost(HostProcess):
             self.after(island.random.choice((2, 20, 300)), self.host.turns.finish, turn, outcome)
         else:
             self.host.turns.finish(turn, outcome)
+
+    def _check_migration(self, turn: Turn, version: int) -> None:
+        """A run takes this version with the migration of its actor, so it cannot go back."""
+        assert turn.journal is not None
+        earlier = self._code_of(turn.journal.version.version or version)
+        kinds = {Entry.unpack(row).kind for row in turn.journal.rows}
+        if earlier.shape != self._code_of(version).shape and RESULT in kinds and RETRY not in kinds:
+            raise Violation(PINNED, f"{turn.run_id} is migrated for code that does not fit it")
 
     def _begin(self, attempt: Attempt) -> None:
         """A step goes on when it is cancelled, as one in a thread does."""
