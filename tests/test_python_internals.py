@@ -30,6 +30,7 @@ import ray.cloudpickle
 from ray._private import serialization
 
 from paxos_ray import NestedCall
+from paxos_ray.durable.code.ray_ids import RayIds
 from paxos_ray.durable.data.values import plain_pickle
 from paxos_ray.durable.inspection import load_without_code
 from paxos_ray.durable.runtime.awaited_references import report_cancelled_waits
@@ -622,6 +623,19 @@ def test_only_class_setstate_gives_a_skeleton_its_attributes(shop: Any, name: st
     cls.version = "new"
     assert load_class(packed).version == "old"
     assert load_class(packed, {key_of(cls): cls}.get).version == "new"
+
+
+@CLASS_AND_ENUM
+def test_ray_knows_a_class_by_the_id_that_its_host_gives_it(shop: Any, name: str) -> None:
+    packed = by_value.pack_for_hosts([getattr(shop, name)], BytesIO(), lambda _: None)
+
+    def load(identity: bytes) -> Any:
+        return ClassTable((), pytest.fail).load(packed, RayIds(identity))
+
+    sent = ray.cloudpickle.dumps(load(b"version 1"))
+    on_next_host, other = load(b"version 1"), load(b"version 2")
+    assert pickle.loads(sent) is on_next_host
+    assert pickle.loads(ray.cloudpickle.dumps(other)) is other
 
 
 class DerivedPoint(Point):

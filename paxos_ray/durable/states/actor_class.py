@@ -20,12 +20,13 @@ from paxos_ray.durable.code.class_survey import survey_of
 from paxos_ray.durable.code.deployment import ACTOR_CLASS, functions_of
 from paxos_ray.durable.code.late_imports import changed_file_alarms
 from paxos_ray.durable.code.ray_handles import RESULT_WARNING, is_ray_handle
+from paxos_ray.durable.code.ray_ids import RayIds
 from paxos_ray.durable.code.shared_values import GlobalValueWatch, SharedValueWatch
 from paxos_ray.durable.code.task_errors import TASK_MARK, as_task_error
 from paxos_ray.durable.collections.base import DurableCollection, being_pickled
 from paxos_ray.durable.collections.owner import current_collections, touched_items
 from paxos_ray.durable.data.deployment_fields import (
-    Deployment,
+    Deployed,
     Migration,
     has_related,
     imports_of,
@@ -91,7 +92,7 @@ class ActorClass:
     """The code of a deployment, loaded. Raises `InvalidClass` if that fails. `warn` is told of
     values in states that will change their meaning."""
 
-    def __init__(self, client: Client, deployment: Deployment, warn: Callable[[str], None]) -> None:
+    def __init__(self, client: Client, deployment: Deployed, warn: Callable[[str], None]) -> None:
         self._client = client
         self.fresh_values: WeakValueDictionary[bytes, FreshValue] = WeakValueDictionary()
         """By their placeholders. Their attempts hold them."""
@@ -110,9 +111,12 @@ class ActorClass:
         self.alarms = list(changed_file_alarms(imports, deployment.get("parts", {})))
         """Those that are known from the start."""
         self._table = ClassTable(imports, warn)
+        # A restored island has other handles in the same code, and its own further versions.
+        place = client.island, client.credentials.root, deployment["id"], deployment["version"]
+        self._ids = RayIds(repr(place).encode() + deployment["code"])
         try:
             with AtHome(client):
-                self.cls: Any = self._table.load(deployment["code"])
+                self.cls: Any = self._table.load(deployment["code"], self._ids)
                 own = self._load_other_classes()
         except BaseException as error:  # noqa: BLE001 - unpickling can raise anything
             raise InvalidClass(f"{self.name} cannot be loaded: {format_error(error)}") from None
@@ -150,12 +154,12 @@ class ActorClass:
         for module, name, packed in deployment["companions"]:
             with suppress(Exception):  # most have nothing to do with the actors
                 key = module, name
-                own.setdefault(key, table.load(packed))
+                own.setdefault(key, table.load(packed, self._ids))
                 table.classes[key] = own[key]
         if has_related(deployment):
             for _module, _name, packed in deployment["related"]:
                 with suppress(Exception):  # then it arrives with its instances
-                    table.load(packed)
+                    table.load(packed, self._ids)
         return own
 
     def lend_names(self) -> None:

@@ -13,6 +13,7 @@ from typing import Any, NamedTuple
 
 from paxos_ray.durable.code.code_reader import digest_of
 from paxos_ray.durable.code.constant_identity import storing_warning
+from paxos_ray.durable.code.ray_ids import RayIds
 from paxos_ray.durable.code.reach import code_in
 from paxos_ray.durable.states.state_pickling import DeployedClassLoader
 from paxos_ray.machines.pickling.by_value import Key, key_of, load_class
@@ -51,9 +52,10 @@ class ClassTable:
         self._checked: set[Key] = set()
         self._views: dict[ModuleType, Any] = {}
 
-    def load(self, packed: bytes) -> Any:
+    def load(self, packed: bytes, ids: RayIds | None = None) -> Any:
         """The value of a pickle with code, whose classes are those of the table. The classes in
-        further pickles after it are added, too, up to the first that cannot be loaded."""
+        further pickles after it are added, too, up to the first that cannot be loaded. New code
+        gets these `ids`."""
         loader = _Loader(packed, self)
         value = loader.load()
         with suppress(Exception):  # `EOFError` after the last one
@@ -63,7 +65,10 @@ class ClassTable:
                 loader.load()
         for scope in loader.importing:  # cloudpickle has reset them, and inner functions read them
             scope["__builtins__"] = self.builtins
-        self._add_functions(loader.memo.copy().values())
+        values = loader.memo.copy().values()
+        self._add_functions(values)
+        if ids is not None:
+            ids.assign(loader.pickled_ids, values)
         return value
 
     def _add_functions(self, values: Iterable[Any]) -> None:
@@ -188,6 +193,8 @@ class _Loader(DeployedClassLoader):
         self.identified: list[type] = []
         """The new classes that their names identify. Before release 0.8, most had only the last
         part of their names in pickles."""
+        self.pickled_ids: dict[type, str] = {}
+        """Cloudpickle's ids of the new classes, in the process that has pickled them."""
 
     def find_class(self, module: str, name: str) -> Any:
         found = super().find_class(module, name)
@@ -205,6 +212,8 @@ class _Loader(DeployedClassLoader):
 
     def _make_class(self, key: Key, make: Callable[..., type], args: tuple[Any, ...]) -> type:
         cls = super()._make_class(key, make, args)
+        if self.lookups[key] is None:
+            self.pickled_ids[cls] = args[-2]
         _, name = key
         # For any class but an enum, cloudpickle's fourth argument is the class's namespace.
         has_full_name = make.__name__ == "_make_skeleton_enum" or "__qualname__" in args[3]

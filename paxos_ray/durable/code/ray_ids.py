@@ -1,0 +1,79 @@
+"""Gives loaded code the ids by which Ray's workers recognize its classes and remote functions.
+
+A worker keeps the first pickle of each function id, and has one class for each class id. A loaded
+class would get a random id, while a function would keep the one from the deploying program. So a
+task would have other classes than its arguments, or the code of another version. Here both depend
+only on the deployment: they are equal on all hosts, and differ between versions.
+"""
+
+from __future__ import annotations
+
+import sys
+import threading
+from collections.abc import Iterable, Mapping
+from hashlib import blake2b
+from itertools import count
+from typing import Any, Final
+from uuid import UUID
+from weakref import WeakValueDictionary
+
+_CLOUDPICKLE: Final = "ray.cloudpickle.cloudpickle"  # this package must not import Ray
+_PREFIX: Final = "paxos_ray "
+
+_in_use: WeakValueDictionary[str, RayIds] = WeakValueDictionary()
+_lock = threading.Lock()
+
+
+class RayIds:
+    """Those of the code that `identity` stands for. Further copies of it in this process, as on a
+    test island, get other ids while this object exists. `variant` tells only functions apart."""
+
+    def __init__(self, identity: bytes, variant: str = "") -> None:
+        digest = blake2b(identity, digest_size=16).hexdigest()
+        with _lock:
+            prefixes = (f"{_PREFIX}{digest} {copy} " for copy in count())
+            self._prefix = next(each for each in prefixes if each not in _in_use)
+            _in_use[self._prefix] = self
+        self._variant = variant
+        self._given: set[str] = set()
+
+    def assign(self, classes: Mapping[type, str], values: Iterable[Any]) -> None:
+        """For the new `classes` of a pickle, with their ids in it, and for all its `values`."""
+        cloudpickle: Any = sys.modules.get(_CLOUDPICKLE)
+        if cloudpickle is None:
+            return
+        for cls, pickled_id in classes.items():
+            if pickled_id not in self._given:  # a local class can be loaded twice
+                self._given.add(pickled_id)
+                id = self._prefix + pickled_id
+                with cloudpickle._DYNAMIC_CLASS_TRACKER_LOCK:  # noqa: SLF001 - see CONTRIBUTING.md
+                    cloudpickle._DYNAMIC_CLASS_TRACKER_BY_CLASS[cls] = id  # noqa: SLF001
+                    cloudpickle._DYNAMIC_CLASS_TRACKER_BY_ID[id] = cls  # noqa: SLF001
+        for value in values:
+            kind = type(value)
+            if (kind.__module__, kind.__name__) == ("ray.remote_function", "RemoteFunction"):
+                self._assign_to_function(vars(value))
+            elif (kind.__module__, kind.__name__) == ("ray.actor", "_ActorClassMetadata"):
+                self._assign_to_actor_class(value)
+
+    def is_of_other_code(self, cls: type) -> bool:
+        """Whether a class belongs to another deployment, or to another copy of this one."""
+        tracker = getattr(sys.modules.get(_CLOUDPICKLE), "_DYNAMIC_CLASS_TRACKER_BY_CLASS", {})
+        id: str = tracker.get(cls, "")
+        return id.startswith(_PREFIX) and not id.startswith(self._prefix)
+
+    def _assign_to_function(self, attributes: dict[str, Any]) -> None:
+        attributes["_uuid"] = UUID(self._derived(attributes["_uuid"]))
+        attributes["_last_export_cluster_and_job"] = None  # the program may have called it
+
+    def _assign_to_actor_class(self, metadata: Any) -> None:
+        if not metadata.is_cross_language:
+            old = metadata.actor_creation_function_descriptor
+            metadata.actor_creation_function_descriptor = type(old)(
+                old.module_name, old.function_name, old.class_name, self._derived(old.function_hash)
+            )
+            metadata.last_export_cluster_and_job = None
+
+    def _derived(self, pickled_id: object) -> str:
+        text = f"{self._prefix}{self._variant} {pickled_id}"
+        return blake2b(text.encode(), digest_size=16).hexdigest()
