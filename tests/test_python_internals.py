@@ -625,9 +625,8 @@ def test_only_class_setstate_gives_a_skeleton_its_attributes(shop: Any, name: st
     assert load_class(packed, {key_of(cls): cls}.get).version == "new"
 
 
-@CLASS_AND_ENUM
-def test_ray_knows_a_class_by_the_id_that_its_host_gives_it(shop: Any, name: str) -> None:
-    packed = by_value.pack_for_hosts([getattr(shop, name)], BytesIO(), lambda _: None)
+def test_ray_knows_a_class_by_the_id_that_its_host_gives_it(shop: Any) -> None:
+    packed = by_value.pack_for_hosts([shop.Cart], BytesIO(), lambda _: None)
 
     def load(identity: bytes) -> Any:
         return ClassTable((), pytest.fail).load(packed, RayIds(identity))

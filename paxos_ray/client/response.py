@@ -12,6 +12,7 @@ from paxos_ray.client.live_iterator import limit_of
 from paxos_ray.client.program_end import end_daemon_thread, suspend_daemon_task
 from paxos_ray.client.steps import waits_through_outage
 from paxos_ray.machines.errors import UnknownObject
+from paxos_ray.machines.pickling.changed_classes import receiver
 from paxos_ray.machines.values.checks import Duration
 from paxos_ray.procession.wakeup import Wakeup
 from paxos_ray.released_names import keep_names
@@ -51,6 +52,7 @@ class Response(Generic[T], metaclass=_WithAdvice):
         "_value",
         "intercept",
         "may_repeat",
+        "receiver",
         "step",
         "weight",
     )
@@ -60,6 +62,7 @@ class Response(Generic[T], metaclass=_WithAdvice):
         # Asked if the session ends before the answer: whether to send the call again.
         self.may_repeat: Callable[[], bool] | None = None
         self.step: Any = None  # the context of the step whose call of an actor this answers
+        self.receiver = receiver.get()  # the answer is loaded in another thread
         # Told of the answer first, with its error. If it returns True, the call is sent again.
         self.intercept: Callable[[Exception | None], bool] | None = None
         self._done = False

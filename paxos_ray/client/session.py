@@ -24,6 +24,7 @@ from paxos_ray.machines import (
     encode_batch,
     value_of,
 )
+from paxos_ray.machines.pickling.changed_classes import receiver
 from paxos_ray.wire.errors import InvalidArgument, OutcomeUnknown
 
 BATCH = 2_000
@@ -67,10 +68,19 @@ Answered = tuple[Response[Any], Reply]
 """A response, and its reply."""
 
 
+def value_for(response: Response[Any], reply: Reply) -> Any:
+    """As `value_of`, with the classes of the code that has made the call."""
+    token = receiver.set(response.receiver)
+    try:
+        return value_of(reply)
+    finally:
+        receiver.reset(token)
+
+
 def deliver(response: Response[Any], reply: Reply) -> None:
     """Set the result or error of `response` from a reply."""
     try:
-        value = value_of(reply)
+        value = value_for(response, reply)
     except Exception as error:  # noqa: BLE001 - any error of the method
         response.set_error(error)
     except BaseException as error:  # noqa: BLE001 - else later replies would be lost

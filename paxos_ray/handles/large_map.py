@@ -17,6 +17,7 @@ from paxos_ray.handles.map import Map
 from paxos_ray.handles.objects import check_name
 from paxos_ray.machines.errors import InvalidArguments, format_error
 from paxos_ray.machines.level import Feature
+from paxos_ray.machines.pickling.changed_classes import receiver
 from paxos_ray.machines.values.checks import Duration, text
 from paxos_ray.released_names import keep_names
 from paxos_ray.retry import Deadline
@@ -159,7 +160,8 @@ class LargeMap:
                 raise UpgradeNeeded(f"a later release has put {key!r} into {self!r}: install it")
             pickled = fetch(self._client.link.value_stores, content, deadline)
             if pickled is not None:
-                return unpack_value(pickled)
+                code = receiver.get()
+                return unpack_value(pickled, code.load_large) if code else unpack_value(pickled)
             if patience.expired:
                 raise ValueLost(
                     f"{self!r}: no citizen that answers has an intact copy of the value of "

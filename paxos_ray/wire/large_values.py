@@ -8,7 +8,7 @@ from __future__ import annotations
 
 import pickle
 import struct
-from collections.abc import Iterable, Iterator, Sequence
+from collections.abc import Callable, Iterable, Iterator, Sequence
 from hashlib import blake2b
 from typing import Any, NamedTuple, Self
 from urllib.parse import unquote
@@ -140,7 +140,7 @@ class PackedValue:
             yield b"".join(piece)
 
 
-def unpack_value(content: bytearray) -> Any:
+def unpack_value(content: bytearray, loads: Callable[..., Any] = pickle.loads) -> Any:
     """Decode a value. The bytes are not copied: large arrays are views of them."""
     view = memoryview(content)
     (count,) = struct.unpack_from(">Q", view)
@@ -149,7 +149,7 @@ def unpack_value(content: bytearray) -> Any:
     for size in sizes:
         buffers.append(view[offset : offset + size])
         offset = _aligned(offset + size)
-    return pickle.loads(buffers[0], buffers=buffers[1:])
+    return loads(buffers[0], buffers=buffers[1:])
 
 
 def digest_of(parts: Iterator[bytes] | Sequence[bytes | memoryview]) -> str:

@@ -16,7 +16,7 @@ from paxos_ray.client.client import Client
 from paxos_ray.client.event_loop import Waker, in_thread, shared_loop
 from paxos_ray.client.home import AtHome
 from paxos_ray.client.response import Response
-from paxos_ray.client.session import deliver
+from paxos_ray.client.session import deliver, value_for
 from paxos_ray.client.steps import current_step, task_of_step, waiting_writes
 from paxos_ray.durable.calling.large_values import RunName, content_of, expand
 from paxos_ray.durable.calling.pending_calls import Call, PendingCalls
@@ -33,7 +33,6 @@ from paxos_ray.durable.data.protocol import (
     decode_reply,
 )
 from paxos_ray.machines.actors.schema.run_rows import FAILED, RunRecord
-from paxos_ray.machines.classes.results import value_of
 from paxos_ray.retry import spawn
 
 CHECK_INTERVAL_S = 0.05
@@ -183,7 +182,7 @@ class ActorCaller:
             if content_of(reply) is None:
                 self._deliver(response, reply)
             else:
-                response.set_result(await in_thread(partial(self._read_large, reply)))
+                response.set_result(await in_thread(partial(self._read_large, response, reply)))
         except Exception as error:  # noqa: BLE001 - the caller gets it
             response.set_error(error)
 
@@ -201,9 +200,9 @@ class ActorCaller:
                 children.note(name, response)
                 return run
 
-    def _read_large(self, reply: bytes) -> Any:
+    def _read_large(self, response: Response[Any], reply: bytes) -> Any:
         with AtHome(self._client):
-            return value_of(decode_reply(expand(self._client, reply)))
+            return value_for(response, decode_reply(expand(self._client, reply)))
 
 
 def _writes_for(call: Call) -> Any:

@@ -135,6 +135,9 @@ class About(Description, _Identity):
 class Deployed(Deployment, _Identity):
     """The whole deployment, as it is read from the store."""
 
+    is_earlier: NotRequired[bool]
+    """A host adds it to one that was replaced, for the runs that are pinned to it."""
+
 
 class Migration(NamedTuple):
     """A pickled function that is active from the generation `since` on. `python` has compiled

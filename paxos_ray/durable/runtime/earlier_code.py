@@ -64,6 +64,7 @@ class EarlierCode:
             "state_bytes": current["state_bytes"],
             "cache_bytes": current["cache_bytes"],
             "max_waiting": current["max_waiting"],
+            "is_earlier": True,
         }
         try:
             return self._make({**earlier, **settings})  # type: ignore[typeddict-item]

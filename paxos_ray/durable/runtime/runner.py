@@ -59,6 +59,7 @@ from paxos_ray.machines.errors import (
     format_error,
 )
 from paxos_ray.machines.pickling.by_value import LimitedBuffer, pack
+from paxos_ray.machines.pickling.changed_classes import receiver
 from paxos_ray.machines.pickling.converted import reduce_converted
 from paxos_ray.machines.pickling.exceptions import reduction
 from paxos_ray.machines.values.scalar_types import ATOMS
@@ -163,6 +164,7 @@ class Runner:
         collections.reader = partial(self.read_items, turn)
         context_token = current_context.set(context)
         collections_token = current_collections.set(collections)
+        receiver_token = receiver.set(self.code.answers)
         cause: BaseException | None
         try:
             return self._run(turn, instance, context)
@@ -184,6 +186,7 @@ class Runner:
             context._close()  # noqa: SLF001 - not for users
             current_context.reset(context_token)
             current_collections.reset(collections_token)
+            receiver.reset(receiver_token)
             collections.reader = None
             turn.item_bytes = 0 if turn.instance is None else instance.collections.size
             del self.running[turn]

@@ -59,6 +59,7 @@ from paxos_ray.machines.classes.results import failure_of, raised
 from paxos_ray.machines.context import current_context
 from paxos_ray.machines.errors import DoNotRetry, OperationFailed, TooLarge, format_error
 from paxos_ray.machines.level import Feature
+from paxos_ray.machines.pickling.changed_classes import receiver
 from paxos_ray.wire.errors import UpgradeNeeded
 
 _THREADS_STUCK_S: Final = 10.0
@@ -197,6 +198,7 @@ class StepRunner:
         attempt.context = StepContext(runner, invocation, outer.run_id, attempt, self._report)
         current_context.set(attempt.context)
         current_step.set(attempt.context)
+        receiver.set(runner.code.answers)
         if attempt.number > 1 and attempt.context._is_repeat:  # noqa: SLF001 - not for users
             name = f"the step {attempt.method}"
             repeats[attempt.context] = Repeat(name, True, self._client.core, self._runner.warn)

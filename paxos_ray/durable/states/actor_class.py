@@ -10,6 +10,7 @@ import inspect
 import pickle
 from collections.abc import Callable, Mapping
 from contextlib import suppress
+from functools import partial
 from typing import Any, TypeVar
 from weakref import WeakValueDictionary
 
@@ -33,6 +34,7 @@ from paxos_ray.durable.data.deployment_fields import (
     layouts_of,
 )
 from paxos_ray.durable.data.values import plain_pickle
+from paxos_ray.durable.states.answers import AnswerLoader
 from paxos_ray.durable.states.class_table import ClassTable
 from paxos_ray.durable.states.pickled_names import lend_names
 from paxos_ray.durable.states.state_pickling import (
@@ -126,6 +128,7 @@ class ActorClass:
             name for name, function in self.functions.items() if is_workflow(function)
         )
         self.pinned = frozenset(name for name in self.workflows if is_pinned(self.functions[name]))
+        self.answers = AnswerLoader(self._table, bool(self.pinned or deployment.get("is_earlier")))
         self.transients = transient_names(self.cls)
         self.catalogue = Catalogue(own)
         self.catalogue.find_successor = self._find_class
@@ -273,7 +276,7 @@ class ActorClass:
     def load_error(self, packed: bytes, traceback: str) -> Exception:
         """The exception of a step."""
         with AtHome(self._client):
-            error = raised_here(packed, self.catalogue) if packed else None
+            error = raised_here(packed, partial(unpack, catalogue=self.catalogue))
         if error is None:
             last_line = traceback.rpartition("\n")[2]
             error = OperationFailed(last_line)

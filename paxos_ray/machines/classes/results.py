@@ -22,7 +22,7 @@ from paxos_ray.machines.errors import (
     from_reply,
 )
 from paxos_ray.machines.pickling.by_value import pack
-from paxos_ray.machines.pickling.changed_classes import unpack_result
+from paxos_ray.machines.pickling.changed_classes import receiver, unpack_result
 from paxos_ray.machines.pickling.exceptions import pack_raised, raised_here, reduction, text_of
 from paxos_ray.machines.pickling.result_size import result_size
 from paxos_ray.machines.pickling.structural_digest import structural_digest
@@ -139,7 +139,8 @@ def failure_of(reply: Reply) -> str:
 
 
 def _error_of(_: bytes, name: str, text: str, trace: str, packed: bytes) -> Exception:
-    error = raised_here(packed) if packed else None
+    code = receiver.get()
+    error = raised_here(packed) if code is None else raised_here(packed, code.load)
     if error is None:
         error = OperationFailed(f"{name}: {text}")
     error.__cause__ = RemoteTraceback(trace)

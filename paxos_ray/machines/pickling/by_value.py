@@ -440,6 +440,12 @@ def resolve(module: str, name: str, packed: bytes) -> type:
     catalogue = _catalogue.get()
     if catalogue is not None:
         return catalogue.find(key, packed)
+    return class_of_caller(key, packed, pickle.loads)
+
+
+def class_of_caller(key: Key, packed: bytes, load: Callable[[bytes], type]) -> type:
+    """As `resolve` without a catalogue. `load` makes the packed class."""
+    module, name = key
     local: Any = sys.modules.get(module)
     if local is None and not is_user_module(module):
         with suppress(ImportError):  # it is installed, and its class may be needed later
@@ -449,7 +455,7 @@ def resolve(module: str, name: str, packed: bytes) -> type:
     if isinstance(local, type):
         return local
     if key not in _caller_classes:
-        _caller_classes[key] = _same_class(pickle.loads(packed))
+        _caller_classes[key] = _same_class(load(packed))
     return _caller_classes[key]
 
 

@@ -10,13 +10,14 @@ import dataclasses
 import pickle
 import sys
 from collections import OrderedDict, deque
-from collections.abc import Callable, Iterable
+from collections.abc import Callable, Iterable, Sequence
 from contextlib import suppress
+from contextvars import ContextVar
 from enum import Flag
 from functools import reduce
 from io import BytesIO
 from operator import or_
-from typing import Any
+from typing import Any, Protocol
 
 from paxos_ray.machines.level import Feature
 from paxos_ray.machines.pickling.by_value import Catalogue, Find, Key, resolve, unpack, using
@@ -35,12 +36,30 @@ class Mismatch(Exception):
     """A value does not fit the present version of its class."""
 
 
+class Receiver(Protocol):
+    """Code that has classes of its own, apart from those of its process."""
+
+    def load(self, packed: bytes) -> Any:
+        """As `unpack_result`, with those classes."""
+
+    def load_large(self, packed: memoryview, *, buffers: Sequence[memoryview]) -> Any:
+        """Likewise, for a pickle from `pack_in_parts`."""
+
+
+receiver: ContextVar[Receiver | None] = ContextVar("paxos_ray receiver", default=None)
+"""In a durable actor and its steps: the code that gets the results of calls."""
+
+
 class _LayoutChanged(BaseException):
     """Ends the fast attempt to load a pickle."""
 
 
 class FieldMatcher:
     """Loads one pickle. Its classes are found as by `unpack`, with `catalogue` and `find`."""
+
+    refuses_renames = False
+    """Whether it is a `Mismatch` in any class if one field is gone and another is new. Otherwise a
+    plain `__dict__` keeps the old value for a migration, and the new field gets its default."""
 
     def __init__(
         self,
@@ -153,6 +172,11 @@ class FieldMatcher:
         if old is None or _has_own_setstate(cls):
             return False
         new, values = layout_of(cls), _values(cls, old, state)
+        if self.refuses_renames:
+            gone = [name for name in old.fields if name in values and name not in new.fields]
+            added = [name for name in new.fields if name not in (*values, *old.fields)]
+            if gone and added:
+                raise Mismatch(_as_renamed(cls, gone[0], added[0]))
         if unset := _fill(cls, old, values):
             self._unset[id(instance)] = instance, unset
         removed = removed_fields(old, new)
@@ -183,6 +207,8 @@ def unpack_result(packed: bytes) -> Any:
     only the caller knows, and that has no default, stays unset. Raises as `unpack_arguments`."""
     if b"resolve" not in packed:
         return unpack(packed)
+    if (code := receiver.get()) is not None:
+        return code.load(packed)
     loader = FieldMatcher()
     result = loader.load(packed)
     loader.drop_removed()
@@ -234,14 +260,17 @@ def _fill(cls: type, old: Layout, values: dict[str, Any]) -> dict[str, str]:
     for name in (*new.fields, *new.private):
         if name in values or name in old.fields or name in old.private:
             continue
-        field = f"{cls.__qualname__}.{name}"
         if removed and name in new.fields:
-            unset[name] = f"the field {field} is new and `{removed[0]}` is gone, as after a rename"
+            unset[name] = _as_renamed(cls, removed[0], name)
         elif (default := _default(cls, name)) is None:
-            unset[name] = f"the new field {field} has no constant default"
+            unset[name] = f"the new field {cls.__qualname__}.{name} has no constant default"
         else:
             values[name] = default()
     return unset
+
+
+def _as_renamed(cls: type, gone: str, added: str) -> str:
+    return f"the field {cls.__qualname__}.{added} is new and `{gone}` is gone, as after a rename"
 
 
 def _default(cls: Any, name: str) -> Callable[[], Any] | None:

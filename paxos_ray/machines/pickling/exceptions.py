@@ -9,13 +9,14 @@ earlier versions raised.
 from __future__ import annotations
 
 import asyncio
+from collections.abc import Callable
 from contextlib import suppress
 from functools import lru_cache
 from types import GetSetDescriptorType, MemberDescriptorType, new_class
 from typing import Any, Self
 
 from paxos_ray.machines.errors import OperationFailed, format_error
-from paxos_ray.machines.pickling.by_value import Catalogue, pack, unpack
+from paxos_ray.machines.pickling.by_value import pack, unpack
 from paxos_ray.machines.pickling.structural_digest import structural_digest
 from paxos_ray.machines.values.reprs import safe_repr
 from paxos_ray.released_names import keep_names
@@ -54,10 +55,10 @@ def _checked(packed: bytes) -> bytes:
     return packed
 
 
-def raised_here(packed: bytes, catalogue: Catalogue | None = None) -> Exception | None:
-    """The exception that `pack_raised` was given, to raise it here; None if it cannot be made."""
+def raised_here(packed: bytes, load: Callable[[bytes], Any] = unpack) -> Exception | None:
+    """The exception that `pack_raised` was given, to raise it here; None if `load` fails."""
     try:
-        error = unpack(packed, catalogue)
+        error = load(packed)
         if vars(error).pop(_CHANGED, False):
             error = _remade(type(error), *_state(error))
     except BaseException:  # noqa: BLE001 - the class may be missing here, or raise anything
