@@ -3,6 +3,7 @@ own files, and the program that deploys the class need not be able to."""
 
 from __future__ import annotations
 
+import os
 import sys
 from collections.abc import Iterable, Iterator
 from contextlib import suppress
@@ -15,6 +16,8 @@ from paxos_ray.durable.code.code_reader import digest_of
 from paxos_ray.durable.code.constant_identity import differs_from_copies
 from paxos_ray.durable.data.deployment_fields import Deployment, Parts, imports_of
 from paxos_ray.machines.pickling.bytecode import global_names, imported_by, nested_code
+
+_digests: dict[str, tuple[object, str]] = {}  # by module: the file's stamp, the digest of its code
 
 
 def late_modules(functions: Iterable[FunctionType]) -> dict[str, CodeType]:
@@ -41,15 +44,32 @@ def late_modules(functions: Iterable[FunctionType]) -> dict[str, CodeType]:
 
 def import_part(module: str, code: CodeType) -> tuple[str, str]:
     """The name and the digest of an imported module, as one of the `Parts`."""
-    return f"import {module}", digest_of(code)[:16]
+    return part_name(module), digest_of(code)[:16]
+
+
+def part_name(module: str) -> str:
+    """The name of an imported module among the `Parts`."""
+    return f"import {module}"
+
+
+def file_digest(module: str) -> str:
+    """The digest that `import_part` gives for the present file of a module. Raises anything if
+    there is none, or if it cannot be compiled."""
+    stamp: object = _spec(module).origin  # type: ignore[union-attr]
+    with suppress(OSError):  # it is in an archive, or is a namespace package
+        status = os.stat(str(stamp))
+        stamp = stamp, status.st_mtime_ns, status.st_size
+    known = _digests.get(module)
+    if known is None or known[0] != stamp:
+        known = _digests[module] = stamp, import_part(module, _compiled(module))[1]
+    return known[1]
 
 
 def changed_file_alarms(modules: Iterable[str], parts: Parts) -> Iterator[str]:
     """For a host: an alarm for each of these modules that has other code here than in `parts`."""
     for module in modules:
         with suppress(Exception):  # the method gets the error, when it imports the module
-            name, digest = import_part(module, _compiled(module))
-            if digest != parts[name]:
+            if file_digest(module) != parts[part_name(module)]:
                 yield (
                     f"a host's file of `{module}` differs from the one that was deployed, and a "
                     "function imports it in its body. Deploy the class again, or give the hosts "
@@ -63,7 +83,8 @@ def outdated_imports(earlier: Deployment, current: Deployment) -> Iterator[str]:
     for module in imports_of(earlier):
         is_same = False
         with suppress(Exception):  # the file is gone, or cannot be compiled
-            name, digest = import_part(module, _compiled(module))
+            name = part_name(module)
+            digest = file_digest(module)
             is_same = digest == earlier["parts"][name] == current["parts"].get(name, digest)
         if not is_same:
             yield module

@@ -137,6 +137,8 @@ class Deployed(Deployment, _Identity):
 
     is_earlier: NotRequired[bool]
     """A host adds it to one that was replaced, for the runs that are pinned to it."""
+    guards_imports: NotRequired[bool]
+    """A host adds it for the process of a detached step whose run has an `ImportGuard`."""
 
 
 class Migration(NamedTuple):

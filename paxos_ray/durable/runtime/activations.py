@@ -23,7 +23,7 @@ from paxos_ray.durable.data.values import MESSAGE_BYTES
 from paxos_ray.durable.host.runs import paused
 from paxos_ray.durable.host.slots import STARTS, Outcome, RunDelivery, RunUpdate, Turn, TurnKind
 from paxos_ray.durable.runtime.interfaces import WorkflowRunner
-from paxos_ray.durable.runtime.loaded_run import LoadedRun, moving_value
+from paxos_ray.durable.runtime.loaded_run import LoadedRun, check_guard, moving_value
 from paxos_ray.durable.runtime.misuse import encode_raised, for_user
 from paxos_ray.durable.runtime.storing import CACHE_SHARE
 from paxos_ray.durable.runtime.trials import after_migration, check_detached, check_waiting_values
@@ -187,6 +187,8 @@ class Activations:
 
     def _activate_pinned(self, turn: Turn, version: int) -> Outcome:
         runner = self._runner_for(turn, version)
+        if guard := runner.code.import_guard():
+            check_guard(guard, reads_files=True)
         if turn.actor.version > runner.code.generation:  # rule "old code reads old states"
             raise Misfit(
                 f"it is pinned to version {version}, but newer code has changed its actor. Deploy "
@@ -263,7 +265,11 @@ class Activations:
             if unreadable := loaded.is_pinned and _unreadable(loaded, messages):
                 messages = [each for each in messages if each not in unreadable]
             mail = [each.delivery.entry for each in messages if each.delivery.entry is not None]
+            if loaded.guard:  # the results of running steps are recorded first
+                check_guard(loaded.guard, reads_files=not loaded.execution.attempts.under_way)
             effects = loaded.execution.activate(mail, turn.run.events, self._runner.now_ms())
+            if loaded.guard:
+                check_guard(loaded.guard, reads_files=False)
             loaded.size += effects.size - effects.passing_bytes
             turn.item_bytes = min(loaded.memory_bytes, self._most_bytes)
             try:

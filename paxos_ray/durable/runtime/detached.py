@@ -14,6 +14,7 @@ from typing import Any, Final, NamedTuple, NoReturn
 from paxos_ray.client.client import Client
 from paxos_ray.client.event_loop import in_thread, shared_loop
 from paxos_ray.durable.calling.port import ask_island
+from paxos_ray.durable.code.import_guard import import_guard
 from paxos_ray.durable.host.permits import START_S
 from paxos_ray.durable.runtime.attempt_reports import AttemptReports, claim, is_claimed_by
 from paxos_ray.durable.runtime.attempt_watch import AttemptWatch, name_of
@@ -105,7 +106,10 @@ class DetachedSteps:
         if step.is_cleanup:  # a process of an earlier release does not know this field
             fields["is_cleanup"] = True
         name = name_of(attempt)
-        return StepJob(runner.name, runner.deployment, name, step.key, call, run.call_id, fields)
+        deployment = runner.deployment
+        if step.variables.get(import_guard):
+            deployment = {**deployment, "guards_imports": True}
+        return StepJob(runner.name, deployment, name, step.key, call, run.call_id, fields)
 
 
 class _Run(NamedTuple):
@@ -167,6 +171,8 @@ class AttemptProcess:
             step.call, step.target, step.options = runner.code.load_value(
                 job.call, runner.code.generation
             )
+            if job.deployment.get("guards_imports"):
+                step.variables.run(import_guard.set, runner.code.import_guard())
             if owns_process:
                 runner.code.lend_names()
         except BaseException as error:  # noqa: BLE001 - unpickling can raise anything

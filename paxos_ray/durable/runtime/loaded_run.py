@@ -4,12 +4,13 @@ from __future__ import annotations
 
 import time
 from collections.abc import Callable, Coroutine, Iterator
-from contextlib import contextmanager
+from contextlib import contextmanager, suppress
 from functools import partial
 from math import inf
 from typing import Any, Final
 
 from paxos_ray.durable.calling import large_values
+from paxos_ray.durable.code.import_guard import ImportGuard, import_guard
 from paxos_ray.durable.collections.owner import ActorCollections, current_collections
 from paxos_ray.durable.data.invocation import DetachedInvocation
 from paxos_ray.durable.host.slots import Turn
@@ -99,6 +100,7 @@ class _Active:
         if self._run is not None:
             self._run.workflow.turn = self._turn
             self._context_token = current_context.set(self._run.context)
+            import_guard.set(self._run.guard)
 
     def __exit__(self, *_: object) -> None:
         self._collections.reader = None
@@ -106,6 +108,7 @@ class _Active:
         if self._run is not None:
             self._run.workflow.turn = None
             current_context.reset(self._context_token)
+            import_guard.set(None)
 
 
 class LoadedRun:
@@ -118,6 +121,7 @@ class LoadedRun:
         """For `step_changes`: what its steps could reach after its last activation."""
         self.runner = runner
         self.is_pinned = turn.method in runner.code.pinned or _is_pinned(turn)
+        self.guard = runner.code.import_guard() if self.is_pinned else None
         with _Active(runner, turn, self.instance.collections):
             runner.load(turn, self.instance)
         warn = partial(runner.report_mistake, turn.actor.key, turn.run_id)
@@ -145,6 +149,15 @@ class LoadedRun:
     def active(self, turn: Turn) -> _Active:
         """Within this, the method can run."""
         return _Active(self.runner, turn, self.instance.collections, self)
+
+
+def check_guard(guard: ImportGuard, reads_files: bool) -> None:
+    """Raises `Misfit` if the run of this guard must pause."""
+    if reads_files:
+        with suppress(ImportError):
+            guard.check_files()
+    if guard.refusal:
+        raise Misfit(guard.refusal)
 
 
 def _is_pinned(turn: Turn) -> bool:

@@ -23,6 +23,7 @@ from paxos_ray.client.home import AtHome
 from paxos_ray.client.repeats import Repeat, repeats
 from paxos_ray.client.response import Response
 from paxos_ray.client.waiting_writes import CHECK_INTERVAL_S
+from paxos_ray.durable.code.import_guard import import_guard
 from paxos_ray.durable.code.task_errors import TASK_MARK, as_task_error, cause_of
 from paxos_ray.durable.collections.owner import current_collections
 from paxos_ray.durable.data.invocation import DetachedInvocation
@@ -176,6 +177,8 @@ class StepRunner:
             refusal = UpgradeNeeded("a detached step needs a newer paxos_ray: renew the island")
             return error_entry(attempt.step, refusal, is_final=True)
         try:
+            if guard := import_guard.get():
+                guard.check_files()
             result = _call(self._values.call_of(attempt))
             is_plain = type(result) in _PLAIN_RESULTS
             if not is_plain and inspect.isawaitable(result) and not isinstance(result, Run):
@@ -328,6 +331,8 @@ class StepRunner:
         return entry._replace(time_ms=self._runner.now_ms()) if attempt.is_over else entry
 
     def _success(self, attempt: Attempt, result: Any) -> Entry:
+        if (guard := import_guard.get()) and attempt.context in guard.refused:  # it was caught
+            return self._failure(attempt, ImportError(guard.refusal))
         code = attempt.context._group.code  # noqa: SLF001 - not for users
         try:
             payload = self._values.pack(attempt, result)

@@ -19,6 +19,7 @@ from paxos_ray.client.home import AtHome
 from paxos_ray.durable.calling.large_values import expand
 from paxos_ray.durable.code.class_survey import survey_of
 from paxos_ray.durable.code.deployment import ACTOR_CLASS, functions_of
+from paxos_ray.durable.code.import_guard import ImportGuard
 from paxos_ray.durable.code.late_imports import changed_file_alarms
 from paxos_ray.durable.code.ray_handles import RESULT_WARNING, is_ray_handle
 from paxos_ray.durable.code.ray_ids import RayIds
@@ -164,6 +165,10 @@ class ActorClass:
                 with suppress(Exception):  # then it arrives with its instances
                     table.load(packed, self._ids)
         return own
+
+    def import_guard(self) -> ImportGuard | None:
+        """One for a run that is pinned to this code; None if it imports no file of the user."""
+        return ImportGuard(self._deployment) if self._table.imports else None
 
     def lend_names(self) -> None:
         """Let the standard pickle find this code. Only for a process that has no other."""

@@ -13,6 +13,7 @@ from typing import Any, NamedTuple
 
 from paxos_ray.durable.code.code_reader import digest_of
 from paxos_ray.durable.code.constant_identity import storing_warning
+from paxos_ray.durable.code.import_guard import import_guard, note_imported
 from paxos_ray.durable.code.ray_ids import RayIds
 from paxos_ray.durable.code.reach import code_in
 from paxos_ray.durable.states.state_pickling import DeployedClassLoader
@@ -152,7 +153,12 @@ class ClassTable:
         return self.classes.setdefault(key_of(cls), cls)
 
     def _import(self, *args: Any, **kwargs: Any) -> Any:
-        return self._view(builtins.__import__(*args, **kwargs))
+        module = builtins.__import__(*args, **kwargs)
+        if (guard := import_guard.get()) is not None:
+            guard.check_imported()
+        else:
+            note_imported(self.imports)
+        return self._view(module)
 
     def _view(self, module: ModuleType) -> Any:
         if not is_user_module(getattr(module, "__name__", "builtins")):

@@ -76,6 +76,9 @@ class _Class:
         self.pinned = self.workflows if is_pinned else ()
         self.functions: Mapping[str, Callable[..., Any]] = {WORKFLOW: SimulatedActor.work}
 
+    def import_guard(self) -> None:
+        return None
+
     def arguments(self, payload: bytes) -> tuple[tuple[Any, ...], dict[str, Any]]:
         return (int(payload),), {}
 

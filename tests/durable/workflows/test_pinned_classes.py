@@ -3,9 +3,11 @@
 from __future__ import annotations
 
 import logging
+import sys
 
 import pytest
 
+from tests.durable import outside
 from tests.durable.runs import ignores_unheard_errors, reaches
 from tests.support.soon import SOON_S
 
@@ -167,3 +169,101 @@ def test_the_program_keeps_its_own_classes(program, deploy):
     shops = deploy(module)
     shops["ann"].relay()
     assert module.describe(shops["other"].plain()) == OWN
+
+
+# -- files that functions import ------------------------------------------------------------------
+
+IMPORTING = """
+def ask(is_held):
+    if is_held:
+        hold("busy")
+    try:
+        import prompts
+    except ImportError:
+        return "no prompt"
+    note("asked", prompts.TEXT)
+    return prompts.TEXT
+
+def prepare():
+    note("prepared")
+    hold("busy")
+
+class Shop:
+    def peek(self):
+        return ask(False)
+
+    @workflow(pinned={pinned})
+    async def order(self, way):
+        await go()
+        if way in ("after a step", "in the method"):
+            await step(prepare)
+        if way == "in the method":
+            import prompts
+            return prompts.TEXT
+        return await step.options(attempts=1, detached=way == "detached")(ask, way != "at once")
+"""
+
+
+@pytest.fixture
+def prompts(tmp_path, monkeypatch):
+    monkeypatch.syspath_prepend(tmp_path)
+    monkeypatch.setattr(sys, "dont_write_bytecode", True)
+    (path := tmp_path / "prompts.py").write_text("TEXT = 'old'")
+    yield path
+    sys.modules.pop("prompts", None)
+
+
+def change_during(run, way, prompts):
+    if way == "at once":
+        prompts.write_text("TEXT = 'newer'")
+    run.signal("go")
+    if way != "at once":
+        outside.wait("busy")
+        prompts.write_text("TEXT = 'newer'")
+        outside.release("busy")
+
+
+@pytest.mark.parametrize("way", ["at once", "in a step", "after a step", "in the method"])
+def test_a_file_that_changes_before_a_deployment_pauses_a_run(program, deploy, prompts, way):
+    run = begin(deploy(program(IMPORTING.format(pinned=True))), "ann", way)
+    change_during(run, way, prompts)
+    assert "the file of `prompts` has changed" in reaches(run, "paused").error
+    assert ("asked", "newer") not in outside.notes
+    shops = deploy(program(IMPORTING.format(pinned=True)))
+    assert [each.misfit for each in shops.move_runs(run).left] == []
+    assert run.result(SOON_S) == "newer"
+    assert way != "after a step" or outside.notes.count(("prepared",)) == 1
+
+
+@pytest.mark.parametrize("is_replayed", [False, True])
+def test_the_run_goes_on_with_its_earlier_file(island, program, deploy, prompts, is_replayed):
+    run = begin(deploy(program(IMPORTING.format(pinned=True))), "ann", "at once")
+    if is_replayed:
+        island.kill_hosts()
+    change_during(run, "at once", prompts)
+    reaches(run, "paused")
+    prompts.write_text("TEXT = 'old'")
+    run.retry()
+    assert run.result(SOON_S) == "old"
+
+
+def test_a_module_counts_as_it_was_imported(program, deploy, prompts):
+    shops = deploy(program(IMPORTING.format(pinned=True)))
+    run = begin(shops, "ann", "at once")
+    prompts.write_text("TEXT = 'newer'")
+    assert shops["bob"].peek() == "newer"
+    prompts.write_text("TEXT = 'old'")
+    run.signal("go")
+    assert "the file of `prompts` has changed" in reaches(run, "paused").error
+
+
+def test_a_detached_step_fails_instead_of_importing_a_changed_file(program, deploy, prompts):
+    run = begin(deploy(program(IMPORTING.format(pinned=True))), "ann", "detached")
+    change_during(run, "detached", prompts)
+    assert "the file of `prompts` has changed" in reaches(run, "failed").error
+
+
+def test_a_run_that_is_not_pinned_takes_the_changed_file(program, deploy, prompts):
+    run = begin(deploy(program(IMPORTING.format(pinned=False))), "ann", "at once")
+    change_during(run, "at once", prompts)
+    assert run.result(SOON_S) == "newer"

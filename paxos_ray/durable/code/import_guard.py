@@ -1,0 +1,87 @@
+"""Keeps a pinned run from using a file that has changed since its code was deployed.
+
+A file usually changes before the deployment that follows it, and at any moment of a run. So it is
+compared before a run wakes up, before each attempt at a step, and in each import.
+"""
+
+from __future__ import annotations
+
+import sys
+from collections.abc import Iterable
+from contextlib import suppress
+from contextvars import ContextVar
+from typing import NamedTuple
+
+from paxos_ray.durable.code.late_imports import file_digest, part_name
+from paxos_ray.durable.data.deployment_fields import Deployed, imports_of
+from paxos_ray.machines.context import current_context
+
+
+class _Import(NamedTuple):
+    """The `digest` that the file of a module had when deployed code first saw it imported. The
+    `spec` of the module changes if it is imported anew."""
+
+    spec: object
+    digest: str | None
+
+
+_imports: dict[str, _Import] = {}  # all versions in a process share its modules
+
+
+class ImportGuard:
+    """For one run that is pinned to this deployment."""
+
+    def __init__(self, deployment: Deployed) -> None:
+        self._version = deployment["version"]
+        self._deployed = {m: deployment["parts"][part_name(m)] for m in imports_of(deployment)}
+        self.refusal = ""
+        """Why the run must pause, once a check has failed. The user's code may catch the error."""
+        self.refused: set[object] = set()
+        """The contexts that have got that error."""
+
+    def check_files(self) -> None:
+        """Raises `ImportError` if a file has changed. Ray's workers would import it, too. A file
+        that is missing does no harm in silence, and may be needed only on other nodes."""
+        self.check_imported()
+        for module in self._deployed:
+            self._compare(module, _present_digest(module), "put the file back, and retry it")
+
+    def check_imported(self) -> None:
+        """Raises `ImportError` if this process has imported a changed file."""
+        for module, digest in note_imported(self._deployed).items():
+            self._compare(
+                module, digest, "put the file back, and end the host that has imported it"
+            )
+
+    def _compare(self, module: str, digest: str | None, way_back: str) -> None:
+        if digest not in (None, self._deployed[module]):
+            self.refusal = (
+                f"it is pinned to version {self._version}, but the file of `{module}` has changed, "
+                "which its functions import in their bodies. Deploy the class again, and move the "
+                f"run with move_runs or `paxos-ray runs move`; or {way_back}"
+            )
+            self.refused.add(current_context.get())
+            raise ImportError(self.refusal)
+
+
+import_guard: ContextVar[ImportGuard | None] = ContextVar("paxos_ray import guard", default=None)
+"""That of the present run, if it is pinned and its code imports files."""
+
+
+def note_imported(modules: Iterable[str]) -> dict[str, str | None]:
+    """The digests of those of the modules that this process has imported. Call it after each
+    import, since the file can be put back."""
+    digests = {}
+    for module in modules:
+        if (spec := getattr(sys.modules.get(module), "__spec__", None)) is not None:
+            known = _imports.get(module)
+            if known is None or known.spec is not spec:
+                known = _imports[module] = _Import(spec, _present_digest(module))
+            digests[module] = known.digest
+    return digests
+
+
+def _present_digest(module: str) -> str | None:
+    with suppress(Exception):  # an import of it fails, too
+        return file_digest(module)
+    return None
