@@ -467,6 +467,17 @@ def given_up(activation: Turn, error: str | None) -> Outcome:
     return outcome._replace(run=update._replace(version=RunVersion(misfit=outcome.run.note)))
 
 
+def with_misfit(activation: Turn, outcome: Outcome) -> Outcome:
+    """An outcome that ends the move of a run if it pauses it. The store cannot conclude that from
+    the pause alone: the activation may have begun before the move was asked for."""
+    update = outcome.run
+    if update is None or update.state != PAUSED or update.version is not None:
+        return outcome
+    if activation.journal is None or not activation.journal.version.is_moving:
+        return outcome
+    return outcome._replace(run=update._replace(version=RunVersion(misfit=update.note)))
+
+
 def not_a_workflow(method: str) -> str:
     """The error of a queued run whose method is no workflow any more."""
     why = f"{method} is not marked with @paxos_ray.workflow in the code of its host"

@@ -20,7 +20,7 @@ from paxos_ray.durable.calling.large_values import LARGE_BYTES, RunName
 from paxos_ray.durable.data.effects import Outgoing
 from paxos_ray.durable.data.protocol import NO_RESULT, encode_run_id
 from paxos_ray.durable.data.values import MESSAGE_BYTES
-from paxos_ray.durable.host.runs import paused
+from paxos_ray.durable.host.runs import paused, with_misfit
 from paxos_ray.durable.host.slots import STARTS, Outcome, RunDelivery, RunUpdate, Turn, TurnKind
 from paxos_ray.durable.runtime.interfaces import WorkflowRunner
 from paxos_ray.durable.runtime.loaded_run import LoadedRun, check_guard, moving_value
@@ -95,7 +95,7 @@ class Activations:
                 return self._choose_code(turn)
             return self._activate(turn, turn.instance.loaded.runner)
         except BaseException as error:  # noqa: BLE001 - the turn must end in any case
-            return _stopped(turn, _describe(error))
+            return with_misfit(turn, _stopped(turn, _describe(error)))
 
     def _new_seed(self) -> str:
         """The simulator replaces this and `_instance_of`, which are not deterministic."""
@@ -183,7 +183,7 @@ class Activations:
         is_pinned = turn.method in runner.code.pinned
         if (known.version or is_pinned) and outcome.run and outcome.run.state != PAUSED:
             return _with_version(outcome, RunVersion(runner.version, is_pinned))
-        return outcome
+        return with_misfit(turn, outcome) if known.is_moving else outcome
 
     def _activate_pinned(self, turn: Turn, version: int) -> Outcome:
         runner = self._runner_for(turn, version)

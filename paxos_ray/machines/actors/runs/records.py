@@ -303,8 +303,6 @@ class ActorRuns:
     def _apply_version(self, context: Context, run: RunRecord, row: RunRow) -> None:
         if row.version:
             self.versions.report(context, run, RunVersion._make(row.version))
-        elif row.state == PAUSED:  # a host that gives up an activation says no more
-            self.versions.report(context, run, RunVersion(misfit=row.note))
         if row.state == CONTINUED:  # it begins anew, with the code of its host
             self.versions.change(context, run, self.versions.of(run)._replace(is_pinned=False))
 
