@@ -26,7 +26,12 @@ from paxos_ray.durable.runtime.interfaces import WorkflowRunner
 from paxos_ray.durable.runtime.loaded_run import LoadedRun, check_guard, moving_value
 from paxos_ray.durable.runtime.misuse import encode_raised, for_user
 from paxos_ray.durable.runtime.storing import CACHE_SHARE
-from paxos_ray.durable.runtime.trials import after_migration, check_detached, check_waiting_values
+from paxos_ray.durable.runtime.trials import (
+    after_migration,
+    check_detached,
+    check_waiting_values,
+    strictly,
+)
 from paxos_ray.durable.workflows import journal
 from paxos_ray.durable.workflows.argument_check import ArgumentCheck
 from paxos_ray.durable.workflows.effects import Effects
@@ -174,13 +179,14 @@ class Activations:
         migration = self._migrate(turn, runner) if runner.needs_migration(turn.actor) else None
         is_new_code = known.version not in (0, runner.version)
         # The run can go back to its code only until the actor is migrated: rule "fit comes first".
-        if is_new_code and (known.is_moving or migration) and (stop := self._try(turn, migration)):
+        is_pinned = turn.method in runner.code.pinned
+        is_tried = is_new_code and (known.is_moving or migration or is_pinned)
+        if is_tried and (stop := self._try(turn, migration)):
             if known.is_moving:
                 return self._stay(turn, stop.note)
             if stop.state == PAUSED:
                 return _stopped(turn, stop.note)
         outcome = migration or self._activate(turn, runner)
-        is_pinned = turn.method in runner.code.pinned
         if (known.version or is_pinned) and outcome.run and outcome.run.state != PAUSED:
             return _with_version(outcome, RunVersion(runner.version, is_pinned))
         return with_misfit(turn, outcome) if known.is_moving else outcome
@@ -203,11 +209,13 @@ class Activations:
         unless it could go on."""
         assert turn.journal is not None
         runner = self._runner
+        known = turn.journal.version
+        if known.is_pinned or known.is_moving or turn.method in runner.code.pinned:
+            runner = strictly(runner)
         if migration is not None:
             if migration.run is None or not migration.run.is_put_off:
                 return migration.run
             runner = after_migration(runner, migration)
-        known = turn.journal.version
         history = History(turn.journal.rows)
         try:
             loaded = LoadedRun(runner, turn, history.entries[0])
@@ -446,7 +454,7 @@ def _unreadable(loaded: LoadedRun, messages: Sequence[Turn]) -> dict[Turn, str]:
         entry = message.delivery.entry
         try:
             if entry is not None and entry.kind == journal.SIGNAL:
-                loaded.runner.code.arguments(entry.payload)
+                loaded.runner.code.strictly().arguments(entry.payload)
         except InvalidArguments as error:
             errors[message] = format_error(
                 InvalidArguments(

@@ -68,6 +68,13 @@ def _waiting_values(
                 yield f"the checkpoint of the step {name}", partial(load_value, *stored)
 
 
+def strictly(runner: WorkflowRunner) -> WorkflowRunner:
+    """A copy of a runner to which a renamed field in a journal does not fit."""
+    strict: Any = copy(runner)
+    strict.code = runner.code.strictly()
+    return strict  # type: ignore[no-any-return]
+
+
 def after_migration(runner: WorkflowRunner, migration: Outcome) -> WorkflowRunner:
     """A copy of a runner that finds the actor as this outcome would leave it."""
 

@@ -10,8 +10,9 @@ import inspect
 import pickle
 from collections.abc import Callable, Mapping
 from contextlib import suppress
+from copy import copy
 from functools import partial
-from typing import Any, TypeVar
+from typing import Any, Self, TypeVar
 from weakref import WeakValueDictionary
 
 from paxos_ray.client.client import Client
@@ -101,6 +102,7 @@ class ActorClass:
         """By their placeholders. Their attempts hold them."""
         self._deployment = deployment
         self._warn = warn
+        self._refuses_renames = False
         self.name = deployment["class"]
         self.generation = deployment["generation"]
         self.version = f"{deployment['fingerprint']} {self.generation}"
@@ -170,6 +172,13 @@ class ActorClass:
         """One for a run that is pinned to this code; None if it imports no file of the user."""
         return ImportGuard(self._deployment) if self._table.imports else None
 
+    def strictly(self) -> Self:
+        """A copy that refuses arguments, results and errors in which a field may have been renamed.
+        Unlike states, these have no migration that could save the value."""
+        strict = copy(self)
+        strict._refuses_renames = True  # noqa: SLF001 - of this class
+        return strict
+
     def lend_names(self) -> None:
         """Let the standard pickle find this code. Only for a process that has no other."""
         lend_names(self._table.functions | self._table.classes, self._table.imports)
@@ -181,8 +190,10 @@ class ActorClass:
                 payload = expand(self._client, payload)
             if not needs_loader(payload):
                 return pickle.loads(payload)  # type: ignore[no-any-return]
+            loader = StateLoader(self.catalogue, {})
+            loader.refuses_renames = self._refuses_renames
             with AtHome(self._client):
-                args, kwargs = StateLoader(self.catalogue, {}).load_complete(payload)
+                args, kwargs = loader.load_complete(payload)
         except BaseException as error:  # noqa: BLE001 - unpickling can raise anything
             raise InvalidArguments(f"the arguments cannot be read: {format_error(error)}") from None
         return args, kwargs
@@ -275,11 +286,20 @@ class ActorClass:
             packed = (fresh and fresh.take()) or expand(self._client, packed)
         if not needs_loader(packed):
             return pickle.loads(packed)
+        loader = self.loader(version, is_copy=False)
+        loader.refuses_renames = self._refuses_renames
         with AtHome(self._client):
-            return self.loader(version, is_copy=False).load_complete(packed)
+            return loader.load_complete(packed)
 
     def load_error(self, packed: bytes, traceback: str) -> Exception:
-        """The exception of a step."""
+        """The exception of a step. Raises `Mismatch`, but only `strictly`."""
+        if self._refuses_renames:
+            try:
+                self.load_value(packed, self.generation)  # it has the code of its classes
+            except Mismatch:
+                raise
+            except Exception:  # noqa: BLE001 - the method gets only its text
+                pass
         with AtHome(self._client):
             error = raised_here(packed, partial(unpack, catalogue=self.catalogue))
         if error is None:

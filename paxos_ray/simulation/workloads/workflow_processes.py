@@ -79,6 +79,9 @@ class _Class:
     def import_guard(self) -> None:
         return None
 
+    def strictly(self) -> _Class:
+        return self
+
     def arguments(self, payload: bytes) -> tuple[tuple[Any, ...], dict[str, Any]]:
         return (int(payload),), {}
 

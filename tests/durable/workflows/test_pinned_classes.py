@@ -9,7 +9,7 @@ import pytest
 
 from tests.durable import outside
 from tests.durable.runs import ignores_unheard_errors, reaches
-from tests.support.soon import SOON_S
+from tests.support.soon import SOON_S, until
 
 pytestmark = ignores_unheard_errors
 
@@ -267,3 +267,114 @@ def test_a_run_that_is_not_pinned_takes_the_changed_file(program, deploy, prompt
     run = begin(deploy(program(IMPORTING.format(pinned=False))), "ann", "at once")
     change_during(run, "at once", prompts)
     assert run.result(SOON_S) == "newer"
+
+
+# -- renamed fields -------------------------------------------------------------------------------
+
+PRICES = """
+import pydantic
+
+{head}
+    {field}: int = 0
+
+def quote():
+    return Price({field}=5)
+
+def refuse():
+    raise ValueError(quote())
+
+class Shop:
+    def ask(self):
+        return quote()
+
+    @workflow(pinned={pinned})
+    async def order(self, source, price=None):
+        if source == "result":
+            price = await step(quote)
+        if source == "error":
+            try:
+                await step.options(attempts=1)(refuse)
+            except ValueError as error:
+                (price,) = error.args
+        if source in ("earlier signal", "unread signal"):
+            await context().receive("price" if source == "earlier signal" else "go")
+        if source != "continued":
+            signal = await go()
+        if source == "signal":
+            price = signal
+        if source == "answer":
+            price = await step.options(attempts=1)(context().island.actors("shops")["other"].ask)
+        if source == "large map":
+            values = context().island.large_map("values")
+            price = await step.options(attempts=1)(values.get, "price")
+        if source == "continuation":
+            context().continue_as_new("continued", quote())
+        return price and price.{field}
+"""
+HEADS = {
+    "dataclass": "@dataclasses.dataclass\nclass Price:",
+    "model": "class Price(pydantic.BaseModel):",
+}
+RENAMED = "is gone, as after a rename"
+
+
+@pytest.fixture(params=HEADS)
+def prices(request, program):
+    head = HEADS[request.param]
+    return lambda field, pinned=True: program(PRICES.format(head=head, field=field, pinned=pinned))
+
+
+def test_a_signal_with_a_renamed_field_is_a_dead_message(prices, deploy):
+    old = prices("dollars")
+    run = begin(deploy(old), "ann", "signal")
+    new = prices("cents")
+    shops = deploy(new)
+    run.signal("go", new.quote())
+    assert RENAMED in until(shops.dead)[0].error
+    assert finish(run, old.quote()) == 5
+
+
+@pytest.mark.parametrize("source", ["answer", "large map"])
+def test_a_step_fails_on_a_value_with_a_renamed_field(island, prices, deploy, source):
+    run = begin(deploy(prices("dollars")), "ann", source)
+    new = prices("cents")
+    deploy(new)
+    island.large_map("values").put("price", new.quote())
+    with pytest.raises(Exception, match=RENAMED):
+        finish(run)
+
+
+@pytest.mark.parametrize(
+    "source", ["argument", "result", "error", "earlier signal", "unread signal"]
+)
+def test_a_run_that_has_a_renamed_field_is_not_moved(island, prices, deploy, source):
+    old = prices("dollars")
+    run = begin(deploy(old), "ann", source, old.quote() if source == "argument" else None)
+    if "signal" in source:
+        run.signal("price", old.quote())
+        island.advance(0)
+    (left,) = deploy(prices("cents")).move_runs(run).left
+    assert RENAMED in left.misfit
+    if "signal" not in source:
+        assert finish(run) == 5
+
+
+def test_a_continuation_with_a_renamed_field_pauses(prices, deploy):
+    run = begin(deploy(prices("dollars")), "ann", "continuation")
+    deploy(prices("cents"))
+    run.signal("go")
+    until(lambda: run.status().state in ("paused", "completed"))
+    assert RENAMED in run.status().error
+    assert (run.pin(), run.result(SOON_S)) == (1, 5)
+
+
+def test_a_replay_of_a_pinned_run_takes_what_the_run_has_taken(island, program, deploy):
+    """A call may bring other fields than those of the deployed class, as for any method."""
+
+    def code(field):
+        return program(PRICES.format(head=HEADS["dataclass"], field=field, pinned=True))
+
+    price = code("euros").quote()
+    run = begin(deploy(code("dollars")), "ann", "argument", price)
+    deploy(code("cents"))
+    assert finish(run) == 0
