@@ -115,10 +115,11 @@ class ActorClass:
         imports = imports_of(deployment)
         self.alarms = list(changed_file_alarms(imports, deployment.get("parts", {})))
         """Those that are known from the start."""
-        self._table = ClassTable(imports, warn)
+        label = f" (version {deployment['version']})" if deployment.get("is_earlier") else ""
+        self._table = ClassTable(imports, warn, label)
         # A restored island has other handles in the same code, and its own further versions.
         place = client.island, client.credentials.root, deployment["id"], deployment["version"]
-        self._ids = RayIds(repr(place).encode() + deployment["code"])
+        self._ids = RayIds(repr(place).encode() + deployment["code"], label)
         try:
             with AtHome(client):
                 self.cls: Any = self._table.load(deployment["code"], self._ids)
@@ -146,7 +147,7 @@ class ActorClass:
         self.globals = GlobalValueWatch(survey)
         for value, name in survey.values:
             self._table.add_constant(value, name)
-        self.reducer = StateReducer(self.cls, self._table, self.catalogue, warn)
+        self.reducer = StateReducer(self.cls, self._table, self._ids, self.catalogue, warn)
         self._named_functions = named_functions(survey.functions)
         self._has_finalizers = any(map(has_finalizer, self._table.classes.values()))
 

@@ -37,9 +37,14 @@ class UnequalConstant(NamedTuple):
 class ClassTable:
     """Loads the code of a deployment, whose functions import the modules `imports` in their bodies.
     Such an import gives the class that the host has already. `sys.modules` is left alone, since the
-    hosts of a test island share it with the user's program."""
+    hosts of a test island share it with the user's program.
 
-    def __init__(self, imports: Collection[str], warn: Callable[[str], None]) -> None:
+    A `label` is added to the file names in the code, so that tracebacks do not read those files."""
+
+    def __init__(
+        self, imports: Collection[str], warn: Callable[[str], None], label: str = ""
+    ) -> None:
+        self.label = label
         self.classes: dict[Key, type] = {}
         self.functions: dict[Key, Any] = {}
         """The first that was loaded of each name, with its decorators."""
@@ -169,6 +174,13 @@ class ClassTable:
         return view
 
 
+def _labelled(code: CodeType, label: str) -> CodeType:
+    if code.co_filename.startswith("<"):  # generated code, which is recognized by that name
+        return code
+    constants = (_labelled(c, label) if type(c) is CodeType else c for c in code.co_consts)
+    return code.replace(co_filename=code.co_filename + label, co_consts=tuple(constants))
+
+
 class _ModuleView:
     """Stands for a module, and gives its members as `ClassTable.member` does."""
 
@@ -208,6 +220,8 @@ class _Loader(DeployedClassLoader):
             return found
 
         def make(code: CodeType, scope: dict[str, Any], *rest: Any) -> FunctionType:
+            if self._table.label:
+                code = _labelled(code, self._table.label)
             if not any(imported_by(code, scope.get("__package__"))):
                 return found(code, scope, *rest)  # type: ignore[no-any-return]
             self.importing.append(scope)

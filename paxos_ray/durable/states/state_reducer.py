@@ -17,6 +17,7 @@ from typing import Any, Final
 from paxos_ray.durable.code.deployment import ACTOR_CLASS
 from paxos_ray.durable.code.process_values import is_generator, reduce_singleton
 from paxos_ray.durable.code.ray_handles import HANDLE_ADVICE, LostHandle, is_ray_handle
+from paxos_ray.durable.code.ray_ids import RayIds
 from paxos_ray.durable.code.shared_values import is_sampled
 from paxos_ray.durable.collections.base import DurableCollection
 from paxos_ray.durable.collections.owner import reduce_in_state
@@ -56,10 +57,16 @@ class StateReducer:
     """Is asked about each value in a state of `cls` that is not plain: see `by_value.Reduce`."""
 
     def __init__(
-        self, cls: type, table: ClassTable, catalogue: Catalogue, warn: Callable[[str], None]
+        self,
+        cls: type,
+        table: ClassTable,
+        ids: RayIds,
+        catalogue: Catalogue,
+        warn: Callable[[str], None],
     ) -> None:
         self._cls = cls
         self._table = table
+        self._ids = ids
         self._catalogue = catalogue
         self._warn = warn
         self._ordinary: set[type] = set()
@@ -119,7 +126,9 @@ class StateReducer:
 
     def _examine(self, cls: type) -> None:
         """Warn of a class whose instances will change their meaning, and set `needs_loader`."""
-        if self._table.classes.get(key_of(cls), cls) is not cls:
+        if self._table.classes.get(key_of(cls), cls) is not cls and not self._ids.is_of_other_code(
+            cls
+        ):
             self._warn(
                 f"there are several classes named `{cls.__qualname__}`, and all their instances "
                 "are loaded as the first. Define each at the top of a module, with its own name"

@@ -4,6 +4,7 @@ from __future__ import annotations
 
 import logging
 import sys
+from types import ModuleType
 
 import pytest
 
@@ -378,3 +379,60 @@ def test_a_replay_of_a_pinned_run_takes_what_the_run_has_taken(island, program, 
     run = begin(deploy(code("dollars")), "ann", "argument", price)
     deploy(code("cents"))
     assert finish(run) == 0
+
+
+# -- tracebacks and warnings ----------------------------------------------------------------------
+
+FAILING = """
+from paxos_ray import context, step, workflow
+
+class Shop:
+    @workflow(pinned=True)
+    async def order(self):
+        await context().receive("go")
+        await step.options(attempts=1)(lambda: {work})
+"""
+
+
+def test_a_traceback_of_earlier_code_has_no_lines_of_the_new_file(deploy, tmp_path, monkeypatch):
+    def release(work):
+        (path := tmp_path / "shop.py").write_text(FAILING.format(work=work))
+        monkeypatch.setitem(sys.modules, "shop", module := ModuleType("shop"))
+        exec(compile(path.read_text(), str(path), "exec", dont_inherit=True), vars(module))
+        return deploy(module)
+
+    old = begin(release("1 / 0"), "ann")
+    new = begin(release("[][404]"), "bob")
+    for run in (old, new):
+        run.signal("go")
+    error = reaches(old, "failed").error
+    assert 'shop.py (version 1)", line 8, in <lambda>' in error and "[][404]" not in error
+    assert "[][404]" in reaches(new, "failed").error
+
+
+SHARING = """
+@dataclasses.dataclass
+class Price:
+    dollars: int = {dollars}
+
+def shared():
+    from tests.durable import outside
+    outside.notes.append(Price())
+    return outside.notes[0]
+
+class Shop:
+    @workflow(pinned=True)
+    async def order(self):
+        await go()
+        price = await step(shared)
+        return type(price) is Price, price.dollars
+"""
+
+
+def test_a_class_of_another_version_is_no_second_class(program, deploy, caplog):
+    """Such values come from a Ray actor that the runs of several versions use."""
+    old = begin(deploy(program(SHARING.format(dollars=1))), "ann")
+    new = begin(deploy(program(SHARING.format(dollars=2))), "bob")
+    with caplog.at_level(logging.WARNING, "paxos_ray"):
+        assert [finish(new), finish(old)] == [(True, 2)] * 2
+    assert "several classes" not in caplog.text
