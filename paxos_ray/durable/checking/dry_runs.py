@@ -133,7 +133,7 @@ class DryRuns:
         if call.method not in code.functions:
             return f"{code.name} has no method {call.method} any more"
         try:
-            check_arguments(code.functions[call.method], *code.arguments(call.payload))
+            check_arguments(code.functions[call.method], *code.call_arguments(call.payload))
         except InvalidArguments as error:
             return str(error)
         return ""

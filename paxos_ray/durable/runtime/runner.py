@@ -254,7 +254,7 @@ class Runner:
         if function is None:
             public = ", ".join(name for name in code.functions if name[0] != "_")
             raise UnknownMethod(f"{code.name} has no public method {method!r}, but {public}")
-        args, kwargs = ((), {}) if is_skipped else code.arguments(turn.payload)
+        args, kwargs = ((), {}) if is_skipped else code.call_arguments(turn.payload)
         if turn.kind in STARTS:  # the method is called by the run's first activation
             if not turn.is_retry:
                 check_arguments(function, args, kwargs)

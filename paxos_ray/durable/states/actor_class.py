@@ -150,6 +150,8 @@ class ActorClass:
         self.reducer = StateReducer(self.cls, self._table, self._ids, self.catalogue, warn)
         self._named_functions = named_functions(survey.functions)
         self._has_finalizers = any(map(has_finalizer, self._table.classes.values()))
+        self.call_arguments = (self.strictly() if self.pinned else self).arguments
+        """As `arguments`, for a call that has just arrived. It may come from a pinned run."""
 
     def _load_other_classes(self) -> dict[Key, type]:
         """Add the deployment's classes to the table. Returns those that states refer to by name."""

@@ -8,6 +8,7 @@ from types import ModuleType
 
 import pytest
 
+from paxos_ray import InvalidArguments
 from tests.durable import outside
 from tests.durable.runs import ignores_unheard_errors, reaches
 from tests.support.soon import SOON_S, until
@@ -299,12 +300,15 @@ class Shop:
                 (price,) = error.args
         if source in ("earlier signal", "unread signal"):
             await context().receive("price" if source == "earlier signal" else "go")
-        if source != "continued":
+        if source not in ("continued", "started"):
             signal = await go()
         if source == "signal":
             price = signal
         if source == "answer":
             price = await step.options(attempts=1)(context().island.actors("shops")["other"].ask)
+        if source == "child":
+            child = context().island.actors("shops")["other"].order
+            return await step.options(attempts=1)(child, "started", quote())
         if source == "large map":
             values = context().island.large_map("values")
             price = await step.options(attempts=1)(values.get, "price")
@@ -369,14 +373,22 @@ def test_a_continuation_with_a_renamed_field_pauses(prices, deploy):
     assert (run.pin(), run.result(SOON_S)) == (1, 5)
 
 
+def test_a_child_does_not_start_with_a_renamed_field(prices, deploy):
+    run = begin(deploy(prices("dollars")), "ann", "child")
+    deploy(prices("cents"))
+    with pytest.raises(InvalidArguments, match=RENAMED):
+        finish(run)
+
+
 def test_a_replay_of_a_pinned_run_takes_what_the_run_has_taken(island, program, deploy):
-    """A call may bring other fields than those of the deployed class, as for any method."""
+    """A class without pinned workflows takes arguments with other fields than its own."""
 
     def code(field):
-        return program(PRICES.format(head=HEADS["dataclass"], field=field, pinned=True))
+        return program(PRICES.format(head=HEADS["dataclass"], field=field, pinned=False))
 
     price = code("euros").quote()
     run = begin(deploy(code("dollars")), "ann", "argument", price)
+    run.pin()
     deploy(code("cents"))
     assert finish(run) == 0
 
