@@ -207,6 +207,7 @@ class Launcher:
             with restoring.marked_unfinished(name, settings, self.allow_shared):
                 first, folder = self._start_first(source, moment, identity, credentials)
                 with killed_on_error(name, [first]):
+                    restoring.check_room_for_others(name, first, settings, self.target.citizens)
                     values = restoring.finish(name, first, folder, self.hold)
                     tell_citizens([first], [_restored(source, moment)])
             with killed_on_error(name, [first]):

@@ -22,6 +22,7 @@ import ray
 
 from paxos_ray.citizen.snapshots.chunks import SnapshotWriter, in_store
 from paxos_ray.client.interfaces import CallFailed
+from paxos_ray.coordinator.membership.disks import check_room
 from paxos_ray.coordinator.membership.placement import Needs
 from paxos_ray.coordinator.membership.stored_files import (
     list_files,
@@ -63,7 +64,7 @@ from paxos_ray.wire.errors import (
     error_line,
 )
 from paxos_ray.wire.large_values import Content
-from paxos_ray.wire.reports import Holdings, InitialState
+from paxos_ray.wire.reports import CitizenReport, Holdings, InitialState
 from paxos_ray.wire.settings import CITIZEN, RECOVERY, Settings
 from paxos_ray.wire.signing import Credentials, credentials_of
 
@@ -226,10 +227,24 @@ def finish(name: str, first: Member, folder: str, hold: bool | None) -> list[Con
             sent.append(value.content)
         first.citizen.finish_restore.remote().get()
     except CallFailed as error:
-        raise TimedOut(
-            f"island {name!r}: its first citizen ended: {error_line(error, -1)}"
-        ) from None
+        raise _first_ended(name, error) from None
     return sent
+
+
+def check_room_for_others(name: str, first: Member, settings: Settings, citizens: int) -> None:
+    """Raise `ClusterTooSmall` unless all citizens can have files as large as those of the first.
+    Call it before `finish`, while the restore can still be undone. Raises `TimedOut`."""
+    if settings.storage is None or citizens == 1:
+        return
+    try:
+        report: CitizenReport = first.citizen.portray.remote(False).get()
+    except CallFailed as error:
+        raise _first_ended(name, error) from None
+    check_room(settings, report.storage_bytes or 0, citizens - 1)
+
+
+def _first_ended(name: str, error: CallFailed) -> TimedOut:
+    return TimedOut(f"island {name!r}: its first citizen ended: {error_line(error, -1)}")
 
 
 def _check_hold(name: str, holdings: Holdings, hold: bool | None) -> None:

@@ -13,8 +13,18 @@ from zipfile import ZipFile
 
 import pytest
 
-from paxos_ray import MissingFiles, StorageError, TimedOut, attach, launch, recover, restore
+from paxos_ray import (
+    ClusterTooSmall,
+    MissingFiles,
+    StorageError,
+    TimedOut,
+    attach,
+    launch,
+    recover,
+    restore,
+)
 from paxos_ray.client.interfaces import CallFailed
+from paxos_ray.coordinator.membership import disks
 from paxos_ray.island import launcher, recovery
 from paxos_ray.storage.file import delete_files, size_on_disk
 from paxos_ray.storage.listing import fault
@@ -157,6 +167,17 @@ def test_a_recovery_that_fails_leaves_no_part_of_its_copy(name, tmp_path, monkey
     assert [*tmp_path.rglob("*-state")] == [state_path(survivor)]
     recover(name, storage=tmp_path, accept_loss=True)
     ledgers.check(attach(name))
+
+
+def test_a_restore_without_room_for_all_citizens_leaves_nothing(name, tmp_path, monkeypatch):
+    island, _ = launch_filled(name, tmp_path / "original", citizens=1)
+    backup = island.backup(tmp_path / "backup").url
+    island.shutdown()
+    monkeypatch.setattr(disks, "MIN_CHECKED_BYTES", 1)
+    monkeypatch.setattr(disks, "room_on", lambda nodes, _: dict.fromkeys(nodes, 1_000))
+    with pytest.raises(ClusterTooSmall, match="no room for 2 new citizens"):
+        restore(name, backup, storage=tmp_path / "copy", hold=True)
+    assert not [path for path in (tmp_path / "copy").rglob("*") if path.is_file()]
 
 
 def test_an_earlier_state_file_is_refused(name, tmp_path):

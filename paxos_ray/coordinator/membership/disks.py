@@ -21,6 +21,7 @@ from paxos_ray.storage.disk_space import usable_bytes_for
 from paxos_ray.wire.errors import ClusterTooSmall
 from paxos_ray.wire.events import counted
 from paxos_ray.wire.reports import IslandReport
+from paxos_ray.wire.settings import Settings
 
 MIN_CHECKED_BYTES = 64 << 20
 """A smaller state is copied about as quickly as a node is asked."""
@@ -60,9 +61,13 @@ def room_on(nodes: Iterable[str], directory: str) -> dict[str, int]:
 def check_disks(report: IslandReport, citizens: int) -> None:
     """Raise `ClusterTooSmall` if the disks have no room for the island to grow to this size."""
     settings, government = report.progress.settings, report.progress.government
-    needed = needed_bytes(report)
-    new = 0 if government is None else citizens - len(government.citizens)
-    if settings.storage is None or not needed or new <= 0:
+    if government is not None:
+        check_room(settings, needed_bytes(report), citizens - len(government.citizens))
+
+
+def check_room(settings: Settings, needed: int, new: int) -> None:
+    """Raise `ClusterTooSmall` unless so many `new` citizens fit, with the `needed` bytes each."""
+    if settings.storage is None or needed < MIN_CHECKED_BYTES or new <= 0:
         return
     nodes = {node.id: node for node in Needs.of_citizen(settings).eligible(living_nodes())}
     room = room_on(nodes, settings.storage) if nodes else {}
