@@ -25,7 +25,6 @@ class Plan:
     replay: bool = True
     kills: list[Kills] = field(default_factory=list)
     killed: set[str] = field(default_factory=set)  # the tag of each such step
-    first_versions: dict[str, int] = field(default_factory=dict)  # of the code, by a run's seed
 
     def take_kill(self, attempt: Attempt) -> bool:
         """Whether the host of this attempt is to die now, instead of recording its outcome."""

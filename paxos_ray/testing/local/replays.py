@@ -115,9 +115,7 @@ class LocalActivations(WatchedActivations):
         if self._plan.killed:  # the steps are not to blame, so they neither wait nor are given up
             history.unfinished = {k: v._replace(deaths=1) for k, v in history.unfinished.items()}
         kind = _TracedRun if self._plan.replay else LoadedRun
-        loaded = kind(runner, turn, history.entries[0])
-        self._plan.first_versions.setdefault(loaded.execution.seed, runner.version)
-        return loaded
+        return kind(runner, turn, history.entries[0])
 
     @override
     def _activate(self, turn: Turn, runner: Any) -> Outcome:
@@ -130,7 +128,8 @@ class LocalActivations(WatchedActivations):
             except Misfit as misfit:
                 loaded = _run_of(turn)
                 is_retry = ends_with_retry(loaded.rows)
-                if is_retry or self._plan.first_versions[loaded.execution.seed] != runner.version:
+                assert turn.journal is not None
+                if is_retry or turn.journal.version.version not in (0, runner.version):
                     raise  # the actor's state or the code may have changed
                 return self._failed(turn, loaded, _error(turn, f"in a replay, {misfit}. {_ADVICE}"))
             _run_of(turn).watch = watch
