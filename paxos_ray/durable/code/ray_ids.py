@@ -46,7 +46,7 @@ class RayIds:
             if pickled_id not in self._given:  # a local class can be loaded twice
                 self._given.add(pickled_id)
                 id = self._prefix + pickled_id
-                with cloudpickle._DYNAMIC_CLASS_TRACKER_LOCK:  # noqa: SLF001 - see CONTRIBUTING.md
+                with cloudpickle._DYNAMIC_CLASS_TRACKER_LOCK:  # noqa: SLF001 - it has no public form
                     cloudpickle._DYNAMIC_CLASS_TRACKER_BY_CLASS[cls] = id  # noqa: SLF001
                     cloudpickle._DYNAMIC_CLASS_TRACKER_BY_ID[id] = cls  # noqa: SLF001
         for value in values:

@@ -61,7 +61,7 @@ def test_the_command_lifts_the_bounds_that_it_does_not_name(shop, program):
 def test_a_queued_run_is_listed_with_what_it_waits_for(shop, program):
     shop.actors("jobs")[4].ask.start()
     lines = program("runs", "ls", "shop", "jobs", "--state", "queued").out.splitlines()
-    assert [line.split("\t")[-1] for line in lines] == [
+    assert [line.split("\t")[6] for line in lines] == [
         "waits for its actor",
         "waits for the limit max_runs",
         "waits for the limit max_runs",

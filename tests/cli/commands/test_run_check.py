@@ -61,7 +61,7 @@ def test_runs_that_would_pause_are_listed(check: Any) -> None:
     why += ": it differs in the argument `x`"
     ran = check(*words)
     assert ran[:2] == (1, f"7\tsecond\trequest\twould pause\t{why}\n")
-    assert ran.err.endswith("2 open runs: 1 would pause.\n")
+    assert "2 open runs: 1 would pause.\n`paxos-ray runs pin` lets a run" in ran.err
     ran = check(*words, "--json")
     result = json.loads(ran.out)
     (run,) = result.pop("problems")

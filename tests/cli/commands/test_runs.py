@@ -76,6 +76,7 @@ def test_a_run_is_started_signalled_followed_shown_and_deleted(
     assert command("follow", "ann", "r", "--after", 1)[:2] == (0, "")
     assert re.sub(r".* UTC  ", "", command("show", "ann", "r", "--all").out).splitlines() == [
         "run 'r' of refunds['ann'].request: completed, 2 completed steps, 1 output",
+        "code: version 1",
         "Step  Done  Running  Waiting  Failed  Cancelled  Typical time",
         "abs      1        0        0       0          0          0 ms",
         "pay      1        0        0       0          0          0 ms",
@@ -119,7 +120,9 @@ def test_runs_are_listed_by_state_in_pages(refunds: Any, command: Any, monkeypat
     reaches(refunds[5].request.start(1), "waiting")
     assert (keys(), keys("--after", 5, "--count", 3)) == ([5, 4, 3, 2, 1], [4, 3, 2])
     assert keys("--state", "waiting", "--state", "failed") == [5]
-    assert command("ls", "--count", 1).out.endswith("\twaits for the signal 'approval'\n")
+    assert command("ls", "--count", 1).out.endswith(
+        "\twaits for the signal 'approval'\t\tversion 1\n"
+    )
     assert tuple(runs.State) == STATES
 
 
@@ -234,7 +237,7 @@ def test_a_step_under_way_is_counted_and_named_if_it_delays_a_handover(
 def test_a_queued_run_is_listed_with_its_reason(refunds: Any, command: Any) -> None:
     for amount in (1, 2):
         refunds["ann"].request.start(amount)
-    assert command("ls", "--count", 1).out.endswith("\twaits for its actor\n")
+    assert command("ls", "--count", 1).out.endswith("\twaits for its actor\t\t\n")
 
 
 def test_a_misspelled_signal_shows_what_the_run_waits_for(refunds: Any, command: Any) -> None:

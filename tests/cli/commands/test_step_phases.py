@@ -101,7 +101,7 @@ def test_a_step_is_shown_from_its_start_to_its_end(shop, jobs, command, cluster_
     assert run.steps()[0].attempts[0].resources == "1 GPU, 1.0 GB of memory"
 
     note_shortage(shop, run, IN_USE)
-    assert command("ls").out.endswith("train; detached: waiting for resources (1 GPU)\n")
+    assert "train; detached: waiting for resources (1 GPU)\t" in command("ls").out
     assert "step train, waiting for resources (1 GPU), id " in command("show", "a", "r").out
     assert (alarms(shop), row_of(run).tone, row_of(run).bars[0].state) == ([], "accent", "wait")
 
@@ -180,7 +180,7 @@ def test_a_run_without_detached_steps_is_read_as_before(shop, jobs):
 
     history = finish(read_history(ask, encode_key("a"), run.id))
     assert history.status.waits_for == "the step train"
-    assert methods == {"run_with_output", "deployment", "run_page"}
+    assert methods == {"run_with_version", "deployment", "run_page"}
     shop.map("gates").put("1", True)
 
 

@@ -31,8 +31,9 @@ def test_a_summary_comes_first_and_only_problems_and_running_steps_follow(batche
     run = start(batches, [*(f"{n}.txt" for n in range(30)), "bad", "busy", "slow"])
     until(lambda: sum(each.state == "running" for each in run.steps()) == 1)
     _, *lines, _, _ = re.sub(r".* UTC  |, id .*", "", command("show", "a", "r")).splitlines()
-    assert lines.pop(3).startswith("start: score_all(")
+    assert lines.pop(4).startswith("start: score_all(")
     assert lines == [
+        "code: version 1",
         "Step   Done  Running  Waiting  Failed  Cancelled  Typical time",
         "score    30        1        1       1          0          0 ms",
         "latest output: 'begun'",
@@ -68,7 +69,7 @@ def test_many_problems_do_not_hide_a_failure(batches, command):
 
 def test_labels_and_output_stay_text(batches, command):
     start(batches, [HOSTILE], HOSTILE).result(SOON_S)
-    assert command("ls").endswith(f"\t\t{HOSTILE!r}\n")
+    assert command("ls").endswith(f"\t\t{HOSTILE!r}\tversion 1\n")
     assert command("show", "a", "r", "--all").count(repr(HOSTILE)) == 4  # twice in the start
     assert json.loads(command("ls", "--json"))["latest_output"] == {"value": HOSTILE}
 

@@ -5,7 +5,7 @@ import copy
 import copyreg
 import enum
 import pickle
-from dataclasses import dataclass, fields
+from dataclasses import dataclass, fields, replace
 from pathlib import Path
 from typing import NamedTuple
 
@@ -190,7 +190,7 @@ def test_a_page_of_runs_is_one_read(jobs, monkeypatch):
 
 def test_citizens_of_an_earlier_release_give_a_status_without_output(jobs, monkeypatch):
     run = ended(jobs["a"].emit.start(1))
-    for name in ("run_with_output", "runs_with_output"):
+    for name in ("run_with_output", "runs_with_output", "run_with_version", "runs_with_versions"):
         monkeypatch.delitem(ActorStore._queries, f"actors.{name}")
     assert (latest(jobs, run), run.status().outputs) == ([None] * 3, 1)
 
@@ -214,7 +214,9 @@ def test_statuses_and_steps_that_an_earlier_release_has_pickled_get_the_new_fiel
         def __reduce__(self):
             return copyreg._reconstructor, (self.cls, object, None), states[self.cls]
 
-    assert repr(pickle.loads(pickle.dumps(list(map(Earlier, states))))) == repr([status, first])
+    assert repr(pickle.loads(pickle.dumps(list(map(Earlier, states))))) == repr(
+        [replace(status, version=None), first]
+    )
 
 
 def test_labels_tell_steps_apart_and_are_bounded(jobs):
