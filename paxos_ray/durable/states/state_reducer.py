@@ -126,9 +126,8 @@ class StateReducer:
 
     def _examine(self, cls: type) -> None:
         """Warn of a class whose instances will change their meaning, and set `needs_loader`."""
-        if self._table.classes.get(key_of(cls), cls) is not cls and not self._ids.is_of_other_code(
-            cls
-        ):
+        has_namesake = self._table.classes.get(key_of(cls), cls) is not cls
+        if has_namesake and not self._ids.is_of_other_code(cls):
             self._warn(
                 f"there are several classes named `{cls.__qualname__}`, and all their instances "
                 "are loaded as the first. Define each at the top of a module, with its own name"
