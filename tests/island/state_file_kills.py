@@ -43,6 +43,7 @@ ISLAND_S = 300.0
 _CITIZENS = 3
 _DIARIES = 50
 _AUDIT_S = 5.0
+_MOST_COPIES = 10  # a copy of a few parts may pass a point that is hit only by chance
 _PAUSE_S = 0.1  # of each client
 
 
@@ -114,7 +115,10 @@ class Chaos:
             await_state_files(self._island)
             self._count(conversions)
             self._kill_in_checkpoint()
-            self._kill_in_copy()
+            for _ in range(_MOST_COPIES):
+                self._kill_in_copy()
+                if not _missed(self._hits):
+                    break
             while time.monotonic() < end:
                 next(rounds)()
         self._check()
@@ -189,6 +193,10 @@ class Chaos:
         typer.echo(f"{island.name} is exact. {entries:,} entries with keys; {results}")
 
 
+def _missed(hits: Counter[str]) -> list[str]:
+    return [work for work in POINTS if not any(name.startswith(work) for name in hits)]
+
+
 def main(
     seconds: Annotated[float, typer.Argument(min=1, help="The time until the last checks.")],
     seed: Annotated[int, typer.Option(help="Chooses the calls and the points.")] = 0,
@@ -209,8 +217,7 @@ def main(
                 chaos.run(began + seconds * number / islands)
     for name, count in sorted(hits.items()):
         typer.echo(f"{count:5,} killed: {name}")
-    missed = [work for work in POINTS if not any(name.startswith(work) for name in hits)]
-    assert not missed, f"no kill has hit: {missed}"
+    assert not _missed(hits), f"no kill has hit: {_missed(hits)}"
 
 
 if __name__ == "__main__":
