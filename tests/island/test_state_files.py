@@ -218,7 +218,7 @@ def test_a_citizen_that_refuses_its_files_says_why_without_a_crash_dump(name, tm
         texts = ((path, path.read_text(errors="replace")) for path in logs.glob("worker-*.err"))
         return [path for path, text in texts if f"{citizen.storage_file}: its state file" in text]
 
-    (path,) = until(refusals)
+    path, *_ = until(refusals)  # the citizen is started again and again
     until(lambda: not Path("/proc", path.stem.rpartition("-")[2], "fd", "2").exists())
     assert "SIGABRT" not in path.read_text() + path.with_suffix(".out").read_text()
 
