@@ -139,7 +139,7 @@ def prepare(name: str, words: list[str]) -> None:
     if name == "actors items":
         paxos_ray.attach("shop").actors("diaries", Diary, hosts=1, progress=False)["ann"].open()
     if name.startswith("runs"):
-        paxos_ray.attach("shop").actors("refunds", Refund, hosts=1, progress=False)
+        paxos_ray.attach("shop").actors(words[3], Refund, hosts=1, progress=False)
     if name.startswith(("actors", "messages")):
         limits = {"payments": paxos_ray.Limit(at_once=5)}
         paxos_ray.attach("shop").actors("carts", Cart, limits=limits, progress=False)
