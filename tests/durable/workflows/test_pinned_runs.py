@@ -178,8 +178,9 @@ def test_snapshots_have_the_earlier_code(island, release):
     begin(release("old"))
     release("new")
     replica, copy = island._server._replica, Replica()
-    copy.restore(pickle.loads(pickle.dumps(replica.snapshot())))
-    assert copy.digest() == replica.digest()
+    with island._server._lock:  # the hosts go on committing
+        copy.restore(pickle.loads(pickle.dumps(replica.snapshot())))
+        assert copy.digest() == replica.digest()
     assert b"old" in copy.ask("chats", "deployment_of", (1,)).value["code"]
 
 
