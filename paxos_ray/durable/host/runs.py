@@ -457,7 +457,9 @@ def paused(error: str | None) -> Outcome:
 
 
 def given_up(activation: Turn, error: str | None) -> Outcome:
-    """As `paused`. But if it has tried other code on its run, the run only keeps its own."""
+    """The outcome of an activation that was cancelled, or has killed its hosts. It pauses its run.
+    But a pinned run that was to move goes on with its own code, and gets the error as its misfit.
+    """
     outcome = paused(error)
     assert outcome.run is not None
     known = NO_VERSION if activation.journal is None else activation.journal.version

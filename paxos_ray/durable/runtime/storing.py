@@ -113,7 +113,7 @@ class StateWriter:
                         "actor; that was undone"
                     )
                 # A new state is stored if there is room, or it could differ next time.
-                if instance.is_stored or OVER_QUOTA in self._full() or self._must_stay(turn):
+                if instance.is_stored or OVER_QUOTA in self._full() or self._awaits_retry(turn):
                     turn.instance = instance if instance.is_stored else None
                     self._settle(instance, state, changes)
                     return Outcome(reply, is_query=True)
@@ -132,7 +132,7 @@ class StateWriter:
             instance.collections.rewrite(number)
         return self.outcome(turn, instance, context, reply, before=None)
 
-    def _must_stay(self, query: Turn) -> bool:
+    def _awaits_retry(self, query: Turn) -> bool:
         """Whether a pinned run that has failed may need the actor without its migration."""
         actor = query.actor
         return actor.has_failed_run and bool(actor.state) and actor.version < self._class.generation

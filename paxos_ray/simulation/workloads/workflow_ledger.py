@@ -171,7 +171,8 @@ class RunHistory:
         if reported.version:
             if self.is_pinned and not self.may_move and reported.version != self.version:
                 raise Violation(PINNED, f"{self.job} goes from {self.version} to {reported}")
-            self.version, self.is_pinned = reported.version, reported.is_pinned
+            self.version = reported.version
+            self.is_pinned = reported.is_pinned
         if row.state == PAUSED and self.is_pinned and is_misfit(row.note):
             raise Violation(PINNED, f"{self.job} is paused: {row.note}")
 
