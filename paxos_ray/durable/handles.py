@@ -41,6 +41,11 @@ from paxos_ray.handles.objects import ClassHandle, ObjectMethod
 from paxos_ray.handles.recipients import Recipient, check_message_async
 from paxos_ray.handles.sending import Message, send_with_turn
 from paxos_ray.machines.actors.schema.answers import hosts_in
+from paxos_ray.machines.actors.schema.attribute_rows import (
+    NOT_GIVEN,
+    checked_attributes,
+    with_attributes,
+)
 from paxos_ray.machines.actors.schema.family_rows import Parent, for_parent
 from paxos_ray.machines.actors.schema.keys import decode_key
 from paxos_ray.machines.classes.call_digest import call_digest
@@ -121,9 +126,10 @@ class ActorMethod(ObjectMethod):
     result, `remote(…)` returns a response, and `send(…)` sends a message. Queries are always
     linearizable. For a workflow, each of these starts a run, and so does `start(…)`."""
 
-    # `_in_parents_place` is set only if it is true, since earlier releases cannot unpickle it.
-    __slots__ = ("_actor", "_in_parents_place", "_run_id")
+    __slots__ = ("_actor", "_attributes", "_in_parents_place", "_run_id")
 
+    # These are set only if they were given, since earlier releases cannot unpickle them.
+    _attributes: tuple[Any, ...]  # plain `GivenAttributes`
     _in_parents_place: bool
 
     def __init__(self, client: Client, name: str, actor: str, method: str) -> None:
@@ -151,8 +157,11 @@ class ActorMethod(ObjectMethod):
         delay_ms: Duration | None = None,
         run_id: str | None = None,
         in_parents_place: bool = False,
+        tenant: str | None = None,
+        priority: int | None = None,
+        tags: Mapping[str, str] | None = None,
     ) -> Self:
-        """See `Method.options`. `run_id` and `in_parents_place` are for `start`. The only
+        """See `Method.options`. Those from `run_id` on are for `start`. The only
         `consistency` is `"linearizable"`."""
         if consistency is not None and check_consistency(consistency) != "linearizable":
             raise InvalidArgument(
@@ -170,6 +179,10 @@ class ActorMethod(ObjectMethod):
             changed._run_id = checked_id(run_id)  # noqa: SLF001 - of the same class
         if flag("in_parents_place", in_parents_place):
             changed._in_parents_place = True  # noqa: SLF001 - of the same class
+        if tenant is not None or priority is not None or tags is not None:
+            given = checked_attributes(tenant, priority, tags)
+            earlier = getattr(self, "_attributes", NOT_GIVEN)
+            changed._attributes = given.over(earlier)  # noqa: SLF001 - of the same class
         return changed
 
     def start(self, /, *args: Any, **kwargs: Any) -> Run[Any]:
@@ -180,6 +193,12 @@ class ActorMethod(ObjectMethod):
         place under `max_runs`: the child begins beyond that limit, unless the parent has ended by
         then. In another group, it shares the place of its nearest ancestor in that group, if there
         is one. The option raises `NoContext` where there is no parent, and `UpgradeNeeded`.
+
+        Limits admit a run and its steps by their `priority`, from -1,000 (first) to 1,000, and then
+        take each `tenant` in turn. A child inherits both, unless it is given its own. The default
+        is priority 0 without a tenant. Up to 16 `tags` help to find the run. A tenant, and a tag's
+        name and value, are strings of up to 200 characters. A run that exists already keeps its
+        own. These options raise `InvalidArgument` and `UpgradeNeeded`.
 
         In a method of a durable actor it is a message, so the run exists only after the commit.
         Raises `IdempotencyConflict` if the id was used with other arguments, `UnknownMethod` if the
@@ -198,6 +217,9 @@ class ActorMethod(ObjectMethod):
         in_parents_place = hasattr(self, "_in_parents_place")
         if in_parents_place:
             await self._check_parent(waiter)
+        attributes = getattr(self, "_attributes", None)
+        if attributes is not None:
+            await self._require(waiter, Feature.RUN_ATTRIBUTES, "a tenant, a priority or a tag")
         payload, digest = await self._start_arguments(waiter, args, kwargs)
         id = self._run_id or uuid4().hex
         holder = context.holder_on(client.island) if isinstance(context, CallingContext) else ""
@@ -218,6 +240,8 @@ class ActorMethod(ObjectMethod):
             if holder:
                 start = self._object, "actors.start_child", (*arguments, holder)
             start = for_parent(self._parent, start, in_parents_place)
+            if attributes is not None:
+                start = with_attributes(attributes, self._actor, id, start)
             if loan is None:
                 return start
             return RunName(self._object, self._actor, id).keeping(loan.content, start)
@@ -257,12 +281,16 @@ class ActorMethod(ObjectMethod):
             return None
         return context.parent_on(self._client.island)
 
+    async def _require(self, waiter: Waiter, level: int, option: str) -> None:
+        """Raises `UpgradeNeeded` unless the island has the level that an option needs."""
+        if not in_workflow():
+            await waiter.require(level, self.patience_s)
+        elif self._client.level < level:  # it cannot wait for the island's answer
+            raise UpgradeNeeded(f"{option} needs a newer paxos_ray: renew the island")
+
     async def _check_parent(self, waiter: Waiter) -> None:
         """Raises unless a run can be started in its parent's place."""
-        if not in_workflow():
-            await waiter.require(Feature.SHARED_PLACES, self.patience_s)
-        elif self._client.level < Feature.SHARED_PLACES:  # it cannot wait for the island's answer
-            raise UpgradeNeeded("in_parents_place needs a newer paxos_ray: renew the island")
+        await self._require(waiter, Feature.SHARED_PLACES, "in_parents_place")
         if self._parent is None:
             raise NoContext(
                 f"{self!r} has no parent here, so it was not started: use in_parents_place in a "
@@ -344,6 +372,10 @@ class ActorMethod(ObjectMethod):
             raise InvalidArgument("run_id is for start: write options(run_id=…).start(…).result()")
         if hasattr(self, "_in_parents_place"):
             raise InvalidArgument("in_parents_place is for start: call start(…) on this method")
+        if hasattr(self, "_attributes"):
+            raise InvalidArgument(
+                "tenant, priority and tags are for start: write options(…).start(…).result()"
+            )
         is_replicated = in_replicated_method()
         client = None if is_replicated else self._client
         payload = pack_arguments(client, self._method, args, kwargs, may_be_large=not is_replicated)

@@ -5,7 +5,7 @@ name, and `start` and `send` are common names."""
 
 from __future__ import annotations
 
-from collections.abc import Callable, Coroutine
+from collections.abc import Callable, Coroutine, Mapping
 from typing import Any, Concatenate, Literal, ParamSpec, Protocol, Self, TypeVar, overload
 
 from paxos_ray.client.reads.read_batches import Consistency
@@ -63,8 +63,11 @@ class TypedMethod(Protocol[P, R]):
         delay_ms: Duration | None = None,
         run_id: str | None = None,
         in_parents_place: bool = False,
+        tenant: str | None = None,
+        priority: int | None = None,
+        tags: Mapping[str, str] | None = None,
     ) -> Self:
-        """See `Method.options`. `run_id` and `in_parents_place` are for `start`."""
+        """See `Method.options`. Those from `run_id` on are for `start`."""
 
 
 @overload

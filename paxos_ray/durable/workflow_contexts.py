@@ -47,6 +47,7 @@ from paxos_ray.durable.workflows.step_output import WaitingOutput
 from paxos_ray.durable.workflows.steps import Attempt, Callee
 from paxos_ray.handles.idempotency import DEFAULT_TTL_MS, IdempotencyKey
 from paxos_ray.handles.sending import Call, Message
+from paxos_ray.machines.actors.schema.attribute_rows import without_attributes
 from paxos_ray.machines.actors.schema.family_rows import Parent, without_parent
 from paxos_ray.machines.actors.schema.holders import holder_of_run, with_holder
 from paxos_ray.machines.actors.schema.item_rows import ITEM_BYTES
@@ -274,7 +275,8 @@ class RunContext(_ContextOfRun):
     def send(self, message: Message) -> None:
         """For handles. A full store does not refuse it, since a replay could not repeat that."""
         self._check_message(message)
-        target, method, arguments = without_parent(without_key(message.operation))
+        operation = without_attributes(without_key(message.operation))
+        target, method, arguments = without_parent(operation)
         if method == "actors.deliver":
             _, method, *_ = arguments
         elif method == "actors.start_child":  # journals and histories have one name for a start

@@ -117,6 +117,12 @@ def history_lines(group: str, history: RunHistory, is_whole: bool) -> Iterator[s
     if history.dropped_outputs:
         counts += f" (the oldest {history.dropped_outputs:,} were dropped)"
     yield f"run {run.id!r} of {group}[{run.key!r}].{run.method}: {run.state}, {counts}"
+    if run.tenant is not None:
+        yield f"tenant: {run.tenant!r}"
+    if run.priority:
+        yield f"priority: {run.priority}"
+    if run.tags:
+        yield f"tags: {run.tags!r}"
     if run.version:
         yield f"code: version {version_text(run)}"
     if run.misfit:

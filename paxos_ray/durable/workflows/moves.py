@@ -74,7 +74,8 @@ def _is_undecided(
     result: RunMove, before: RunStatus, record: tuple[object, ...], version: tuple[object, ...]
 ) -> bool:
     """Add a run to the result, unless its host has yet to try it."""
-    run = status_of(record, before.latest_output, version)
+    attributes = before.tenant, before.priority, before.tags.items()
+    run = status_of(record, before.latest_output, version, attributes)
     if run.version not in (before.version, None):
         result.moved += 1
     elif run.state in BEGUN and RunVersion._make(version).is_moving:

@@ -17,6 +17,7 @@ from paxos_ray.durable.inspection import load_without_code, time_of
 from paxos_ray.durable.workflows import journal
 from paxos_ray.durable.workflows.journal import Entry, name_in
 from paxos_ray.durable.workflows.latest_output import latest_output
+from paxos_ray.machines.actors.schema.attribute_rows import RunAttributes
 from paxos_ray.machines.actors.schema.keys import ActorKey, decode_key
 from paxos_ray.machines.actors.schema.run_rows import (
     CANCELLED,
@@ -74,7 +75,9 @@ class RunStatus:
 
     `version` is that of the deployment whose code it last ran with: see `ActorsStatus`. It is None
     until the run has begun, and below feature level 17. A run that `is_pinned` keeps that code.
-    `misfit` says why its last move or retry has not taken the current code."""
+    `misfit` says why its last move or retry has not taken the current code.
+
+    `tenant`, `priority` and `tags` are the options of its start, or what it has inherited."""
 
     key: ActorKey
     id: str
@@ -92,6 +95,9 @@ class RunStatus:
     version: int | None = None
     is_pinned: bool = False
     misfit: str | None = None
+    tenant: str | None = None
+    priority: int = 0
+    tags: dict[str, str] = field(default_factory=dict, hash=False)
 
     @property
     def has_ended(self) -> bool:
@@ -206,10 +212,14 @@ class RunOutput:
     keep: int | None = None
 
 
-def status_of(fields: Fields, output: Any = None, version: Fields = ()) -> RunStatus:
-    """The status in a plain `RunRecord`, with its latest `output` and its plain `RunVersion`."""
+def status_of(
+    fields: Fields, output: Any = None, version: Fields = (), attributes: Fields = ()
+) -> RunStatus:
+    """The status in a plain `RunRecord`, with its latest `output`, its plain `RunVersion` and its
+    plain `RunAttributes`."""
     run = RunRecord._make(fields)
     code = RunVersion(*version)
+    tenant, priority, tags = RunAttributes(*attributes)
     error = None
     waits_for = None
     if run.state in (FAILED, PAUSED):
@@ -233,13 +243,18 @@ def status_of(fields: Fields, output: Any = None, version: Fields = ()) -> RunSt
         version=code.version or None,
         is_pinned=code.is_pinned,
         misfit=code.misfit or None,
+        tenant=tenant or None,
+        priority=priority,
+        tags=dict(tags),
     )
 
 
 def statuses_in(found: RunsWithOutput) -> list[RunStatus]:
     """The statuses in an answer of the store."""
     outputs = (latest_output(end, found.deployment) for end in found.ends)
-    return list(map(status_of, found.records, outputs, found.versions or repeat(())))
+    versions = found.versions or repeat(())
+    attributes = found.attributes or repeat(())
+    return list(map(status_of, found.records, outputs, versions, attributes))
 
 
 async def read_status(ask: Ask, key: str, id: str) -> RunStatus:

@@ -15,6 +15,7 @@ from collections.abc import Mapping
 from typing import Any, Final
 
 from paxos_ray.machines.actors.holdings import Holdings
+from paxos_ray.machines.actors.schema.attribute_rows import RunAttributes, Tags
 from paxos_ray.machines.actors.schema.cron_rows import StoredCron, TimerName
 from paxos_ray.machines.actors.schema.family_rows import Link, Order, PlaceOwner, Retries, Sweep
 from paxos_ray.machines.actors.schema.holders import tag_of_run
@@ -211,6 +212,12 @@ class Tables:
         self.run_versions: Table[RunKey, RunVersion] = Table(
             RunVersion, size=lambda _, misfit: len(misfit), place=self._at("run versions")
         )
+        self.run_attributes: Table[RunKey, RunAttributes] = Table(
+            RunAttributes,
+            row_bytes=ITEM_BYTES,
+            size=_size_of_attributes,
+            place=self._at("run attributes"),
+        )
         # by actor, the number of its pinned runs that have failed
         self.failed_pinned_runs: Table[str, Number] = Table(
             Number, place=self._at("failed pinned runs")
@@ -330,6 +337,10 @@ def _size_of_run(
 ) -> int:
     size = len(key) + len(id) + len(note) + len(payload)
     return size + sum(map(len, signals)) if signals else size
+
+
+def _size_of_attributes(_name: RunKey, tenant: str, tags: Tags) -> int:
+    return len(tenant) + sum(len(name) + len(value) for name, value in tags)
 
 
 def _has_content(part: object) -> bool:

@@ -6,6 +6,7 @@ from collections.abc import Iterator, Mapping, Sequence
 from typing import Any, Final
 
 from paxos_ray.machines.actors.methods.base import StoreBase
+from paxos_ray.machines.actors.schema.attribute_rows import NO_ATTRIBUTES
 from paxos_ray.machines.actors.schema.family_rows import FamilyPage, Link, Parent, ParentId
 from paxos_ray.machines.actors.schema.keys import slot_of
 from paxos_ray.machines.actors.schema.rows import FAILED, AttemptRow
@@ -213,7 +214,9 @@ class FamilyMethods(StoreBase):
         """Follow the delayed messages that were due, and go on with the sweeps."""
         families = self._runs.families
         for each in fired:
-            families.rename((each.key, _id_of_delayed(each.timer_id)), (each.key, each.id))
+            delayed = each.key, _id_of_delayed(each.timer_id)
+            families.rename(delayed, (each.key, each.id))
+            self._runs.attributes.rename(delayed, (each.key, each.id))
         for child, force in families.take_swept():
             self._cancel_child(context, child, force)
 
@@ -226,7 +229,7 @@ class FamilyMethods(StoreBase):
         if run is not None and mail.method in (CANCEL_RUN, END_RUN):
             self._runs.pass_on_order(run)
         elif run is None and mail.method not in FOR_RUNS:
-            self._runs.families.remove((mail.key, mail.id))
+            self._forget_message((mail.key, mail.id))
 
     def _lift_orders(self, rows: Sequence[RunRow]) -> None:
         """A run that has got its cancellation and continues as new has chosen to go on."""
@@ -266,6 +269,9 @@ class FamilyMethods(StoreBase):
             return
         link = Link(*parent[:3], *runs.parent_id(run), parent.is_cleanup, timer_id)
         families.add(child, link)
+        inherited = runs.attributes.of((run.key, run.id))._replace(tags=())
+        if inherited != NO_ATTRIBUTES:
+            self._runs.set_attributes(context, child, inherited)
         order = runs.families.order_of((run.key, run.id))
         if order is not None and order.concerns(link):
             self._cancel_child(context, child, order.force)
@@ -276,12 +282,17 @@ class FamilyMethods(StoreBase):
         key, id = child
         if link is not None and link.timer_id:
             self._mail.withdraw(key, link.timer_id)
-            families.remove(child)
+            self._forget_message(child)
         elif self._runs.get(key, id) is not None:
             self.cancel_tree(context, key, id, force, is_committed=True)
         else:  # its host drops the message, unless it has just started the run
             self._runs.send(context, key, id, _order_for(force))
             families.order(child, force)
+
+    def _forget_message(self, child: RunKey) -> None:
+        """A message is gone without having started its run."""
+        self._runs.families.remove(child)
+        self._runs.attributes.remove(child)
 
     def _parent_of(self, child: RunKey) -> tuple[str, Fields] | None:
         link = self._runs.families.link_of(child)

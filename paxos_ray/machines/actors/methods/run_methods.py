@@ -7,6 +7,12 @@ from itertools import chain
 from typing import Any, Final
 
 from paxos_ray.machines.actors.methods.base import StoreBase
+from paxos_ray.machines.actors.schema.attribute_rows import (
+    GIVEN_ATTRIBUTES,
+    WITH_ATTRIBUTES,
+    GivenAttributes,
+    RunAttributes,
+)
 from paxos_ray.machines.actors.schema.family_rows import FOR_PARENT, IN_PARENTS_PLACE
 from paxos_ray.machines.actors.schema.holders import (
     RUN_HOLDER_LENGTH,
@@ -55,14 +61,17 @@ _ORDER: Final = ArgumentKind(
     "a signal or a cancellation", lambda value: value in (SIGNAL_RUN, CANCEL_RUN, END_RUN)
 )
 _KEY: Final = ArgumentKind("an object and a key", lambda value: are_pairs([value]))
+_ALL_STARTS: Final = *STARTS, FOR_PARENT, IN_PARENTS_PLACE
+_START: Final = ArgumentKind("a start", lambda value: value in _ALL_STARTS)
 _WITH_VALUE: Final = ArgumentKind(
     "a change that can bring a large value",
-    lambda value: value in ("", *STARTS, "actors.notify_run", FOR_PARENT, IN_PARENTS_PLACE),
+    lambda value: value in ("", *_ALL_STARTS, "actors.notify_run", WITH_ATTRIBUTES),
 )
 _MAX_LISTED_KEYS: Final = 10_000
 _ARGUMENTS: Final = ArgumentKind("a tuple", lambda value: type(value) is tuple)
 _OUTPUT_BYTES: Final = 64 << 10  # even a small instance has some kilobytes, with its class's code
 _PAGE_OUTPUT_BYTES: Final = 4 << 20  # the runs of a page get equal shares
+_RELEASED_FIELDS: Final = RunsWithOutput._fields.index("versions")
 _for_runs = since(Feature.WORKFLOWS)
 
 
@@ -119,6 +128,20 @@ class RunMethods(StoreBase):
             self.island.note_key(holder, self.name, f"{len(key)}:{key}{id}")
             holder = holder[:RUN_HOLDER_LENGTH]
         self._retain_run(holder, key, id)
+        return number
+
+    @since(Feature.RUN_ATTRIBUTES)
+    @change(given=GIVEN_ATTRIBUTES, key=TEXT, id=TEXT, method=_START, arguments=_ARGUMENTS)
+    def with_attributes(
+        self, context: Context, given: Fields, key: str, id: str, method: str, arguments: Fields
+    ) -> int:
+        """Start a run with the change `method`, and return its result. The `given` attributes
+        replace those that it has inherited. A run that exists already keeps its own."""
+        latest_run = self._runs.last_number
+        number: int = self.apply(method, arguments, context)
+        if self._runs.last_number != latest_run:
+            attributes = GivenAttributes._make(given).over(self._runs.attributes.of((key, id)))
+            self._runs.set_attributes(context, (key, id), RunAttributes._make(attributes))
         return number
 
     @_for_runs
@@ -216,24 +239,24 @@ class RunMethods(StoreBase):
     @query(key=TEXT, id=TEXT, with_reply=FLAG)
     def run_with_output(self, key: str, id: str, with_reply: bool) -> Fields:
         """As `run`, in a `RunsWithOutput`."""
-        return self._with_output([self.run(key, id, with_reply)])[:-1]
+        return self._with_output([self.run(key, id, with_reply)])[:_RELEASED_FIELDS]
 
     @since(Feature.LATEST_OUTPUT)
     @query(states=list_of(TEXT), before=POSITIVE, most=POSITIVE)
     def runs_with_output(self, states: list[str], before: int, most: int) -> Fields:
         """As `runs`, in a `RunsWithOutput`."""
-        return self._with_output(self.runs(states, before, most))[:-1]
+        return self._with_output(self.runs(states, before, most))[:_RELEASED_FIELDS]
 
     @since(Feature.PINNED_RUNS)
     @query(key=TEXT, id=TEXT, with_reply=FLAG)
     def run_with_version(self, key: str, id: str, with_reply: bool) -> Fields:
-        """As `run_with_output`, with the `versions`."""
+        """As `run_with_output`, with the `versions` and the `attributes`."""
         return self._with_versions([self.run(key, id, with_reply)])
 
     @since(Feature.PINNED_RUNS)
     @query(states=list_of(TEXT), before=POSITIVE, most=POSITIVE)
     def runs_with_versions(self, states: list[str], before: int, most: int) -> Fields:
-        """As `runs_with_output`, with the `versions`."""
+        """As `runs_with_output`, with the `versions` and the `attributes`."""
         return self._with_versions(self.runs(states, before, most))
 
     @_for_runs
@@ -355,8 +378,10 @@ class RunMethods(StoreBase):
         return 0 if row.is_pinned else None if run.state == PAUSED else current
 
     def _with_versions(self, records: list[Fields]) -> Fields:
-        versions = [tuple(self._runs.versions.of(RunRecord._make(each))) for each in records]
-        return tuple(self._with_output(records)._replace(versions=versions))
+        runs = list(map(RunRecord._make, records))
+        versions = [tuple(self._runs.versions.of(run)) for run in runs]
+        attributes = [tuple(self._runs.attributes.of((run.key, run.id))) for run in runs]
+        return tuple(self._with_output(records)._replace(versions=versions, attributes=attributes))
 
     def _with_output(self, records: list[Fields]) -> RunsWithOutput:
         limit_bytes = min(_OUTPUT_BYTES, _PAGE_OUTPUT_BYTES // max(len(records), 1))

@@ -17,6 +17,7 @@ from typing import Any, Final
 
 from paxos_ray.machines.actors.limits.permits import ActorPermits
 from paxos_ray.machines.actors.limits.queues import LimitQueues
+from paxos_ray.machines.actors.runs.attributes import Attributes
 from paxos_ray.machines.actors.runs.expiry import RunExpiry
 from paxos_ray.machines.actors.runs.families import Families
 from paxos_ray.machines.actors.runs.island_services import IslandServices
@@ -26,6 +27,7 @@ from paxos_ray.machines.actors.runs.shared_places import SharedPlaces
 from paxos_ray.machines.actors.runs.steps import ActorSteps
 from paxos_ray.machines.actors.runs.timer_runs import TimerRuns
 from paxos_ray.machines.actors.runs.versions import RunVersions
+from paxos_ray.machines.actors.schema.attribute_rows import RunAttributes
 from paxos_ray.machines.actors.schema.family_rows import ParentId, PlaceOwner
 from paxos_ray.machines.actors.schema.holders import (
     RUN_HOLDER_LENGTH,
@@ -67,6 +69,7 @@ from paxos_ray.machines.actors.schema.run_rows import (
     SIGNAL_RUN,
     STATES,
     UNCHANGED,
+    RunKey,
     RunRecord,
     RunRow,
     RunVersion,
@@ -102,6 +105,7 @@ class ActorRuns:
     __slots__ = (
         *("_expiry", "_hosts", "_last", "_mail", "_of_timers", "_places", "_runs", "_tables"),
         *("families", "island", "journals", "max_runs", "queues", "retained", "steps", "versions"),
+        "attributes",
     )
 
     island: IslandServices
@@ -122,6 +126,7 @@ class ActorRuns:
         self._of_timers = TimerRuns(tables)
         self._places = SharedPlaces(tables)
         self._last = 0  # the number of the latest run
+        self.attributes = Attributes(tables)
         self.families = Families(tables)
         self.journals = Journals(tables, items)
         self.queues = LimitQueues(tables, permits)
@@ -219,6 +224,10 @@ class ActorRuns:
         run = self._new(context, key, id, call.method, digest)
         self._replace(context, None, run._replace(payload=call.payload))
         return self._mail.add_for_run(context, key, id, call)
+
+    def set_attributes(self, context: Context, name: RunKey, attributes: RunAttributes) -> None:
+        """Give a run its attributes: in the entry that has created it, or before it exists."""
+        self.attributes.put(name, attributes)
 
     def retry(self, context: Context, run: RunRecord, options: bytes = _NO_ARGUMENTS) -> None:
         """Queue a failed run again. Its host gets the `options` in place of arguments."""
@@ -425,6 +434,7 @@ class ActorRuns:
         self.families.remove((run.key, run.id))
         self.island.values.drop(context, self.holder(run.key, run.id))
         self._runs.pop((run.key, run.id))
+        self.attributes.remove((run.key, run.id))
         self._expiry.times.pop((run.key, run.id))
         self._set_unread(run, 0)
         self.journals.delete(run)

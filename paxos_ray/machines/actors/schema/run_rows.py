@@ -239,12 +239,13 @@ RESET_ENDING: Final = b"C\x00\x94\x86\x94."
 class RunsWithOutput(NamedTuple):
     """Plain `RunRecord`s, and the end of the output of each. The `deployment` has the `class` and
     the present `layouts`, with which to read the output; it is None if there is no output. The
-    plain `versions` of the runs are only in the answers of `Feature.PINNED_RUNS`."""
+    plain `versions` and `attributes` of the runs are only in the answers of feature level 17."""
 
     records: list[Fields]
     ends: list[OutputEnd]
     deployment: Any = None
     versions: Sequence[Fields] = ()
+    attributes: Sequence[Fields] = ()
 
 
 UNKNOWN_RUN: Final = RunPage(method="", state=QUEUED, total=0, size=0, rows=[])
