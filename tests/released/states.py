@@ -279,6 +279,14 @@ def places(shop: Shop) -> None:
     assert "shared places" in shop.replica._objects.messages.stores[NAME].snapshot()
 
 
+def attributes(shop: Shop) -> None:
+    """Start a run with a tenant, a priority and a tag."""
+    actors(shop)
+    start = "actors.start_run", (KEY, "id", "add", b"", b"", True)
+    Store(shop).change("with_attributes", ("acme", 1, (("order", "17"),)), KEY, "id", *start)
+    assert "run attributes" in shop.replica._objects.messages.stores[NAME].snapshot()
+
+
 def old_output(shop: Shop) -> None:
     """Let a run with output continue as new."""
     actors(shop)
@@ -395,6 +403,7 @@ def main() -> None:
         run_values,
         limits,
         places,
+        attributes,
         old_output,
         schedules,
         families,
