@@ -112,6 +112,19 @@ def test_a_method_can_start_a_run_with_them(island, jobs):
     assert child_in(island) == ACME
 
 
+def test_on_a_full_island_a_message_that_starts_one_waits(island, jobs):
+    jobs["a"].leaf()
+    jobs["a"].plain.options(delay_ms=1_000).send()
+    island.map("ballast").put("a", bytes(3 << 20))
+    island.set_quota(1 << 20)
+    with pytest.warns(paxos_ray.testing.UnheardError, match="IslandFull"):
+        island.advance(1_000)
+    assert len(jobs.runs()) == 1
+    island.set_quota(None)
+    island.advance(120_000)
+    assert child_in(island) == ACME
+
+
 @pytest.mark.parametrize("group", ["jobs", "others"])
 @pytest.mark.parametrize("way", ["start", "send", "call", "step", "detached"])
 def test_a_child_inherits_the_tenant_and_the_priority(island, jobs, way, group):
