@@ -98,11 +98,13 @@ groups:
         annotations:
           summary: "Island {{ $labels.island }}: {{ $value }} messages to {{ $labels.group }} are dead. `paxos-ray messages dead` has their errors: revive or drop them."
       - alert: RunsFailed
-        expr: ray_paxos_ray_runs{state="failed"} > 0
+        # Failures in a minute. To tolerate some, raise the 0. The `max` joins the series of a
+        # restarted coordinator to those of the former one.
+        expr: 60 * rate((max by (island, group) (ray_paxos_ray_run_failures_total))[10m:1m]) > 0
         for: 10s
         labels: { severity: warning }
         annotations:
-          summary: "Island {{ $labels.island }}: {{ $value }} runs of {{ $labels.group }} have failed. `paxos-ray runs ls --state failed` has their errors: retry or delete them."
+          summary: "Island {{ $labels.island }}: runs of {{ $labels.group }} fail, {{ $value | humanize }} in a minute. `paxos-ray runs ls --state failed` has their errors."
       - alert: RunsPaused
         expr: ray_paxos_ray_runs{state="paused"} > 0
         for: 1m

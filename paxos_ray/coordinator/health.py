@@ -13,6 +13,7 @@ from paxos_ray.durable.status import (
     Alarm,
     alarms_of,
     describe_lost_environment,
+    failed_runs_alarm,
     stalls_of,
     status_of,
 )
@@ -88,7 +89,7 @@ def _why_degraded(
             return f"The replica {silent[0]} does not answer, but the others go on."
         names = ", ".join(silent[:_MAX_NAMED]) + (", …" if len(silent) > _MAX_NAMED else "")
         return f"{len(silent)} replicas do not answer ({names}), but the others go on."
-    if alarms := list(alarms_in(island, report).values()):
+    if alarms := list(degrading_alarms_in(island, report).values()):
         more = f" There are {len(alarms)} alarms." if len(alarms) > 1 else ""
         return sentence(alarms[0].partition(". ")[0]) + more
     if report.lost_values:
@@ -100,6 +101,13 @@ def _why_degraded(
             wanted_hosts = counted(group.wanted_hosts, "host")
             return f"The actors {name!r} have {group.running_hosts} of their {wanted_hosts}."
     return None
+
+
+def degrading_alarms_in(island: str, report: IslandReport) -> dict[str, str]:
+    """As `alarms_in`, without those about failed runs. A failed run holds up nothing, and a busy
+    service always has some, so it would hide the changes of the island's own health."""
+    harmless = set(map(failed_runs_alarm, report.groups))
+    return {name: line for name, line in alarms_in(island, report).items() if name not in harmless}
 
 
 def alarms_in(island: str, report: IslandReport) -> dict[str, str]:

@@ -29,7 +29,7 @@ from paxos_ray.machines.actors.schema.cron_rows import scheduled_ms
 from paxos_ray.machines.actors.schema.keys import ActorKey, decode_key
 from paxos_ray.machines.actors.schema.rows import AFTER, AT, CANCEL, SENT, SentRow
 from paxos_ray.machines.classes.call_shapes import is_generator
-from paxos_ray.machines.classes.decorators import is_concurrent
+from paxos_ray.machines.classes.decorators import failure_handler, is_concurrent
 from paxos_ray.machines.errors import (
     InvalidArguments,
     NestedCall,
@@ -325,6 +325,12 @@ class ActorContext(CallingContext):
         """Whether that is this actor."""
         own_name = self._group.name, self._invocation.actor_key
         return island == self._group.island.name and actor == own_name
+
+    def _handles_failures_of(self, island: str, actor: ActorName) -> bool:
+        """Whether that is this actor, and a workflow names this method as its `on_failure`."""
+        handlers = map(failure_handler, self._group.functions.values())
+        method = self._invocation.method
+        return bool(method) and self.is_of(island, actor) and method in handlers
 
     def _check_message(self, message: Message) -> None:
         self._check_open()

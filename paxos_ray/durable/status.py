@@ -20,7 +20,7 @@ from paxos_ray.machines.actors.schema.answers import (
 )
 from paxos_ray.machines.actors.schema.keys import SLOTS, ActorKey, decode_key
 from paxos_ray.machines.actors.schema.limit_rows import LimitUse
-from paxos_ray.machines.actors.schema.run_rows import PAUSED, RunRecord, VersionUse
+from paxos_ray.machines.actors.schema.run_rows import FAILED, PAUSED, RunRecord, VersionUse
 from paxos_ray.machines.actors.schema.step_rows import (
     AttemptName,
     AttemptRecord,
@@ -211,7 +211,7 @@ def alarms_of(
     whose = f"the actors {name!r}" if name else "objects"
     if (group := group_summary(name, summary)) is not None:
         yield from _host_alarms(whose, name, group, is_starting)
-        yield from _run_alarms(island, whose, name, group)
+        yield from _run_alarms(island, name, group)
         yield from _blockage_alarms(island, whose, name, group)
         yield from _step_alarms(whose, name, group)
         yield from _death_alarms(island, whose, name, group)
@@ -244,7 +244,7 @@ def describe_lost_environment(name: str, lost: list[str]) -> str:
     )
 
 
-def _run_alarms(island: str, whose: str, name: str, summary: Summary) -> Iterator[Alarm]:
+def _run_alarms(island: str, name: str, summary: Summary) -> Iterator[Alarm]:
     for run in map(RunRecord._make, summary.get("stuck", ())):
         if run.state == PAUSED:
             state = "is paused"
@@ -260,14 +260,34 @@ def _run_alarms(island: str, whose: str, name: str, summary: Summary) -> Iterato
         key = decode_key(run.key)
         count = summary["runs"][run.state]
         latest = f"It is the latest of {count:,} {run.state} runs. " if count > 1 else ""
-        first_line, _, _ = last_exception(run.note).partition("\n")
-        why = first_line.rstrip(".")
         line = (
-            f"the run {run.id!r} of {name}[{key!r}].{run.method} {state}: {why:.500}. "
+            f"the run {run.id!r} of {name}[{key!r}].{run.method} {state}: {_cause_of(run)}. "
             f"{latest}See it with "
             f"`{_show_command(island, name, key, run.id)}`, then {remedy}"
         )
-        yield f"{run.state} runs of {whose}", line
+        yield _name_of_run_alarm(run.state, name), line
+
+
+def failed_runs_alarm(name: str) -> str:
+    """The name of the alarm about the failed runs of the actors called `name`."""
+    return _name_of_run_alarm(FAILED, name)
+
+
+def describe_latest_failure(name: str, summary: Summary) -> str:
+    """The newest failed run of the actors called `name`, with its error; empty if there is none."""
+    for run in map(RunRecord._make, summary.get("stuck", ())):
+        if run.state == FAILED:
+            return f"{run.id!r} of {name}[{decode_key(run.key)!r}].{run.method}: {_cause_of(run)}"
+    return ""
+
+
+def _name_of_run_alarm(state: str, name: str) -> str:
+    return f"{state} runs of the actors {name!r}"
+
+
+def _cause_of(run: RunRecord) -> str:
+    first_line, _, _ = last_exception(run.note).partition("\n")
+    return first_line.rstrip(".")[:500]
 
 
 def _blockage_alarms(island: str, whose: str, name: str, summary: Summary) -> Iterator[Alarm]:

@@ -165,7 +165,7 @@ class IslandStatus:
     - `health`: `down` if writes wait: the leader or half of the voters do not answer, a method of a
       replicated class does not return, the disks are full, or no waiting write has been committed
       for 8 s. `degraded` if a citizen does not answer, citizens or hosts are fewer than wanted, a
-      large value is lost, or there is an alarm. Otherwise `healthy`.
+      large value is lost, or there is an alarm other than that of failed runs. Otherwise `healthy`.
     - `health_reason`: the most important reason, in a sentence.
     - `events`: the last few of `Island.events`.
     - `republic`: the cluster id. A recovery gives the island a new one.

@@ -82,7 +82,9 @@ class IslandEvent:
     - `actors_deployed`, `actors_scaled`, `actors_settled`, `actors_removed`: a group of durable
       actors has changed.
     - `alarm`, `alarm_ended`: an alarm has lasted for 5 s, or has been over for 10 s. The
-      coordinator checks every 5 s.
+      coordinator checks every 5 s. The alarm about failed runs makes none of these.
+    - `runs_failed`: runs of a group have failed. Further failures are added up for a minute, and
+      while they go on, for twice as long each time, up to an hour.
     - `degraded`, `down`: the island has had this health for 10 s, or for 60 s while it grows.
     - `healthy`: the island is healthy again after a failure or a change.
     """

@@ -326,6 +326,19 @@ def sweeps(shop: Shop) -> None:
     assert "next swept run" in shop.replica._objects.messages.stores[NAME].snapshot()
 
 
+def failures(shop: Shop) -> None:
+    """Let a run fail, whose handler's message waits."""
+    actors(shop)
+    store = Store(shop)
+    deployment = {"class": "Cart", "methods": {"add": ""}, "max_waiting": 1_000}
+    deployment |= {"fingerprint": "code", "on_failure": {"code": {"add": "_failed"}}}
+    store.change("deploy", "h", 2, deployment, 2)
+    while not store.ask("summary")["settled"]:
+        store.join(list(store.hosts())[-1])
+    _end_run(store, 1, FAILED, "id")
+    assert "_failed" in repr(store.ask("inspect", KEY)["messages"])
+
+
 def lost_signals(shop: Shop) -> None:
     """Let a method signal an unknown run."""
     actors(shop)
@@ -409,6 +422,7 @@ def main() -> None:
         families,
         retries,
         sweeps,
+        failures,
         lost_signals,
     ):
         shop = Shop(ScriptedLog())

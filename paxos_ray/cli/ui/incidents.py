@@ -95,6 +95,8 @@ def incidents_in(events: Sequence[IslandEvent]) -> list[Incident]:
         if event.kind == "healthy":  # the only ending after a recovery, or a client's false alarm
             for topic in ongoing.keys() & _TOPICS.values():
                 ongoing.pop(topic).events.append(event)
+        if event.kind == "runs_failed":  # no part of the island has failed
+            continue
         topic = _TOPICS.get(event.kind) or event.replaces or event.subject or event.id
         incident = ongoing.get(topic)
         if event.kind in ("elected", "pause"):

@@ -1,7 +1,7 @@
 """Metrics of an island, in Ray's own: Prometheus finds them where it finds Ray's.
 
 They come from the coordinator's regular survey, see `polling`. After its restart, counters begin at
-0 again.
+0 again, except for that of failures, which is part of the state.
 """
 
 from __future__ import annotations
@@ -105,6 +105,7 @@ METRICS = {
     "actor_turn_errors_total": Metric(("group", "method"), "turns that have failed"),
     "actor_turn_seconds_total": Metric(("group", "method"), "time of the turns that have ended"),
     "runs": Metric(("group", "state"), "runs of workflows that the island keeps"),
+    "run_failures_total": Metric(("group",), "failures of runs, even if retried or deleted since"),
     "steps_running": Metric(("group",), "steps of workflows that are under way"),
     "limit_running": Metric(("group", "limit"), "attempts or runs that count towards a limit"),
     "limit_at_once": Metric(("group", "limit"), "the most of these that the limit allows"),
@@ -183,6 +184,9 @@ class Totals:
         self.methods: dict[str, dict[tuple[str, str], float]] = {}
         """For each group, the totals by metric and method."""
         self._hosts: dict[str, dict[str, MethodStats]] = {}  # the figures that are in these totals
+        self.failures: dict[str, int] = {}
+        """The last known number of failures of each group. A gap would be exported as 0, and the
+        return of the number would then count as an increase."""
 
     def add(self, report: IslandReport) -> None:
         """Add the changes since the last report."""
@@ -202,6 +206,7 @@ class Totals:
         if not report.citizen_reports:  # so the groups are not known
             return
         self.methods = {name: self.methods.get(name, defaultdict(float)) for name in report.groups}
+        self.failures = {name: each.get("failures", 0) for name, each in report.groups.items()}
         earlier, self._hosts = self._hosts, {}
         for name, summary in report.groups.items():
             for host in status_of(name, summary, report.host_activity).hosts:
@@ -284,6 +289,8 @@ def turn_readings(report: IslandReport, totals: Totals) -> Iterator[Reading]:
     for name, counters in totals.methods.items():
         for (metric, method), total in counters.items():
             yield metric, (name, method), total
+    for name, failures in totals.failures.items():
+        yield "run_failures_total", (name,), failures
     for name, summary in report.groups.items():
         group = status_of(name, summary, report.host_activity)
         hosts = [host.activity for host in group.hosts if host.activity]

@@ -1,5 +1,5 @@
 """Records the events that the coordinator's regular survey shows: alarms, changes of health,
-restarted citizens and lost nodes. Also records the start of the coordinator."""
+restarted citizens, lost nodes and failed runs. Also records the start of the coordinator."""
 
 from __future__ import annotations
 
@@ -10,7 +10,8 @@ from functools import partial
 
 import ray
 
-from paxos_ray.coordinator.health import Health, alarms_in, health_of
+from paxos_ray.coordinator.health import Health, degrading_alarms_in, health_of
+from paxos_ray.coordinator.maintenance.failure_events import RUNS_FAILED, FailureEvents
 from paxos_ray.coordinator.relaying.event_log import EventLog
 from paxos_ray.transport.worker_process import was_restarted
 from paxos_ray.wire.events import IslandEvent, Severity, sentence
@@ -65,6 +66,7 @@ class SurveyEvents:
         self._health: tuple[Health, float] = "healthy", clock()  # and since when
         self._pids: dict[str, int] = {}  # of the citizens
         self._addresses: dict[str, str] = {}  # of the nodes that have had a citizen
+        self._failures = FailureEvents(island, events)
 
     async def run(self) -> None:
         """Fetch the events, and then have the citizens surveyed after each event."""
@@ -99,6 +101,8 @@ class SurveyEvents:
             self._check_nodes(report)
             self._check_alarms(report)
             self._check_health(report)
+            if report.citizen_reports:  # else the groups are not known
+                self._failures.on_summaries(report.groups, self._clock())
 
     def _record_restart(self) -> None:
         recorded = self._events.known.events
@@ -141,7 +145,7 @@ class SurveyEvents:
             self._events.record("node_lost", "warning", text, node_id=node, id=f"node_lost {node}")
 
     def _check_alarms(self, report: IslandReport) -> None:
-        now, alarms = self._clock(), alarms_in(self._island, report)
+        now, alarms = self._clock(), degrading_alarms_in(self._island, report)
         self._new_alarms = {
             name: self._new_alarms.get(name, now) for name in alarms if name not in self._alarms
         }
@@ -172,7 +176,7 @@ class SurveyEvents:
             self._health = health, now
         wall_time = time.time()  # another node's clock may be ahead
         recorded, later = _last_health(
-            [e for e in self._events.known.events if e.time <= wall_time]
+            [e for e in self._events.known.events if e.time <= wall_time and e.kind != RUNS_FAILED]
         )
         causes = [event for event in later if event.severity != "info" or event.kind in _CHANGES]
         if health == "healthy":

@@ -13,6 +13,7 @@ from types import FunctionType
 from typing import Any, Final, cast
 
 from paxos_ray.durable.code.code_reader import RAY_OPTIONS, ActorCodeReader, digest_of
+from paxos_ray.durable.code.failure_handlers import checked_handlers
 from paxos_ray.durable.code.migrations import Given, MigrationPlan
 from paxos_ray.durable.code.process_values import reduce_fresh
 from paxos_ray.durable.code.ray_handles import has_other_handles
@@ -92,6 +93,7 @@ def describe_code(cls: type, args: tuple[Any, ...], kwargs: dict[str, Any]) -> C
     name = cls.__qualname__
     public = {method: each for method, each in functions_of(cls).items() if method[0] != "_"}
     _check_class(cls, public, args, kwargs)
+    handlers = checked_handlers(name, functions_of(cls))
     reader = ActorCodeReader(cyclic=True, deep=True)
     try:
         code = pack_for_hosts([cls], BytesIO(), reduce_fresh)
@@ -112,7 +114,7 @@ def describe_code(cls: type, args: tuple[Any, ...], kwargs: dict[str, Any]) -> C
     packed_related = _packed(each for each in others if is_user_module(each.__module__))
     in_use = [each for each in (*packed_companions, *packed_related) if reach.is_in_use(each)]
     parameters = {method: _parameters_after_self(each) for method, each in public.items()}
-    return {
+    described: Code = {
         "class": name,
         "methods": {method: is_query(function) for method, function in public.items()},
         "parameters": {method: [p.name for p in each] for method, each in parameters.items()},
@@ -132,6 +134,9 @@ def describe_code(cls: type, args: tuple[Any, ...], kwargs: dict[str, Any]) -> C
         "fingerprint": fingerprint,
         "ray_actors": list(reader.ray_actors),
     }
+    if handlers:
+        described["on_failure"] = {fingerprint: handlers}
+    return described
 
 
 def _reduce_argument(value: Any) -> tuple[Any, ...] | None:

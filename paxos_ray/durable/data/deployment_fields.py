@@ -80,6 +80,9 @@ class Code(Description):
     names: list[Key]  # of the classes in `code`, in full; their pickles only have the last part
     arguments: bytes
     python: str
+    on_failure: NotRequired[dict[str, dict[str, str]]]
+    """The handler of each workflow that has one, under the fingerprint of their code. The field
+    stays when code without handlers is deployed."""
     ray_actors: NotRequired[list[bytes]]
     """The ids of the Ray actors whose handles the pickles have; missing before release 0.8. They
     are not in the fingerprint, or an old program with a new handle would seem to be new code."""

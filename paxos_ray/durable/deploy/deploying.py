@@ -140,6 +140,8 @@ def _require_features(client: Client, cls: type, code: Code, settings: Mapping[s
         feature_level.require(client, Feature.WORKFLOWS)
     if any(map(is_pinned, deployment.functions_of(cls).values())):
         feature_level.require(client, Feature.PINNED_RUNS)
+    if "on_failure" in code:
+        feature_level.require(client, Feature.FAILURE_HANDLERS)
 
 
 def _variables_of_hosts(client: Client, ray_options: Mapping[str, Any]) -> set[str]:
@@ -244,6 +246,8 @@ def _with_stored_version(client: Client, current: Deployment, wanted: Wanted, co
         version = deployment.stored_version(current, code, wanted.cls, wanted.args, wanted.kwargs)
     if shapes := code.get("shapes"):
         code = {**code, "shapes": {version: shapes[code["fingerprint"]]}}
+    if handlers := code.get("on_failure"):
+        code = {**code, "on_failure": {version: handlers[code["fingerprint"]]}}
     return {**code, "fingerprint": version}
 
 

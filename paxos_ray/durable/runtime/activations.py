@@ -41,6 +41,7 @@ from paxos_ray.durable.workflows.journal import Entry
 from paxos_ray.durable.workflows.replay import Replay
 from paxos_ray.durable.workflows.run import noting_runs
 from paxos_ray.machines.actors.runs.values import PLACEHOLDER
+from paxos_ray.machines.actors.schema.failure_messages import PINNED_MARK, pinned_version
 from paxos_ray.machines.actors.schema.run_rows import (
     CANCELLED,
     COMPLETED,
@@ -57,7 +58,7 @@ from paxos_ray.machines.actors.schema.run_rows import (
 from paxos_ray.machines.classes.results import failure_of, raised
 from paxos_ray.machines.errors import InvalidArguments, NestedCall, TooLarge, format_error
 from paxos_ray.machines.level import Feature
-from paxos_ray.wire.errors import UpgradeNeeded
+from paxos_ray.wire.errors import PaxosError, UpgradeNeeded
 
 MAX_CONTINUATIONS: Final = 100
 """A cancellation waits through this many continuations of a method that never waits. Then the run
@@ -93,6 +94,8 @@ class Activations:
             outcome = self._start(turn)  # a migration can turn it into a plain message
             return self._started(turn, outcome) if turn.kind in STARTS else outcome
         if turn.kind is not TurnKind.ACTIVATION:
+            if PINNED_MARK in turn.message_id:
+                return self._handle_failure(turn)
             return self._runner.run(turn)
         turn.thread = threading.get_ident()
         try:
@@ -122,7 +125,23 @@ class Activations:
 
     def _create_actor(self, turn: Turn, version: int) -> Outcome:
         """For the retry of a pinned run whose actor was deleted. Raises `Misfit`."""
-        runner = self._runner_for(turn, version)
+        return self._run_with(self._runner_for(turn, version), turn)
+
+    def _handle_failure(self, turn: Turn) -> Outcome:
+        """Give the failure of a pinned run to that run's code, if it can still have the actor.
+        After a change by newer code it could not retry the run: rule "old code reads old states".
+        """
+        version = pinned_version(self._runner.id, turn.message_id)
+        if version not in (0, self._runner.version):
+            with suppress(Misfit, PaxosError):  # its code goes with the run, which may be deleted
+                runner = self._runner_for(turn, version)
+                if guard := runner.code.import_guard():
+                    check_guard(guard, reads_files=True)
+                if turn.actor.version <= runner.code.generation:
+                    return self._run_with(runner, turn)
+        return self._runner.run(turn)
+
+    def _run_with(self, runner: WorkflowRunner, turn: Turn) -> Outcome:
         turn.instance = None  # its collections belong to one version
         outcome = runner.run(turn)
         turn.instance = None

@@ -67,10 +67,12 @@ class EarlierCode:
             "is_earlier": True,
         }
         try:
-            return self._make({**earlier, **settings})  # type: ignore[typeddict-item]
+            runner = self._make({**earlier, **settings})  # type: ignore[typeddict-item]
         except InvalidClass as error:
             why = str(error).partition(": deploy it again")[0]
             raise Misfit(
                 f"{subject}, which cannot be loaded with the present Python and packages: {why}. "
                 f"{_ADVICE}; or give the hosts what it needs"
             ) from None
+        runner.running = self._current.running  # the host looks there for what a turn waits for
+        return runner

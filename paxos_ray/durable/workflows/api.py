@@ -24,7 +24,7 @@ from paxos_ray.durable.workflows.step_identity import (
 from paxos_ray.durable.workflows.step_orders import check_ray_options
 from paxos_ray.durable.workflows.steps import StepOptions
 from paxos_ray.durable.workflows.stored import Stored
-from paxos_ray.machines.classes.decorators import PINNED, WORKFLOW_MARK
+from paxos_ray.machines.classes.decorators import ON_FAILURE_MARK, PINNED, WORKFLOW_MARK
 from paxos_ray.machines.errors import InvalidClass, NoContext
 from paxos_ray.machines.values.checks import Duration, flag, integer, seconds, text
 from paxos_ray.wire.errors import InvalidArgument
@@ -40,13 +40,25 @@ _MAX_LABEL_LENGTH: Final = 100
 @overload
 def workflow(method: F) -> F: ...
 @overload
-def workflow(*, pinned: bool = ...) -> Callable[[F], F]: ...
-def workflow(method: F | None = None, *, pinned: bool = False) -> F | Callable[[F], F]:
+def workflow(*, pinned: bool = ..., on_failure: str | None = ...) -> Callable[[F], F]: ...
+def workflow(
+    method: F | None = None, *, pinned: bool = False, on_failure: str | None = None
+) -> F | Callable[[F], F]:
     """Mark an `async` method of a durable actor as a workflow: after a crash it goes on at the
     `step` where it stopped, and while it waits it holds no thread.
 
     The code between its steps runs again in each replay, so it must be deterministic. The actor's
     attributes change once, when the method returns. Raises `InvalidClass`.
+
+    `on_failure` names a method of the same class, its *handler*. For each failure of a run, the
+    actor gets one message that calls the handler with the `Run` and the last 8,192 characters of
+    its error. That includes a start that is given up, and each failure after a retry. A paused or
+    cancelled run has not failed. The handler may be private, or a workflow. In it, `retry` and
+    `delete` of the actor's runs take effect with the commit, as messages do.
+
+    A pinned run's own code handles its failure, so that the run can still be retried with that
+    code. The current code does so if the handler is a workflow, if it has changed the actor
+    meanwhile, or if the run's code cannot be loaded. If it lacks the method, the message is dead.
 
     With `pinned=True`, each run keeps the code with which it has begun: the method, its steps, and
     their classes and constants. Its actor is migrated after the run. `continue_as_new` takes the
@@ -94,6 +106,8 @@ def workflow(method: F | None = None, *, pinned: bool = False) -> F | Callable[[
     still cancel it, but its steps for cleaning up wait for room."""
     if type(pinned) is not bool:
         raise InvalidClass(f"pinned must be True or False, not {pinned!r}")
+    if on_failure is not None and (type(on_failure) is not str or not on_failure):
+        raise InvalidClass(f"on_failure must be the name of a method, not {on_failure!r}")
 
     def mark(method: F) -> F:
         if not (isinstance(method, FunctionType) and inspect.iscoroutinefunction(method)):
@@ -101,6 +115,8 @@ def workflow(method: F | None = None, *, pinned: bool = False) -> F | Callable[[
             why = "write it with `async def`, without yield"
             raise InvalidClass(f"{name} cannot be a workflow: {why}")
         setattr(method, WORKFLOW_MARK, PINNED if pinned else True)
+        if on_failure is not None:
+            setattr(method, ON_FAILURE_MARK, on_failure)
         return method
 
     return mark if method is None else mark(method)

@@ -278,6 +278,13 @@ class Run(Identified, Generic[R]):
         run of its actor, or for more than 10 s, and if a paused run is not pinned. The status has
         it later. It is also None below feature level 17.
 
+        In an `on_failure` handler of the run's actor, the retry is a message that leaves with the
+        commit. It returns None, and has no effect unless the run is still failed. A handler that is
+        a workflow needs a step to pass `from_step`.
+
+        The replay begins with the actor as it is now. If an attribute has changed from which a
+        completed step got its arguments, the run fails again, unless that step has a `key`.
+
         If the method took other steps, sent messages or finished a wait after a step's error, as in
         a `finally` block, that step raises its recorded error again. This keeps a run that has
         refunded a payment from continuing as if it had not.
@@ -350,7 +357,8 @@ class Run(Identified, Generic[R]):
 
     def delete(self) -> None:
         """Delete a run that has ended, so that its id is free. It also frees the idempotency keys
-        of each failed step that had only one attempt. Raises `WrongRunState`."""
+        of each failed step that had only one attempt. Raises `WrongRunState`. In an `on_failure`
+        handler, it is a message, as `retry` is."""
         finish(self._blocking.delete())
 
     async def delete_async(self) -> None:

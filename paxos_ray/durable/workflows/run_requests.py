@@ -68,6 +68,7 @@ CHOICE_TIMEOUT_S: Final = 10.0
 """How long a retry waits to learn which code a pinned run takes."""
 
 _MISFIT: Final = "%r keeps version %d, because the current code does not fit it: %s"
+_NO_OPTIONS: Final = pickle.dumps(((), {}), 5)
 _KEYS_PER_WRITE: Final = 1_000
 _RESTART_DELAY_S: Final = 0.1
 _CHILD_ADVICE: Final = (
@@ -173,6 +174,15 @@ class RunRequests:
         is_of = getattr(current_context.get(), "is_of", None)
         return is_of is not None and is_of(self._client.island, self._name[:2])
 
+    def _send_from_handler(self, method: str, *arguments: bytes) -> bool:
+        """In a failure handler of the run's actor, add a change to the turn, and return True. If it
+        took effect at once, a handler that runs again would find its own work in the way."""
+        handles = getattr(current_context.get(), "_handles_failures_of", None)
+        if handles is None or not handles(self._client.island, self._name[:2]):
+            return False
+        operation = self._operation(method, *arguments)
+        return self._send_with_turn(operation, size=0, call=(method, *arguments))
+
     async def pin(self) -> int:
         """See `Run.pin`."""
         await self._waiter.require(Feature.PINNED_RUNS)
@@ -208,6 +218,8 @@ class RunRequests:
         if from_step is None:
             if has_new_keys:
                 raise InvalidArgument("new_keys needs a from_step: name the step to go back to")
+            if self._send_from_handler("retry_if_failed", _NO_OPTIONS):
+                return None
             return cast("int | None", await self._write(self._operation("retry_run")))
         name = text("from_step", from_step)
         await self._waiter.require(Feature.NEW_KEYS if has_new_keys else Feature.JOURNALS_2)
@@ -227,7 +239,9 @@ class RunRequests:
         # A host of release 0.12 or earlier reads only `from_step`, and would keep the keys.
         option = "new_keys_from" if has_new_keys else "from_step"
         options = pickle.dumps(((), {option: ids[0]}), 5)
-        version: int | None = await self._write(self._operation("retry_run_with", options))
+        version: int | None = None
+        if not self._send_from_handler("retry_if_failed", options):
+            version = await self._write(self._operation("retry_run_with", options))
         if new_keys is None and kept.calls:
             log.warning(
                 "%r is being retried, but these calls count as made, and will not be made again: "
@@ -279,6 +293,8 @@ class RunRequests:
 
     async def delete(self) -> None:
         """See `Run.delete`."""
+        if self._send_from_handler("delete_if_ended"):
+            return
         group, actor, id = self._name
         await self._waiter.require(Feature.WORKFLOWS)
         record = RunRecord._make(await self._ask("run", actor, id, False))

@@ -109,6 +109,7 @@ class ActorStore(
         """Become a part of a replica."""
         self.island = island
         self._runs.island = island
+        self._runs.group = name
         self.name = name
 
     @property
@@ -409,6 +410,7 @@ class ActorStore(
             "size": self.size_bytes,
             "runs": self._runs.counts(),
             "stuck": [*latest_paused, *latest_failed],
+            "failures": self._runs.failures.count,
             "detached": self._runs.steps.attempt_count,
             "without_node": self._runs.steps.without_node(),
             "dying": self._runs.steps.dying(),
@@ -417,6 +419,8 @@ class ActorStore(
         }
         if not summary["detached"]:
             del summary["detached"], summary["without_node"]
+        if not summary["failures"]:
+            del summary["failures"]
         if summary["dying"] is None:
             del summary["dying"]
         return summary

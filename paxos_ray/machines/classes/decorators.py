@@ -42,6 +42,7 @@ _MARK = "__paxos_replicated__"
 _QUERY = "__paxos_query__"
 _SHRINKS = "__paxos_shrinks__"
 WORKFLOW_MARK = "__paxos_workflow__"
+ON_FAILURE_MARK = "__paxos_on_failure__"
 PINNED = "pinned"
 _CONCURRENT = "concurrent"
 
@@ -162,6 +163,11 @@ def is_workflow(method: object) -> bool:
 def is_pinned(method: object) -> bool:
     """Whether a method is marked with `workflow(pinned=True)`."""
     return getattr(method, WORKFLOW_MARK, False) == PINNED
+
+
+def failure_handler(method: object) -> str:
+    """The name that a workflow has as its `on_failure`; empty if it has none."""
+    return getattr(method, ON_FAILURE_MARK, "")
 
 
 def is_concurrent(method: object) -> bool:

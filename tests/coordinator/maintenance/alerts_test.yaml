@@ -232,15 +232,33 @@ tests:
         eval_time: 2m
         exp_samples: [{ value: 1 }]
 
-  - name: only failed runs cause RunsFailed
+  - name: RunsFailed fires for new failures, and ends although the runs are kept
     interval: 1m
     input_series:
-      - { series: 'ray_paxos_ray_runs{island="shop", state="failed"}', values: 0 1 1 }
-      - { series: 'ray_paxos_ray_runs{island="shop", state="waiting"}', values: 5 5 5 }
+      - { series: 'ray_paxos_ray_run_failures_total{island="shop", group="a"}', values: 0 1x19 2501x5 }
+      - { series: 'ray_paxos_ray_run_failures_total{island="shop", group="b"}', values: 7x26 }
     promql_expr_test:
       - expr: count(ALERTS{alertname="RunsFailed", alertstate="firing"})
         eval_time: 2m
         exp_samples: [{ value: 1 }]
+      - expr: count(ALERTS{alertname="RunsFailed", alertstate="firing"})
+        eval_time: 15m
+        exp_samples: []
+      - expr: count(ALERTS{alertname="RunsFailed", alertstate="firing"})
+        eval_time: 23m
+        exp_samples: [{ value: 1 }]
+
+  - name: RunsFailed counts only the new failures when the coordinator is restarted
+    interval: 1m
+    input_series:
+      - { series: 'ray_paxos_ray_run_failures_total{island="shop", group="a", WorkerId="1"}', values: 5 5 stale }
+      - { series: 'ray_paxos_ray_run_failures_total{island="shop", group="a", WorkerId="2"}', values: _ _ _ 6x3 }
+      - { series: 'ray_paxos_ray_run_failures_total{island="shop", group="b", WorkerId="1"}', values: 5 5 stale }
+      - { series: 'ray_paxos_ray_run_failures_total{island="shop", group="b", WorkerId="2"}', values: _ _ _ 5x3 }
+    promql_expr_test:
+      - expr: count by (group) (ALERTS{alertname="RunsFailed", alertstate="firing"})
+        eval_time: 5m
+        exp_samples: [{ labels: '{group="a"}', value: 1 }]
 
   - name: only paused runs cause RunsPaused
     interval: 1m

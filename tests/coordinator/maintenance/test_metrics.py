@@ -128,7 +128,7 @@ def test_ranges_span_three_scrapes_at_the_default_interval() -> None:
         *(each for panel in dashboard["panels"] for each in panel["targets"]),
     ]
     text = " ".join(each["expr"] for each in queries).replace("$window", window["current"]["value"])
-    ranges = re.findall(r"\[(.*?)\]", text)
+    ranges = re.findall(r"\[(.*?)[\]:]", text)
     assert ranges
     for each in ranges:
         assert int(each[:-1]) * {"s": 1, "m": 60, "h": 3600}[each[-1]] >= 180, each

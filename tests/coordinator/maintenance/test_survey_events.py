@@ -10,11 +10,13 @@ from typing import Any
 import pytest
 
 from paxos_ray import HostActivity, IslandEvent, MethodStats, RunningTurn
+from paxos_ray.cli.ui.incidents import incidents_in
 from paxos_ray.coordinator.health import alarms_in, health_of
 from paxos_ray.coordinator.maintenance.host_events import HostEvents
 from paxos_ray.coordinator.maintenance.metrics import Totals, turn_readings
 from paxos_ray.coordinator.maintenance.survey_events import SurveyEvents
 from paxos_ray.coordinator.relaying.event_log import EventLog
+from paxos_ray.machines.actors.schema.run_rows import RunRecord
 from paxos_ray.wire.reports import IslandReport
 from paxos_ray.wire.settings import Settings
 from tests.coordinator.reports import GOVERNMENT, NODES, report
@@ -94,6 +96,45 @@ def test_an_alarm_begins_and_ends_once_however_it_changes_or_flaps() -> None:
     for count in range(2, 9):
         assert scene.show(report(), 5) + scene.show(with_dead(count), 5) == []
     assert scene.show(report(), 20) == ["alarm_ended", "healthy"]
+
+
+def with_failures(count: int) -> IslandReport:
+    run = RunRecord("sann", "r", 1, "pay", b"", 0, 0, "failed", "ValueError: declined")
+    failed = {"failures": count, "runs": {"failed": count}, "stuck": [tuple(run)]}
+    return report(stores={"carts": {**SUMMARY, **failed}})
+
+
+def test_failed_runs_raise_an_alarm_and_leave_the_island_healthy() -> None:
+    assert list(alarms_in("shop", with_failures(1))) == ["failed runs of the actors 'carts'"]
+    assert health_of("shop", with_failures(1))[0] == "healthy"
+    scene = Scene()
+    assert scene.show(with_failures(1), 20) == ["healthy", "runs_failed"]
+    assert incidents_in(scene.log.known.events) == []
+    assert scene.show(replace(with_failures(1), lost_values=1), 20) == ["degraded"]
+    assert scene.show(with_failures(1), 20) == ["healthy"]
+
+
+def test_further_failures_are_added_up_in_few_events() -> None:
+    scene = Scene()
+    scene.show(with_failures(1), 2)
+    assert scene.show(with_failures(2_501), 50) + scene.show(report(""), 2) == []
+    assert scene.show(with_failures(2_501), 10) == ["runs_failed"]
+    text = scene.log.known.events[-1].text
+    assert "2,500 failures" in text and "2,501 in all" in text and "ValueError: declined" in text
+    kinds = []
+    for minute in range(120):
+        scene.now += 59
+        kinds += scene.show(with_failures(3_000 + minute), 1)
+    assert kinds == ["runs_failed"] * 5
+    successor = Scene(*scene.log.known.events)
+    assert successor.show(with_failures(4_000), 2) == []
+    assert successor.show(with_failures(4_001), 2) == ["runs_failed"]
+
+
+def test_the_counter_of_failures_does_not_fall_while_no_citizen_answers() -> None:
+    totals = Totals()
+    for given in (with_failures(7), report("")):
+        assert ("run_failures_total", ("carts",), 7) in turn_readings(given, totals)
 
 
 def test_a_new_coordinator_continues_an_alarm() -> None:
@@ -183,6 +224,7 @@ def test_the_counters_of_methods_outlast_their_hosts() -> None:
         "actor_stalled": 1,
         "actor_turns_running": 1,
         "steps_running": 0,
+        "run_failures_total": 0,
         "actor_longest_turn_seconds": 99,
     }
 

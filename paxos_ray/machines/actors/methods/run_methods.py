@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 from collections.abc import Sequence
+from contextlib import suppress
 from itertools import chain
 from typing import Any, Final
 
@@ -190,6 +191,24 @@ class RunMethods(StoreBase):
         if context.level < Feature.CHECKED_DELETIONS:
             return None
         return run.number, run.entries
+
+    @since(Feature.FAILURE_HANDLERS)
+    @change(key=TEXT, id=TEXT, options=BYTES)
+    def retry_if_failed(self, context: Context, key: str, id: str, options: bytes) -> None:
+        """As `retry_run_with`, for a handler's message. It has no effect in place of an error."""
+        run = self._runs.get(key, id)
+        if run is not None and run.state == FAILED:
+            with suppress(UnknownMethod):
+                self._check_retry(run)
+                self._runs.retry(context, run, options)
+
+    @since(Feature.FAILURE_HANDLERS)
+    @change(key=TEXT, id=TEXT)
+    def delete_if_ended(self, context: Context, key: str, id: str) -> None:
+        """As `delete_run`, for a handler's message. It has no effect in place of an error."""
+        run = self._runs.get(key, id)
+        if run is not None and run.state in ENDED:
+            self._runs.delete(context, run)
 
     @since(Feature.RUN_VALUES)
     @change(

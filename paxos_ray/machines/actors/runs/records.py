@@ -19,6 +19,7 @@ from paxos_ray.machines.actors.limits.permits import ActorPermits
 from paxos_ray.machines.actors.limits.queues import LimitQueues
 from paxos_ray.machines.actors.runs.attributes import Attributes
 from paxos_ray.machines.actors.runs.expiry import RunExpiry
+from paxos_ray.machines.actors.runs.failures import Failures
 from paxos_ray.machines.actors.runs.families import Families
 from paxos_ray.machines.actors.runs.island_services import IslandServices
 from paxos_ray.machines.actors.runs.journals import Journals
@@ -27,7 +28,8 @@ from paxos_ray.machines.actors.runs.shared_places import SharedPlaces
 from paxos_ray.machines.actors.runs.steps import ActorSteps
 from paxos_ray.machines.actors.runs.timer_runs import TimerRuns
 from paxos_ray.machines.actors.runs.versions import RunVersions
-from paxos_ray.machines.actors.schema.attribute_rows import RunAttributes
+from paxos_ray.machines.actors.schema.attribute_rows import NO_ATTRIBUTES, RunAttributes
+from paxos_ray.machines.actors.schema.failure_messages import arguments_for
 from paxos_ray.machines.actors.schema.family_rows import ParentId, PlaceOwner
 from paxos_ray.machines.actors.schema.holders import (
     RUN_HOLDER_LENGTH,
@@ -100,15 +102,17 @@ _DROPPED: Final = "it was cancelled or dropped before it began, or its method is
 
 
 class ActorRuns:
-    """The runs of one group. The store sets the `island`."""
+    """The runs of one group. The store sets the `island`, and the name of the `group`."""
 
     __slots__ = (
         *("_expiry", "_hosts", "_last", "_mail", "_of_timers", "_places", "_runs", "_tables"),
         *("families", "island", "journals", "max_runs", "queues", "retained", "steps", "versions"),
         "attributes",
+        *("failures", "group"),
     )
 
     island: IslandServices
+    group: str
 
     def __init__(
         self,
@@ -133,6 +137,7 @@ class ActorRuns:
         self.retained = RetainedRuns(tables)
         self.steps = ActorSteps(tables, permits)
         self.versions = RunVersions(tables, hosts)
+        self.failures = Failures(hosts, self.versions)
         self.max_runs = NO_BOUND
 
     @property
@@ -517,6 +522,22 @@ class ActorRuns:
             made = store.count_retries((link.key, link.id))
             self.families.plan_retry((failed.key, failed.id), due=made + 1)
 
+    def _report_failure(self, context: Context, failed: RunRecord) -> None:
+        """Count a failure, and tell its handler, whatever the limits and the quota."""
+        self.failures.count += 1
+        if (handler := self.failures.handler_of(failed)) is None:
+            return
+        payload = arguments_for(self.group, failed)
+        call = Delivery(NO_TIMER, handler.method, len(payload), payload)
+        if not handler.is_workflow:
+            self._mail.add_marked(context, failed.key, call, handler.mark)
+            return
+        id = f"failure-{self._hosts.group_id}-{self._last + 1}"
+        self.start(context, failed.key, id, call, digest=b"")
+        inherited = self.attributes.of((failed.key, failed.id))._replace(tags=())
+        if inherited != NO_ATTRIBUTES:
+            self.set_attributes(context, (failed.key, id), inherited)
+
     def _limit_failures(self, context: Context, failed: RunRecord) -> None:
         if (id := self._of_timers.note_failure(failed)) is not None:
             self.delete(context, self._runs[failed.key, id])
@@ -561,6 +582,8 @@ class ActorRuns:
             self.steps.end_run(new.key, new.id, wall_ms(context), keeps_checkpoints=True)
             if context.level >= Feature.RETRIED_CHILDREN:
                 self._await_retry_of_parent(new)
+            if context.level >= Feature.FAILURE_HANDLERS:
+                self._report_failure(context, new)
             self._limit_failures(context, new)
         if new.state in ENDED:
             for key in (RUN_ENDED, topic(new.key, new.id)):
@@ -571,7 +594,7 @@ class ActorRuns:
     def snapshot(self) -> dict[str, Any]:
         """Its part of the head."""
         head = {"last run": self._last, **self.families.snapshot(), **self._expiry.snapshot()}
-        head |= self.versions.snapshot()
+        head |= self.versions.snapshot() | self.failures.snapshot()
         if self.max_runs:  # snapshots of earlier feature levels must not have this key
             head["max runs"] = self.max_runs
         return head
@@ -583,6 +606,7 @@ class ActorRuns:
         self.families.load(head)
         self._expiry.load(head)
         self.versions.load(head)
+        self.failures.load(head)
 
 
 def _was_retried(context: Context, queued: RunRecord) -> bool:

@@ -264,6 +264,7 @@ class Summary(HostsSummary, BacklogCounts, LimitsSummary, VersionsSummary, _Cont
     size: NotRequired[int]  # see `ActorStore.size_bytes`; from release 0.9 on
     runs: NotRequired[dict[str, int]]  # by state; likewise
     stuck: NotRequired[list[Fields]]  # the `RunRecord` of the latest paused and failed run
+    failures: NotRequired[int]  # how often a run has failed, if ever; from release 0.13 on
     detached: NotRequired[int]  # the number of attempts at detached steps, if there are any
     without_node: NotRequired[tuple[int, Fields, Fields] | None]  # see `ActorSteps.without_node`
     dying: NotRequired[tuple[int, str, str, Fields] | None]  # see `ActorSteps.dying`

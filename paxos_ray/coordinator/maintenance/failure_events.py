@@ -1,0 +1,75 @@
+"""Records that runs have failed: the first failure at once, and further ones in sums."""
+
+from __future__ import annotations
+
+import shlex
+from collections.abc import Mapping
+from dataclasses import dataclass
+from math import inf
+from typing import Final
+
+from paxos_ray.coordinator.relaying.event_log import EventLog
+from paxos_ray.durable.status import describe_latest_failure
+from paxos_ray.machines.actors.schema.answers import Summary
+from paxos_ray.wire.events import counted
+
+RUNS_FAILED: Final = "runs_failed"
+"""The kind of these events."""
+
+FIRST_INTERVAL_S: Final = 60.0
+LAST_INTERVAL_S: Final = 3_600.0
+"""The least time between two events of a group. It doubles while runs keep failing."""
+
+
+@dataclass(slots=True)
+class _Recorded:
+    """The events have so many `failures` of a group. The next one may come from `due` on."""
+
+    failures: int
+    due: float = -inf
+    interval_s: float = 0.0
+
+
+class FailureEvents:
+    """Records in `events` the failures that the summaries of the groups of `island` count."""
+
+    def __init__(self, island: str, events: EventLog) -> None:
+        self._island = island
+        self._events = events
+        self._groups: dict[str, _Recorded] | None = None
+
+    def on_summaries(self, summaries: Mapping[str, Summary], now: float) -> None:
+        """Take those of all groups, at this monotonic time."""
+        known = self._inherited(summaries) if self._groups is None else self._groups
+        self._groups = {name: known.get(name) or _Recorded(0) for name in summaries}
+        for name, recorded in self._groups.items():
+            if now >= recorded.due:
+                self._check(name, summaries[name], recorded, now)
+
+    def _inherited(self, summaries: Mapping[str, Summary]) -> dict[str, _Recorded]:
+        """A new coordinator does not repeat the failures that an earlier one has recorded."""
+        names = {each.subject for each in self._events.known.events if each.kind == RUNS_FAILED}
+        return {
+            name: _Recorded(summary.get("failures", 0))
+            for name, summary in summaries.items()
+            if name in names
+        }
+
+    def _check(self, name: str, summary: Summary, recorded: _Recorded, now: float) -> None:
+        total = summary.get("failures", 0)
+        new = total - recorded.failures
+        recorded.failures = total  # it is lower if the group was retired and deployed anew
+        if new <= 0:
+            return
+        is_ongoing = now < recorded.due + recorded.interval_s
+        doubled_s = min(2 * recorded.interval_s, LAST_INTERVAL_S)
+        recorded.interval_s = doubled_s if is_ongoing else FIRST_INTERVAL_S
+        recorded.due = now + recorded.interval_s
+        title = f"The actors {name!r} have had {counted(new, 'failure')} of runs"
+        title += "." if new == total else f" since the last such event, and {total:,} in all."
+        detail = "None of these runs is still failed."
+        if latest := describe_latest_failure(name, summary):
+            command = shlex.join(["paxos-ray", "runs", "ls", self._island, name])
+            detail = f"The newest failed run is {latest}. `{command} --state failed` lists all."
+        fields = {"subject": name, "title": title, "detail": detail}
+        self._events.record(RUNS_FAILED, "warning", f"{title} {detail}", **fields)

@@ -1,0 +1,44 @@
+"""Checks the methods that workflows name with `on_failure`."""
+
+from __future__ import annotations
+
+from collections.abc import Mapping
+from types import FunctionType
+
+from paxos_ray.machines.classes.decorators import failure_handler, is_query
+from paxos_ray.machines.errors import InvalidClass
+from paxos_ray.machines.pickling.annotations import signature_of
+
+
+def checked_handlers(cls: str, functions: Mapping[str, FunctionType]) -> dict[str, str]:
+    """The handler of each workflow that has one, among the methods of the class called `cls`.
+    Raises `InvalidClass`."""
+    named = {name: failure_handler(function) for name, function in functions.items()}
+    handlers = {workflow: handler for workflow, handler in named.items() if handler}
+    for workflow, handler in handlers.items():
+        subject = f"{cls}.{workflow} has on_failure={handler!r}"
+        if handler not in functions:
+            raise InvalidClass(f"{subject}, but the methods of {cls} are {', '.join(functions)}")
+        if is_query(functions[handler]):
+            raise InvalidClass(f"{subject}, which is a query, and so cannot get a message")
+        try:
+            signature_of(functions[handler]).bind("self", "run", "error")
+        except TypeError:
+            raise InvalidClass(
+                f"{subject}, which must take the run and its error: def {handler}(self, run, error)"
+            ) from None
+        if _leads_back(handlers, workflow):
+            raise InvalidClass(
+                f"{subject}, which leads back to {workflow}, so each failure could cause another. "
+                "Let the last handler have no on_failure"
+            )
+    return handlers
+
+
+def _leads_back(handlers: Mapping[str, str], workflow: str) -> bool:
+    method = workflow
+    for _ in handlers:
+        method = handlers.get(method, "")
+        if method == workflow:
+            return True
+    return False
