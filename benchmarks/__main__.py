@@ -150,6 +150,15 @@ def pinned_runs(json: Json = None, versions: int = 50, releases: int = 500) -> N
 
 
 @app.command()
+def search(json: Json = None, runs: int = 1_000_000, trials: int = 15) -> None:
+    """The first page of a search among many `--runs` in a state file, compared with 10,000."""
+    from benchmarks.search import measure
+
+    console = Console()
+    _finish(measure(console, runs, trials), console, json)
+
+
+@app.command()
 def large_put(json: Json = None, trials: int = 5) -> None:
     """One part of `workflows`: `large_map.put` of 200 MB, compared with three synced files."""
     from benchmarks.large_put import measure

@@ -133,6 +133,7 @@ TARGETS = {
         Target("workflows.large_put_over_files", "put 200 MB ÷ 3 synced files", "×", 1.5, True),
         Target("instructions.host_over_0.12.0", "a step in the host ÷ 0.12.0", "×", 0.85, True),
         Target("instructions.store_over_0.12.0", "the same in the store", "×", 0.78, True),
+        Target("search.first_page_growth", "worst first page, many runs ÷ 10,000", "×", 1.5, True),
         Target("pinned.old_step_over_current", "a step on old code ÷ current", "×", 1.1, True),
         Target("pinned.processes", "processes, runs of 50 versions ÷ of one", "×", 1, True),
         Target("pinned.host_mib_growth", "a host, after 500 releases ÷ after 5", "×", 1.2, True),

@@ -26,6 +26,8 @@ PUBLIC = {"paxos_ray", "paxos_ray.chaos", "paxos_ray.simulation", "paxos_ray.sys
 PUBLIC |= {"paxos_ray.own_release"}
 # The live page also shows what programs have no use for.
 PUBLIC |= {"paxos_ray.island.viewer", "paxos_ray.island.samples"}
+# Only commands change many runs at once, after a question.
+PUBLIC |= {"paxos_ray.island.bulk"}
 # Sizes are written as in alarms, and control characters as in logs.
 PUBLIC |= {"paxos_ray.machines.values.reprs"}
 # The phases of detached steps are worded as in the status of a run.

@@ -4,8 +4,9 @@ from __future__ import annotations
 
 import logging
 import time
-from collections.abc import Callable, Coroutine, Iterable, Iterator
+from collections.abc import Callable, Coroutine, Iterable, Iterator, Mapping
 from concurrent.futures import Future, wait
+from datetime import date
 from functools import partial
 from sys import maxsize
 from typing import Any, Generic, TypeVar, overload
@@ -28,7 +29,7 @@ from paxos_ray.durable.data.protocol import (
 from paxos_ray.durable.handles import ActorHandle, ActorMethod
 from paxos_ray.durable.inspection import ActorInspection, inspection_of
 from paxos_ray.durable.status import ActorsStatus, status_of
-from paxos_ray.durable.workflows import reports
+from paxos_ray.durable.workflows import search
 from paxos_ray.durable.workflows.moves import RunMove, move
 from paxos_ray.durable.workflows.reports import RunStatus
 from paxos_ray.durable.workflows.run import Run
@@ -37,6 +38,7 @@ from paxos_ray.machines.actors.schema.answers import Inspection, Summary, hosts_
 from paxos_ray.machines.actors.schema.keys import SLOTS, ActorKey, bounds_of, decode_key, encode_key
 from paxos_ray.machines.actors.schema.rows import DeadMail
 from paxos_ray.machines.actors.schema.run_rows import FINAL, STATES, RunState
+from paxos_ray.machines.actors.schema.search_rows import RunFilter
 from paxos_ray.machines.errors import InvalidClass, WrongRunState, island_held
 from paxos_ray.machines.level import Feature
 from paxos_ray.machines.values.checks import Duration, flag, integer, native, seconds, text
@@ -221,35 +223,63 @@ class Actors(Messages, Generic[T]):
         self,
         state: RunState | Iterable[RunState] | None = None,
         *,
+        tenant: str | None = None,
+        tags: Mapping[str, str] | None = None,
+        key: ActorKey | None = None,
+        method: str | None = None,
+        since: date | str | None = None,
+        until: date | str | None = None,
         after: RunStatus | int | None = None,
         limit: int = 100,
         timeout_s: Duration = TIMEOUT_S,
     ) -> list[RunStatus]:
-        """One page of the runs in this state, in these, or in any; the latest first. It has the
-        first `limit`, at most 1,000, that follow the run `after`, or its `number`."""
-        return finish(self._runs(Blocking(self._client), state, after, limit, timeout_s))
+        """One page of the runs that match all the given filters, the latest first. It has the first
+        `limit`, at most 1,000, that follow the run `after`, or its `number`. A shorter page is the
+        last one.
+
+        A run matches if it is in this `state`, or in one of these; if it has this `tenant` and all
+        these `tags`; if it is of the actor `key`, and of the `method` with this name; and if it was
+        created from `since` on and before `until`. A time is a datetime, a date, or a text such as
+        "2026-01-31 15:00". Without a zone, it is local time.
+
+        If each filter matches many runs, but few runs match all, the search takes many short
+        queries. Each of them may take `timeout_s`. Raises `InvalidArgument`, `TimedOut`, and
+        `UpgradeNeeded` for filters other than `state`."""
+        wanted = search.checked_filter(
+            state, tenant=tenant, tags=tags, key=key, method=method, since=since, until=until
+        )
+        return finish(self._runs(Blocking(self._client), wanted, after, limit, timeout_s))
 
     async def runs_async(
         self,
         state: RunState | Iterable[RunState] | None = None,
         *,
+        tenant: str | None = None,
+        tags: Mapping[str, str] | None = None,
+        key: ActorKey | None = None,
+        method: str | None = None,
+        since: date | str | None = None,
+        until: date | str | None = None,
         after: RunStatus | int | None = None,
         limit: int = 100,
         timeout_s: Duration = TIMEOUT_S,
     ) -> list[RunStatus]:
         """Async version of `runs`."""
-        return await self._runs(awaiting(self._client), state, after, limit, timeout_s)
+        wanted = search.checked_filter(
+            state, tenant=tenant, tags=tags, key=key, method=method, since=since, until=until
+        )
+        return await self._runs(awaiting(self._client), wanted, after, limit, timeout_s)
 
     async def _runs(
-        self, waiter: Waiter, state: object, after: object, limit: int, timeout_s: Duration
+        self, waiter: Waiter, wanted: RunFilter, after: object, limit: int, timeout_s: Duration
     ) -> list[RunStatus]:
-        states = _checked_states(state)
         before = maxsize
         if after is not None:
             before = integer("after", getattr(after, "number", after), 1)
-        await waiter.require(Feature.WORKFLOWS)
+        await waiter.require(search.level_for(wanted))
         ask = partial(waiter.ask, self.name, timeout_s=timeout_s)
-        return await reports.read_statuses(ask, states, before, integer("limit", limit, 1))
+        page = await search.read_page(ask, wanted, before, integer("limit", limit, 1))
+        return page.runs
 
     def move_runs(
         self,
@@ -436,19 +466,6 @@ class Actors(Messages, Generic[T]):
 def serves_current_code(summary: Summary) -> bool:
     """Whether a group has hosts with slots, and all of these have its current code."""
     return {host.version for host in hosts_in(summary) if host.slots} == {summary["version"]}
-
-
-def _checked_states(state: object) -> list[Any]:
-    """The states that `Actors.runs` is asked for. Raises `InvalidArgument`."""
-    if state is None:
-        return list(STATES)
-    if isinstance(state, str) or not isinstance(state, Iterable):
-        states = [native(state)]
-    else:
-        states = list(map(native, state))
-    if not all(each in STATES for each in states):
-        raise InvalidArgument(f"a run's state is one of {', '.join(STATES)}, not {state!r}")
-    return states
 
 
 def ask_activity(

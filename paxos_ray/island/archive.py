@@ -8,6 +8,7 @@ import uuid
 import warnings
 from datetime import UTC, datetime, timedelta
 
+from paxos_ray.client.times import read_time
 from paxos_ray.core.position import Position
 from paxos_ray.island.checks import failing_nodes
 from paxos_ray.machines.values.checks import native, seconds
@@ -68,12 +69,9 @@ def parse_moment(at: object) -> datetime | Position | None:
     a zone is local time. Raises `InvalidArgument`."""
     moment: object = native(at)
     if isinstance(moment, str):
-        text = moment.strip()
         try:
-            government, slash, entry = text.partition("/")
-            moment = (
-                Position(int(government), int(entry)) if slash else datetime.fromisoformat(text)
-            )
+            government, slash, entry = moment.partition("/")
+            moment = Position(int(government), int(entry)) if slash else read_time(moment)
         except ValueError:
             moment = None
     if isinstance(moment, datetime):

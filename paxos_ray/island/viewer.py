@@ -23,11 +23,15 @@ from paxos_ray.durable.workflows.relatives import NO_FAMILY as NO_FAMILY
 from paxos_ray.durable.workflows.relatives import Family as Family
 from paxos_ray.durable.workflows.relatives import Relative as Relative
 from paxos_ray.durable.workflows.relatives import read_family
+from paxos_ray.durable.workflows.search import RunsPage, read_page
+from paxos_ray.durable.workflows.search import checked_filter as checked_filter
+from paxos_ray.durable.workflows.search import parse_tags as parse_tags
 from paxos_ray.handles.island_objects import IslandObjects
 from paxos_ray.machines.actors.schema.answers import MailPage
 from paxos_ray.machines.actors.schema.keys import SLOTS, ActorKey, bounds_of, decode_key, encode_key
 from paxos_ray.machines.actors.schema.rows import DeadMail
-from paxos_ray.machines.actors.schema.run_rows import FOR_RUNS, STATES
+from paxos_ray.machines.actors.schema.run_rows import FOR_RUNS
+from paxos_ray.machines.actors.schema.search_rows import RunFilter as RunFilter
 from paxos_ray.machines.errors import UnknownMethod
 from paxos_ray.machines.operations import REGISTRY, Operation, runs_code, without_key
 from paxos_ray.machines.standard.backlog import ListedLetter
@@ -35,6 +39,8 @@ from paxos_ray.retry import Deadline
 
 TIMEOUT_S = 5.0
 HOST_TIMEOUT_S = 2.0
+MAX_SEARCH_QUERIES = 5
+"""The page repeats its search each second."""
 
 
 class StoredMessage(NamedTuple):
@@ -108,10 +114,10 @@ class Viewer:
         """See `Actors.inspect_items`."""
         return read_items(partial(self._ask, group), key, name, after, most, reverse)
 
-    def runs(self, group: str, state: str, before: int, most: int) -> list[reports.RunStatus]:
-        """See `Actors.runs`. An empty `state` is any, and `before` is 0 for the first page."""
-        states: list[str] = [state] if state else list(STATES)
-        return finish(reports.read_statuses(self._asking(group), states, before or maxsize, most))
+    def runs(self, group: str, wanted: RunFilter, before: int, most: int) -> RunsPage:
+        """See `read_page`. `before` is 0 for the first page. A long search stops early."""
+        ask = self._asking(group)
+        return finish(read_page(ask, wanted, before or maxsize, most, MAX_SEARCH_QUERIES))
 
     def run(self, group: str, key: ActorKey, id: str) -> reports.RunStatus:
         """See `Run.status`."""

@@ -66,7 +66,10 @@ def status_row(run: RunStatus) -> list[object]:
     key = texts.key_text(run.key)
     row = [run.number, key, run.id, run.method, run.state, moment(run.created), remark(run)]
     output = "" if run.latest_output is None else texts.literal(run.latest_output, 200)
-    return [*row, output, f"version {version_text(run)}" if run.version else ""]
+    row += [output, f"version {version_text(run)}" if run.version else ""]
+    options = {"tenant": run.tenant, "priority": run.priority, "tags": run.tags}
+    given = ", ".join(f"{name}={value!r}" for name, value in options.items() if value)
+    return [*row, given] if given else row
 
 
 def version_text(run: RunStatus) -> str:

@@ -5,7 +5,6 @@ from __future__ import annotations
 import sys
 from collections.abc import Iterator
 from contextlib import contextmanager, suppress
-from enum import StrEnum
 from functools import partial
 from typing import TYPE_CHECKING, Annotated, Any
 
@@ -37,6 +36,23 @@ from paxos_ray.cli.commands.data import (
     value_text,
 )
 from paxos_ray.cli.commands.run_family import family_json, family_lines, family_of
+from paxos_ray.cli.commands.run_filters import (
+    Action,
+    Filters,
+    OfKey,
+    OfMethod,
+    OneId,
+    OneKey,
+    Since,
+    State,
+    States,
+    Tags,
+    Target,
+    Tenant,
+    Until,
+    Yes,
+    change_all,
+)
 from paxos_ray.cli.commands.run_output import (
     history_json,
     history_lines,
@@ -68,7 +84,6 @@ from paxos_ray.cli.signals import until_pipe_closes
 if TYPE_CHECKING:
     from paxos_ray import HostStatus, Run, RunStatus
 
-_PAGE_RUNS = 200  # a longer page has less room for the latest output of each run
 _ANSWER_TIMEOUT_S = 30.0
 
 app = registration.new_app("runs", "Use the runs of workflows.", exit_codes())
@@ -76,44 +91,37 @@ app = registration.new_app("runs", "Use the runs of workflows.", exit_codes())
 RunId = Annotated[str, typer.Argument(metavar="ID", help="The id of the run.")]
 
 
-class State(StrEnum):
-    """The states of runs."""
-
-    QUEUED = "queued"
-    RUNNING = "running"
-    WAITING = "waiting"
-    PAUSED = "paused"
-    COMPLETED = "completed"
-    FAILED = "failed"
-    CANCELLED = "cancelled"
-
-
 def ls(
     name: IslandName,
     group: Group,
-    states: Annotated[
-        list[State] | None,
-        typer.Option("--state", metavar="STATE", help=f"One of {', '.join(State)}. Repeatable."),
-    ] = None,
+    states: States = None,
+    tenant: Tenant = None,
+    tags: Tags = None,
+    key: OfKey = None,
+    method: OfMethod = None,
+    since: Since = None,
+    until: Until = None,
+    key_type: OfType = KeyType.TEXT,
     after: Annotated[int | None, number("Begin after the run with this number.")] = None,
     count: Annotated[int | None, number("Print at most this many runs.")] = None,
     address: Address = None,
     timeout: Timeout = 30.0,
     as_json: JsonLines = False,
 ) -> None:
-    """List the runs of a group, the latest first.
+    """List the runs of a group that match all filters, the latest first.
 
     A line has the run's number, key, id, method, state and time of creation; its error or what it
-    waits for; its latest output; and the version of its code.
+    waits for; its latest output; and the version of its code. If the run has a tenant, a priority
+    or tags, a last field has them.
     """
-    wanted: list[Any] = [state.value for state in states or State]
-    left = count or sys.maxsize
+    from paxos_ray.island.bulk import list_runs  # slow to import
+
+    filters = Filters(states, tenant, tags, key, method, since, until)
+    wanted = filters.checked(key_type)
     with until_pipe_closes(), cluster.running(address):
-        read = partial(find_actors(name, group, timeout).runs, wanted, timeout_s=timeout)
-        while left and (page := read(after=after, limit=min(left, _PAGE_RUNS))):
-            left, after = left - len(page), page[-1].number
-            for run in page:
-                print_row(*([to_json(status_json(run))] if as_json else status_row(run)))
+        actors = find_actors(name, group, timeout, filters.actor(key_type))
+        for run in list_runs(actors, wanted, after or sys.maxsize, count or sys.maxsize, timeout):
+            print_row(*([to_json(status_json(run))] if as_json else status_row(run)))
 
 
 def start(
@@ -272,8 +280,8 @@ def signal(
 def cancel(
     name: IslandName,
     group: Group,
-    actor: Key,
-    id: RunId,
+    actor: OneKey = None,
+    id: OneId = None,
     force: Annotated[
         bool, typer.Option("--force", help="End it without its method, even if it is paused.")
     ] = False,
@@ -284,12 +292,31 @@ def cancel(
     address: Address = None,
     timeout: Timeout = 30.0,
     as_json: Json = False,
+    states: States = None,
+    tenant: Tenant = None,
+    tags: Tags = None,
+    key: OfKey = None,
+    method: OfMethod = None,
+    since: Since = None,
+    until: Until = None,
+    yes: Yes = False,
 ) -> None:
     """Cancel a run. Print 1, or 0 if it had ended already.
 
     Its method may still take steps to clean up. The command does not wait for that.
+
+    With filters in place of KEY and ID, it counts the open runs that match, asks, and cancels them.
+    Paused runs match only with --force.
     """
-    with _found(name, group, actor, id, key_type, address, timeout) as run:
+    filters = Filters(states, tenant, tags, key, method, since, until)
+    if (one := filters.one_run(actor, id)) is None:
+        possible = State.QUEUED, State.RUNNING, State.WAITING, *([State.PAUSED] if force else ())
+        action = Action(
+            "cancel", "cancelled", possible, lambda run: run.cancel(force, children), stops=True
+        )
+        change_all(action, Target(name, group, address, timeout), filters, key_type, yes, as_json)
+        return
+    with _found(name, group, *one, key_type, address, timeout) as run:
         cancelled = int(within(timeout, partial(run.cancel, force=force, children=children)))
     print_result(as_json, cancelled, **_run_json(name, run), cancelled=cancelled)
 
@@ -297,8 +324,8 @@ def cancel(
 def retry(
     name: IslandName,
     group: Group,
-    actor: Key,
-    id: RunId,
+    actor: OneKey = None,
+    id: OneId = None,
     key_type: OfType = KeyType.TEXT,
     address: Address = None,
     timeout: Timeout = 30.0,
@@ -315,13 +342,32 @@ def retry(
             "method has undone them. By default they are not, and a warning lists them.",
         ),
     ] = None,
+    states: States = None,
+    tenant: Tenant = None,
+    tags: Tags = None,
+    key: OfKey = None,
+    method: OfMethod = None,
+    since: Since = None,
+    until: Until = None,
+    yes: Yes = False,
 ) -> None:
     """Let a failed or paused run go on, with the current code.
 
     Steps that have completed do not run again, unless --from-step goes back before them. A pinned
     run keeps its own code if the current one does not fit.
+
+    With filters in place of KEY and ID, it counts the failed and paused runs that match, asks, and
+    retries them, the oldest first.
     """
-    with _found(name, group, actor, id, key_type, address, timeout) as run:
+    filters = Filters(states, tenant, tags, key, method, since, until)
+    if (one := filters.one_run(actor, id)) is None:
+        possible = State.FAILED, State.PAUSED
+        action = Action(
+            "retry", "retried", possible, lambda run: run.begin_retry(from_step, new_keys)
+        )
+        change_all(action, Target(name, group, address, timeout), filters, key_type, yes, as_json)
+        return
+    with _found(name, group, *one, key_type, address, timeout) as run:
         version = within(timeout, partial(run.retry, from_step=from_step, new_keys=new_keys))
     if as_json:
         print_json({**_run_json(name, run), "version": version})
@@ -364,15 +410,33 @@ def restart_step(
 def delete(
     name: IslandName,
     group: Group,
-    actor: Key,
-    id: RunId,
+    actor: OneKey = None,
+    id: OneId = None,
     key_type: OfType = KeyType.TEXT,
     address: Address = None,
     timeout: Timeout = 30.0,
     as_json: Json = False,
+    states: States = None,
+    tenant: Tenant = None,
+    tags: Tags = None,
+    key: OfKey = None,
+    method: OfMethod = None,
+    since: Since = None,
+    until: Until = None,
+    yes: Yes = False,
 ) -> None:
-    """Delete a run that has ended, with its journal and its output."""
-    with _found(name, group, actor, id, key_type, address, timeout) as run:
+    """Delete a run that has ended, with its journal and its output.
+
+    With filters in place of KEY and ID, it counts the ended runs that match, asks, and deletes
+    them.
+    """
+    filters = Filters(states, tenant, tags, key, method, since, until)
+    if (one := filters.one_run(actor, id)) is None:
+        possible = State.COMPLETED, State.FAILED, State.CANCELLED
+        action = Action("delete", "deleted", possible, lambda run: run.delete())
+        change_all(action, Target(name, group, address, timeout), filters, key_type, yes, as_json)
+        return
+    with _found(name, group, *one, key_type, address, timeout) as run:
         within(timeout, run.delete)
     if as_json:
         print_json(_run_json(name, run))

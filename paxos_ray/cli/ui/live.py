@@ -103,6 +103,7 @@ class _Live:
         run: str = "",
         choice: str = "",
         before: str = "0",
+        **typed: str,
     ) -> dict[str, Any]:
         """The sheet of an object, or of one `key` in it; without an object, that of the messages
         to objects."""
@@ -111,7 +112,8 @@ class _Live:
         viewer = monitor.objects().viewer
         if name:
             kind = viewer.describe(name)["kind"]
-            request = objects.Request(viewer, name, kind, search, from_parameter(start), choice)
+            start = from_parameter(start)
+            request = objects.Request(viewer, name, kind, search, start, choice, typed)
             key = key and from_parameter(key)
             if key and run:
                 sheet = self._runs.sheet(request, key, from_parameter(run))

@@ -4,7 +4,7 @@ from __future__ import annotations
 
 import time
 from collections import Counter
-from collections.abc import Callable, Iterable, Sequence
+from collections.abc import Callable, Iterable, Mapping, Sequence
 from dataclasses import asdict
 from typing import Any, NamedTuple
 
@@ -120,7 +120,7 @@ def _cursor(key: str | None) -> str | None:
 
 class Request(NamedTuple):
     """The object to show. Its keys begin with `search`, and its page at the cursor `start`.
-    `choice` is the value of a `Choice`."""
+    `choice` is the value of a `Choice`, and `typed` has the text in each `Field`."""
 
     viewer: Viewer
     name: str
@@ -128,6 +128,7 @@ class Request(NamedTuple):
     search: str = ""
     start: str = ""
     choice: str = ""
+    typed: Mapping[str, str] = {}
 
     def read(self, *queries: str | tuple[Any, ...]) -> list[Any]:
         """The answers to queries of the object: each a method, or a method with its arguments."""

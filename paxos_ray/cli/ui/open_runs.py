@@ -11,7 +11,7 @@ from typing import TYPE_CHECKING, Any
 from paxos_ray.cli.ui.actor_links import actor_link, run_link
 from paxos_ray.cli.ui.runs import PROGRESS_COLUMNS, progress_cells
 from paxos_ray.cli.ui.sheets import Cell, Table, link
-from paxos_ray.island.viewer import Viewer
+from paxos_ray.island.viewer import RunFilter, Viewer
 
 if TYPE_CHECKING:
     from paxos_ray import ActorsStatus
@@ -61,7 +61,8 @@ def _card(viewer: Viewer, groups: Sequence[ActorsStatus]) -> dict[str, Any] | No
 
 def _latest_rows(viewer: Viewer, groups: Sequence[ActorsStatus], state: str) -> list[list[Cell]]:
     names = [group.name for group in groups if state in group.runs]
-    found = [(name, run) for name in names for run in viewer.runs(name, state, 0, _ROWS_PER_STATE)]
+    pages = {name: viewer.runs(name, RunFilter((state,)), 0, _ROWS_PER_STATE) for name in names}
+    found = [(name, run) for name, page in pages.items() for run in page.runs]
     found.sort(key=lambda each: each[1].created, reverse=True)
     return [
         [

@@ -3,9 +3,11 @@
 from __future__ import annotations
 
 import time
+from dataclasses import replace
 from datetime import UTC, datetime
 from typing import TYPE_CHECKING, NamedTuple
 
+import paxos_ray
 from paxos_ray.cli.commands.run_output import (
     SHOWN_NAMES,
     TOTALS_COLUMNS,
@@ -19,6 +21,7 @@ from paxos_ray.cli.ui import texts, timeline
 from paxos_ray.cli.ui.actor_links import ActorKey, actor_link, parse_key, run_link
 from paxos_ray.cli.ui.objects import Request
 from paxos_ray.cli.ui.run_family import family_tables
+from paxos_ray.cli.ui.run_search import FIELDS, filter_in
 from paxos_ray.cli.ui.sheets import PAGE_ROWS, Cell, Choice, Sheet, Table, code, error
 
 if TYPE_CHECKING:
@@ -29,6 +32,7 @@ _ROWS_PER_S = 2_000
 not change."""
 
 _TONES = {"running": "accent", "paused": "warning", "completed": "good", "failed": "bad"}
+_ATTRIBUTES = "Tenant", "Priority", "Tags"
 PROGRESS_COLUMNS = "State", "Steps", "Latest output", "Remark"
 
 
@@ -43,30 +47,57 @@ def progress_cells(run: RunStatus) -> list[Cell]:
 
 
 def runs_table(request: Request, counts: dict[str, int], before: int) -> Table:
-    """The runs in the chosen state, with numbers below `before` unless that is 0."""
-    group, state = request.name, request.choice
-    runs = request.viewer.runs(group, state, before, PAGE_ROWS + 1)
+    """The runs that match the chosen state and the fields, with numbers below `before` unless that
+    is 0."""
+    is_search = any(request.typed.values())
+    choices = [
+        Choice(state, state or "all", None if is_search else count)
+        for state, count in {"": sum(counts.values()), **counts}.items()
+    ]
+    empty = "No run matches." if is_search else "No run is in this state."
+    table = Table("Runs", [], [], empty, cursor="before", choices=choices, fields=FIELDS)
+    try:
+        wanted = filter_in(request.choice, request.typed)
+        runs, before = request.viewer.runs(request.name, wanted, before, PAGE_ROWS + 1)
+    except paxos_ray.InvalidArgument as problem:
+        return replace(table, empty=f"This search is not valid: {texts.plain(str(problem))}.")
+    except paxos_ray.UnknownMethod:
+        return replace(table, empty="This search needs a newer paxos_ray: renew the island.")
+    if len(runs) > PAGE_ROWS:
+        runs = runs[:PAGE_ROWS]
+        before = runs[-1].number
+    elif before:
+        note = "This search is long, and has stopped here. It goes on with the next page."
+        table = replace(table, note=note, empty="No run has matched so far.")
+    attributes = list(map(_attributes, runs))
+    used = [name for name in _ATTRIBUTES if any(name in each for each in attributes)]
     rows: list[list[Cell]] = [
         [
-            run_link(group, run.key, run.id),
-            actor_link(group, run.key),
+            run_link(request.name, run.key, run.id),
+            actor_link(request.name, run.key),
             {"code": texts.plain(run.method)},
+            *(own.get(name, "") for name in used),
             version_text(run),
             f"{run.created:%Y-%m-%d %H:%M:%S} UTC",
             *progress_cells(run),
         ]
-        for run in runs[:PAGE_ROWS]
+        for run, own in zip(runs, attributes, strict=True)
     ]
-    choices = [Choice(each, each, count) for each, count in counts.items()]
-    return Table(
-        "Runs",
-        ["Run", "Actor", "Method", "Version", "Created", *PROGRESS_COLUMNS],
-        rows,
-        "No run is in this state.",
-        cursor="before",
-        next=str(runs[PAGE_ROWS - 1].number) if len(runs) > PAGE_ROWS else None,
-        choices=[Choice("", "all", sum(counts.values())), *choices],
-    )
+    columns = ["Run", "Actor", "Method", *used, "Version", "Created", *PROGRESS_COLUMNS]
+    return replace(table, columns=columns, rows=rows, next=str(before) if before else None)
+
+
+def _attributes(run: RunStatus) -> dict[str, Cell]:
+    """The cells for those of the `_ATTRIBUTES` that a run has."""
+    cells: dict[str, Cell] = {}
+    if run.tenant is not None:
+        cells["Tenant"] = texts.plain(run.tenant)
+    if run.priority:
+        cells["Priority"] = str(run.priority)
+    if run.tags:
+        tags = ", ".join(f"{name}={value}" for name, value in run.tags.items())
+        cells["Tags"] = {"code": texts.plain(tags, len(tags))}
+    return cells
 
 
 class _Journal(NamedTuple):
@@ -122,7 +153,7 @@ class RunSheets:
 
 def _outcome(group: str, history: RunHistory) -> Table:
     run = history.status
-    cells = {"Actor": actor_link(group, run.key)}
+    cells = {"Actor": actor_link(group, run.key), **_attributes(run)}
     if run.latest_output is not None:
         cells["Latest output"] = code(run.latest_output)
     if run.misfit:

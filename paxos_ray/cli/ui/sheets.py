@@ -22,11 +22,20 @@ is a badge."""
 
 
 class Choice(NamedTuple):
-    """A filter that sets the URL's parameter `choice` to `value`, and leaves this many `rows`."""
+    """A filter that sets the URL's parameter `choice` to `value`, and leaves this many `rows`.
+    That number is None if it is not known."""
 
     value: str
     label: str
-    rows: int
+    rows: int | None
+
+
+class Field(NamedTuple):
+    """A field for the URL's `parameter`. It shows an `example` while it is empty."""
+
+    parameter: str
+    label: str
+    example: str = ""
 
 
 @dataclass(frozen=True)
@@ -34,7 +43,8 @@ class Table:
     """A table. It shows the sentence `empty` if it has no rows.
 
     A table with pages names the URL's parameter for its `cursor`, and has the value for the `next`
-    page. One with a `search` has a field with that label for the parameter `search`."""
+    page. One with a `search` has a field with that label for the parameter `search`. Its
+    `fields` filter it further."""
 
     title: str
     columns: list[str]
@@ -45,6 +55,7 @@ class Table:
     cursor: str = ""
     next: str | None = None
     choices: list[Choice] = field(default_factory=list)
+    fields: list[Field] = field(default_factory=list)
 
 
 @dataclass(frozen=True)

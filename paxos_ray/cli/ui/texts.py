@@ -4,7 +4,9 @@ large integers would be rounded, and bytes or NaN could not be written."""
 from __future__ import annotations
 
 import re
+from ast import literal_eval
 from collections.abc import Iterable, Iterator, Mapping, Sequence
+from contextlib import suppress
 from typing import Any
 from uuid import UUID
 
@@ -33,6 +35,16 @@ def key_text(key: str | int | UUID) -> str:
     """The key of an actor or an item. A text is quoted if it would look like an integer, a UUID or
     a quoted text."""
     return repr(key) if isinstance(key, str) and _LIKE_ANOTHER_KEY.fullmatch(key) else str(key)
+
+
+def key_in(text: str) -> str | int | UUID:
+    """The inverse of `key_text`. Any other text stands for itself."""
+    if _LIKE_ANOTHER_KEY.fullmatch(text):
+        with suppress(ValueError, SyntaxError):
+            if text[0] in "'\"":
+                return str(literal_eval(text))
+            return UUID(text) if "-" in text[1:] else int(text)
+    return text
 
 
 def plain(text: str, length: int = CELL_LENGTH) -> str:

@@ -46,6 +46,14 @@ from paxos_ray.machines.actors.schema.run_rows import (
     RunRecord,
     RunVersion,
 )
+from paxos_ray.machines.actors.schema.search_rows import (
+    BITMAP_RUNS,
+    LARGE_BLOCK_RUNS,
+    SMALL_BLOCK_RUNS,
+    IndexedRun,
+    fold_bitmap,
+    fold_times,
+)
 from paxos_ray.machines.actors.schema.step_rows import (
     ALARMING_DEATHS,
     ASKED,
@@ -87,6 +95,7 @@ class Tables:
         self._declare_turns()
         self._declare_limits()
         self._declare_runs()
+        self._declare_search()
         self._declare_steps()
         self._declare_families()
         self._by_name: dict[str, Table[Any, Any] | Holdings] = {
@@ -237,6 +246,34 @@ class Tables:
         )
         self.failed_per_timer = self.failed_of_timers.counts(
             lambda failed: failed[:2], name="per timer"
+        )
+
+    def _declare_search(self) -> None:
+        self.runs_by_actor = self.runs.index(
+            lambda _, key, number: (key, number), name="by actor", is_unique=True
+        )
+        # Many runs share each row of these three, so a checkpoint writes only a few.
+        self.runs_by_method = self.runs.summaries(
+            lambda _, method, number: ((method, number // BITMAP_RUNS), number),
+            fold_bitmap,
+            name="by method",
+        )
+        self.times_by_small_block = self.runs.summaries(
+            lambda _, number, created_ms: ((number // SMALL_BLOCK_RUNS,), created_ms),
+            fold_times,
+            name="times by small block",
+        )
+        self.times_by_large_block = self.runs.summaries(
+            lambda _, number, created_ms: ((number // LARGE_BLOCK_RUNS,), created_ms),
+            fold_times,
+            name="times by large block",
+        )
+        # by the name of a tag or `TENANT`, its value, and the number of the run
+        self.runs_by_attribute: Table[tuple[str, str, int], IndexedRun] = Table(
+            IndexedRun,
+            row_bytes=ITEM_BYTES,
+            size=lambda term, key, id: len(term[0]) + len(term[1]) + len(key) + len(id),
+            place=self._at("runs by attribute"),
         )
 
     def _declare_steps(self) -> None:

@@ -127,6 +127,17 @@ class Table(Generic[K, R]):
         self._derive(counts, partial(_count, counts, 1), partial(_count, counts, -1), group, where)
         return cast("Mapping[J, int]", counts)
 
+    def summaries(
+        self, entry: Callable[..., tuple[J, Any]], fold: Callable[..., Any], name: str = ""
+    ) -> Index[J, Any]:
+        """Declare one value for each group of rows, in the order of the groups. `entry` gives the
+        group of a row, and its share. `fold` gets the group's value, a share, and 1 if that is
+        added or -1 if it is removed. It returns the new value. None stands for an empty group."""
+        values: Any = Pages() if self._place is None else self._open(self._place, name)
+        add, remove = (partial(_fold, values, fold, change) for change in (1, -1))
+        self._derive(values, add, remove, entry, None)
+        return cast("Index[J, Any]", values)
+
     def _open(self, place: TablePlace, name: str) -> StoredRows:
         rows = place.within(name).open()
         assert name and not any(each.entries is rows for each in self._derived)
@@ -315,6 +326,14 @@ def _count(counts: Any, change: int, group: Any, _name: object) -> None:
         counts[group] = count
     else:
         counts.pop(group)
+
+
+def _fold(values: Any, fold: Any, change: int, entry: tuple[Any, Any], _name: object) -> None:
+    group, share = entry
+    if (value := fold(values.get(group), share, change)) is not None:
+        values[group] = value
+    else:
+        values.pop(group)
 
 
 class _Counts(dict[Any, int]):

@@ -114,7 +114,7 @@ def test_runs_are_listed_by_state_in_pages(refunds: Any, command: Any, monkeypat
         lines = command("ls", "--json", *options).out.splitlines()
         return [json.loads(line)["key"] for line in lines]
 
-    monkeypatch.setattr(runs, "_PAGE_RUNS", 2)
+    monkeypatch.setattr("paxos_ray.island.bulk._PAGE_RUNS", 2)
     for key in range(1, 5):
         refunds[key].grant(1)
     reaches(refunds[5].request.start(1), "waiting")

@@ -39,6 +39,7 @@ from paxos_ray.machines.actors.schema.run_rows import (
     RunRow,
     RunsWithOutput,
 )
+from paxos_ray.machines.actors.schema.search_rows import FILTER, Found, RunFilter, stage_of
 from paxos_ray.machines.context import Context
 from paxos_ray.machines.errors import IdempotencyConflict, UnknownMethod, WrongRunState
 from paxos_ray.machines.level import Feature
@@ -67,6 +68,16 @@ _START: Final = ArgumentKind("a start", lambda value: value in _ALL_STARTS)
 _WITH_VALUE: Final = ArgumentKind(
     "a change that can bring a large value",
     lambda value: value in ("", *_ALL_STARTS, "actors.notify_run", WITH_ATTRIBUTES),
+)
+_OF_LISTED_RUN: Final = ArgumentKind(
+    "a cancellation, a retry or a deletion",
+    lambda value: (
+        value
+        in (
+            *("actors.notify_run", "actors.cancel_tree"),
+            *("actors.retry_run", "actors.retry_run_with", "actors.delete_run"),
+        )
+    ),
 )
 _MAX_LISTED_KEYS: Final = 10_000
 _ARGUMENTS: Final = ArgumentKind("a tuple", lambda value: type(value) is tuple)
@@ -210,6 +221,17 @@ class RunMethods(StoreBase):
         if run is not None and run.state in ENDED:
             self._runs.delete(context, run)
 
+    @since(Feature.RUN_SEARCH)
+    @change(key=TEXT, id=TEXT, stage=_ARGUMENTS, method=_OF_LISTED_RUN, arguments=_ARGUMENTS)
+    def if_unchanged(
+        self, context: Context, key: str, id: str, stage: Fields, method: str, arguments: Fields
+    ) -> list[Any]:
+        """Make the change `method` if the run's `stage_of` still begins with `stage`. Returns a
+        list with its result, or else an empty one."""
+        if stage_of(self._known(key, id))[: len(stage)] != stage:
+            return []
+        return [self.apply(method, arguments, context)]
+
     @since(Feature.RUN_VALUES)
     @change(
         key=TEXT, id=TEXT, digest=TEXT, reference=PLAIN, method=_WITH_VALUE, arguments=_ARGUMENTS
@@ -277,6 +299,15 @@ class RunMethods(StoreBase):
     def runs_with_versions(self, states: list[str], before: int, most: int) -> Fields:
         """As `runs_with_output`, with the `versions` and the `attributes`."""
         return self._with_versions(self.runs(states, before, most))
+
+    @since(Feature.RUN_SEARCH)
+    @query(wanted=FILTER, before=POSITIVE, most=POSITIVE, with_details=FLAG)
+    def find_runs(self, wanted: Fields, before: int, most: int, with_details: bool) -> Fields:
+        """A `Found`: see `RunSearch.find`. Without details, its runs have only their records."""
+        search = self._runs.search
+        runs, before = search.find(RunFilter._make(wanted), before, min(most, PAGE_ENTRIES))
+        records = [self._for_programs(run, b"") for run in runs]
+        return tuple(Found(self._with_versions(records) if with_details else (records, []), before))
 
     @_for_runs
     @query(key=TEXT, id=TEXT, is_output=FLAG, start=NATURAL)

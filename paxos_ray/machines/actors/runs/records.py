@@ -24,6 +24,7 @@ from paxos_ray.machines.actors.runs.families import Families
 from paxos_ray.machines.actors.runs.island_services import IslandServices
 from paxos_ray.machines.actors.runs.journals import Journals
 from paxos_ray.machines.actors.runs.retained import RetainedRuns
+from paxos_ray.machines.actors.runs.search import RunSearch
 from paxos_ray.machines.actors.runs.shared_places import SharedPlaces
 from paxos_ray.machines.actors.runs.steps import ActorSteps
 from paxos_ray.machines.actors.runs.timer_runs import TimerRuns
@@ -109,6 +110,7 @@ class ActorRuns:
         *("families", "island", "journals", "max_runs", "queues", "retained", "steps", "versions"),
         "attributes",
         *("failures", "group"),
+        "search",
     )
 
     island: IslandServices
@@ -135,6 +137,7 @@ class ActorRuns:
         self.journals = Journals(tables, items)
         self.queues = LimitQueues(tables, permits)
         self.retained = RetainedRuns(tables)
+        self.search = RunSearch(tables)
         self.steps = ActorSteps(tables, permits)
         self.versions = RunVersions(tables, hosts)
         self.failures = Failures(hosts, self.versions)
@@ -232,6 +235,9 @@ class ActorRuns:
 
     def set_attributes(self, context: Context, name: RunKey, attributes: RunAttributes) -> None:
         """Give a run its attributes: in the entry that has created it, or before it exists."""
+        if (indexed := self._runs.get(name)) is not None:
+            self.search.remove(indexed, self.attributes.of(name))
+            self.search.add(indexed, attributes)
         self.attributes.put(name, attributes)
 
     def retry(self, context: Context, run: RunRecord, options: bytes = _NO_ARGUMENTS) -> None:
@@ -439,6 +445,8 @@ class ActorRuns:
         self.families.remove((run.key, run.id))
         self.island.values.drop(context, self.holder(run.key, run.id))
         self._runs.pop((run.key, run.id))
+        if self._tables.run_attributes:
+            self.search.remove(run, self.attributes.of((run.key, run.id)))
         self.attributes.remove((run.key, run.id))
         self._expiry.times.pop((run.key, run.id))
         self._set_unread(run, 0)
@@ -555,7 +563,10 @@ class ActorRuns:
     def _new(self, context: Context, key: str, id: str, method: str, digest: bytes) -> RunRecord:
         self._last += 1
         now_ms = wall_ms(context)
-        return RunRecord(key, id, self._last, method, digest, created_ms=now_ms, changed_ms=now_ms)
+        run = RunRecord(key, id, self._last, method, digest, created_ms=now_ms, changed_ms=now_ms)
+        if (attributes := self._tables.run_attributes.get((key, id))) is not None:
+            self.search.add(run, attributes)
+        return run
 
     def _close(self, context: Context, run: RunRecord) -> None:
         """A run can neither go on nor be retried any more."""

@@ -91,7 +91,8 @@ function draw() {
     ),
   );
   // After "back", a field must show the search of the URL, and not the text that was typed last.
-  for (const field of main.querySelectorAll("input:not(:focus)")) field.value = route.search ?? "";
+  for (const field of main.querySelectorAll("input:not(:focus)"))
+    field.value = route[field.name] ?? "";
 }
 
 function bar() {

@@ -3,13 +3,14 @@
 import { ask } from "../api.js";
 import { html } from "../dom.js";
 import { number } from "./format.js";
-import { href, replaceRoute } from "./route.js";
+import { currentRoute, href, replaceRoute } from "./route.js";
 import { prose } from "./symbols.js";
 import { timelineCard } from "./timeline.js";
 
 const FOLDED_LENGTH = 140;
 const QUOTED = /('(?:[^'\\]|\\.)*'|"(?:[^"\\]|\\.)*")/;
 const RIGHT_TO_LEFT = /[\u0590-\u08ff\ufb1d-\ufdff\ufe70-\ufeff]/;
+const RUN_FIELDS = ["tenant", "tags", "actor", "method", "since", "until"];
 const TYPING_DELAY_MS = 150;
 
 let typing = 0;
@@ -33,7 +34,8 @@ export const sheetView = {
   load({ island, object = "", key, collection = "", run = "", ...rest }) {
     const { search = "", from: start = "", dead = 0, before = 0, choice = "" } = rest;
     const part = key && { key, collection, run };
-    return ask("sheet", { island, object, search, start, dead, before, choice, ...part });
+    const typed = Object.fromEntries(RUN_FIELDS.map((name) => [name, rest[name] ?? ""]));
+    return ask("sheet", { island, object, search, start, dead, before, choice, ...part, ...typed });
   },
 
   draw({ sheet: { title, kind, facts, tables, timeline }, parent }, route) {
@@ -77,8 +79,26 @@ export function searchField(label, route) {
       if (location.hash === shown) replaceRoute({ ...route, search: target.value, from: "" });
     }, TYPING_DELAY_MS);
   };
-  const attributes = { type: "search", placeholder: label, "aria-label": label, dir: "auto" };
-  return html("input", { ...attributes, value: route.search, spellcheck: "false", oninput });
+  return input("search", route, { placeholder: label, "aria-label": label, oninput });
+}
+
+/** Fields whose texts must be complete: each sets its parameter on Enter, or when it is left. */
+function filterFields({ title, fields, cursor }, route) {
+  const onchange = ({ target }) => {
+    location.hash = href({ ...currentRoute(), [target.name]: target.value, [cursor]: "" });
+  };
+  const oninput = (event) => event.target.value || onchange(event);
+  const labels = fields.map(([name, label, placeholder]) =>
+    html("label", {}, label, input(name, route, { placeholder, onchange, oninput })),
+  );
+  const attributes = { class: "fields", "aria-label": `Search: ${title}` };
+  return labels.length > 0 && html("search", attributes, labels);
+}
+
+/** A field for the parameter `name`. */
+function input(name, route, attributes) {
+  const common = { type: "search", dir: "auto", spellcheck: "false", autocomplete: "off" };
+  return html("input", { ...common, name, value: route[name], ...attributes });
 }
 
 /** Links that set a parameter to one of the choices, and go back to the first page. */
@@ -87,7 +107,8 @@ function filter(name, choices, route, parameter, cursor) {
     const link = href({ ...route, [parameter]: value, [cursor]: "" });
     const current = value === (route[parameter] ?? "") && "true";
     const attributes = { href: link, "aria-current": current, "data-key": value };
-    return html("a", attributes, label, html("span", { class: "muted" }, ` ${number(size)}`));
+    const count = size !== null && html("span", { class: "muted" }, ` ${number(size)}`);
+    return html("a", attributes, label, count);
   });
   return links.length > 0 && html("nav", { class: "choices", "aria-label": name }, links);
 }
@@ -111,6 +132,7 @@ export function table(content, route, filters) {
     "section",
     { class: "card", "data-key": title },
     html("header", {}, html("h2", {}, title), search ? searchField(search, route) : null),
+    filterFields(content, route),
     filters,
     note ? html("p", { class: "muted note" }, prose(note)) : null,
     rows.length > 0

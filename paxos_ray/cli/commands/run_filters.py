@@ -1,0 +1,181 @@
+"""The options that choose runs, and the commands' work on all runs that match them."""
+
+from __future__ import annotations
+
+from enum import StrEnum
+from typing import TYPE_CHECKING, Annotated, NamedTuple
+
+import typer
+
+import paxos_ray
+from paxos_ray.cli import cluster
+from paxos_ray.cli.commands.actor_lookup import ActorKey, KeyType, find_actors, key_json, parse_key
+from paxos_ray.cli.exit_codes import CommandError, Exit
+from paxos_ray.cli.output.render import print_json, print_row, say
+from paxos_ray.cli.prompts import can_ask, confirm
+from paxos_ray.cli.ui import texts
+
+if TYPE_CHECKING:
+    from paxos_ray.island.bulk import Change, Tally
+    from paxos_ray.island.viewer import RunFilter
+
+
+class State(StrEnum):
+    """The states of runs."""
+
+    QUEUED = "queued"
+    RUNNING = "running"
+    WAITING = "waiting"
+    PAUSED = "paused"
+    COMPLETED = "completed"
+    FAILED = "failed"
+    CANCELLED = "cancelled"
+
+
+def _text_option(name: str, metavar: str, help: str) -> object:
+    return typer.Option(name, metavar=metavar, help=help)
+
+
+States = Annotated[
+    list[State] | None, _text_option("--state", "STATE", f"One of {', '.join(State)}. Repeatable.")
+]
+Tenant = Annotated[str | None, _text_option("--tenant", "TENANT", "Only runs of this tenant.")]
+Tags = Annotated[
+    list[str] | None, _text_option("--tag", "NAME=VALUE", "Only runs with this tag. Repeatable.")
+]
+OfKey = Annotated[str | None, _text_option("--key", "KEY", "Only runs of this actor.")]
+OfMethod = Annotated[str | None, _text_option("--method", "METHOD", "Only runs of this method.")]
+Since = Annotated[
+    str | None,
+    _text_option(
+        "--since",
+        "TIME",
+        "Only runs created at this time or later, such as '2026-01-31 15:00', or `earliest`. It is "
+        "local time, unless it ends with a zone such as +01:00 or UTC.",
+    ),
+]
+Until = Annotated[str | None, _text_option("--until", "TIME", "Only runs created before this.")]
+OneKey = Annotated[str | None, typer.Argument(metavar="KEY", help="The key of one run's actor.")]
+OneId = Annotated[str | None, typer.Argument(metavar="ID", help="The id of that run.")]
+Yes = Annotated[bool, typer.Option("--yes", "-y", help="With filters: do not ask first.")]
+
+
+class Filters(NamedTuple):
+    """The options as they were typed."""
+
+    states: list[State] | None
+    tenant: str | None
+    tags: list[str] | None
+    key: str | None
+    method: str | None
+    since: str | None
+    until: str | None
+
+    def checked(self, key_type: KeyType) -> RunFilter:
+        """Raises `BadParameter`."""
+        from paxos_ray.island.viewer import checked_filter, parse_tags  # slow to import
+
+        try:
+            return checked_filter(
+                [state.value for state in self.states or State],
+                tenant=self.tenant,
+                tags=parse_tags(self.tags or ()),
+                key=self.actor(key_type),
+                method=self.method,
+                since=None if self.since == "earliest" else self.since,
+                until=self.until,
+            )
+        except paxos_ray.InvalidArgument as error:
+            raise typer.BadParameter(f"{error}.") from None
+
+    def actor(self, key_type: KeyType) -> ActorKey | None:
+        """The `key` with its type. Raises `BadParameter`."""
+        return None if self.key is None else parse_key(self.key, key_type)
+
+    def one_run(self, actor: str | None, id: str | None) -> tuple[str, str] | None:
+        """The key and the id, or None if these filters stand in their place. Raises
+        `BadParameter`."""
+        has_filters = any(option not in (None, []) for option in self)
+        if actor is not None and id is not None and not has_filters:
+            return actor, id
+        if actor is None and has_filters:
+            return None
+        raise typer.BadParameter("pass either a KEY and an ID, or filters such as --state.")
+
+
+class Action(NamedTuple):
+    """A `change` of runs in these `states`, with its `verb` and `participle`. It takes the oldest
+    run first, unless it `stops` runs: then those that are queued must not take the freed places."""
+
+    verb: str
+    participle: str
+    states: tuple[State, ...]
+    change: Change
+    stops: bool = False
+
+
+class Target(NamedTuple):
+    """A group, and how to reach it."""
+
+    island: str
+    group: str
+    address: str | None
+    timeout: float
+
+
+def change_all(
+    action: Action, target: Target, filters: Filters, key_type: KeyType, yes: bool, as_json: bool
+) -> None:
+    """Count the matching runs, ask the user, and change them."""
+    from paxos_ray.island.bulk import Bulk  # slow to import
+
+    if other := [state for state in filters.states or () if state not in action.states]:
+        possible = ", ".join(action.states)
+        hint = " A paused run needs --force." if action.stops and State.PAUSED in other else ""
+        raise typer.BadParameter(
+            f"a {other[0]} run cannot be {action.participle}: choose among {possible}.{hint}"
+        )
+    wanted = filters._replace(states=filters.states or list(action.states)).checked(key_type)
+    with cluster.running(target.address):
+        actors = find_actors(target.island, target.group, target.timeout, filters.actor(key_type))
+        bulk = Bulk(actors, target.timeout)
+        runs = bulk.find(wanted)
+        say(f"{texts.count(len(runs), 'run')} {'matches' if len(runs) == 1 else 'match'}.")
+        if runs and not yes:
+            _confirm(action, target, len(runs))
+        if not action.stops:
+            runs.reverse()
+        elif not filters.states:  # it still matches if it has begun, or has begun to wait
+            runs = [run.in_any_state() for run in runs]
+        try:
+            bulk.apply(action.change, runs, action.participle.capitalize())
+        except BaseException:
+            say(f"Stopped after at least {bulk.tally.done:,} of them were {action.participle}.")
+            raise
+    _report(action, target, len(runs), bulk.tally, as_json)
+
+
+def _confirm(action: Action, target: Target, count: int) -> None:
+    if not can_ask():
+        advice = f"to {action.verb} {'it' if count == 1 else 'them'} without a question, pass --yes"
+        raise CommandError(f"nothing was changed: {advice}", Exit.REFUSED)
+    runs = texts.count(count, "run")
+    confirm(f"{action.verb.capitalize()} {runs} of {target.group} on the island {target.island}?")
+
+
+def _report(action: Action, target: Target, matched: int, tally: Tally, as_json: bool) -> None:
+    if as_json:
+        refused = [
+            {**key_json(run.key), "id": run.id, "error": str(error)} for run, error in tally.refused
+        ]
+        counts = {"matched": matched, "done": tally.done, "changed": tally.changed}
+        print_json({"island": target.island, "group": target.group, **counts, "refused": refused})
+    elif matched:
+        for run, error in tally.refused:
+            print_row(texts.key_text(run.key), run.id, error)
+        say(f"{action.participle.capitalize()} {texts.count(tally.done, 'run')}.")
+        if tally.changed:
+            say(f"Left {texts.count(tally.changed, 'run')} that had changed since the search.")
+    if tally.refused:
+        runs = texts.count(len(tally.refused), "run")
+        raise CommandError(f"{runs} could not be {action.participle}", Exit.REFUSED)

@@ -1,0 +1,111 @@
+"""Searches the runs of a group, for `Actors.runs`, the commands and the live page."""
+
+from __future__ import annotations
+
+from collections.abc import Iterable
+from datetime import timedelta, tzinfo
+from reprlib import repr as short_repr
+from sys import maxsize
+from typing import NamedTuple
+
+from paxos_ray.client.times import read_time
+from paxos_ray.durable.inspection import time_of
+from paxos_ray.durable.workflows.reports import Ask, RunStatus, read_statuses, statuses_in
+from paxos_ray.machines.actors.schema.attribute_rows import checked_tags, checked_tenant
+from paxos_ray.machines.actors.schema.keys import encode_key
+from paxos_ray.machines.actors.schema.run_rows import STATES, RunsWithOutput
+from paxos_ray.machines.actors.schema.search_rows import Found, RunFilter
+from paxos_ray.machines.level import Feature
+from paxos_ray.machines.standard.page_limit import PAGE_ENTRIES
+from paxos_ray.machines.values.checks import native, text
+from paxos_ray.wire.errors import InvalidArgument
+
+
+class RunsPage(NamedTuple):
+    """Some matching `runs`. More may have numbers below `before`, unless that is 0."""
+
+    runs: list[RunStatus]
+    before: int
+
+
+def checked_filter(
+    state: object = None,
+    *,
+    tenant: object = None,
+    tags: object = None,
+    key: object = None,
+    method: object = None,
+    since: object = None,
+    until: object = None,
+    zone: tzinfo | None = None,
+) -> RunFilter:
+    """The filter with the arguments of `Actors.runs`. For `zone`, see `read_time`. Raises
+    `InvalidArgument`."""
+    return RunFilter(
+        states=_checked_states(state),
+        tenant="" if tenant is None else checked_tenant(tenant),
+        tags=() if tags is None else checked_tags(tags),
+        key="" if key is None else encode_key(key),
+        method="" if method is None else text("method", method),
+        since_ms=-maxsize if since is None else _checked_ms("since", since, zone),
+        until_ms=maxsize if until is None else _checked_ms("until", until, zone),
+    )
+
+
+def parse_tags(words: Iterable[str]) -> dict[str, str]:
+    """The tags in texts of the form NAME=VALUE. Raises `InvalidArgument`."""
+    tags: dict[str, str] = {}
+    for word in words:
+        name, equals, value = word.partition("=")
+        if not equals:
+            raise InvalidArgument(f"write a tag as NAME=VALUE, not as {short_repr(word)}")
+        if tags.setdefault(name, value) != value:
+            raise InvalidArgument(f"a run has only one value for the tag {short_repr(name)}")
+    return tags
+
+
+def level_for(wanted: RunFilter) -> int:
+    """The feature level that `read_page` needs for this filter."""
+    return Feature.WORKFLOWS if wanted.has_only_states else Feature.RUN_SEARCH
+
+
+async def read_page(
+    ask: Ask, wanted: RunFilter, before: int, most: int, max_queries: int = maxsize
+) -> RunsPage:
+    """The first `most` matching runs with numbers below `before`; fewer if `max_queries` do not
+    find them all."""
+    most = min(most, PAGE_ENTRIES)
+    if wanted.has_only_states:  # citizens of earlier releases can list these, too
+        runs = await read_statuses(ask, list(wanted.states), before, most)
+        return RunsPage(runs, runs[-1].number if len(runs) == most else 0)
+    runs = []
+    for _ in range(max_queries):
+        found = Found._make(await ask("find_runs", tuple(wanted), before, most - len(runs), True))
+        runs += statuses_in(RunsWithOutput(*found.runs))
+        before = found.before
+        if not before or len(runs) == most:
+            break
+    return RunsPage(runs, before)
+
+
+def _checked_states(state: object) -> tuple[str, ...]:
+    if state is None:
+        return STATES
+    if isinstance(state, str) or not isinstance(state, Iterable):
+        states = [native(state)]
+    else:
+        states = list(map(native, state))
+    if not all(each in STATES for each in states):
+        raise InvalidArgument(f"a run's state is one of {', '.join(STATES)}, not {state!r}")
+    return tuple(each for each in STATES if each in states)
+
+
+def _checked_ms(name: str, value: object, zone: tzinfo | None) -> int:
+    """Rounded down, like the times of runs. So one that was created at `since` is found."""
+    time = read_time(value, zone)
+    if time is None:
+        raise InvalidArgument(
+            f"{name} must be a date or a time, such as '2026-01-31' or '2026-01-31 15:00', not "
+            f"{short_repr(value)}"
+        )
+    return (time - time_of(0)) // timedelta(milliseconds=1)

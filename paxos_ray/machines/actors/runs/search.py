@@ -1,0 +1,177 @@
+"""Finds the runs that match a filter, the latest first: a part of `ActorRuns`.
+
+Each condition has an index that is ordered by the numbers of runs. Asked about a number, it says
+the highest one up to that which can match. The search moves down to each such answer, until all
+conditions agree on a run. So the rarest condition skips what the others would have to read.
+
+Two frequent conditions can still have few runs in common. So a query stops after `MAX_PROBES`
+questions, and says where the next one goes on.
+"""
+
+from __future__ import annotations
+
+from collections.abc import Callable, Iterator, Sequence
+from functools import partial
+from itertools import islice
+from typing import Any, Final, Protocol
+
+from paxos_ray.machines.actors.schema.attribute_rows import RunAttributes
+from paxos_ray.machines.actors.schema.run_rows import BLOCKED, QUEUED, STATES, RunKey, RunRecord
+from paxos_ray.machines.actors.schema.search_rows import (
+    BITMAP_RUNS,
+    LARGE_BLOCK_RUNS,
+    SMALL_BLOCK_RUNS,
+    TENANT,
+    RunFilter,
+    Times,
+)
+from paxos_ray.machines.actors.tables import Tables
+
+MAX_PROBES: Final = 1_000
+
+_ROWS_BEFORE_SEEK: Final = 8  # passing so many rows of a file costs about as much as one seek
+_END: Final = -1, None
+
+_Condition = Callable[[int], int]
+"""The highest number, up to the given one, that a matching run can have. Below 1 there is none."""
+
+
+class _Ordered(Protocol):
+    def items(self, start: Any, end: Any, reverse: bool) -> Iterator[tuple[Any, Any]]: ...
+
+
+class _Cursor:
+    """Moves down the `rows` whose keys are this `prefix` and an integer, their position."""
+
+    __slots__ = ("_following", "_position", "_prefix", "_rows", "value")
+
+    def __init__(self, rows: _Ordered, *prefix: str) -> None:
+        self._rows = rows
+        self._prefix = prefix
+        self._following: Iterator[tuple[Any, Any]] = iter(())
+        self._position: int | None = None
+        self.value: Any = None
+
+    def at_most(self, position: int) -> int:
+        """Move to the first row at or below `position`. Returns its position, or else -1."""
+        if self._position is not None and self._position <= position:
+            return self._position
+        for key, value in islice(self._following, _ROWS_BEFORE_SEEK):
+            if key[-1] <= position:
+                return self._stop_at(key[-1], value)
+        start = (*self._prefix, 0)
+        self._following = self._rows.items(start, (*self._prefix, position + 1), reverse=True)
+        for key, value in self._following:
+            return self._stop_at(key[-1], value)
+        return self._stop_at(*_END)
+
+    def _stop_at(self, position: int, value: Any) -> int:
+        self._position = position
+        self.value = value
+        return position
+
+
+class _AnyOf:
+    """The runs in any of these indexes, whose rows name them."""
+
+    __slots__ = ("_cursors", "name")
+
+    name: RunKey
+    """That of the run which was found last."""
+
+    def __init__(self, *cursors: _Cursor) -> None:
+        self._cursors = cursors
+
+    def __call__(self, number: int) -> int:
+        highest = 0
+        for cursor in self._cursors:
+            if (position := cursor.at_most(number)) > highest:
+                highest = position
+                self.name = tuple(cursor.value)
+        return highest
+
+
+class RunSearch:
+    """That of one group."""
+
+    __slots__ = ("_tables",)
+
+    def __init__(self, tables: Tables) -> None:
+        self._tables = tables
+
+    def add(self, run: RunRecord, attributes: RunAttributes) -> None:
+        """Index the tenant and the tags of a run. The other indexes follow from its record."""
+        for name, value in _terms(attributes.tenant, attributes.tags):
+            self._tables.runs_by_attribute.put((name, value, run.number), (run.key, run.id))
+
+    def remove(self, run: RunRecord, attributes: RunAttributes) -> None:
+        """The inverse of `add`."""
+        for name, value in _terms(attributes.tenant, attributes.tags):
+            self._tables.runs_by_attribute.pop((name, value, run.number))
+
+    def find(self, wanted: RunFilter, before: int, most: int) -> tuple[list[RunRecord], int]:
+        """Up to `most` matching runs with numbers below `before`, and `Found.before`."""
+        exact = self._exact_conditions(wanted)
+        conditions: list[_Condition] = [*self._block_conditions(wanted), *exact]
+        found: list[RunRecord] = []
+        number = before - 1
+        probes = 0
+        while number > 0 and len(found) < most and probes < MAX_PROBES:
+            for condition in conditions:
+                probes += 1
+                if (lower := condition(number)) < number:
+                    number = lower
+                    break
+            else:
+                run = self._tables.runs[exact[0].name]
+                if wanted.since_ms <= run.created_ms < wanted.until_ms:
+                    found.append(run)
+                number -= 1
+        return found, (number + 1 if number > 0 else 0)
+
+    def _block_conditions(self, wanted: RunFilter) -> Iterator[_Condition]:
+        tables = self._tables
+        if wanted.has_time:
+            yield partial(_in_time, _Cursor(tables.times_by_large_block), LARGE_BLOCK_RUNS, wanted)
+            yield partial(_in_time, _Cursor(tables.times_by_small_block), SMALL_BLOCK_RUNS, wanted)
+        if wanted.method:
+            yield partial(_in_bitmap, _Cursor(tables.runs_by_method, wanted.method))
+
+    def _exact_conditions(self, wanted: RunFilter) -> list[_AnyOf]:
+        """There is at least one."""
+        tables = self._tables
+        terms = _terms(wanted.tenant, wanted.tags)
+        conditions = [_AnyOf(_Cursor(tables.runs_by_attribute, *term)) for term in terms]
+        if wanted.key:
+            conditions.append(_AnyOf(_Cursor(tables.runs_by_actor, wanted.key)))
+        states: list[str] = [state for state in STATES if state in wanted.states]
+        if len(states) < len(STATES) or not conditions:
+            if QUEUED in wanted.states:
+                states.append(BLOCKED)
+            used = (state for state in states if state in tables.runs_per_state)
+            conditions.append(_AnyOf(*(_Cursor(tables.runs_by_state, state) for state in used)))
+        return conditions
+
+
+def _terms(tenant: str, tags: Sequence[tuple[str, str]]) -> Sequence[tuple[str, str]]:
+    return (*tags, (TENANT, tenant)) if tenant else tags
+
+
+def _in_time(blocks: _Cursor, length: int, wanted: RunFilter, number: int) -> int:
+    """The wall clock can go back, so the order of numbers need not be that of times."""
+    block = blocks.at_most(number // length)
+    if block < 0:
+        return 0
+    times = Times._make(blocks.value)
+    if times.last_ms < wanted.since_ms or times.first_ms >= wanted.until_ms:
+        return block * length - 1
+    return min(number, (block + 1) * length - 1)
+
+
+def _in_bitmap(blocks: _Cursor, number: int) -> int:
+    block = blocks.at_most(number // BITMAP_RUNS)
+    if block < 0:
+        return 0
+    start = block * BITMAP_RUNS
+    bits: int = blocks.value & ((1 << min(number - start + 1, BITMAP_RUNS)) - 1)
+    return start + bits.bit_length() - 1

@@ -1,0 +1,164 @@
+"""The filters of `paxos-ray runs`, and its changes of many runs."""
+
+from __future__ import annotations
+
+import io
+import json
+import sys
+from collections.abc import Callable, Iterator
+from contextlib import nullcontext
+from typing import Any
+
+import pytest
+
+from paxos_ray.cli.commands import run_filters
+from paxos_ray.island import bulk
+from paxos_ray.machines.actors.runs import search
+from tests.cli.refunds import Refund, reaches
+from tests.durable import outside
+
+pytestmark = pytest.mark.filterwarnings("ignore::paxos_ray.testing.UnheardError")
+
+
+@pytest.fixture
+def refunds(shop: Any) -> Iterator[Any]:
+    yield shop.actors("refunds", Refund, hosts=1)
+    outside.reset()
+
+
+@pytest.fixture
+def command(refunds: Any, program: Any) -> Any:
+    return lambda command, *words: program("runs", command, "shop", "refunds", *words)
+
+
+@pytest.fixture
+def answer_after(monkeypatch: pytest.MonkeyPatch) -> Callable[..., None]:
+    """Give the command a user who does something before saying yes."""
+    monkeypatch.setattr(run_filters, "can_ask", lambda: True)
+    return lambda act: monkeypatch.setattr(run_filters, "confirm", lambda _: act())
+
+
+def failed(refunds: Any, key: Any, tenant: str = "acme", **options: Any) -> Any:
+    outside.faults.add("declined")
+    return reaches(refunds[key].grant.options(tenant=tenant, **options).start(1), "failed")
+
+
+def waiting(refunds: Any, key: Any, tenant: str = "acme") -> Any:
+    return reaches(refunds[key].request.options(tenant=tenant).start(1), "waiting")
+
+
+def test_ls_takes_all_filters_and_keeps_text_harmless(shop, refunds, command, monkeypatch):
+    def keys(*words: object) -> list[str]:
+        return [line.split("\t")[1] for line in command("ls", *words).out.splitlines()]
+
+    monkeypatch.setattr(search, "MAX_PROBES", 1)
+    failed(refunds, 7, "[red]\x1b[2J\t", priority=-1, tags={"order": "a=b", "note": "\n"})
+    shop.advance(60_000)
+    waiting(refunds, "ann")
+    failed(refunds, "bob")
+    created = command("ls", "--key", "ann").out.split("\t")[5]
+    assert keys("--tenant", "acme") == keys("--since", created) == ["bob", "ann"]
+    assert keys("--tenant", "acme", "--state", "failed") == ["bob"]
+    assert keys("--method", "grant", "--count", 1) == ["bob"]
+    assert keys("--method", "grant", "--after", 3) == keys("--until", created) == ["7"]
+    assert keys("--key", 7, "--key-type", "integer", "--since", "earliest") == ["7"]
+    assert "--key-type integer" in command("ls", "--key", 7).err
+    assert command("ls", "--tag", "order=a=b", "--tag", "note=\n").out.split("\t")[-1] == (
+        r"tenant='[red]\x1b[2J\t', priority=-1, tags={'note': '\n', 'order': 'a=b'}" + "\n"
+    )
+    run = json.loads(command("ls", "--tag", "order=a=b", "--json").out)
+    assert (run["priority"], run["tags"]) == (-1, {"note": "\n", "order": "a=b"})
+
+
+def test_wrong_usage_changes_nothing(refunds, command):
+    run = failed(refunds, "ann")
+    for words, reason in {
+        ("delete",): "either a KEY and an ID, or filters",
+        ("delete", "ann"): "either a KEY",
+        ("delete", "ann", run.id, "--tenant", "acme"): "either a KEY",
+        ("delete", "--tenant", ""): "tenant must have",
+        ("delete", "--key", ""): "key must be",
+        ("delete", "--until", "yesterday"): "until must be a date or a time",
+        ("delete", "--tag", "order"): "NAME=VALUE",
+        ("delete", "--tag", "a=1", "--tag", "a=2"): "only one value",
+        ("delete", "--state", "running"): "cannot be deleted",
+        ("cancel", "--state", "paused"): "needs --force",
+    }.items():
+        result = command(*words, "--yes")
+        assert (result.code, reason in " ".join(result.err.split())) == (2, True), result
+    assert run.status().state == "failed"
+
+
+def test_it_asks_first_and_refuses_without_a_terminal(refunds, command, monkeypatch):
+    failed(refunds, "ann")
+    failed(refunds, "bob")
+    refused = command("delete", "--state", "failed")
+    assert (refused.code, "2 runs match" in refused.err, "--yes" in refused.err) == (4, True, True)
+    assert command("delete", "--tenant", "nobody")[::2] == (0, "0 runs match.\n")
+    monkeypatch.setattr(run_filters, "can_ask", lambda: True)
+    monkeypatch.setattr(sys, "stdin", io.StringIO("n\ny\n"))
+    declined = command("delete", "--state", "failed")
+    assert "Delete 2 runs of refunds on the island shop? [y/N]" in declined.err
+    assert (declined.code, len(refunds.runs())) == (4, 2)
+    assert "Deleted 2 runs." in command("delete", "--state", "failed").err
+    assert refunds.runs() == []
+
+
+def test_retry_reaches_only_the_matching_runs_and_shows_progress(refunds, command, monkeypatch):
+    shown: list[str] = []
+    monkeypatch.setattr(bulk, "display", lambda *_: nullcontext(shown.append))
+    monkeypatch.setattr(bulk, "RUNS_AT_ONCE", 2)
+    runs = [failed(refunds, "ann") for _ in range(3)]
+    others = failed(refunds, "bob", "zeta"), waiting(refunds, "eve")
+    outside.faults.clear()
+    result = json.loads(command("retry", "--tenant", "acme", "--yes", "--json").out)
+    assert [result[name] for name in ("matched", "done", "changed", "refused")] == [3, 3, 0, []]
+    assert shown == ["3 found", "2 of 3", "3 of 3"]
+    assert all(reaches(run, "completed") for run in runs)
+    assert [run.status().state for run in others] == ["failed", "waiting"]
+
+
+def test_a_refusal_of_one_run_is_listed_and_stops_no_other(refunds, command):
+    first = failed(refunds, "ann")
+    other = reaches(refunds["bob"].reserve.options(tenant="acme").start(), "failed")
+    outside.faults.clear()
+    result = command("retry", "--tenant", "acme", "--from-step", "reserve", "--same-keys", "-y")
+    assert (result.code, result.out.split("\t")[:2]) == (4, ["ann", first.id])
+    reaches(other, "completed")
+
+
+def test_delete_spares_runs_that_have_changed_or_come_since(refunds, command, answer_after):
+    def meanwhile() -> None:
+        runs["gone"].delete()
+        runs["anew"].delete()
+        failed(refunds, "anew", run_id="r")
+        failed(refunds, "later")
+        runs["failed again"].retry()
+        reaches(runs["failed again"], "failed")
+        outside.faults.clear()
+        runs["completed"].retry()
+        reaches(runs["completed"], "completed")
+
+    names = "same", "gone", "anew", "failed again", "completed"
+    runs = {name: failed(refunds, name, run_id="r") for name in names}
+    answer_after(meanwhile)
+    said = command("delete", "--tenant", "acme").err
+    assert "Deleted 1 run.\nLeft 4 runs that had changed" in said
+    assert {run.key for run in refunds.runs()} == {"anew", "later", "failed again", "completed"}
+
+
+@pytest.mark.parametrize("states", [(), ("--state", "queued")])
+def test_cancel_spares_a_run_that_no_longer_matches(refunds, command, answer_after, states):
+    def meanwhile() -> None:
+        ahead.signal("approval", False)
+        reaches(begun, "waiting")
+        waiting(refunds, "later")
+
+    ahead = waiting(refunds, "ann", "zeta")
+    begun, queued = (refunds["ann"].request.options(tenant="acme").start(1) for _ in range(2))
+    answer_after(meanwhile)
+    result = json.loads(command("cancel", "--tenant", "acme", *states, "--json").out)
+    assert (result["done"], result["changed"]) == ((1, 1) if states else (2, 0))
+    reaches(queued, "cancelled")
+    reaches(begun, "waiting" if states else "cancelled")
+    assert refunds.runs(key="later")[0].state == "waiting"

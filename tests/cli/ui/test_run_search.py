@@ -1,0 +1,94 @@
+"""The search for runs on the live page."""
+
+from __future__ import annotations
+
+from typing import Any
+from uuid import UUID
+
+import pytest
+
+from paxos_ray.cli.ui import texts
+from paxos_ray.cli.ui.live import live_endpoints
+from paxos_ray.cli.ui.server import PageServer
+from paxos_ray.machines.actors.runs import search
+from tests.cli.refunds import Refund, reaches
+from tests.cli.ui.browsing import set_screen, text_of, until
+from tests.cli.ui.endpoints import Page
+
+MARKUP = "<img src=x onerror=alert(1)>"
+ENTER = "\ue007"
+
+
+@pytest.fixture
+def refunds(shop: Any) -> Any:
+    refunds = shop.actors("refunds", Refund, hosts=1)
+    for key, tenant in enumerate(("acme", "zeta", "acme", MARKUP)):
+        tags = {"order": str(key), "note": f"a, {MARKUP}\x1b" if key == 3 else "a, b"}
+        method = refunds[key].request if key else refunds[key].grant
+        run = method.options(run_id=f"r{key}", tenant=tenant, priority=key, tags=tags).start(1)
+        reaches(run, "waiting" if key else "completed")
+        shop.advance(60_000)
+    return refunds
+
+
+def test_each_field_filters_the_runs(shop: Any, refunds: Any) -> None:
+    def ids(**typed: str) -> list[str]:
+        return Page(shop).all_pages("refunds", "Runs", **typed)
+
+    created = f"{refunds.runs(key=2)[0].created:%Y-%m-%d %H:%M:%S}"
+    assert ids(tenant="acme") == ["r2", "r0"]
+    assert ids(tenant="acme", choice="waiting") == ids(actor="2") == ["r2"]
+    assert ids(tags="note=a, b, order=1") == ["r1"]
+    assert ids(method="request", until=created) == ["r1"]
+    assert ids(since=created) == ["r3", "r2"]
+    assert ids(actor="'2'") == []
+
+
+def test_a_long_search_goes_on_with_the_next_page(
+    shop: Any, refunds: Any, monkeypatch: Any
+) -> None:
+    monkeypatch.setattr(search, "MAX_PROBES", 1)
+    monkeypatch.setattr("paxos_ray.island.viewer.MAX_SEARCH_QUERIES", 1)
+    page = Page(shop)
+    assert "has stopped here" in page.sheet("refunds", tenant="acme")["Runs"]["note"]
+    assert page.all_pages("refunds", "Runs", tenant="acme") == ["r2", "r0"]
+
+
+@pytest.mark.parametrize("key", [-7, "7", "007", "ann", "'a", UUID(int=1), str(UUID(int=1))])
+def test_a_key_is_typed_as_it_is_shown(key: Any) -> None:
+    assert texts.key_in(texts.key_text(key)) == key
+
+
+@pytest.mark.slow
+def test_runs_are_searched_in_a_browser(shop: Any, refunds: Any, browser: Any) -> None:
+    def shows(*ids: str) -> None:
+        cells = "[data-key=Runs] td:first-child"
+        until(browser, lambda: text_of(browser, cells).split() == list(ids))
+
+    def field(name: str) -> Any:
+        return browser.find_element("name", name)
+
+    server = PageServer("index.html", live_endpoints(lambda: ["shop"], lambda _: shop))
+    with server.in_background():
+        browser.get(f"{server.url}#island=shop&view=objects&object=refunds")
+        shows("r3", "r2", "r1", "r0")
+        assert MARKUP in text_of(browser, "[data-label=Tenant]")
+        assert f"note=a, {MARKUP}\\x1b, order=3" in text_of(browser, "[data-label=Tags]")
+        assert not browser.find_elements("css selector", "main img")
+        field("tenant").send_keys("acme", ENTER)
+        shows("r2", "r0")
+        field("tags").send_keys("order=0\t")
+        shows("r0")
+        browser.back()
+        shows("r2", "r0")
+        assert [field(name).get_property("value") for name in ("tenant", "tags")] == ["acme", ""]
+        browser.find_element("link text", "waiting").click()
+        shows("r2")
+        set_screen(browser, 400, 800)
+        assert browser.execute_script("return document.documentElement.scrollWidth") <= 400
+        browser.find_element("link text", "r2").click()
+        until(browser, lambda: "acme" in text_of(browser, "[data-key=Summary]"))
+        browser.back()
+        shows("r2")
+        field("since").send_keys("monday", ENTER)
+        until(browser, lambda: "since must be a date or a time" in text_of(browser))
