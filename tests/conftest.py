@@ -52,6 +52,7 @@ pytest.register_assert_rewrite(
     "tests.machines.shop",
     "tests.released.evaluation",
     "tests.storage.archives",
+    "tests.support.spans",
 )
 
 # Programs that the tests start buffer their output, as they do for users.

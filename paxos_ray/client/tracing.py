@@ -1,34 +1,51 @@
-"""OpenTelemetry spans of calls, for programs that have tracing switched on."""
+"""OpenTelemetry for programs that have tracing switched on: spans of calls, and contexts as text.
+
+Nothing here imports OpenTelemetry, or does anything unless the process has set a tracer provider.
+Code that runs for each call first checks `API in sys.modules`, which costs no call of a function.
+"""
 
 from __future__ import annotations
 
 import sys
 import time
+from collections.abc import Callable
+from contextvars import ContextVar, copy_context
 from functools import partial
-from typing import Any
+from typing import Any, Final, TypeVar
 
 from paxos_ray.client.response import Response
 from paxos_ray.machines import Operation
-from paxos_ray.machines.operations import unqualified, without_key
+from paxos_ray.machines.operations import REGISTRY, unqualified, without_key
 
-API = "opentelemetry.trace"
+T = TypeVar("T")
+
+API: Final = "opentelemetry.trace"
 
 CHECK_INTERVAL_S = 0.1
-"""How often to check whether a tracer provider was set. That check takes longer than the rest of
+"""How often calls check whether a tracer provider was set. That check takes longer than the rest of
 `trace`."""
+
+span_of_run: ContextVar[Any] = ContextVar("paxos_ray span of run", default=None)
+"""In the method of a workflow, the `SpanContext` of its run."""
+
+_NOT_SAMPLED: Final = f"00-{'f' * 32}-{'f' * 16}-00"  # no sampler by ratio takes the highest id
 
 _next_check_at = 0.0
 
 
-def trace(island: str, operation: Operation, response: Response[Any]) -> None:
-    """Start a span that ends with the response. Its parent is the current span of the caller.
-
-    This does nothing unless the program has set a tracer provider, and never imports OpenTelemetry.
-    """
-    api = _api()
+def trace(island: str, operation: Operation, response: Response[Any]) -> Any:
+    """Start a span that ends with the response, below the current span. Returns it, or None."""
+    global _next_check_at
+    now = time.monotonic()
+    if API not in sys.modules or now < _next_check_at:
+        return None
+    api = active_api()
     if api is None:
-        return
+        _next_check_at = now + CHECK_INTERVAL_S
+        return None
     object, name, _ = without_key(operation)
+    if name.startswith("actors.") or (object, name) == (REGISTRY, "actors"):
+        return None  # the package itself uses the stores of actors, and often polls them
     method = unqualified(name)
     span = api.get_tracer("paxos_ray").start_span(
         f"{method} {object}".rstrip(),
@@ -42,19 +59,64 @@ def trace(island: str, operation: Operation, response: Response[Any]) -> None:
     )
     if span.is_recording():
         response.when_done(partial(_end, api, span, response))
+    return span
 
 
-def _api() -> Any:
-    """The module of OpenTelemetry, if there is a tracer provider."""
-    global _next_check_at
-    now = time.monotonic()
-    if now < _next_check_at:
-        return None
+def active_api() -> Any:
+    """The module of OpenTelemetry, if there is a tracer provider; else None."""
     api: Any = sys.modules.get(API)
-    if api is None or isinstance(api.get_tracer_provider(), api.ProxyTracerProvider):
-        _next_check_at = now + CHECK_INTERVAL_S
+    try:
+        has_provider = not isinstance(api.get_tracer_provider(), api.ProxyTracerProvider)
+    except AttributeError:  # it is not imported, or another thread is just importing it
         return None
-    return api
+    return api if has_provider else None
+
+
+def current_parent(api: Any) -> Any:
+    """The `SpanContext` below which new work belongs. A span that a workflow's method has opened
+    in a replay is not sampled, so the span of its run stands in for it."""
+    current = api.get_current_span().get_span_context()
+    return current if current.trace_flags.sampled else span_of_run.get() or current
+
+
+def to_header(context: Any) -> str:
+    """A `SpanContext` as W3C's `traceparent`, a space and its `tracestate`; empty if invalid."""
+    if not context.is_valid:
+        return ""
+    parent = f"00-{context.trace_id:032x}-{context.span_id:016x}-{context.trace_flags:02x}"
+    return f"{parent} {context.trace_state.to_header()}".rstrip()
+
+
+def from_header(api: Any, header: str) -> Any:
+    """The inverse of `to_header`; None if the header is empty or damaged."""
+    parent, _, state = header.partition(" ")
+    try:
+        _, trace_id, span_id, flags = (int(part, 16) for part in parent.split("-"))
+    except ValueError:
+        return None
+    trace_state = api.TraceState.from_header([state]) if state else None
+    context = api.SpanContext(trace_id, span_id, True, api.TraceFlags(flags), trace_state)
+    return context if context.is_valid else None
+
+
+def make_current(api: Any, span: Any) -> None:
+    """Make a span the current one, for as long as the present `contextvars.Context` lasts."""
+    api.context_api.attach(api.set_span_in_context(span))
+
+
+def continue_trace(header: str) -> None:
+    """As `make_current`, for the span of another process."""
+    api = active_api()
+    if api is not None and (context := from_header(api, header)) is not None:
+        make_current(api, api.NonRecordingSpan(context))
+
+
+def untraced(function: Callable[..., T], /, *arguments: Any, **options: Any) -> T:
+    """Call a function below a span that is not sampled. So neither are the spans of Ray's tracing
+    for its remote calls, nor those of the tasks that these start."""
+    variables = copy_context()
+    variables.run(continue_trace, _NOT_SAMPLED)
+    return variables.run(function, *arguments, **options)
 
 
 def _end(api: Any, span: Any, response: Response[Any]) -> None:

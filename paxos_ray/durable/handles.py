@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import asyncio
+import sys
 from collections.abc import Mapping
 from contextlib import suppress
 from functools import partial
@@ -17,7 +18,7 @@ from paxos_ray.client.reads.read_batches import Consistency, check_consistency
 from paxos_ray.client.repeats import warn_of_repeat
 from paxos_ray.client.response import Response
 from paxos_ray.client.steps import origin_of_task, repeater_for, task_origin
-from paxos_ray.client.tracing import trace
+from paxos_ray.client.tracing import API, trace
 from paxos_ray.durable.calling.caller import ActorCaller
 from paxos_ray.durable.calling.context_base import CallingContext, with_run_id
 from paxos_ray.durable.calling.large_values import (
@@ -31,6 +32,7 @@ from paxos_ray.durable.calling.pending_calls import Call
 from paxos_ray.durable.calling.waiters import Blocking, Waiter, awaiting, finish
 from paxos_ray.durable.data.deployment_fields import About
 from paxos_ray.durable.data.protocol import STOPPING, ActorName, Keyed
+from paxos_ray.durable.data.trace_headers import with_current_header, with_header
 from paxos_ray.durable.data.values import MESSAGE_BYTES, pack_arguments, too_large
 from paxos_ray.durable.workflows import steps
 from paxos_ray.durable.workflows.run import Run, checked_id
@@ -233,6 +235,9 @@ class ActorMethod(ObjectMethod):
         if len(payload) > MESSAGE_BYTES:
             loan = await waiter.lend(self._method, payload)
             payload = placeholder(loan.content, is_call=True)
+        size = len(payload)  # a replay must count the same, with or without tracing
+        if API in sys.modules:
+            payload = with_current_header(payload)
 
         def operation(is_committed: bool) -> Operation:
             arguments = self._actor, id, self._method, payload, digest, is_committed
@@ -251,7 +256,7 @@ class ActorMethod(ObjectMethod):
             store=self._object,
             operation=operation(is_committed=True),
             delay_ms=0,
-            size=len(payload),
+            size=size,
             call=with_run_id((self, args, kwargs), id),
         )
         is_sent = send_with_turn(client, message)
@@ -443,7 +448,8 @@ class ActorMethod(ObjectMethod):
         if (step := current_step.get()) is not None and (call.keyed or self._is_query):
             response.may_repeat = step.may_repeat
             response.step = step
-        trace(self._client.island, operation, response)
+        if (span := trace(self._client.island, operation, response)) is not None:
+            call.payload = with_header(payload, span.get_span_context())
         caller.add(call)
         return response
 
@@ -505,6 +511,8 @@ class ActorMethod(ObjectMethod):
         if len(payload) > MESSAGE_BYTES and not in_replicated_method():
             subject = f"the arguments of {self._method}"
             raise refusal(subject, payload, "Use start instead of send, in a program or a step")
+        if API in sys.modules and not in_replicated_method():  # citizens must agree on the bytes
+            payload = with_current_header(payload)
         keyed = _key_of(operation)
         stored: Operation = (
             self._object,

@@ -157,10 +157,13 @@ class Host:
             return None
 
     async def _serve(self, node: str) -> None:
+        from paxos_ray.durable.runtime.run_traces import flush_spans
+
         try:
             await self._service.run(node, os.getpid())
         finally:
             asyncio.get_running_loop().call_later(LINGER_S, os._exit, 0)
+            await in_thread(flush_spans)
 
 
 async def _adapt_switch_interval(service: HostService) -> None:

@@ -24,6 +24,7 @@ from ray.util.scheduling_strategies import NodeAffinitySchedulingStrategy
 
 from paxos_ray import system
 from paxos_ray.client.event_loop import in_thread, shared_loop
+from paxos_ray.client.tracing import untraced
 from paxos_ray.retry import Deadline
 from paxos_ray.transport import placement_groups, ray_shutdown
 from paxos_ray.transport.killed_actors import await_exit
@@ -206,7 +207,7 @@ class _RayProcess:
         if await self._is_stillborn():
             await in_thread(call_ray, ray.kill, self._actor)
         if self._waiting is None:
-            call = await in_thread(lambda: self._actor.wait.remote())
+            call = await in_thread(untraced, lambda: self._actor.wait.remote())
             self._waiting = asyncio.ensure_future(_reason_of_end(call))
         await asyncio.wait([self._waiting], timeout=POLL_S)
         if await self._has_lost_group(is_gone=self._waiting.done()):

@@ -13,6 +13,7 @@ import threading
 import time
 from collections.abc import Mapping
 from concurrent.futures import ThreadPoolExecutor
+from contextvars import copy_context
 from functools import partial
 from inspect import iscoroutinefunction, isfunction, signature
 from types import new_class
@@ -99,7 +100,8 @@ def singleton(
         lifetime="detached",
         get_if_exists=True,
     )
-    return call_ray(actor.remote, start.store(args, kwargs))
+    # The actor is the user's, so it belongs to the caller's trace.
+    return call_ray(copy_context().run, actor.remote, start.store(args, kwargs))
 
 
 def _guarded(cls: Any, lock: Lock, lease_ms: int, start: Start) -> type:

@@ -5,12 +5,14 @@ from __future__ import annotations
 
 import contextlib
 import os
+import sys
 from collections.abc import Callable
 from functools import cache
 from typing import Any, TypeVar
 
 import ray
 
+from paxos_ray.client import tracing
 from paxos_ray.released_names import keep_names
 from paxos_ray.transport import ray_shutdown
 from paxos_ray.transport.ray_internals import actor_id, ray_client_id, without_auto_init
@@ -23,11 +25,13 @@ T = TypeVar("T")
 
 def call_ray(function: Callable[..., T], *arguments: Any, **options: Any) -> T:
     """Call a function of Ray and return its result. Raises its errors, and `RayNotInitialised`,
-    also if Ray is shut down in the meantime."""
+    also if Ray is shut down in the meantime. Ray's tracing records no span of it."""
     ray_shutdown.calls_in_progress.append(None)  # before the check: `leave` reads in reverse order
     try:
         error = ray_shutdown.call_error()
         if error is None and ray.is_initialized():
+            if tracing.API in sys.modules:
+                return tracing.untraced(without_auto_init(function), *arguments, **options)
             return without_auto_init(function)(*arguments, **options)
     except Exception:
         if ray.is_initialized():
@@ -134,7 +138,7 @@ def all_named() -> list[dict[str, str]]:
 def create_named(actor: Any, *arguments: Any) -> Any:
     """Create an actor whose options give it a name, and return its handle. Raises `ValueError` if
     the name is taken, and the errors of Ray."""
-    handle = actor.remote(*arguments)
+    handle = tracing.untraced(actor.remote, *arguments)
     actor_id(handle)  # Ray Client raises only when the id is needed
     return handle
 

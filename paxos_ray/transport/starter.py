@@ -15,6 +15,7 @@ from typing import Any
 
 import ray
 
+from paxos_ray.client.tracing import untraced
 from paxos_ray.machines.errors import UnknownObject, WrongKind
 from paxos_ray.retry import Deadline, spawn
 from paxos_ray.transport.ray_calls import as_remote, call_ray, names, normal_priority
@@ -41,7 +42,7 @@ def create_actor(cls: type, options: Mapping[str, Any], arguments: tuple[Any, ..
     if given.get("py_modules"):  # Ray would drop those of this process
         runtime_env["py_modules"] = ray.get_runtime_context().runtime_env.get("py_modules")
     configured = as_remote(cls).options(**{**options, "runtime_env": layered(runtime_env, given)})
-    return configured.remote(*arguments)
+    return untraced(configured.remote, *arguments)
 
 
 class Starter:

@@ -3,50 +3,29 @@
 from __future__ import annotations
 
 import asyncio
-import time
 from collections.abc import Iterator
 from typing import Any
 
 import pytest
 from opentelemetry import trace
-from opentelemetry.sdk.trace import ReadableSpan, TracerProvider
-from opentelemetry.sdk.trace.export import SimpleSpanProcessor
+from opentelemetry.sdk.trace import ReadableSpan
 from opentelemetry.sdk.trace.export.in_memory_span_exporter import InMemorySpanExporter
 
 from paxos_ray import NoQuorum, WrongKind, testing
-from paxos_ray.client import tracing
-from tests.support.soon import until
+from tests.support.spans import ended, export_to_memory, named
 
 LIMIT_S = 30.0
 
 
 @pytest.fixture
 def exported(monkeypatch: pytest.MonkeyPatch) -> InMemorySpanExporter:
-    """What a program with tracing exports. OpenTelemetry lets a process set its provider once."""
-    exporter = InMemorySpanExporter()
-    provider = TracerProvider()
-    provider.add_span_processor(SimpleSpanProcessor(exporter))
-    monkeypatch.setattr(trace, "_TRACER_PROVIDER", provider)
-    time.sleep(tracing.CHECK_INTERVAL_S)
-    return exporter
+    return export_to_memory(monkeypatch)
 
 
 @pytest.fixture
 def island() -> Iterator[testing.LocalIsland]:
     with testing.island("shop") as made:
         yield made
-
-
-def named(exporter: InMemorySpanExporter, name: str) -> list[ReadableSpan]:
-    return [span for span in exporter.get_finished_spans() if span.name == name]
-
-
-def ended(exporter: InMemorySpanExporter, name: str, number: int = 1) -> list[ReadableSpan]:
-    """The spans with this name, once there are as many. A caller may go on an instant earlier."""
-    until(lambda: len(named(exporter, name)) >= number)
-    spans = named(exporter, name)
-    assert len(spans) == number
-    return spans
 
 
 def attributes(span: ReadableSpan) -> dict[str, Any]:

@@ -63,6 +63,8 @@ class _Warnings(Notices):
 
 
 class _DryActivations(Activations):
+    _has_spans = False
+
     @override
     def _instance_of(self, loaded: LoadedRun) -> object:
         return SimpleNamespace(loaded=loaded)  # its own thread unwinds it, before the check ends

@@ -102,6 +102,7 @@ class Runs:
         """The island's feature level, as far as the host knows it."""
         self._workflows = code.workflows
         self._report_unread = code.report_unread
+        self._report_end = code.report_end
         self.steps = StepQueue(
             turns.advance,
             turns.handovers,
@@ -212,6 +213,10 @@ class Runs:
         if run is None:
             self._on_started(turn)
             return
+        if update.after_commit is not None:
+            actor.after_commits(update.after_commit)
+        elif update.state in ENDED and not update.entries:
+            actor.after_commits(partial(self._report_end, actor.key, run.id, update))
         effects = update.effects
         if update.entries or effects.output:
             self.growing.note(actor, run)

@@ -53,6 +53,8 @@ class HostedCode(NamedTuple):
       attempts are gone, it has to give it to `StepQueue.add` again.
     - `report_unread`, `report_overtaken`: see `Notices.unread_signals` and `Notices.overtaken`.
     - `next_time`: answers the store's question for the next time of a schedule; None if it cannot.
+    - `report_end`: gets the actor's key, the run's id and the update, after the commit of an end
+      that has no entries, as by force.
     """
 
     methods: Collection[str] = ()
@@ -64,6 +66,7 @@ class HostedCode(NamedTuple):
     report_unread: Callable[[str, str, list[str]], None] = lambda *_: None
     report_overtaken: Callable[[Attempt, str], None] = lambda *_: None
     next_time: Callable[[Question], int | None] = lambda _: None
+    report_end: Callable[[str, str, RunUpdate], None] = lambda *_: None
 
 
 class RunUpdate(NamedTuple):
@@ -82,6 +85,7 @@ class RunUpdate(NamedTuple):
     is_put_off: bool = False
     version: RunVersion | None = None
     unreadable: Mapping[Turn, str] = {}
+    after_commit: Callable[[], None] | None = None
 
 
 class Outcome(NamedTuple):

@@ -15,10 +15,12 @@ from functools import cache, partial
 from queue import SimpleQueue
 from typing import Any, Final
 
+from paxos_ray.client.tracing import continue_trace
 from paxos_ray.durable.calling import large_values
 from paxos_ray.durable.calling.large_values import LARGE_BYTES, RunName
 from paxos_ray.durable.data.effects import Outgoing
 from paxos_ray.durable.data.protocol import NO_RESULT, encode_run_id
+from paxos_ray.durable.data.trace_headers import HEADER_END, header_in, with_header
 from paxos_ray.durable.data.values import MESSAGE_BYTES
 from paxos_ray.durable.host.runs import paused, with_misfit
 from paxos_ray.durable.host.slots import STARTS, Outcome, RunDelivery, RunUpdate, Turn, TurnKind
@@ -81,6 +83,8 @@ class Activations:
     """For the actors of `runner`. `runner_of` returns that of an earlier version, and raises
     `Misfit`. Nothing that a user's code raises leaves `run`."""
 
+    _has_spans = True
+
     def __init__(
         self, runner: WorkflowRunner, runner_of: Callable[[int], WorkflowRunner], cache_bytes: int
     ) -> None:
@@ -90,6 +94,8 @@ class Activations:
 
     def run(self, turn: Turn) -> Outcome:
         """Run any turn."""
+        if turn.payload.endswith(HEADER_END):
+            continue_trace(header_in(turn.payload))
         if turn.kind in STARTS:
             outcome = self._start(turn)  # a migration can turn it into a plain message
             return self._started(turn, outcome) if turn.kind in STARTS else outcome
@@ -304,6 +310,8 @@ class Activations:
                 outcome = self._outcome(turn, loaded, effects)
             except BaseException as error:  # noqa: BLE001 - the run's callers get it
                 outcome = _with_effects(self._failed(turn, loaded, error), effects)
+        if loaded.trace is not None and outcome.run:
+            outcome = outcome._replace(run=loaded.trace.note(outcome.run))
         if unreadable and outcome.run:
             outcome = outcome._replace(run=outcome.run._replace(unreadable=unreadable))
         has_signals = loaded.execution.inbox.total and self._runner.level() >= Feature.JOURNALS_2
@@ -326,6 +334,8 @@ class Activations:
         loaded = self._load(turn, history, runner)
         turn.instance = self._instance_of(loaded)
         loaded.size = turn.journal.size
+        if loaded.trace is not None and self._has_spans:
+            loaded.trace.follow(turn.journal.rows)
         with loaded.active(turn):
             self._complete(turn, history, loaded)
 
@@ -402,6 +412,8 @@ class Activations:
         if self._runner.level() < Feature.JOURNALS_2:
             raise UpgradeNeeded("continue_as_new needs a newer paxos_ray: renew the island")
         arguments = self._payload_for(turn, order.arguments, is_call=True)
+        if loaded.trace is not None:
+            arguments = with_header(arguments, loaded.trace.origin)
         start = self._start_entry(arguments)._replace(number=execution.continuations + 1)
         entries = [start._replace(time_ms=execution.loop.now_ms).pack()]
         for signal in execution.inbox.unread():

@@ -13,6 +13,7 @@ from typing import Any, Final, NamedTuple, NoReturn
 
 from paxos_ray.client.client import Client
 from paxos_ray.client.event_loop import in_thread, shared_loop
+from paxos_ray.client.tracing import continue_trace, to_header
 from paxos_ray.durable.calling.port import ask_island
 from paxos_ray.durable.code.import_guard import import_guard
 from paxos_ray.durable.host.permits import START_S
@@ -20,10 +21,11 @@ from paxos_ray.durable.runtime.attempt_reports import AttemptReports, claim, is_
 from paxos_ray.durable.runtime.attempt_watch import AttemptWatch, name_of
 from paxos_ray.durable.runtime.callee_waits import await_callees
 from paxos_ray.durable.runtime.process_waits import report_waits
+from paxos_ray.durable.runtime.run_traces import flush_spans
 from paxos_ray.durable.runtime.runner import Runner
 from paxos_ray.durable.runtime.step_processes import StepJob, StepProcesses
 from paxos_ray.durable.runtime.step_runner import StepRunner
-from paxos_ray.durable.workflows.journal import STARTED, Entry, name_in
+from paxos_ray.durable.workflows.journal import PROGRESS, STARTED, Entry, name_in
 from paxos_ray.durable.workflows.steps import Attempt, Step, StepOptions, Target, error_entry
 from paxos_ray.machines.actors.schema.step_rows import AttemptRecord, AttemptView
 from paxos_ray.machines.context import current_context
@@ -109,6 +111,8 @@ class DetachedSteps:
         deployment = runner.deployment
         if step.variables.get(import_guard):
             deployment = {**deployment, "guards_imports": True}
+        if attempt.span is not None:
+            deployment = {**deployment, "trace_header": to_header(attempt.span.context)}
         return StepJob(runner.name, deployment, name, step.key, call, run.call_id, fields)
 
 
@@ -173,6 +177,7 @@ class AttemptProcess:
             )
             if job.deployment.get("guards_imports"):
                 step.variables.run(import_guard.set, runner.code.import_guard())
+            step.variables.run(continue_trace, job.deployment.get("trace_header", ""))
             if owns_process:
                 runner.code.lend_names()
         except BaseException as error:  # noqa: BLE001 - unpickling can raise anything
@@ -194,6 +199,8 @@ class AttemptProcess:
             self._steps.interrupt(attempt)
 
     def _report(self, attempt: Attempt, entry: Entry) -> None:
+        if entry.kind not in (*PROGRESS, STARTED):  # a host that sees the outcome kills the process
+            flush_spans()
         self._reports.entries.append(entry)
         self._loop.call_soon_threadsafe(self._has_entries.set)
 
@@ -213,6 +220,7 @@ class AttemptProcess:
             # A function that took its move for a cancellation might delete what it has saved.
             if not reports.is_moving:
                 self._abandon()
+            await in_thread(flush_spans)
             await in_thread(self._end, reports.is_moving)
             if reports.is_moving:  # on a test island, its thread is still there
                 self._abandon()

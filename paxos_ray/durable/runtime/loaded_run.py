@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import sys
 import time
 from collections.abc import Callable, Coroutine, Iterator
 from contextlib import contextmanager, suppress
@@ -9,12 +10,14 @@ from functools import partial
 from math import inf
 from typing import Any, Final
 
+from paxos_ray.client import tracing
 from paxos_ray.durable.calling import large_values
 from paxos_ray.durable.code.import_guard import ImportGuard, import_guard
 from paxos_ray.durable.collections.owner import ActorCollections, current_collections
 from paxos_ray.durable.data.invocation import DetachedInvocation
 from paxos_ray.durable.host.slots import Turn
 from paxos_ray.durable.runtime.interfaces import WorkflowClass, WorkflowRunner
+from paxos_ray.durable.runtime.run_traces import RunTrace
 from paxos_ray.durable.runtime.storing import Instance
 from paxos_ray.durable.workflow_contexts import RunContext
 from paxos_ray.durable.workflows import journal
@@ -136,6 +139,12 @@ class LoadedRun:
             instance=self.instance,
         )
         self.context = RunContext(runner, invocation, turn.run_id, self.execution)
+        self.trace = None
+        if tracing.API in sys.modules:
+            name = large_values.RunName(runner.name, turn.actor.key, turn.run_id)
+            self.trace = RunTrace.of(runner.island.name, name, turn.method, start)
+        if self.trace is not None:
+            self.execution.prepare = self.trace.enter
 
     @property
     def memory_bytes(self) -> int:

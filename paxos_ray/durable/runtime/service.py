@@ -18,11 +18,13 @@ from typing import Any, Final, NamedTuple
 from paxos_ray.client.client import Client
 from paxos_ray.client.event_loop import Waker, shared_loop
 from paxos_ray.client.flow_control import in_event_loop
+from paxos_ray.client.tracing import active_api
+from paxos_ray.durable.calling.large_values import RunName
 from paxos_ray.durable.calling.port import ClientPort, ask_island
 from paxos_ray.durable.data.deployment_fields import Deployed, HostSettings
 from paxos_ray.durable.data.protocol import ActorName, Awaited, HostResponse, Request
 from paxos_ray.durable.host.host import Host
-from paxos_ray.durable.host.slots import ActiveRun, Actor, HostedCode, Outcome, Turn
+from paxos_ray.durable.host.slots import ActiveRun, Actor, HostedCode, Outcome, RunUpdate, Turn
 from paxos_ray.durable.runtime.activations import Activations
 from paxos_ray.durable.runtime.attempt_watch import name_of
 from paxos_ray.durable.runtime.awaited_runs import admit_awaited
@@ -33,6 +35,7 @@ from paxos_ray.durable.runtime.hints import Hints
 from paxos_ray.durable.runtime.monitor import activity_of
 from paxos_ray.durable.runtime.own_limits import OwnLimits
 from paxos_ray.durable.runtime.process_waits import note_waits, refresh, targets_of
+from paxos_ray.durable.runtime.run_traces import trace_end
 from paxos_ray.durable.runtime.runner import Runner
 from paxos_ray.durable.runtime.step_changes import WatchedActivations
 from paxos_ray.durable.runtime.step_processes import StepProcesses
@@ -258,7 +261,15 @@ class HostService:
             report_unread=self._runner.report_unread,
             report_overtaken=self._runner.report_overtaken,
             next_time=self._runner.next_time,
+            report_end=self._trace_end,
         )
+
+    def _trace_end(self, key: str, id: str, update: RunUpdate) -> None:
+        if active_api() is not None:
+            tracing = trace_end(
+                self._client, RunName(self._name, key, id), update.state, update.note
+            )
+            self._loop.call_soon_threadsafe(spawn, tracing, context=Context())
 
     def _run_turn(self, turn: Turn) -> Outcome:
         turn.timed_from = time.monotonic()  # the other turns of its batch do not count

@@ -177,6 +177,8 @@ class StepRunner:
             refusal = UpgradeNeeded("a detached step needs a newer paxos_ray: renew the island")
             return error_entry(attempt.step, refusal, is_final=True)
         try:
+            if attempt.span is not None:
+                attempt.span.enter()
             if guard := import_guard.get():
                 guard.check_files()
             result = _call(self._values.call_of(attempt))

@@ -111,6 +111,8 @@ class Execution:
         """How often the run has continued as new."""
         self.inbox = Inbox(self.loop, version, workflow.warn)
         self.main: asyncio.Task[Any] | None = None
+        self.prepare: Callable[[], None] | None = None
+        """Sets further variables in the context of the method, before it begins."""
         self.is_replaying = False
         self.is_closed = False
         self.is_cancelled = False
@@ -486,6 +488,8 @@ class Execution:
         elif kind == journal.BEGIN:
             variables = copy_context()
             variables.run(current_execution.set, self)
+            if self.prepare is not None:
+                variables.run(self.prepare)
             self.main = loop.create_task(self._workflow.call(self._start), context=variables)
         elif kind == journal.TIMER:
             loop.fire(entry.due_ms)

@@ -205,6 +205,7 @@ class Attempt:
     refusal: Entry | None = None  # its outcome, if it may not begin under its limit
     task: Any = None
     context: Any = None
+    span: Any = None  # an `OpenSpan`, if its run is traced
     reported_waits: Any = None  # for a detached one that has waited for actors: `ReportedWaits`
     result: Any = None  # a `FreshValue`
     failed_children: Any = None  # a `FailedChildren`, once it has met a failed run

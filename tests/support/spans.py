@@ -1,0 +1,36 @@
+"""The spans of OpenTelemetry that a test has made."""
+
+from __future__ import annotations
+
+import pytest
+from opentelemetry import trace
+from opentelemetry.sdk.trace import ReadableSpan, TracerProvider
+from opentelemetry.sdk.trace.export import SimpleSpanProcessor
+from opentelemetry.sdk.trace.export.in_memory_span_exporter import InMemorySpanExporter
+
+from paxos_ray.client import tracing
+from tests.support.soon import until
+
+
+def export_to_memory(
+    monkeypatch: pytest.MonkeyPatch, provider: TracerProvider | None = None
+) -> InMemorySpanExporter:
+    """Switch tracing on for one test. OpenTelemetry lets a process set its provider only once."""
+    exporter = InMemorySpanExporter()
+    provider = provider or TracerProvider()
+    provider.add_span_processor(SimpleSpanProcessor(exporter))
+    monkeypatch.setattr(trace, "_TRACER_PROVIDER", provider)
+    monkeypatch.setattr(tracing, "_next_check_at", 0.0)
+    return exporter
+
+
+def named(exporter: InMemorySpanExporter, name: str) -> list[ReadableSpan]:
+    return [span for span in exporter.get_finished_spans() if span.name == name]
+
+
+def ended(exporter: InMemorySpanExporter, name: str, number: int = 1) -> list[ReadableSpan]:
+    """The spans with this name, once there are as many. A caller may go on an instant earlier."""
+    until(lambda: len(named(exporter, name)) >= number)
+    spans = named(exporter, name)
+    assert len(spans) == number
+    return spans
