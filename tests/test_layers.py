@@ -28,6 +28,8 @@ PUBLIC |= {"paxos_ray.own_release"}
 PUBLIC |= {"paxos_ray.island.viewer", "paxos_ray.island.samples"}
 # Only commands change many runs at once, after a question.
 PUBLIC |= {"paxos_ray.island.bulk"}
+# Only the command reads the logs of a run.
+PUBLIC |= {"paxos_ray.island.run_logs"}
 # Sizes are written as in alarms, and control characters as in logs.
 PUBLIC |= {"paxos_ray.machines.values.reprs"}
 # The phases of detached steps are worded as in the status of a run.

@@ -1,5 +1,5 @@
-"""The private and undocumented parts of asyncio, pickle and cloudpickle that the package relies on.
-CONTRIBUTING.md lists them. The gate runs this file on each Python that the package supports.
+"""The private and undocumented parts of asyncio, logging, pickle and cloudpickle that the package
+relies on. CONTRIBUTING.md lists them. The gate runs this file on each Python that it supports.
 
 Most tests go through the package's own code, which would often not fail if such a part changed: it
 would only find nothing.
@@ -10,6 +10,7 @@ from __future__ import annotations
 import asyncio
 import concurrent.futures
 import contextvars
+import logging
 import pickle
 import select
 import socket
@@ -739,3 +740,12 @@ def test_a_class_that_returns_through_rays_cloudpickle_is_the_same_class() -> No
 
     assert serialization.pickle is ray.cloudpickle
     assert pickle.loads(ray.cloudpickle.dumps(Local)) is Local
+
+
+def test_logging_makes_and_formats_records_through_its_classes(monkeypatch, capsys) -> None:
+    record = logging.makeLogRecord({"msg": "made", "levelno": logging.ERROR})
+    monkeypatch.setattr(logging.Logger, "makeRecord", lambda *_: record)
+    monkeypatch.setattr(logging.StreamHandler, "format", lambda _, made: f"shown {made.msg}")
+    logging.Logger("without handlers").error("logged")
+    assert capsys.readouterr().err == "shown made\n"
+    assert logging.Formatter(logging.BASIC_FORMAT)._fmt == logging.BASIC_FORMAT

@@ -29,6 +29,7 @@ from paxos_ray.cli.commands import (
     registration,
     replay,
     run_check,
+    run_logs,
     run_versions,
     runs,
     storage,
@@ -127,6 +128,7 @@ registration.add(
     wrong="a run could not go on, or could not be checked",
     timeout="a replay took longer than --timeout, or the island did not answer",
 )
+registration.add(runs.app, run_logs.logs, cls=TakesNumbers)
 registration.add(runs.app, run_versions.move, cls=TakesNumbers, wrong="a run was left")
 registration.add(runs.app, run_versions.pin, cls=TakesNumbers)
 app.add_typer(counters.app)

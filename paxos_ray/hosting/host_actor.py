@@ -26,6 +26,7 @@ from paxos_ray.wire.signing import Credentials
 
 if TYPE_CHECKING:
     from paxos_ray.durable.runtime.service import HostService
+    from paxos_ray.durable.workflows.processes import Process
 
 LINGER_S = 2.0
 """A host that is not needed any more ends by itself after this time, if nobody has killed it."""
@@ -113,10 +114,11 @@ class Host:
     ) -> tuple[LineAddress | None, str | None]:
         from paxos_ray.client.client import Client
         from paxos_ray.durable.calling.port import ask_island
+        from paxos_ray.durable.runtime.log_records import show_attributes
         from paxos_ray.durable.runtime.misuse import exit_actor
         from paxos_ray.durable.runtime.service import HostService
         from paxos_ray.durable.runtime.turn_loop import use_asyncios_loops
-        from paxos_ray.hosting.step_actor import RayStepProcesses
+        from paxos_ray.hosting.step_actor import RayStepProcesses, own_process
         from paxos_ray.retry import spawn
         from paxos_ray.transport.ray_internals import replace_exit_actor
         from paxos_ray.transport.registry import connect
@@ -124,6 +126,7 @@ class Host:
         Client.is_in_host = True
         replace_exit_actor(exit_actor)
         use_asyncios_loops()
+        show_attributes()
         os.environ.setdefault("RAY_WARN_BLOCKING_GET_INSIDE_ASYNC", "0")  # turns have threads
         raise_file_limit()  # a thousand methods may have connections
         client = await in_thread(connect, island, self._credentials)
@@ -136,7 +139,7 @@ class Host:
         gc.freeze()  # modules and deployed code stay in use
         gc.set_threshold(_GC_THRESHOLD)
         line = await self._accept_lines(settings) if settings.lines else None
-        spawn(self._serve(str(ray.get_runtime_context().get_node_id())))
+        spawn(self._serve(own_process()))
         spawn(_adapt_switch_interval(self._service))
         spawn(_collect_after_growth())
         return line, None
@@ -156,11 +159,11 @@ class Host:
         except OSError:  # no port is free, so callers use Ray
             return None
 
-    async def _serve(self, node: str) -> None:
+    async def _serve(self, process: Process) -> None:
         from paxos_ray.durable.runtime.run_traces import flush_spans
 
         try:
-            await self._service.run(node, os.getpid())
+            await self._service.run(process)
         finally:
             asyncio.get_running_loop().call_later(LINGER_S, os._exit, 0)
             await in_thread(flush_spans)

@@ -25,6 +25,7 @@ from ray.util.scheduling_strategies import NodeAffinitySchedulingStrategy
 from paxos_ray import system
 from paxos_ray.client.event_loop import in_thread, shared_loop
 from paxos_ray.client.tracing import untraced
+from paxos_ray.durable.workflows.processes import Process
 from paxos_ray.retry import Deadline
 from paxos_ray.transport import placement_groups, ray_shutdown
 from paxos_ray.transport.killed_actors import await_exit
@@ -53,6 +54,7 @@ _KILL_S: Final = 5.0  # a process ends by itself if Ray has not killed it within
 _SUBMISSION_S: Final = 30.0  # see `_RayProcess._is_stillborn`
 _MAX_REASON_LENGTH: Final = 2_000
 _MARKS_PER_STEP: Final = 1 << 20
+_WORKER_ID_LENGTH: Final = 8
 
 
 class DetachedStep:
@@ -75,6 +77,7 @@ class DetachedStep:
 
     def _run(self) -> None:
         from paxos_ray.durable.runtime.detached import AttemptProcess
+        from paxos_ray.durable.runtime.log_records import show_attributes
         from paxos_ray.durable.runtime.turn_loop import use_asyncios_loops
         from paxos_ray.transport.registry import connect
 
@@ -83,12 +86,13 @@ class DetachedStep:
         use_asyncios_loops()  # uvloop would swallow the errors of signal handlers
         _watch_descendants(credentials, job.name)
         system.keep_sockets_from_forks()  # such as the workers of a data loader
-        process = AttemptProcess(connect(island, credentials), job, self._end, POLL_S)
-        node = ray.get_runtime_context().get_node_id()
+        show_attributes()
+        place = own_process()
+        process = AttemptProcess(connect(island, credentials), place, job, self._end, POLL_S)
         asyncio.run_coroutine_threadsafe(
-            _watch_node(node, self._actor, process.drain), shared_loop()
+            _watch_node(place.node_id, self._actor, process.drain), shared_loop()
         )
-        process.run(str(ray.util.get_node_ip_address()), os.getpid(), owns_process=True)
+        process.run(owns_process=True)
 
     def _end(self, is_crash: bool = False) -> None:
         with suppress(Exception):  # a step may have closed them, and Ray may be away
@@ -99,6 +103,14 @@ class DetachedStep:
             ray.kill(self._actor)  # Ray would report any other end as a failure
             time.sleep(_KILL_S)
         os._exit(0)
+
+
+def own_process() -> Process:
+    """This worker of Ray."""
+    context = ray.get_runtime_context()
+    address = str(ray.util.get_node_ip_address())
+    worker = context.get_worker_id()[:_WORKER_ID_LENGTH]
+    return Process(address, os.getpid(), context.get_node_id(), worker)
 
 
 def _watch_descendants(credentials: Credentials, name: AttemptName) -> None:

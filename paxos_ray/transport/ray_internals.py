@@ -9,11 +9,13 @@ from __future__ import annotations
 import inspect
 import logging
 import os
+import re
 import tempfile
 import threading
 import time
 from collections.abc import Callable, Mapping
 from functools import cache, update_wrapper
+from pathlib import Path
 from traceback import walk_stack
 from typing import Any, NamedTuple, TypeVar, cast
 
@@ -299,6 +301,37 @@ def upload_files(runtime_env: dict[str, Any]) -> dict[str, Any]:
                 options["include_gitignore"] = ignores != "1"
             runtime_env = upload(runtime_env, **options)
     return runtime_env
+
+
+# -- log files --------------------------------------------------------------------------------
+# Ray's public way to read them needs the dashboard.
+
+FIRST_LINE = b":job_id:"
+ACTOR_LINE = b":actor_name:"
+OWN_LINES = FIRST_LINE, ACTOR_LINE, b":task_name:"
+"""The beginnings of the lines that Ray adds to a worker's files: at its start, when it becomes an
+actor, and before a task."""
+
+TEXT_RECORD_START = re.compile(rb"\d{4}-\d\d-\d\d \d\d:\d\d:\d\d,\d{3}\t")
+"""The beginning of a record with `ray.LoggingConfig(encoding="TEXT")`."""
+
+
+def log_directory() -> Path:
+    """That of this process's node."""
+    node: Any = ray._private.worker._global_node  # noqa: SLF001
+    return Path(node.get_logs_dir_path())
+
+
+def worker_log_files(directory: Path, worker: str, pid: int, stream: str) -> list[Path]:
+    """The files with the `stream` "out" or "err" of the worker whose id begins with `worker`, the
+    oldest first. Ray may move those of a dead worker to `old`."""
+    name = re.compile(rf"worker-\w+-(?:\w+-)?{pid}(?:\.(\d+))?\.{stream}(?:\.(\d+))?")
+    rotations = {}
+    for folder in (directory, directory / "old"):
+        for path in folder.glob(f"worker-{worker}*"):
+            if found := name.fullmatch(path.name):
+                rotations[path] = int(found[1] or found[2] or 0)
+    return sorted(rotations, key=rotations.__getitem__, reverse=True)
 
 
 # -- pickles ----------------------------------------------------------------------------------

@@ -23,6 +23,7 @@ from paxos_ray.client import event_loop
 from paxos_ray.durable.data.protocol import Done
 from paxos_ray.durable.runtime import workers
 from paxos_ray.durable.runtime.service import HostService
+from paxos_ray.durable.workflows.processes import Process
 from paxos_ray.machines.actors.schema.answers import hosts_in
 from paxos_ray.machines.operations import REGISTRY
 from paxos_ray.machines.replica.event_buffer import FoundEvents
@@ -210,4 +211,4 @@ class _Hosts(LocalHosts):
                 deployment = self._server.query(name, "actors.deployment", [])
                 service = HostService(self._new_client(), name, id, deployment, self.processes)
                 self._hosts[id] = service
-                spawn(service.run(CITIZEN, pid=1))
+                spawn(service.run(Process(CITIZEN, pid=1)))

@@ -61,6 +61,13 @@ def phase_text(attempt: StepAttempt) -> str:
     return describe_phase(attempt.phase, attempt.resources, attempt.address, attempt.pid)
 
 
+def process_text(attempt: StepAttempt) -> str:
+    """Where an attempt runs or ran; empty if that is unknown, or if its `phase_text` says it."""
+    if attempt.pid is None or attempt.phase in ("running", "stopping"):
+        return ""
+    return f"in process {attempt.pid} on {attempt.address}"
+
+
 def status_row(run: RunStatus) -> list[object]:
     """The fields of a run in a list."""
     key = texts.key_text(run.key)
@@ -195,6 +202,8 @@ def _step_lines(step: RunStep) -> Iterator[str]:
             line += " late"
         if attempt.ended is not None:
             line += f" after {duration(attempt.ended - attempt.began)}"
+        if process := process_text(attempt):
+            line += f" {process}"
         if step.is_waiting and attempt.ended and number == len(step.attempts):
             line += ", to be tried again"
         if attempt.phase == "stopping":

@@ -22,6 +22,7 @@ from paxos_ray.cli.commands.run_output import (
     in_order,
     moment,
     phase_text,
+    process_text,
 )
 from paxos_ray.cli.commands.step_summary import WAITING_PHASES, is_problem
 from paxos_ray.cli.ui import texts
@@ -43,12 +44,13 @@ _REPLAY = (
 
 class Bar(NamedTuple):
     """An attempt with its state, a `"wait"`, or an `"event"`, which takes no time. `text` is its
-    result or its error."""
+    result or its error, and `process` says where it ran."""
 
     state: str
     began: datetime
     ended: datetime | None
     text: str = ""
+    process: str = ""
 
 
 class Row(NamedTuple):
@@ -86,7 +88,10 @@ def rows_of(history: paxos_ray.RunHistory) -> list[Row]:
 
 
 def _step_row(number: int, step: paxos_ray.RunStep) -> Row:
-    bars = [Bar(each.state, each.began, each.ended, each.error or "") for each in step.attempts]
+    bars = [
+        Bar(each.state, each.began, each.ended, each.error or "", process_text(each))
+        for each in step.attempts
+    ]
     for index, attempt in enumerate(step.attempts):
         if attempt.state == "completed":
             late = "late: " if attempt.is_late else ""
@@ -206,6 +211,7 @@ def _row_json(row: Row, scale: Scale, now: datetime) -> dict[str, Any]:
                 **scale.span(bar.began, bar.ended or now),
                 "state": bar.state,
                 "began": moment(bar.began),
+                "process": texts.plain(bar.process, 200),
                 "text": texts.lines(bar.text, TRACEBACK_LENGTH),
             }
             for bar in row.bars[-_MAX_BARS:]

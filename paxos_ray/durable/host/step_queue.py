@@ -22,6 +22,7 @@ from paxos_ray.durable.workflows.journal import (
     RESULT,
     STARTED,
     Entry,
+    PackedProcess,
 )
 from paxos_ray.durable.workflows.steps import Attempt, Event, error_entry, late_entry
 from paxos_ray.machines.errors import TurnCancelled
@@ -182,6 +183,11 @@ class StepQueue:
             attempt.last_progress = self.now
         attempt.reports = reports
         attempt.observed = self.now
+
+    def note_process(self, attempt: Attempt, process: PackedProcess) -> None:
+        """Record the process that has claimed a detached attempt."""
+        if not attempt.is_left:
+            self._note(attempt, Entry(STARTED, process=process))
 
     def stop(self, run: ActiveRun, attempt: Attempt) -> None:
         """The method does not want the outcome of an attempt."""

@@ -91,6 +91,8 @@ class Activations:
         self._runner = runner
         self._runner_of = runner_of
         self._most_bytes = cache_bytes // CACHE_SHARE
+        self.host: journal.PackedProcess | None = None
+        """The process that runs them."""
 
     def run(self, turn: Turn) -> Outcome:
         """Run any turn."""
@@ -336,6 +338,8 @@ class Activations:
         loaded.size = turn.journal.size
         if loaded.trace is not None and self._has_spans:
             loaded.trace.follow(turn.journal.rows)
+        loaded.execution.host = self.host
+        loaded.execution.is_host_named = self.host == history.host
         with loaded.active(turn):
             self._complete(turn, history, loaded)
 

@@ -49,7 +49,8 @@ def name_of(attempt: Attempt) -> AttemptName:
 
 class AttemptWatch:
     """Follows an attempt of the actors called `group`. `job` pickles its call, and raises
-    `InvalidArguments`. `observe` gets its record whenever that was read while its function runs."""
+    `InvalidArguments`. `observe` gets its record whenever that was read while its function runs,
+    and `on_claim` the first that names a process."""
 
     def __init__(
         self,
@@ -59,6 +60,7 @@ class AttemptWatch:
         processes: StepProcesses,
         job: Callable[[], Awaitable[StepJob]],
         observe: Callable[[AttemptRecord], None],
+        on_claim: Callable[[AttemptRecord], None] | None = None,
     ) -> None:
         self._group = group
         self._attempt = attempt
@@ -68,6 +70,7 @@ class AttemptWatch:
         self._process = processes.named(self._name.process)
         self._job = job
         self._observe = observe
+        self._on_claim = on_claim
         self._awaits_stopped = attempt.step.options.undo
         self._has_started = False
         self._waits = 0
@@ -128,6 +131,9 @@ class AttemptWatch:
         """Wait until the attempt has finished, is lost, or has no record any more."""
         while not self._attempt.is_left:
             view = await self._read(self._name)
+            if view is not None and view.record.claimant and self._on_claim is not None:
+                self._on_claim(view.record)
+                self._on_claim = None
             if view is None or view.record.state not in (ASKED, CLAIMED):
                 return view
             record = view.record

@@ -20,12 +20,14 @@ from paxos_ray.durable.host.permits import START_S
 from paxos_ray.durable.runtime.attempt_reports import AttemptReports, claim, is_claimed_by
 from paxos_ray.durable.runtime.attempt_watch import AttemptWatch, name_of
 from paxos_ray.durable.runtime.callee_waits import await_callees
+from paxos_ray.durable.runtime.log_records import add_attributes
 from paxos_ray.durable.runtime.process_waits import report_waits
 from paxos_ray.durable.runtime.run_traces import flush_spans
 from paxos_ray.durable.runtime.runner import Runner
 from paxos_ray.durable.runtime.step_processes import StepJob, StepProcesses
 from paxos_ray.durable.runtime.step_runner import StepRunner
 from paxos_ray.durable.workflows.journal import PROGRESS, STARTED, Entry, name_in
+from paxos_ray.durable.workflows.processes import Process
 from paxos_ray.durable.workflows.steps import Attempt, Step, StepOptions, Target, error_entry
 from paxos_ray.machines.actors.schema.step_rows import AttemptRecord, AttemptView
 from paxos_ray.machines.context import current_context
@@ -40,7 +42,7 @@ _RETRY_DELAY_S: Final = 1.0
 
 class DetachedSteps:
     """The attempts that a host follows. `observe`, `report` and `add` are as those of
-    `StepQueue`."""
+    `StepQueue`, and `note` as its `note_process`."""
 
     def __init__(
         self,
@@ -50,6 +52,7 @@ class DetachedSteps:
         observe: Callable[[Attempt, int, float], None],
         report: Callable[[Attempt, Entry], None],
         add: Callable[[Attempt], None],
+        note: Callable[[Attempt, Process], None],
     ) -> None:
         self._client = client
         self._runner = runner
@@ -57,6 +60,7 @@ class DetachedSteps:
         self._observe = observe
         self._report = report
         self._add = add
+        self._note = note
 
     def follow(self, attempt: Attempt) -> None:
         """Begin to follow an attempt; or if it is not detached, the processes of the earlier ones.
@@ -67,8 +71,11 @@ class DetachedSteps:
         ask = partial(ask_island, self._client)
         job = partial(in_thread, self._job_for, attempt)
         observe = partial(self._on_record, attempt)
+        on_claim = partial(self._on_claim, attempt)
         while not (attempt.is_left or self._client.closed):
-            watch = AttemptWatch(self._runner.name, attempt, ask, self._processes, job, observe)
+            watch = AttemptWatch(
+                self._runner.name, attempt, ask, self._processes, job, observe, on_claim
+            )
             try:
                 await await_callees(self._client, attempt)
                 if not attempt.is_detached:
@@ -91,6 +98,9 @@ class DetachedSteps:
 
     def _on_record(self, attempt: Attempt, record: AttemptRecord) -> None:
         self._observe(attempt, record.reports, (self._runner.now_ms() - record.since_ms) / 1000)
+
+    def _on_claim(self, attempt: Attempt, record: AttemptRecord) -> None:
+        self._note(attempt, Process.of_claim(record))
 
     def _job_for(self, attempt: Attempt) -> StepJob:
         step = attempt.step
@@ -125,13 +135,20 @@ class _Run(NamedTuple):
 
 
 class AttemptProcess:
-    """The work of a process for its `job`. It calls `end`, in any thread, when nothing is left to
-    do, or when its function must not go on. It tells `end` whether to act as a crash, which the
+    """The work of a `process` for its `job`. It calls `end`, in any thread, when nothing is left
+    to do, or when its function must not go on. It tells `end` whether to act as a crash, which the
     function cannot notice. It asks for news every `poll_s` seconds."""
 
     def __init__(
-        self, client: Client, job: StepJob, end: Callable[[bool], None], poll_s: float
+        self,
+        client: Client,
+        process: Process,
+        job: StepJob,
+        end: Callable[[bool], None],
+        poll_s: float,
     ) -> None:
+        add_attributes()
+        self._process = process
         self._client = client
         self._job = job
         self._end = end
@@ -139,16 +156,17 @@ class AttemptProcess:
         self._loop = shared_loop()
         self._has_entries = asyncio.Event()
         self._has_ended = threading.Event()
-        self._claimant = secrets.token_hex(8)
+        self._claimant = process.claimant(secrets.token_hex(8))
         self._steps: StepRunner | None = None
         self._attempt = _attempt_for(job)
         self._reports = AttemptReports(job.group, self._attempt, self._claimant, self._interrupt)
         client.is_in_host = True
 
-    def run(self, node: str, pid: int, owns_process: bool = False) -> None:
+    def run(self, owns_process: bool = False) -> None:
         """Claim the attempt, and call its function in this thread. Returns after `end`. On a test
         island, the attempt does not own its process."""
-        operation = claim(self._job.group, self._job.name, self._claimant, node, pid)
+        place = self._process.address, self._process.pid
+        operation = claim(self._job.group, self._job.name, self._claimant, *place)
         claiming = asyncio.run_coroutine_threadsafe(ask_island(self._client, operation), self._loop)
         view = None
         with suppress(PaxosError):  # the actors were retired, or the island was shut down

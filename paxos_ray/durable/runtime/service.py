@@ -32,6 +32,7 @@ from paxos_ray.durable.runtime.circles import SUSPECT_AFTER_S, circle_error, fin
 from paxos_ray.durable.runtime.detached import DetachedSteps
 from paxos_ray.durable.runtime.earlier_code import EarlierCode
 from paxos_ray.durable.runtime.hints import Hints
+from paxos_ray.durable.runtime.log_records import add_attributes
 from paxos_ray.durable.runtime.monitor import activity_of
 from paxos_ray.durable.runtime.own_limits import OwnLimits
 from paxos_ray.durable.runtime.process_waits import note_waits, refresh, targets_of
@@ -42,6 +43,7 @@ from paxos_ray.durable.runtime.step_processes import StepProcesses
 from paxos_ray.durable.runtime.step_runner import StepRunner
 from paxos_ray.durable.runtime.workers import Lane, Workers
 from paxos_ray.durable.workflows.journal import Entry
+from paxos_ray.durable.workflows.processes import Process
 from paxos_ray.durable.workflows.steps import Attempt
 from paxos_ray.handles.watch import Watch
 from paxos_ray.machines.actors.schema.item_rows import ItemsPage, PageRequest
@@ -92,6 +94,7 @@ class HostService:
         processes: StepProcesses,
         activations: Callable[..., Activations] = WatchedActivations,
     ) -> None:
+        add_attributes()
         self._client = client
         self._name = name
         self._version = deployment["version"]
@@ -108,7 +111,7 @@ class HostService:
         self._earlier = EarlierCode(client, self._runner, self._runner_for)
         self._steps = StepRunner(client, self._runner, self._report)
         self._detached = DetachedSteps(
-            client, self._runner, processes, self._observe, self._report, self._add
+            client, self._runner, processes, self._observe, self._report, self._add, self._note
         )
         fields: Mapping[str, Any] = deployment
         settings = HostSettings(**{n: fields[n] for n in HostSettings._fields if n in fields})
@@ -122,9 +125,11 @@ class HostService:
         self._admitting: asyncio.Task[None] | None = None
         self._has_joined = False
 
-    async def run(self, node: str, pid: int) -> None:
+    async def run(self, process: Process) -> None:
         """Join the hosts of the actors, and serve until the island gives this one up, or ends."""
-        join = self._name, "actors.join", (self.host.id, self._version, node, pid)
+        node = process.node_id or process.address
+        join = self._name, "actors.join", (self.host.id, self._version, node, process.pid)
+        self._activations.host = process.pack()
         tasks = []
         hints = Hints(self._client, self.awaited_actors, self._runner.warn)
         try:
@@ -292,6 +297,11 @@ class HostService:
     def _observe(self, attempt: Attempt, reports: int, age_s: float) -> None:
         with self._lock:
             self.host.turns.runs.steps.observe(attempt, reports, age_s)
+
+    def _note(self, attempt: Attempt, process: Process) -> None:
+        with self._lock:
+            self.host.turns.runs.steps.note_process(attempt, process.pack())
+        self._wake()
 
     def _read_items(self, turn: Turn, request: PageRequest) -> ItemsPage:
         """Wait for a page, in a thread of the turn. Raises `TurnCancelled`, `NoContext`."""

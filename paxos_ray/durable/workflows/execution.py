@@ -113,6 +113,9 @@ class Execution:
         self.main: asyncio.Task[Any] | None = None
         self.prepare: Callable[[], None] | None = None
         """Sets further variables in the context of the method, before it begins."""
+        self.host: journal.PackedProcess | None = None
+        self.is_host_named = False
+        """Whether that is the last host which the journal names: see `Entry.process`."""
         self.is_replaying = False
         self.is_closed = False
         self.is_cancelled = False
@@ -444,6 +447,9 @@ class Execution:
                 effects.passing_bytes += content.size
         fields = fields_for_began(began, self.version) if began else {}
         fields["time_ms"] = now_ms
+        if not self.is_host_named or (began and self.version < Version.CARRIED_HOSTS):
+            fields["process"] = self.host
+            self.is_host_named = True
         if entry.number:  # the journal has this result already
             fields["payload"] = b""
         self._take_response(fields)

@@ -58,6 +58,8 @@ class History:
         """All that those have under the key `CHANGING`."""
         self.callees: dict[str, list[list[str]]] = {}
         """See `Entry.callees`, by step; only of those that have no result."""
+        self.host: journal.PackedProcess | None = None
+        """The last that an entry names."""
         self._void: dict[str, int] = {}  # by step, the last attempt whose result is not to be used
         self._last_errors: set[str] = set()  # the steps after whose failure nothing new was done
         self._after_loss: set[str] = set()  # the steps whose last attempt has followed a lost one
@@ -141,6 +143,7 @@ class History:
         if entry.sent:
             self.sent.update(entry.sent)
         self.patches.update(entry.patches)
+        self.host = entry.process or self.host
         self.entries.append(entry)
 
     def _begin(self, key: str, time_ms: int) -> None:

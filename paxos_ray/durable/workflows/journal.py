@@ -29,6 +29,7 @@ class Version:
     RETRIED_CHILDREN: Final = 3  # a step's next attempt retries the children that have failed
     FINISHED_IN_ORDER: Final = 3  # `as_completed` keeps the order of tasks that have finished
     FUTILE_CANCELLATIONS: Final = 3  # see `FUTILE_CANCELLATION_COST`
+    CARRIED_HOSTS: Final = 3  # see `Entry.process`
 
 
 VERSION: Final = 3
@@ -56,7 +57,7 @@ RETRY: Final = "retry"  # the run had failed. It goes back to the step `name`, i
 
 LATE: Final = "late"  # an attempt has ended after it was stopped, with a result or an `error`
 ABANDONED: Final = "abandoned"  # an attempt that was stopped has outlasted its grace
-STARTED: Final = "started"  # an attempt at a step that was lost before calls its function now
+STARTED: Final = "started"  # a detached attempt has a `process`, or one after a loss is called now
 LEFT: Final = "left"  # an attempt still runs while its host leaves by plan
 UNREAD: Final = "unread"  # a signal came after the end. The store writes it: see `ActorRuns`
 NOTES: Final = frozenset((LATE, ABANDONED, STARTED, LEFT, UNREAD))
@@ -73,6 +74,9 @@ KEEP: Final = "keep"
 
 CHANGING: Final = ""
 """Among the keys in `Entry.contents`, for a field that replays do not compare."""
+
+PackedProcess = tuple[str, int, bytes, bytes]
+"""See `Process`."""
 
 
 class Entry(NamedTuple):
@@ -106,6 +110,9 @@ class Entry(NamedTuple):
     - `started`: the ids of the runs that the method has started in response, without a `run_id`.
     - `callees`: for the attempts that have ended without a result, the key of the step and the
       fields of each `Callee`.
+    - `process`: in a note, that of a detached attempt. Otherwise the host that has added this entry
+      and the following ones. Hosts of earlier releases do not name themselves, so in the journals
+      that they can run, it holds only for this entry, and each entry that begins steps has it.
     """
 
     kind: str
@@ -133,6 +140,7 @@ class Entry(NamedTuple):
     undos: tuple[str, ...] = ()
     started: tuple[str, ...] = ()
     callees: tuple[tuple[str, ...], ...] = ()
+    process: PackedProcess | None = None
 
     def plain(self) -> tuple[object, ...]:
         """Its fields as a tuple, without the empty ones at its end from `labels` on."""

@@ -17,6 +17,7 @@ from paxos_ray.durable.inspection import load_without_code, time_of
 from paxos_ray.durable.workflows import journal
 from paxos_ray.durable.workflows.journal import Entry, name_in
 from paxos_ray.durable.workflows.latest_output import latest_output
+from paxos_ray.durable.workflows.processes import Process
 from paxos_ray.machines.actors.schema.attribute_rows import RunAttributes
 from paxos_ray.machines.actors.schema.keys import ActorKey, decode_key
 from paxos_ray.machines.actors.schema.run_rows import (
@@ -105,6 +106,7 @@ class RunStatus:
         return self.state in ENDED
 
 
+@gains_fields
 @dataclass(slots=True)
 class StepAttempt:
     """One attempt at a step. It `began` when the method asked for it, and was `"lost"` if its host
@@ -116,14 +118,18 @@ class StepAttempt:
     method did not get its outcome. One that is `"abandoned"` was cancelled, and has not ended
     within its `grace_s`.
 
+    It runs or ran in the process `pid`, on the node with this `address` and Ray's `node_id`. That
+    is its host, also if it calls a Ray task or an actor; or its own process if it is detached.
+    They are None until it has a process, and if a release before 0.13 has begun it.
+
     An attempt at a detached step has a `phase` until its process is gone:
 
     - `"starting"`: Ray creates its process, and installs its `runtime_env`.
     - `"waiting for resources"`: the `resources`, such as `"1 GPU"`, are not free.
     - `"waiting for a node"`: after 30 s, no node has these at all. This raises an alarm.
     - `"waiting for the former attempt"`: the process of that has not ended yet.
-    - `"running"`: in the process `pid`, on the node with this `address`.
-    - `"stopping"`: likewise, but it was cancelled, and is killed after its `grace_s`.
+    - `"running"`: its function was called.
+    - `"stopping"`: it was cancelled, and is killed after its `grace_s`.
     - `"ended"`: its host has not yet taken note of its end."""
 
     began: datetime
@@ -135,6 +141,7 @@ class StepAttempt:
     resources: str | None = None
     address: str | None = None
     pid: int | None = None
+    node_id: str | None = None
 
 
 @gains_fields
@@ -296,9 +303,9 @@ async def read_history(ask: Ask, key: str, id: str) -> RunHistory:
             step.is_waiting = step.id in reader.open and step.state not in ("running", "completed")
     if reader.has_detached:
         rows = await ask("attempts", [key, id])
-        attempts = ((AttemptName._make(name), AttemptRecord._make(each)) for name, each in rows)
-        for whereabouts in whereabouts_of(attempts):
-            reader.add_whereabouts(whereabouts)
+        attempts = [(AttemptName._make(name), AttemptRecord._make(each)) for name, each in rows]
+        for whereabouts, (_, attempt) in zip(whereabouts_of(attempts), attempts, strict=True):
+            reader.add_whereabouts(whereabouts, Process.of_claim(attempt))
     if status.unread_signals and status.state in (COMPLETED, CANCELLED):
         for signal in reader.unread.values():
             reader.events.append(replace(signal, kind=_UNREAD, time=status.changed, since=None))
@@ -325,6 +332,8 @@ class _Reader:
         self._time = created  # of the last entry that an activation has added
         self._attempts: dict[str, list[StepAttempt]] = {}  # also those that were taken back
         self._detached: set[str] = set()  # the steps whose last attempt is
+        self._host: Process | None = None  # see `Entry.process`
+        self._carries_host = False
         self._signals = 0
         self._knows_taken = False
         self._taken: dict[int, RunEvent] = {}
@@ -340,7 +349,7 @@ class _Reader:
         else:
             self._add_entry(entry)
 
-    def add_whereabouts(self, found: Whereabouts) -> None:
+    def add_whereabouts(self, found: Whereabouts, process: Process) -> None:
         attempts = self._attempts.get(found.step, ())
         if not 0 < found.number <= len(attempts):  # it has begun since the journal was read
             return
@@ -348,8 +357,7 @@ class _Reader:
         if found.is_wanted == (attempt.state == "running"):  # else it is of another journal
             attempt.phase = found.phase
             attempt.resources = found.resources or None
-            attempt.address = found.address or None
-            attempt.pid = found.pid or None
+            _place(attempt, process)
 
     def in_host(self) -> list[RunStep]:
         """The steps that end with their host."""
@@ -357,11 +365,14 @@ class _Reader:
 
     def _add_entry(self, entry: Entry) -> None:
         time = time_of(entry.time_ms)
+        if entry.process or not self._carries_host:
+            self._host = entry.process and Process.unpack(entry.process)
         if entry.kind in (journal.RESULT, journal.ERROR, journal.FAILED_ATTEMPT):
             self._add_outcome(entry, time)
         elif entry.kind == journal.PUT_BACK:
             if entry.name in self.steps:
                 self.steps[entry.name].attempts[-1].state = "waiting"
+                _place(self.steps[entry.name].attempts[-1], None)
         elif entry.kind == journal.SIGNAL:
             self.events.append(self._add_signal(entry))
         elif entry.kind not in _NO_EVENTS:
@@ -369,6 +380,7 @@ class _Reader:
         if entry.kind == journal.START:
             version, _ = journal.parse_seed(entry.name)
             self._knows_taken = version >= journal.Version.TAKEN_SIGNALS
+            self._carries_host = version >= journal.Version.CARRIED_HOSTS
             self.has_continued = entry.number > 0
         elif entry.kind == journal.RESUME:
             _end(self.in_host(), time, "lost")
@@ -376,8 +388,10 @@ class _Reader:
             _end(self.steps.values(), self._time, "cancelled")
             self.open.clear()
         _end([self.steps[key] for key in entry.stopped if key in self.steps], time, "cancelled")
+        detached = set(entry.detached)
         for key in entry.began:
             attempt = StepAttempt(time)
+            _place(attempt, None if key in detached else self._host)
             attempts = self.steps.setdefault(key, RunStep(key, name_in(key))).attempts
             if attempts and attempts[-1].state == "waiting":
                 attempts.pop()
@@ -423,11 +437,14 @@ class _Reader:
 
     def _add_note(self, note: Entry) -> None:
         attempts = self._attempts.get(note.name, ())
-        if note.kind not in (journal.LATE, journal.ABANDONED):
+        if note.kind not in (journal.LATE, journal.ABANDONED) and not note.process:
             return
         if not 0 < note.number <= len(attempts):  # it is of the journal before a continuation
             return
         attempt = attempts[note.number - 1]
+        if note.process:
+            _place(attempt, Process.unpack(note.process))
+            return
         step = self.steps[note.name]
         if note.kind == journal.ABANDONED:
             if attempt.state != "failed":
@@ -468,6 +485,13 @@ async def read_entries(ask: Ask, run: RunRecord, add: Callable[[Entry], None]) -
         for row in rows[: run.entries - count]:
             add(Entry.unpack(row))
         count += len(rows)
+
+
+def _place(attempt: StepAttempt, process: Process | None) -> None:
+    address, pid, node_id, _ = process or Process("", 0)
+    attempt.address = address or None
+    attempt.pid = pid or None
+    attempt.node_id = node_id or None
 
 
 def _take_back(steps: dict[str, RunStep], keys: tuple[str, ...]) -> None:

@@ -14,6 +14,7 @@ from paxos_ray.client.client import Client
 from paxos_ray.client.event_loop import shared_loop
 from paxos_ray.client.interfaces import ProcessEnded
 from paxos_ray.durable.runtime.step_processes import ProcessSweeper
+from paxos_ray.durable.workflows.processes import Process
 from paxos_ray.machines.actors.schema.answers import HostView, Summary, hosts_in
 from paxos_ray.machines.classes.results import report_error
 from paxos_ray.machines.errors import InvalidClass
@@ -241,7 +242,7 @@ class LocalHosts:
                     lambda: self._server.is_full,
                 )
                 self._services[id] = service
-                await service.run(CITIZEN, os.getpid())
+                await service.run(Process(CITIZEN, os.getpid()))
             except InvalidClass as refused:
                 error = str(refused)
             except asyncio.CancelledError:

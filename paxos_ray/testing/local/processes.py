@@ -11,6 +11,7 @@ from typing import TYPE_CHECKING, Any
 
 from paxos_ray.client.client import Client
 from paxos_ray.durable.runtime.step_processes import StepJob
+from paxos_ray.durable.workflows.processes import Process
 from paxos_ray.testing.local.server import CITIZEN
 from paxos_ray.wire.errors import IslandShutDown
 
@@ -58,10 +59,12 @@ class _LocalProcess:
         processes = self._processes
         if self._name not in processes.clients:
             client = processes.clients[self._name] = processes.new_client()
-            process = AttemptProcess(client, job, lambda _: processes.end(self._name), _POLL_S)
+            place = Process(CITIZEN, os.getpid())
+            process = AttemptProcess(
+                client, place, job, lambda _: processes.end(self._name), _POLL_S
+            )
             processes.attempts[self._name] = process
-            place = CITIZEN, os.getpid()
-            threading.Thread(target=process.run, args=place, name=job.step, daemon=True).start()
+            threading.Thread(target=process.run, name=job.step, daemon=True).start()
 
     async def exists(self) -> bool:
         return self._name in self._processes.clients

@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import json
+import os
 import re
 import shlex
 from collections.abc import Iterator
@@ -26,6 +27,7 @@ from tests.durable import outside
 from tests.support.soon import SOON_S, until
 
 pytestmark = pytest.mark.filterwarnings("ignore::paxos_ray.testing.UnheardError")
+PLACE = f"in process {os.getpid()} on local"
 
 
 class Ticker:
@@ -82,9 +84,9 @@ def test_a_run_is_started_signalled_followed_shown_and_deleted(
         "pay      1        0        0       0          0          0 ms",
         "latest output: 'paying'",
         "start: request(-30)",
-        "step abs, completed after 0 ms: 30",
+        f"step abs, completed after 0 ms {PLACE}: 30",
         "signal approval, after 3 min: True",
-        "step pay, completed after 0 ms: Line(article='refund', count=-30)",
+        f"step pay, completed after 0 ms {PLACE}: Line(article='refund', count=-30)",
         "result: Line(article='refund', count=-30)",
     ]
     shown = json.loads(command("show", "ann", "r", "--json").out)
@@ -273,7 +275,7 @@ def test_a_step_that_hangs_is_restarted(refunds: Any, command: Any) -> None:
     outside.faults.clear()
     misspelled = command("restart-step", "ann", run.id, "pya")
     assert misspelled.code == 4 and "the step pay" in misspelled.err
-    (id,) = re.findall(r"step pay, running, id (.+)", command("show", "ann", run.id).out)
+    (id,) = re.findall(f"step pay, running {PLACE}, id (.+)", command("show", "ann", run.id).out)
     assert command("restart-step", "ann", run.id, id).code == 0
     assert run.result(SOON_S).count == 1
     assert "it was restarted" in command("show", "ann", run.id).out

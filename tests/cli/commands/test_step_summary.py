@@ -1,6 +1,7 @@
 """How far a run is, in `runs ls` and `runs show`."""
 
 import json
+import os
 import re
 from datetime import UTC, datetime, timedelta
 
@@ -14,6 +15,7 @@ from tests.durable import outside
 from tests.support.soon import SOON_S, until
 
 START = datetime(2026, 1, 1, tzinfo=UTC)
+PLACE = f"in process {os.getpid()} on local"
 
 
 @pytest.fixture
@@ -37,9 +39,10 @@ def test_a_summary_comes_first_and_only_problems_and_running_steps_follow(batche
         "Step   Done  Running  Waiting  Failed  Cancelled  Typical time",
         "score    30        1        1       1          0          0 ms",
         "latest output: 'begun'",
-        "step score 'bad', failed after 0 ms: ValueError: cannot read bad",
-        "step score 'busy', failed after 0 ms, to be tried again: ValueError: cannot read busy",
-        "step score 'slow', running",
+        f"step score 'bad', failed after 0 ms {PLACE}: ValueError: cannot read bad",
+        f"step score 'busy', failed after 0 ms {PLACE}, to be tried again: "
+        "ValueError: cannot read busy",
+        f"step score 'slow', running {PLACE}",
         "  --all lists 30 more",
     ]
     assert command("show", "a", "r", "--all").count("  step score ") == 33

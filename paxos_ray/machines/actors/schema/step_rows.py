@@ -76,7 +76,7 @@ class AttemptRecord(NamedTuple):
     - `step`, `resources`, `grace_ms`: see `StepOrder`.
     - `since_ms`: when it was asked for, and later when it was claimed.
     - `claimant`, `node`, `pid`: the random id of the process that has claimed it, the address of
-      its node, and its id there.
+      its node, and its id there. See also `Process.claimant`.
     - `reports`: how many of that process's reports have been applied.
     - `stop_ms`: when its grace ends; 0 while it is wanted.
     - `outcome`: that of its function, or why it is lost.

@@ -102,12 +102,13 @@ function row(content, breaks) {
   );
 }
 
-function detail({ state, began, duration, text }, attempt) {
+function detail({ state, began, duration, process, text }, attempt) {
   return html(
     "div",
     {},
     attempt && `Attempt ${attempt}: ${LEGEND[state]}. `,
     html("span", { class: "muted" }, state === "event" ? began : `${duration} from ${began}`),
+    process ? html("span", { class: "muted" }, `, ${process}`) : null,
     text ? html("pre", {}, text) : null,
   );
 }

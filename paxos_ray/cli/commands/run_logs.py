@@ -1,0 +1,107 @@
+"""`paxos-ray runs logs`: prints what a run has logged, from Ray's files."""
+
+from __future__ import annotations
+
+from contextlib import closing
+from functools import partial
+from typing import TYPE_CHECKING, Annotated
+
+import typer
+
+from paxos_ray.cli import cluster
+from paxos_ray.cli.commands.actor_lookup import (
+    Group,
+    Key,
+    KeyType,
+    OfType,
+    find_actors,
+    parse_key,
+    within,
+)
+from paxos_ray.cli.commands.runs import RunId
+from paxos_ray.cli.options import Address, IslandName, JsonLines, Timeout
+from paxos_ray.cli.output.render import fields_json, print_row, print_value, say, to_json
+from paxos_ray.cli.signals import until_pipe_closes
+from paxos_ray.machines.values.reprs import escaped
+
+if TYPE_CHECKING:
+    from paxos_ray.island.run_logs import LogPart, LogSource
+
+_NOTHING = (
+    "No records were found. By default Python logs only warnings and errors: for more, call "
+    'logging.basicConfig(level="INFO") in the hosts. A format of your own must have %(paxos_mark)s.'
+)
+
+
+def logs(
+    name: IslandName,
+    group: Group,
+    actor: Key,
+    id: RunId,
+    with_replays: Annotated[
+        bool, typer.Option("--replays", help="Include what the method has logged again in replays.")
+    ] = False,
+    key_type: OfType = KeyType.TEXT,
+    address: Address = None,
+    timeout: Timeout = 30.0,
+    as_json: JsonLines = False,
+) -> None:
+    """Print the log records of a run, and all output of its detached steps.
+
+    They are read from Ray's files on the nodes, and are printed process by process. If a node or a
+    file is gone, that is said on standard error, or with --json by `missing`. What Ray tasks and
+    child runs log is not included.
+    """
+    key = parse_key(actor, key_type)
+    with until_pipe_closes(), cluster.running(address):
+        from paxos_ray.island.run_logs import log_sources, read_logs  # it imports Ray
+
+        run = find_actors(name, group, timeout, key).run(key, id)
+        found = within(timeout, partial(log_sources, run))
+        if found.continuations:
+            say("The run has continued as new. These are its logs since it last did.")
+        if not found.is_complete:
+            say("A host of an earlier release has worked on the run. Its records are not included.")
+        heading = ""
+        has_gaps = False
+        with closing(read_logs(found, with_replays, timeout)) as parts:
+            for part in parts:
+                has_gaps |= part.missing is not None
+                last_heading = heading
+                if part.texts:
+                    heading = f"==> {_describe(part.source)}, std{part.stream} <=="
+                if as_json:
+                    _print_json(part)
+                else:
+                    _print_text(part, heading if heading != last_heading else "")
+        if not (heading or has_gaps):
+            say(_NOTHING if found.sources else "No host has recorded any work on the run.")
+
+
+def _describe(source: LogSource) -> str:
+    process = source.process
+    work = "host" if source.step is None else f"step {source.step}, attempt {source.attempt}"
+    return f"{work}, process {process.pid} on {process.address}"
+
+
+def _print_text(part: LogPart, heading: str) -> None:
+    if part.missing:
+        say(f"Logs are missing for the {_describe(part.source)}: {part.missing}.")
+    if heading:
+        print_row(heading)
+    if part.texts:
+        print_value(escaped("\n".join(part.texts), keep="\t\n"))
+
+
+def _print_json(part: LogPart) -> None:
+    process = part.source.process
+    fields = {
+        **fields_json(part.source, "step", "attempt"),
+        **fields_json(process, "address", "pid"),
+        "node_id": process.node_id or None,
+        "stream": part.stream and f"std{part.stream}",
+    }
+    rows = [{**fields, "text": None, "missing": part.missing}] if part.missing else []
+    rows += [{**fields, "text": text, "missing": None} for text in part.texts]
+    if rows:
+        print_value("\n".join(map(to_json, rows)))

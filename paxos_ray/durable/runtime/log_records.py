@@ -1,0 +1,106 @@
+"""Says in each record of `logging` which actor, run and step it comes from.
+
+It reads the context only when a record is made, so calls that log nothing pay nothing.
+"""
+
+from __future__ import annotations
+
+import logging
+import sys
+from functools import cache, wraps
+from typing import Any, NamedTuple
+
+from paxos_ray.durable.context import ActorContext
+from paxos_ray.durable.workflow_contexts import RunContext, StepContext
+from paxos_ray.durable.workflows.log_sources import REPLAY_SUFFIX, mark_of
+from paxos_ray.machines.context import current_context
+from paxos_ray.machines.values.reprs import escaped, escaped_lines
+
+# ruff: noqa: SLF001 - what it reads of contexts is not for users
+
+
+class _Attributes(NamedTuple):
+    """What a record gains. All records have all of them, so that a format can name them. The mark
+    is the last, because `LogFiles` takes it for the end of a record in Ray's text format."""
+
+    paxos_group: str = ""
+    paxos_key: str | int = ""
+    paxos_run: str = ""
+    paxos_step: str = ""
+    paxos_attempt: int | str = ""
+    paxos_mark: str = ""
+
+
+def _attributes() -> _Attributes:
+    """Those for the present context. Ray's text format would print control characters."""
+    context = current_context.get()
+    if not isinstance(context, ActorContext):
+        return _Attributes()
+    group = escaped(context._group.name)
+    key = context.key if isinstance(context.key, int) else escaped(str(context.key))
+    if isinstance(context, RunContext):
+        mark = mark_of(context._execution.seed) + (REPLAY_SUFFIX if context.is_replaying else "")
+        return _Attributes(group, key, escaped(context.run_id), paxos_mark=mark)
+    if isinstance(context, StepContext):
+        attempt = context._attempt
+        step = escaped(attempt.step.key)
+        mark = mark_of(attempt.step.seed)
+        return _Attributes(group, key, escaped(context.run_id), step, attempt.number, mark)
+    return _Attributes(group, key)
+
+
+@cache
+def add_attributes() -> None:
+    """From now on, all records of this process get the `_Attributes`.
+
+    A record factory would not do: users replace it, and `logging` raises `KeyError` if `extra` has
+    a name that the factory has set. A filter sees only the records of one logger or handler."""
+    make_record = logging.Logger.makeRecord
+
+    @wraps(make_record)
+    def with_attributes(*args: Any, **kwargs: Any) -> logging.LogRecord:
+        record = make_record(*args, **kwargs)
+        for name, value in _attributes()._asdict().items():
+            record.__dict__.setdefault(name, value)
+        return record
+
+    logging.Logger.makeRecord = with_attributes  # type: ignore[method-assign]
+
+
+class _Formatter(logging.Formatter):
+    """The lines after the first are indented, which tells where a record ends."""
+
+    def formatMessage(self, record: logging.LogRecord) -> str:  # noqa: N802
+        origin = _Attributes(*(getattr(record, name, "") for name in _Attributes._fields))
+        words = [f"{self.formatTime(record)} {record.levelname} {record.name}"]
+        words.append(f"{origin.paxos_group}[{origin.paxos_key!r}]")
+        if origin.paxos_run:
+            words.append(f"run={origin.paxos_run!r}")
+        if origin.paxos_step:
+            words.append(f"step={origin.paxos_step} attempt={origin.paxos_attempt}")
+        if origin.paxos_mark:
+            words.append(f"mark={origin.paxos_mark}")
+        return f"{' '.join(words)} -- {record.message}"
+
+    def format(self, record: logging.LogRecord) -> str:
+        return escaped_lines(super().format(record))
+
+
+@cache
+def show_attributes() -> None:
+    """From now on, the records of actors show their attributes on standard output and error, unless
+    users have chosen a format. Handlers without one appear at any time: even `logging.warning`
+    adds one. It is for processes that belong to the island."""
+    format_record = logging.StreamHandler.format
+    formatter = _Formatter()
+
+    @wraps(format_record)
+    def format_or_show(handler: logging.StreamHandler[Any], record: logging.LogRecord) -> str:
+        own = handler.formatter
+        is_basic = type(own) is logging.Formatter and own._fmt == logging.BASIC_FORMAT
+        is_standard = getattr(handler, "stream", None) in (sys.stdout, sys.stderr)
+        if (own is None or is_basic) and is_standard and record.__dict__.get("paxos_group"):
+            return formatter.format(record)
+        return format_record(handler, record)
+
+    logging.StreamHandler.format = format_or_show  # type: ignore[assignment, method-assign]
