@@ -28,6 +28,7 @@ from paxos_ray.durable.data.protocol import (
 )
 from paxos_ray.durable.handles import ActorHandle, ActorMethod
 from paxos_ray.durable.inspection import ActorInspection, inspection_of
+from paxos_ray.durable.limits import check_name
 from paxos_ray.durable.status import ActorsStatus, status_of
 from paxos_ray.durable.workflows import search
 from paxos_ray.durable.workflows.moves import RunMove, move
@@ -36,6 +37,7 @@ from paxos_ray.durable.workflows.run import Run
 from paxos_ray.handles.messages import TIMEOUT_S, Messages
 from paxos_ray.machines.actors.schema.answers import Inspection, Summary, hosts_in, start_error_in
 from paxos_ray.machines.actors.schema.keys import SLOTS, ActorKey, bounds_of, decode_key, encode_key
+from paxos_ray.machines.actors.schema.limit_rows import MAX_RUNS
 from paxos_ray.machines.actors.schema.rows import DeadMail
 from paxos_ray.machines.actors.schema.run_rows import FINAL, STATES, RunState
 from paxos_ray.machines.actors.schema.search_rows import RunFilter
@@ -368,6 +370,26 @@ class Actors(Messages, Generic[T]):
             return summary["settled"]
 
         self.await_hosts(is_done, None, Deadline(limit_s), progress, awaits_turns=timeout_s is None)
+
+    def stop_admission(self, limit: str = "max_runs") -> None:
+        """Let no further run begin, even if the group has no `max_runs`; or, with the name of a
+        limit, no further attempt under it. New work is still accepted, and waits until
+        `resume_admission`, also through deployments and restarts.
+
+        Runs that have begun go on, and so that they can end, so do the runs that they wait for: see
+        `IslandActors.actors`. Raises `InvalidArgument`, `UpgradeNeeded`."""
+        self._set_admission(limit, is_stopped=True)
+
+    def resume_admission(self, limit: str = "max_runs") -> None:
+        """Undo `stop_admission`."""
+        self._set_admission(limit, is_stopped=False)
+
+    def _set_admission(self, limit: str, is_stopped: bool) -> None:
+        name = MAX_RUNS if text("limit", limit) == "max_runs" else check_name(limit)
+        feature_level.require(self._client, Feature.ADMISSION)
+        if (known := self._write("stop_admission", name, is_stopped)) is not None:
+            others = ", ".join(map(repr, ["max_runs", *known]))
+            raise InvalidArgument(f"{self.name!r} have no limit {name!r}, but {others}")
 
     def await_hosts(
         self,

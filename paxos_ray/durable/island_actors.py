@@ -49,7 +49,7 @@ class IslandActors(IslandObjects):
         drain_s: Duration | None = ...,
         turn_timeout_s: Duration | None = ...,
         keep_runs_s: Duration | None = ...,
-        max_runs: float | None = ...,
+        max_runs: float | Limit | None = ...,
         limits: Mapping[str, Limit | None] | None = ...,
         timeout_s: Duration | None = ...,
         progress: bool | None = ...,
@@ -77,7 +77,7 @@ class IslandActors(IslandObjects):
         drain_s: Duration | None = None,
         turn_timeout_s: Duration | None = None,
         keep_runs_s: Duration | None = None,
-        max_runs: float | None = None,
+        max_runs: float | Limit | None = None,
         limits: Mapping[str, Limit | None] | None = None,
         timeout_s: Duration | None = None,
         progress: bool | None = None,
@@ -113,6 +113,7 @@ class IslandActors(IslandObjects):
         - `keep_runs_s`: how long a run of a workflow is kept after it has completed or was
           cancelled; at first a day, and at least 10 s. A change applies to all runs that are kept.
         - `max_runs`: the most runs that have begun and not ended; at first `math.inf`: no limit.
+          A `Limit` can also bound their rate, and the runs of each tenant.
         - `limits`: a `Limit` for each name that steps use, at most 100. Those that are not named
           stay. None removes a limit, and the steps that wait for it then raise `InvalidArgument`.
         - `timeout_s`, `progress`: as for `Actors.scale`.
@@ -173,7 +174,7 @@ class IslandActors(IslandObjects):
             raise InvalidArgument("args must be a tuple or a list, and kwargs a dict")
         given = GivenLimits.checked(max_runs, limits)
         if given is not None:
-            feature_level.require(self._client, Feature.LIMITS)
+            feature_level.require(self._client, given.feature)
         if cls is not None:
             from paxos_ray.durable.code.migrations import Given
             from paxos_ray.durable.deploy.deploying import Wanted, deploy

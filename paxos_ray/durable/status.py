@@ -5,11 +5,13 @@ from __future__ import annotations
 import shlex
 import time
 from collections.abc import Iterable, Iterator, Mapping
-from dataclasses import dataclass, field
+from dataclasses import dataclass, field, replace
 from operator import add
+from typing import Any
 
 from paxos_ray.durable.activity import STALL_S, HostActivity, MethodStats, RunningTurn, stall_alarms
 from paxos_ray.durable.data.later_fields import gains_fields
+from paxos_ray.durable.limits import Limit, limit_in
 from paxos_ray.machines.actors.schema.answers import (
     Blockage,
     HostSummary,
@@ -19,7 +21,7 @@ from paxos_ray.machines.actors.schema.answers import (
     start_error_in,
 )
 from paxos_ray.machines.actors.schema.keys import SLOTS, ActorKey, decode_key
-from paxos_ray.machines.actors.schema.limit_rows import LimitUse
+from paxos_ray.machines.actors.schema.limit_rows import MAX_RUNS, LimitDetails, LimitUse
 from paxos_ray.machines.actors.schema.run_rows import FAILED, PAUSED, RunRecord, VersionUse
 from paxos_ray.machines.actors.schema.step_rows import (
     AttemptName,
@@ -49,16 +51,23 @@ class HostStatus:
     activity: HostActivity | None = field(default=None, compare=False)
 
 
+@gains_fields
 @dataclass(frozen=True, slots=True)
 class LimitStatus:
     """A `Limit`, or `max_runs` as `at_once`. So many attempts or runs count as `running`, and so
-    many are `waiting`. If it has a rate, so many attempts count as begun in the `last_minute`."""
+    many are `waiting`. If it has a rate, so many count as begun in the `last_minute`, or else
+    `in_period`. For `is_stopped`, see `Actors.stop_admission`."""
 
     at_once: int | None
     per_minute: int | None
     running: int
     last_minute: int | None
     waiting: int
+    rate: int | None = None
+    period_s: float | None = None
+    in_period: int | None = None
+    each_tenant: Limit | None = None
+    is_stopped: bool = False
 
 
 @gains_fields
@@ -152,6 +161,18 @@ def limits_in(summary: Summary) -> dict[str, LimitStatus]:
         last_minute = use.last_minute if use.per_minute else None
         bounds = use.at_once or None, use.per_minute or None
         found[name] = LimitStatus(*bounds, use.running, last_minute, use.waiting)
+    for stored_name, fields in summary.get("limit_details", {}).items():
+        details = LimitDetails._make(fields)
+        limit: Any = limit_in(details.bounds)
+        name = "max_runs" if stored_name == MAX_RUNS else stored_name
+        found[name] = replace(
+            found[name],
+            rate=limit.rate,
+            period_s=limit.period_s,
+            in_period=details.in_period if limit.rate else None,
+            each_tenant=limit.each_tenant,
+            is_stopped=details.is_stopped,
+        )
     return found
 
 
@@ -302,9 +323,15 @@ def _blockage_alarms(island: str, whose: str, name: str, summary: Summary) -> It
     ]
     if others := blockage.parents - len(families):
         families.append(f"and so on for {others:,} more")
-    command = shlex.join(["paxos-ray", "actors", "limit", island, name, "max_runs", "--at-once"])
+    words = ["paxos-ray", "actors", "limit", island, name, "max_runs"]
+    bound = "max_runs"
+    if (tenant := summary.get("blocked_tenant")) is not None:
+        words.append("--each-tenant")
+        owner = f"the tenant {tenant!r}" if tenant else "runs without a tenant"
+        bound = f"the bound for {owner} in max_runs"
+    command = shlex.join([*words, "--at-once"])
     line = (
-        f"parents fill max_runs of {whose}, and their children are queued behind them: "
+        f"parents fill {bound} of {whose}, and their children are queued behind them: "
         f"{'; '.join(families)}. If they wait for these children, no run can end. Start such a "
         f"child with options(in_parents_place=True). To go on now, raise the limit: `{command} N`"
     )

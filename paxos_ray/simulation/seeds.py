@@ -13,6 +13,7 @@ from paxos_ray.simulation.schedules.plan import SchedulePlan
 from paxos_ray.simulation.schedules.schedule import Schedule, Summary
 from paxos_ray.simulation.schedules.slow import SlowSchedule
 from paxos_ray.simulation.workloads.actor_schedule import ActorSchedule
+from paxos_ray.simulation.workloads.admission_schedule import AdmissionSchedule
 from paxos_ray.simulation.workloads.counter_schedule import CounterSchedule
 from paxos_ray.simulation.workloads.limit_schedule import LimitSchedule
 from paxos_ray.simulation.workloads.object_schedule import ObjectSchedule
@@ -43,8 +44,11 @@ class Workload(StrEnum):
     SLOW = "slow"  # write large entries, too, while links and processes are slow
     WORKFLOWS = "workflows"  # as `ACTORS`, and start, signal, cancel and retry runs
     LIMITS = "limits"  # as `WORKFLOWS`, with more runs, which compete for limits
+    ADMISSION = "admission"  # as `LIMITS`, with short runs that have tenants and priorities
     PINNED = "pinned"  # as `WORKFLOWS`, with many releases, and runs that keep their code
-    STORED = "stored"  # one of the last three, always with a second replica on a state file
+    STORED = (
+        "stored"  # `ACTORS`, `WORKFLOWS` or `LIMITS`, always with a second replica on a state file
+    )
 
     @property
     def has_citizens(self) -> bool:
@@ -67,6 +71,7 @@ _ON_ONE_LOG: dict[Workload, Callable[[int, Callable[[str], None] | None], ActorS
     Workload.ACTORS: ActorSchedule,
     Workload.WORKFLOWS: WorkflowSchedule,
     Workload.LIMITS: LimitSchedule,
+    Workload.ADMISSION: AdmissionSchedule,
     Workload.PINNED: PinnedSchedule,
     Workload.STORED: _stored_schedule,
 }

@@ -9,11 +9,14 @@ from paxos_ray.durable.host.runs import Runs
 from paxos_ray.durable.host.step_queue import StepQueue
 from paxos_ray.durable.host.store_client import StoreClient
 from paxos_ray.durable.workflows.execution import Execution
+from paxos_ray.machines.actors.limits.admission import AdmissionQueue
 from paxos_ray.machines.actors.limits.permits import ActorPermits
-from paxos_ray.machines.actors.limits.queues import LimitQueues
+from paxos_ray.machines.actors.limits.requests import StepRequests
 from paxos_ray.machines.actors.runs.records import ActorRuns
 from paxos_ray.machines.actors.runs.steps import ActorSteps
 from paxos_ray.machines.actors.store import ActorStore
+from paxos_ray.simulation.workloads.admission_ledger import BY_PRIORITY, IN_TURN, RUN_RATE, STOPPED
+from paxos_ray.simulation.workloads.admission_schedule import AdmissionSchedule
 from paxos_ray.simulation.workloads.limit_ledger import AT_ONCE, MAX_RUNS, RATE
 from paxos_ray.simulation.workloads.limit_schedule import LimitSchedule
 from tests.core.harness import plant
@@ -23,6 +26,11 @@ from tests.mutants.mutant import PROGRESS, mutant
 def limits(seed: int) -> str | None:
     """Run the schedule of that seed with limits."""
     return LimitSchedule(seed).run().failure
+
+
+def admission(seed: int) -> str | None:
+    """Run the schedule of that seed with tenants and priorities."""
+    return AdmissionSchedule(seed).run().failure
 
 
 @mutant(AT_ONCE, RATE, run=limits)
@@ -66,10 +74,10 @@ def permit_of_a_lost_process_leaks(patch: pytest.MonkeyPatch) -> None:
 @mutant(RATE, run=limits)
 def start_counted_with_its_permit(patch: pytest.MonkeyPatch) -> None:
     """Starts counted late: an attempt's minute begins with its commit, though it begins later."""
-    rule = "self._permits.give(owner, row.permit, limit)"
+    rule = "self._permits.give(owner, row.permit, lane)"
     plant(
         patch,
-        LimitQueues,
+        StepRequests,
         "take",
         rule,
         f"{rule}; self._permits.note_begun(owner, row.permit, stamp)",
@@ -85,13 +93,13 @@ def starts_of_a_dead_host_forgotten(patch: pytest.MonkeyPatch) -> None:
 @mutant(PROGRESS, run=limits)
 def early_offer_lost(patch: pytest.MonkeyPatch) -> None:
     """Nobody starves: an offer that overtakes the refusal of its step is not made again."""
-    plant(patch, LimitQueues, "wait", "._replace(is_offered=False)", "")
+    plant(patch, StepRequests, "wait", "._replace(is_offered=False)", "")
 
 
 @mutant(PROGRESS, run=limits)
 def offer_to_an_ended_run(patch: pytest.MonkeyPatch) -> None:
     """Nobody starves: the steps of a run that has ended stay in their queue, and get offers."""
-    plant(patch, ActorRuns, "_replace", "self.queues.withdraw_run(new.key, new.id)", "pass")
+    plant(patch, ActorRuns, "_replace", "self.requests.withdraw_run(new.key, new.id)", "pass")
 
 
 @mutant(PROGRESS, run=limits)
@@ -104,3 +112,40 @@ def replay_forgets_an_offer(patch: pytest.MonkeyPatch) -> None:
 def held_run_begins(patch: pytest.MonkeyPatch) -> None:
     """A host calls the method of a run that waits for `max_runs`."""
     plant(patch, Runs, "_on_journal", "page.state == BLOCKED", "False")
+
+
+@mutant(IN_TURN, run=admission)
+def served_tenant_keeps_its_turn(patch: pytest.MonkeyPatch) -> None:
+    """Tenants in turn: a tenant that was served stays first in the round."""
+    plant(patch, AdmissionQueue, "left", "elif is_served", "elif False")
+
+
+@mutant(BY_PRIORITY, run=admission)
+def worse_priority_passes(patch: pytest.MonkeyPatch) -> None:
+    """Lowest priority first: a tenant is represented by the last of its lanes."""
+    waiting = "self._waiting(limit, tenant)"
+    plant(patch, AdmissionQueue, "_refresh_front", waiting, f"reversed(list({waiting}))")
+
+
+@mutant(AT_ONCE, RATE, MAX_RUNS, RUN_RATE, run=admission)
+def bound_of_a_tenant_ignored(patch: pytest.MonkeyPatch) -> None:
+    """A step or run that need not wait for the whole limit does not wait for its tenant's."""
+    plant(patch, AdmissionQueue, "may_pass", " and self._has_room(lane.share)", "")
+
+
+@mutant(PROGRESS, IN_TURN, BY_PRIORITY, run=admission)
+def full_tenant_never_reopened(patch: pytest.MonkeyPatch) -> None:
+    """Nobody starves: a permit that is given back makes room in its limit, but not its tenant's."""
+    plant(patch, ActorPermits, "give_back", "lane_in(permit.lane).share", "lane_in(permit.lane)[0]")
+
+
+@mutant(STOPPED, run=admission)
+def stopped_limit_admits(patch: pytest.MonkeyPatch) -> None:
+    """A limit whose admission is stopped goes on."""
+    plant(patch, ActorPermits, "room", "if scope in self.stopped", "if False")
+
+
+@mutant(PROGRESS, run=admission)
+def idle_tenant_keeps_its_turn(patch: pytest.MonkeyPatch) -> None:
+    """An idle tenant leaves nothing behind: its turn stays when its lane is empty."""
+    plant(patch, AdmissionQueue, "left", "self._turns.pop(lane.key)", "pass")

@@ -287,6 +287,26 @@ def attributes(shop: Shop) -> None:
     assert "run attributes" in shop.replica._objects.messages.stores[NAME].snapshot()
 
 
+def admission(shop: Shop) -> None:
+    """Let the runs and steps of a tenant wait: for a stopped limit, and for a rate for each day."""
+    actors(shop)
+    store = Store(shop)
+    host, epoch = store.fetch("epoch", SLOT)
+    of_runs = *Bounds(5), *Bounds(1)
+    store.change("set_bounds", of_runs, {"model": (*Bounds(), *Bounds(0, 1, 86_400_000))}, True)
+    for key in (KEY, "other"):
+        start = "actors.start_run", (key, "id", "add", b"", b"", True)
+        store.change("with_attributes", ("acme", 1, ()), key, "id", *start)
+    runs = [RunRow(SLOT, key, "id", "add", RUNNING).plain() for key in (KEY, "other")]
+    permits = [tuple(PermitRow(SLOT, KEY, "id", f"ask:0:{n}", "model", n)) for n in "12"]
+    for number, rows in ((2, (runs, permits, [])), (3, ([], [], ["1"]))):
+        slots = host, [(SLOT, epoch, number)], *[[]] * 7
+        store.change("commit_with_permits", slots, [], *rows, [])
+    store.change("stop_admission", "model", True)
+    snapshot = shop.replica._objects.messages.stores[NAME].snapshot()
+    assert {"lane turns", "begun of tenants", "stopped limits"} <= snapshot.keys()
+
+
 def old_output(shop: Shop) -> None:
     """Let a run with output continue as new."""
     actors(shop)
@@ -417,6 +437,7 @@ def main() -> None:
         limits,
         places,
         attributes,
+        admission,
         old_output,
         schedules,
         families,

@@ -13,7 +13,6 @@ import typer
 from typer.core import TyperGroup
 from typing_extensions import override
 
-import paxos_ray
 from paxos_ray.cli import cluster, secret
 from paxos_ray.cli.commands import registration
 from paxos_ray.cli.commands.actor_lookup import (
@@ -42,6 +41,7 @@ from paxos_ray.cli.commands.data import (
     value_json,
     value_text,
 )
+from paxos_ray.cli.commands.limits import limit
 from paxos_ray.cli.exit_codes import CommandError, Exit, exit_codes
 from paxos_ray.cli.options import (
     Address,
@@ -383,48 +383,6 @@ def scale(
         print_json({"island": name, **actors_json(status)})
     else:
         print_table(f"{name}: durable actors", actors_table([status]))
-
-
-def limit(
-    name: IslandName,
-    group: Group,
-    limit_name: Annotated[
-        str, typer.Argument(metavar="LIMIT", help="The name of a limit on steps, or max_runs.")
-    ],
-    at_once: Annotated[int | None, number("The most attempts, or runs, at once.")] = None,
-    per_minute: Annotated[int | None, number("The most attempts that begin in a minute.")] = None,
-    lift: Annotated[
-        bool, typer.Option("--lift", help="Remove the bounds that you do not name.")
-    ] = False,
-    address: Address = None,
-    timeout: Timeout = 30.0,
-    as_json: Json = False,
-) -> None:
-    """Change a limit, while runs go on. A bound that you do not name stays, except with --lift."""
-    if at_once is None and per_minute is None and not lift:
-        raise typer.BadParameter("Pass --at-once, --per-minute or --lift.")
-    if limit_name == "max_runs" and per_minute is not None:
-        raise typer.BadParameter("max_runs has no rate.", param_hint="'--per-minute'")
-    with cluster.running(address):
-        actors = find_actors(name, group, timeout)
-        limits = within(timeout, actors.status).limits
-        if limit_name == "max_runs":
-            change = partial(secret.attach(name).actors, group, max_runs=at_once or math.inf)
-        elif (old := limits.get(limit_name)) is not None:
-            kept = paxos_ray.Limit() if lift else old
-            new = paxos_ray.Limit(
-                at_once=at_once or kept.at_once, per_minute=per_minute or kept.per_minute
-            )
-            change = partial(secret.attach(name).actors, group, limits={limit_name: new})
-        else:
-            known = f", but {', '.join(map(repr, limits))}" if limits else ""
-            raise CommandError(f"{group!r} has no limit {limit_name!r}{known}", Exit.REFUSED)
-        within(timeout, change)
-        status = within(timeout, actors.status)
-    if as_json:
-        print_json({"island": name, **actors_json(status)})
-    else:
-        print_table(f"{name}: durable actors", actors_table([status]), limit_notes(status))
 
 
 registration.add(app, ls)

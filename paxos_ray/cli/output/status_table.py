@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 from collections.abc import Iterable, Iterator
+from dataclasses import asdict
 from typing import TYPE_CHECKING, Any
 
 from paxos_ray import redact_url
@@ -17,7 +18,7 @@ from paxos_ray.cli.output.render import (
     print_table,
     table,
 )
-from paxos_ray.cli.ui.texts import limit_texts
+from paxos_ray.cli.ui.texts import limit_remarks, limit_texts
 from paxos_ray.machines.values.reprs import byte_size
 
 if TYPE_CHECKING:
@@ -75,7 +76,10 @@ def actors_json(group: ActorsStatus) -> dict[str, Any]:
         {**fields_json(host), "activity": host.activity and activity_json(host.activity)}
         for host in group.hosts
     ]
-    limits = {name: fields_json(limit) for name, limit in group.limits.items()}
+    limits = {
+        name: {**fields_json(limit), "each_tenant": limit.each_tenant and asdict(limit.each_tenant)}
+        for name, limit in group.limits.items()
+    }
     return {**fields_json(group), "hosts": hosts, "limits": limits}
 
 
@@ -125,9 +129,10 @@ def version_notes(group: ActorsStatus) -> Iterator[str]:
 def limit_notes(group: ActorsStatus) -> Iterator[str]:
     """A line for each limit of a group."""
     for name, limit in group.limits.items():
-        running, last_minute = limit_texts(limit)
-        rate = f", in the last minute {last_minute}" if last_minute else ""
-        yield f"limit {name} of {group.name}: running {running}{rate}, waiting {limit.waiting:,}"
+        running, begun = limit_texts(limit)
+        rate = f", {'begun' if limit.rate else 'in the last minute'} {begun}" if begun else ""
+        use = f"limit {name} of {group.name}: running {running}{rate}, waiting {limit.waiting:,}"
+        yield "; ".join([use, *limit_remarks(limit)])
 
 
 def _hosts(group: ActorsStatus) -> str:

@@ -202,7 +202,18 @@ def _limits(status: ActorsStatus) -> Table:
         [texts.plain(name), *texts.limit_texts(limit), f"{limit.waiting:,}"]
         for name, limit in status.limits.items()
     ]
-    return Table("Limits", ["Limit", "Running", "In the last minute", "Waiting"], rows, "")
+    has_periods = any(limit.rate for limit in status.limits.values())
+    columns = [
+        "Limit",
+        "Running",
+        f"In the last {'period' if has_periods else 'minute'}",
+        "Waiting",
+    ]
+    remarks = ["; ".join(texts.limit_remarks(limit)) for limit in status.limits.values()]
+    if any(remarks):
+        columns.append("Notes")
+        rows = [[*row, remark] for row, remark in zip(rows, remarks, strict=True)]
+    return Table("Limits", columns, rows, "")
 
 
 def _hosts(status: ActorsStatus, answering: Collection[str]) -> Table:

@@ -134,6 +134,21 @@ def _arguments(
 
 
 def limit_texts(limit: paxos_ray.LimitStatus) -> tuple[str, str]:
-    """How many run, such as `3 of 20`; and likewise for the last minute, if it has a rate."""
+    """How many run, such as `3 of 20`; and likewise for the last period, if it has a rate."""
     running = f"{limit.running:,}" + (f" of {limit.at_once:,}" if limit.at_once else "")
+    if limit.rate:
+        return running, f"{limit.in_period:,} of {limit.rate:,} in {limit.period_s:,.10g} s"
     return running, f"{limit.last_minute:,} of {limit.per_minute:,}" if limit.per_minute else ""
+
+
+def limit_remarks(limit: paxos_ray.LimitStatus) -> list[str]:
+    """The bounds of each tenant, and whether admission is stopped."""
+    remarks = []
+    if (share := limit.each_tenant) is not None:
+        bounds = [f"{share.at_once:,} at once"] if share.at_once else []
+        if rate := share.rate or share.per_minute:
+            bounds.append(f"{rate:,} in {share.period_s or 60:,.10g} s")
+        remarks.append(f"each tenant {' and '.join(bounds)}")
+    if limit.is_stopped:
+        remarks.append("admission is stopped")
+    return remarks

@@ -111,6 +111,9 @@ METRICS = {
     "limit_at_once": Metric(("group", "limit"), "the most of these that the limit allows"),
     "limit_last_minute": Metric(("group", "limit"), "attempts that count towards a limit's rate"),
     "limit_per_minute": Metric(("group", "limit"), "the most of these that the limit allows"),
+    "limit_in_period": Metric(("group", "limit"), "likewise, for a rate with another period"),
+    "limit_rate": Metric(("group", "limit"), "the most of these that the limit allows"),
+    "limit_is_stopped": Metric(("group", "limit"), "1 while its admission is stopped"),
     "limit_waiting": Metric(("group", "limit"), "steps or runs that wait for a limit"),
     "messages_waiting": Metric(("group",), "messages that are delayed, or wait for an attempt"),
     "messages_dead": Metric(("group",), "messages whose last attempt has failed"),
@@ -319,5 +322,5 @@ def _store_readings(name: str, backlog: BacklogCounts) -> Iterator[Reading]:
             yield "runs", (name, state), group.runs.get(state, 0)
         for limit, use in group.limits.items():
             for figure, value in asdict(use).items():
-                if value is not None:
-                    yield f"limit_{figure}", (name, limit), value
+                if value is not None and f"limit_{figure}" in METRICS:
+                    yield f"limit_{figure}", (name, limit), float(value)

@@ -20,6 +20,10 @@ START_S: Final = 1.0
 """An attempt is reported as begun when it has run for this time, or has ended. By then its function
 has been called, even in a busy host."""
 
+CALLED_S: Final = 0.2
+"""One that is known to be called is reported after this time already. A report takes a commit, but
+until then the attempt's period under a rate does not begin."""
+
 MAX_ASKED: Final = 1_000
 """The most permits that one activation asks for, apart from those of detached attempts."""
 
@@ -79,9 +83,10 @@ class Permits:
     def tick(self, now: float) -> None:
         """Have all reports sent."""
         unreported = self._unreported
-        for attempt in list(takewhile(lambda each: now - unreported[each] >= START_S, unreported)):
-            del unreported[attempt]
-            self.begun.append(attempt.permit)
+        for attempt in list(takewhile(lambda each: now - unreported[each] >= CALLED_S, unreported)):
+            if attempt.is_called or now - unreported[attempt] >= START_S:
+                del unreported[attempt]
+                self.begun.append(attempt.permit)
         self.is_due = bool(self.begun or self.ended)
 
     def take_reports(self) -> tuple[list[str], list[str]]:

@@ -181,9 +181,12 @@ class StepRunner:
                 attempt.span.enter()
             if guard := import_guard.get():
                 guard.check_files()
-            result = _call(self._values.call_of(attempt))
+            call = self._values.call_of(attempt)
+            attempt.is_called = True
+            result = _call(call)
             is_plain = type(result) in _PLAIN_RESULTS
             if not is_plain and inspect.isawaitable(result) and not isinstance(result, Run):
+                attempt.is_called = False  # a busy loop may begin it much later
                 self._pass_to_loop(attempt, result)
                 return None
         except BaseException as error:  # noqa: BLE001 - the method gets it, whatever it is
@@ -232,6 +235,7 @@ class StepRunner:
         awaiting = _Awaiting(attempt, task, awaitable, set(), set())
         _awaiting.set(awaiting)
         attempt.task = awaiting
+        attempt.is_called = True
         context = attempt.context
         context._loop = task.get_loop()  # noqa: SLF001 - not for users
         attempt.is_ray_task = self._client.link.hosts.is_task(awaitable)

@@ -81,6 +81,8 @@ _WHILE_HELD: Final = frozenset(
         *FamilyMethods.changes,
         *VersionMethods.changes,
         "set_limits",
+        "set_bounds",
+        "stop_admission",
         "free_permits",
     )
 )
@@ -256,10 +258,12 @@ class ActorStore(
         runs: list[RunRow],
     ) -> Fields:
         """Apply the rows of the `accepted` slots, and ignore all others."""
+        commit = Commit.parse(fields, accepted)
+        if runs and commit.messages and self._permits.limits_runs:
+            self._inherit_before_start(context, commit.messages)
         for run in runs:  # before the messages that have started them are removed
             if run.slot in accepted:
                 self._apply_run(context, run)
-        commit = Commit.parse(fields, accepted)
         ended = self._apply_outcomes(context, commit)
         if runs and self._runs.families:
             self._lift_orders([run for run in runs if run.slot in accepted])
@@ -435,7 +439,7 @@ class ActorStore(
         if self._is_held and spec is not None and spec.name not in _WHILE_HELD:
             raise island_held()
         result = super().apply(method, arguments, context)
-        if self._runs.max_runs or self._permits.bounds:  # `tick` would need another entry
+        if self._permits.max_runs or self._permits.bounds:  # `tick` would need another entry
             self._runs.wake_waiting(context)
         return result
 

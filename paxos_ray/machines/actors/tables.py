@@ -21,7 +21,18 @@ from paxos_ray.machines.actors.schema.family_rows import Link, Order, PlaceOwner
 from paxos_ray.machines.actors.schema.holders import tag_of_run
 from paxos_ray.machines.actors.schema.item_rows import ITEM_BYTES, StoredItem
 from paxos_ray.machines.actors.schema.keys import slot_of
-from paxos_ray.machines.actors.schema.limit_rows import Permit, Request, StepName
+from paxos_ray.machines.actors.schema.limit_rows import (
+    MAX_RUNS,
+    Front,
+    Lane,
+    NamedRun,
+    OldestStart,
+    Permit,
+    PlainLane,
+    Request,
+    StepName,
+    lane_in,
+)
 from paxos_ray.machines.actors.schema.rows import (
     Mail,
     Number,
@@ -64,7 +75,7 @@ from paxos_ray.machines.actors.schema.step_rows import (
 )
 from paxos_ray.machines.standard.backlog import DeadRow
 from paxos_ray.machines.standard.schedule import Schedule
-from paxos_ray.machines.standard.table import Table
+from paxos_ray.machines.standard.table import Table, span
 from paxos_ray.machines.stored.tables import TablePlace
 from paxos_ray.machines.values.sizes import heft_of
 
@@ -80,7 +91,7 @@ _TOGETHER: Final = {
 }
 """Snapshots have these tables and parts of the head in tuples, unless all of a tuple are empty."""
 
-_DERIVED: Final = ("failed of timers",)
+_DERIVED: Final = "failed of timers", "blocked runs", "fronts", "ready limits", "oldest starts"
 """These follow from several other tables, so snapshots do not have them."""
 
 
@@ -94,6 +105,7 @@ class Tables:
         self.place = place
         self._declare_turns()
         self._declare_limits()
+        self._declare_admission()
         self._declare_runs()
         self._declare_search()
         self._declare_steps()
@@ -168,26 +180,62 @@ class Tables:
 
     def _declare_limits(self) -> None:
         self.requests: Table[StepName, Request] = Table(Request, row_bytes=3 * ITEM_BYTES)
-        self.queues = self.requests.index(
-            lambda _, limit, ticket: (limit, ticket), where=lambda _, is_offered: not is_offered
+        self.queued_steps = self.requests.index(
+            lambda _, lane, ticket: (*lane_in(lane), ticket),
+            where=lambda _, is_offered: not is_offered,
         )
-        self.offers = self.requests.index(lambda step: step, where=lambda _, is_offered: is_offered)
-        self.requests_per_limit = self.requests.counts(lambda _, limit: limit)
-        self.offers_per_limit = self.requests.counts(
-            lambda _, limit: limit, where=lambda _, is_offered: is_offered
-        )
+        self.offers = self.requests.index(lambda step: step, where=_is_offered)
+        self.requests_per_limit = self.requests.counts(_limit_of)
+        self.offers_per_limit = self.requests.counts(_limit_of, where=_is_offered)
+        self.offers_per_share = self.requests.counts(_share_of, where=_is_offered)
 
         # by owner and name
         self.permits: Table[tuple[str, str], Permit] = Table(Permit, row_bytes=3 * ITEM_BYTES)
         self.permits_per_owner = self.permits.counts(lambda permit: permit[0])
-        self.permits_per_limit = self.permits.counts(lambda _, limit: limit)
-        self.unbegun_per_limit = self.permits.counts(
-            lambda _, limit: limit, where=lambda _, has_begun: not has_begun
+        self.permits_per_limit = self.permits.counts(_limit_of)
+        self.permits_per_share = self.permits.counts(_share_of)
+        self.unbegun_per_limit = self.permits.counts(_limit_of, where=_is_unbegun)
+        self.unbegun_per_share = self.permits.counts(_share_of, where=_is_unbegun)
+
+        # Those that count towards a rate, by limit or share, stamp and ticket. The value of a row
+        # is the number of further starts that share it.
+        self.starts: Table[tuple[str, int, int], Number] = Table(Number, row_bytes=3 * ITEM_BYTES)
+
+        # by lane and number
+        self.blocked_runs: Table[tuple[Any, ...], NamedRun] = Table(
+            NamedRun, place=self._at("blocked runs")
+        )
+        # by tenant and number
+        self.begun_of_tenants: Table[tuple[str, int], NamedRun] = Table(
+            NamedRun, row_bytes=ITEM_BYTES, place=self._at("begun of tenants")
+        )
+        self.begun_per_tenant = self.begun_of_tenants.counts(lambda run: run[0], name="per tenant")
+
+    def _declare_admission(self) -> None:
+        # by lane; the lowest is next
+        self.lane_turns: Table[tuple[str, str, int], Number] = Table(
+            Number, row_bytes=4 * ITEM_BYTES
         )
 
-        # the attempts of the last minute, by limit, stamp and ticket
-        self.starts: Table[tuple[str, int, int], Number] = Table(Number, row_bytes=3 * ITEM_BYTES)
-        self.starts_per_limit = self.starts.counts(lambda start: start[0])
+        # by limit and tenant
+        self.fronts: Table[tuple[str, str], Front] = Table(Front)
+        self.fronts_per_limit = self.fronts.counts(lambda name: name[0])
+        self.open_fronts = self.fronts.index(
+            lambda name, priority, turn: (name[0], priority, turn),
+            where=lambda _, has_room: has_room,
+        )
+        self.open_fronts_per_limit = self.fronts.counts(
+            lambda name: name[0], where=lambda _, has_room: has_room
+        )
+        self.closed_fronts = self.fronts.index(
+            lambda name, turn: (name[0], turn), where=lambda _, has_room: not has_room
+        )
+        self.ready_limits: Table[str, Number] = Table(Number)
+
+        # by limit or share
+        self.oldest_starts: Table[str, OldestStart] = Table(OldestStart)
+        self.oldest_starts_by_end = self.oldest_starts.index(lambda scope, end: (end, scope))
+        self.oldest_starts_by_due = self.oldest_starts.index(lambda scope, due: (due, scope))
 
     def _declare_runs(self) -> None:
         self.runs: Table[RunKey, RunRecord] = Table(
@@ -329,6 +377,11 @@ class Tables:
             lambda guest, number: (number, *guest), name="by owner"
         )
 
+    def lane_of(self, limit: str, run: RunKey) -> Lane:
+        """That in which a run, or its step, waits for a limit."""
+        found = self.run_attributes.get(run)
+        return Lane(limit) if found is None else Lane(limit, found.tenant, found.priority)
+
     # -- all of them --------------------------------------------------------------------------
 
     @property
@@ -356,7 +409,12 @@ class Tables:
                 table.load(parts.pop(name))
         if type(snapshot["states"]) is not int:  # a state file has the derived tables, too
             self._find_failed_of_timers()
+            self._find_blocked_runs()
         return parts
+
+    def _find_blocked_runs(self) -> None:
+        for (_, number), name in self.runs_by_state.items(*span(BLOCKED)):
+            self.blocked_runs.put((*self.lane_of(MAX_RUNS, name), number), name)
 
     def _find_failed_of_timers(self) -> None:
         for (key, id), timer in self.runs_of_timers.items():
@@ -367,6 +425,22 @@ class Tables:
     def let_go(self) -> bool:
         """See `Pages.let_go`."""
         return any(table.let_go() for table in self._by_name.values())
+
+
+def _limit_of(_name: object, lane: PlainLane) -> str:
+    return lane_in(lane).limit
+
+
+def _share_of(_name: object, lane: PlainLane) -> str:
+    return lane_in(lane).share
+
+
+def _is_offered(_name: object, is_offered: bool) -> bool:
+    return is_offered
+
+
+def _is_unbegun(_name: object, has_begun: bool) -> bool:
+    return not has_begun
 
 
 def _size_of_run(

@@ -61,6 +61,8 @@ class ActorIsland:
         self._last_dead = 0
         self.refused: list[str] = []
         """The permits that the latest commit with permits has not got."""
+        self.after_entry: Callable[[Operation | None], None] | None = None
+        """It gets the operation of each entry that was applied, or None."""
         self.contents = {0: Contents([], {})} if random.random() < 0.5 else None
         """Those of the collections in each state, if the actors have any."""
         self._states = [("state", key) for key in ledger.history]
@@ -78,7 +80,7 @@ class ActorIsland:
         most = 600 if late and self.ledger.happens(late) else self._delay_ms
         return 1 + int(self.random.random() * most)
 
-    def append(self, body: bytes) -> Any:
+    def append(self, body: bytes, operation: Operation | None = None) -> Any:
         """Apply an entry, and return its `Applied`."""
         last = self.replica.applied
         entry = Entry(Position(1, last.entry + 1), last, self.clock.now, body)
@@ -88,6 +90,8 @@ class ActorIsland:
             self._twin.apply(entry)
         if self._stored_twin is not None:
             self._stored_twin.apply(entry, applied, self.replica)
+        if self.after_entry is not None:
+            self.after_entry(operation)
         for event in applied.events:
             if event.object == GROUP:
                 self._publish(event)
@@ -172,7 +176,7 @@ class Session:
         """Apply an operation now. Returns its result, or raises its error."""
         body = encode_batch(self.name, self._applied + 1, self._applied, [operation])
         self._applied += 1
-        result = value_of(self._island.append(body).replies[0])
+        result = value_of(self._island.append(body, operation).replies[0])
         _, method, arguments = operation
         self._island.note(method, arguments, "->", result)
         if method == "actors.commit":

@@ -7,7 +7,7 @@ from typing import Final
 from zlib import crc32
 
 from paxos_ray.durable.workflows.steps import Attempt
-from paxos_ray.machines.actors.schema.limit_rows import Bounds
+from paxos_ray.machines.actors.schema.limit_rows import Bounds, share_of
 from paxos_ray.simulation.workloads.actor_island import Process
 from paxos_ray.simulation.world.monitor import Violation
 
@@ -23,6 +23,12 @@ class LimitLedger:
 
     def __init__(self) -> None:
         self.highest: dict[str, Bounds] = {}
+        self.highest_shares: dict[str, Bounds] = {}
+        """Likewise for each tenant's share, if the runs have tenants."""
+        self.tenant_of: Callable[[str], str] = lambda _: ""
+        """The tenant of the runs of an actor."""
+        self.notes_calls = False
+        """Whether hosts learn that the function of an attempt is called."""
         self.is_known: Callable[[Process], bool] = lambda _: True
         """Whether Ray has a process. Nothing can count one that only seems dead."""
         self._running: dict[Attempt, Process] = {}
@@ -38,20 +44,34 @@ class LimitLedger:
         limit = attempt.step.options.limit
         if limit is None or not self.is_known(process):
             return
-        bounds = self.highest[limit]
+        attempt.is_called = self.notes_calls
         self._running[attempt] = process
+        self._check(limit, self.highest[limit], process)
+        if self.highest_shares:
+            share = self._share_of(attempt)
+            self._check(share, self.highest_shares[share], process)
+
+    def _share_of(self, attempt: Attempt) -> str:
+        return share_of(attempt.step.options.limit or "", self.tenant_of(attempt.actor.key))
+
+    def _check(self, scope: str, bounds: Bounds, process: Process) -> None:
+        """An attempt begins under this limit, or this share of one."""
         running = [
             f"{each.step.key} in {its.name}"
             for each, its in self._running.items()
-            if each.step.options.limit == limit and its.alive and self.is_known(its)
+            if scope in (each.step.options.limit, self.highest_shares and self._share_of(each))
+            and its.alive
+            and self.is_known(its)
         ]
         if 0 < bounds.at_once < len(running):
-            raise Violation(AT_ONCE, f"the limit {limit} is {bounds}, but these run: {running}")
-        starts = self._starts.setdefault(limit, [])
+            raise Violation(AT_ONCE, f"the limit {scope!r} is {bounds}, but these run: {running}")
+        starts = self._starts.setdefault(scope, [])
         starts.append(process.clock.now)
-        recent = [each for each in starts if each >= process.clock.now - bounds.minute_ms]
-        if 0 < bounds.per_minute < len(recent):
-            raise Violation(RATE, f"the limit {limit} is {bounds}, but attempts begin at {recent}")
+        recent = [each for each in starts if each >= process.clock.now - bounds.period_ms]
+        if 0 < bounds.rate < len(recent):
+            raise Violation(
+                RATE, f"the limit {scope!r} is {bounds}, but attempts begin at {recent}"
+            )
 
     def end(self, attempt: Attempt) -> None:
         """The function of an attempt has returned or raised."""

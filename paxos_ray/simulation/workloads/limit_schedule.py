@@ -9,7 +9,7 @@ from collections.abc import Callable
 from typing import Final
 
 from paxos_ray.machines.actors.schema.answers import Summary
-from paxos_ray.machines.actors.schema.limit_rows import Bounds, LimitUse
+from paxos_ray.machines.actors.schema.limit_rows import Bounds, LimitDetails, LimitUse
 from paxos_ray.machines.actors.schema.run_rows import PAUSED, RUNNING, WAITING
 from paxos_ray.machines.context import Event
 from paxos_ray.simulation.workloads.actor_ledger import keys_in_few_slots
@@ -108,6 +108,7 @@ class LimitSchedule(WorkflowSchedule):
         summary: Summary = self._island.ask("summary")
         for name, fields in summary["limits"].items():
             use = LimitUse._make(fields)
-            if use.running or use.waiting or use.last_minute:
+            details = LimitDetails._make(summary["limit_details"][name])
+            if use.running or use.waiting or details.in_period:
                 return f"the limit {name} is not free: {use}"
         return None

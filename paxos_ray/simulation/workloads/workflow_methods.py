@@ -42,7 +42,7 @@ _DAY_S: Final = 86_400
 class Code(NamedTuple):
     """The code in a host. It goes through a set in this `order`. Unless it `fits`, it asks for
     other steps than the recorded ones. The number `long_steps`, if not 0, chooses options. It does
-    not fit the journals of another `shape`."""
+    not fit the journals of another `shape`. If it `is_brief`, it only has steps."""
 
     order: str
     fits: bool
@@ -51,6 +51,7 @@ class Code(NamedTuple):
     long_steps: int = 0
     shape: int = 0
     is_pinned: bool = False
+    is_brief: bool = False
 
 
 class Work(NamedTuple):
@@ -100,6 +101,9 @@ class SimulatedActor:
 
     async def _do_parts(self) -> None:
         random = self._context.random
+        if self._code.is_brief:
+            await random.choice((self._saga, self._saga, self._fan_out, self._repeat))()
+            return
         parts = (
             *(self._race, self._approve, self._listen, self._saga),
             *(self._book, self._fan_out, self._repeat, self._nap),

@@ -26,6 +26,7 @@ from paxos_ray.durable.runtime.storing import Instance
 from paxos_ray.durable.workflows.execution import Misfit
 from paxos_ray.durable.workflows.journal import OUTPUT, RESULT, RETRY, Entry
 from paxos_ray.durable.workflows.steps import Attempt, error_entry
+from paxos_ray.machines.actors.schema.attribute_rows import with_attributes
 from paxos_ray.machines.actors.schema.item_rows import ItemsPage, PageRequest
 from paxos_ray.machines.actors.schema.run_rows import COMPLETED, FAILED, PAUSED
 from paxos_ray.machines.actors.schema.step_rows import AttemptRecord
@@ -438,8 +439,8 @@ class WorkflowCaller(CallerProcess):
 
     island: WorkflowIsland
 
-    def start(self, way: str, key: str) -> None:
-        """Start a run in one of the `WAYS`."""
+    def start(self, way: str, key: str, attributes: tuple[Any, ...] = ()) -> None:
+        """Start a run in one of the `WAYS`; with plain `attributes` only by `start`."""
         ledger, response = self.island.ledger, Response[Any]()
         job = ledger.job(WORKFLOW, key, self.name)
         call, job.size = Call(key, WORKFLOW, job.payload, response), len(job.payload)
@@ -448,6 +449,8 @@ class WorkflowCaller(CallerProcess):
                 id = f"run {job.id}" if way == "start" else "used"
                 arguments = key, id, WORKFLOW, job.payload, b"", False
                 call.operation = GROUP, "actors.start_run", arguments
+                if attributes:
+                    call.operation = with_attributes(attributes, key, id, call.operation)
             case "send":
                 call.operation = job.operation("actors.post", 0)
                 ledger.posted.append(job)

@@ -47,7 +47,31 @@ def test_the_command_changes_only_the_bound_that_it_names(shop, program):
         "running": 3,
         "last_minute": None,
         "waiting": 1,
+        **dict.fromkeys(("rate", "period_s", "in_period", "each_tenant")),
+        "is_stopped": False,
     }
+
+
+def test_the_command_sets_any_rate_and_the_bounds_of_tenants(shop, program):
+    command = "actors", "limit", "shop", "jobs", "max_runs"
+    program(*command, "--each-tenant", "--at-once", 1)
+    program(*command, "--each-tenant", "--per-minute", 9)
+    ran = program(*command, "--rate", 5, "--period", 86_400)
+    line = "2 of 2, begun 0 of 5 in 86,400 s, waiting 2; each tenant 1 at once and 9 in 60 s"
+    assert line in " ".join(ran.out.split())
+    ran = program(*command, "--at-once", 9, "--json")
+    assert json.loads(ran.out)["limits"]["max_runs"]["each_tenant"]["per_minute"] == 9
+    program(*command, "--each-tenant", "--lift")
+    limit = shop.actors("jobs").status().limits["max_runs"]
+    assert (limit.at_once, limit.rate, limit.each_tenant, limit.waiting) == (9, 5, None, 0)
+
+
+def test_the_command_stops_and_resumes_a_limit(shop, program):
+    assert "admission is stopped" in program("actors", "limit", "shop", "jobs", NAME, "--stop").out
+    sheet = group_sheet(Request(Viewer(shop), "jobs", "actors"), 0, 0)
+    (table,) = (each for each in sheet.tables if each.title == "Limits")
+    assert [row[-1] for row in table.rows] == ["", "admission is stopped"]
+    assert "stopped" not in program("actors", "limit", "shop", "jobs", NAME, "--resume").out
 
 
 def test_the_command_lifts_the_bounds_that_it_does_not_name(shop, program):
@@ -73,8 +97,11 @@ def test_a_queued_run_is_listed_with_what_it_waits_for(shop, program):
     [
         (["modle", "--at-once", 1], 4, "has no limit 'modle'"),
         ([NAME, "--at-once", 0], 2, "--at-once"),
-        ([NAME], 2, "Pass --at-once, --per-minute or --lift"),
-        (["max_runs", "--per-minute", 1], 2, "has no rate"),
+        ([NAME], 2, "Pass --at-once, --per-minute"),
+        (["max_runs", "--rate", 1], 2, "--period"),
+        ([NAME, "--rate", 1, "--period", "nan"], 2, "--period"),
+        ([NAME, "--stop", "--at-once", 1], 2, "alone"),
+        (["modle", "--stop"], 4, "has no limit 'modle'"),
     ],
 )
 def test_a_wrong_command_changes_nothing(shop, program, words, code, says):
@@ -100,4 +127,5 @@ def test_the_page_and_the_metrics_show_use_and_queue(shop):
         "limit_last_minute": 1,
         "limit_per_minute": 1,
         "limit_waiting": 2,
+        "limit_is_stopped": 0,
     }

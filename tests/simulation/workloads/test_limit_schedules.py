@@ -7,11 +7,11 @@ import pytest
 from paxos_ray.simulation import Tally, Workload, run_schedule
 
 
-def tally_of(seeds: range) -> Tally:
+def tally_of(seeds: range, workload: Workload = Workload.LIMITS) -> Tally:
     """The sums of these schedules, none of which may fail."""
     tally = Tally()
     for seed in seeds:
-        summary = run_schedule(seed, workload=Workload.LIMITS)
+        summary = run_schedule(seed, workload=workload)
         assert summary.failure is None, f"seed {seed}: {summary.failure} {summary.detail}"
         tally.add(summary)
     return tally
@@ -27,6 +27,12 @@ def test_many_schedules_hold_and_have_all_faults() -> None:
     wanted = "changed limit", "run waits for max_runs", "host departs with permits", "snapshot"
     wanted += "session ends", "process dies", "entry abandoned", "run paused", "run continued"
     assert [name for name in wanted if not deeds[name]] == []
+
+
+def test_tenants_are_served_in_turn_and_within_their_bounds() -> None:
+    deeds = tally_of(range(16), Workload.ADMISSION).deeds
+    wanted = "tenant waits for its turn", "tenant waits for its bound", "priority goes first"
+    assert [name for name in (*wanted, "stopped limit", "kill") if not deeds[name]] == []
 
 
 def test_no_signal_overtakes_one_that_was_on_its_way_when_its_run_failed() -> None:

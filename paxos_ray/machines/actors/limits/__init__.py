@@ -1,1 +1,1 @@
-"""The named limits on the attempts at steps: their permits and their queues."""
+"""The limits on runs and on the attempts at steps: their bounds, permits and queue."""

@@ -1,90 +1,164 @@
-"""The bounds of a group's named limits, and the permits that attempts at steps have under them."""
+"""The bounds of a group's limits, and all that counts towards them: begun runs, the permits of
+attempts at steps, and recent starts."""
 
 from __future__ import annotations
 
+from collections.abc import Callable, Iterator
 from sys import maxsize
-from typing import Any
+from typing import Any, Final
 
-from paxos_ray.machines.actors.schema.limit_rows import PROCESSES, Bounds, Permit
-from paxos_ray.machines.actors.schema.rows import PRESENT
+from paxos_ray.machines.actors.schema.limit_rows import (
+    MAX_RUNS,
+    MINUTE_MS,
+    NO_BOUND,
+    PROCESSES,
+    Bounds,
+    Lane,
+    Permit,
+    bounds_in,
+    lane_in,
+    parts_of,
+    share_of,
+)
+from paxos_ray.machines.actors.schema.run_rows import BLOCKED
 from paxos_ray.machines.actors.tables import Tables
 from paxos_ray.machines.standard.base import natural
 from paxos_ray.machines.standard.table import span
 from paxos_ray.machines.values.paged_snapshot import Fields
 
+_ROWS_PER_PERIOD: Final = 1_000  # of a rate whose period is longer than a minute
+
 
 class ActorPermits:
-    """Each has a name, and an owner: a host, or `PROCESSES`."""
+    """Each permit has a name, and an owner: a host, or `PROCESSES`. A *scope* is the name of a
+    limit, or a tenant's share of it: see `share_of`."""
 
-    __slots__ = ("_last_ticket", "_permits", "_starts", "_tables", "bounds", "declared")
+    __slots__ = (
+        *("_last_ticket", "_permits", "_starts", "_starts_per_scope", "_tables"),
+        *("bounds", "declared", "max_runs", "on_change", "stopped"),
+    )
+
+    on_change: Callable[[str], None]
+    """It gets each scope whose use has changed. A share stands for its limit, too."""
 
     def __init__(self, tables: Tables) -> None:
         self._tables = tables
         self._permits = tables.permits
         self._starts = tables.starts
+        self._starts_per_scope: dict[str, int] = {}
         self._last_ticket = 0
         self.bounds: dict[str, Fields] = {}
-        """The plain `Bounds` of each limit."""
+        """The plain bounds of each named limit: see `bounds_in`."""
+        self.max_runs: int | Fields = NO_BOUND
+        """Likewise for runs."""
         self.declared: dict[str, Any] = {}
         """The limits that programs have last passed with the class."""
+        self.stopped: dict[str, None] = {}
+        """The limits that admit nothing for now."""
 
-    def bounds_of(self, limit: str) -> Bounds:
-        """Those of a limit. An unknown one has none."""
-        return Bounds(*self.bounds.get(limit, ()))
+    @property
+    def limits_runs(self) -> bool:
+        """Whether a new run may have to wait."""
+        return bool(self.max_runs) or MAX_RUNS in self.stopped
+
+    def plain_bounds(self, limit: str) -> int | Fields:
+        """See `bounds_in`. An unknown limit has none."""
+        return self.max_runs if limit == MAX_RUNS else self.bounds.get(limit, NO_BOUND)
+
+    def bounds_of(self, scope: str) -> Bounds:
+        """Those of a limit, or of each of its shares."""
+        limit, tenant = parts_of(scope)
+        return bounds_in(self.plain_bounds(limit), of_tenant=tenant is not None)
 
     def hosts(self) -> list[str]:
         """The hosts that have permits."""
         return sorted(owner for owner in self._tables.permits_per_owner if owner != PROCESSES)
 
-    def running(self, limit: str) -> int:
-        """The number of a limit's permits."""
-        return self._tables.permits_per_limit.get(limit, 0)
+    def running(self, scope: str) -> int:
+        """The number of permits, or of the runs that have begun and not ended."""
+        tables = self._tables
+        limit, tenant = parts_of(scope)
+        if limit != MAX_RUNS:
+            counts = tables.permits_per_limit if tenant is None else tables.permits_per_share
+            return counts.get(scope, 0)
+        if tenant:
+            return tables.begun_per_tenant.get(tenant, 0)
+        begun = len(tables.active_runs) - tables.runs_per_state.get(BLOCKED, 0)
+        return begun if tenant is None else begun - len(tables.begun_of_tenants)
 
-    def counted_starts(self, limit: str) -> int:
-        """The number of attempts that count towards a limit's rate."""
-        unbegun = self._tables.unbegun_per_limit.get(limit, 0)
-        return self._tables.starts_per_limit.get(limit, 0) + unbegun
+    def counted_starts(self, scope: str) -> int:
+        """The number of attempts or runs that count towards a rate."""
+        tables = self._tables
+        unbegun = tables.unbegun_per_limit.get(scope) or tables.unbegun_per_share.get(scope, 0)
+        return self._starts_per_scope.get(scope, 0) + unbegun
 
-    def room(self, limit: str) -> int:
-        """How many more attempts may begin now."""
-        bounds = self.bounds_of(limit)
-        room = bounds.at_once - self.running(limit) if bounds.at_once else maxsize
-        if bounds.per_minute:
-            room = min(room, bounds.per_minute - self.counted_starts(limit))
+    def room(self, scope: str) -> int:
+        """How many more may begin now. That of a share can exceed that of its limit."""
+        if scope in self.stopped:
+            return 0
+        bounds = self.bounds_of(scope)
+        room = bounds.at_once - self.running(scope) if bounds.at_once else maxsize
+        if bounds.rate:
+            room = min(room, bounds.rate - self.counted_starts(scope))
         return room
 
-    def end_of_oldest_start(self, limit: str) -> int:
-        """The last stamp at which the oldest start of a limit counts. It must have one."""
-        (_, stamp, _), _ = next(self._starts.items(*span(limit)))
-        return stamp + self.bounds_of(limit).minute_ms
+    def scopes_with_starts(self) -> Iterator[str]:
+        """Their order may differ between citizens."""
+        return iter(self._starts_per_scope)
+
+    def end_of_oldest_start(self, scope: str) -> int | None:
+        """The last stamp at which the oldest start counts, if there is one."""
+        if scope not in self._starts_per_scope:
+            return None
+        (_, stamp, _), _ = next(self._starts.items(*span(scope)))
+        return stamp + self.bounds_of(scope).period_ms
 
     def next_ticket(self) -> int:
-        """A number above all earlier ones. Starts and the steps in queues share them."""
+        """A number above all earlier ones. Starts, waiting steps and turns share them."""
         self._last_ticket += 1
         return self._last_ticket
 
     def remove(self, limit: str) -> None:
-        """Remove a limit. Its steps get offers, and so find out that it is unknown."""
+        """Remove a named limit. Its steps get offers, and so find out that it is unknown."""
         self.bounds.pop(limit, None)
         self.declared.pop(limit, None)
-        self._starts.clear(*span(limit))
+        self.stopped.pop(limit, None)
+        self._drop_starts(limit, before=maxsize)
 
-    def give(self, owner: str, name: str, limit: str) -> None:
+    def give(self, owner: str, name: str, lane: Lane) -> None:
         """An attempt may begin."""
-        self._permits.put((owner, name), Permit(limit))
+        self.give_back(owner, name)  # the name of a process may have had one in another lane
+        self._permits.put((owner, name), Permit(lane.plain()))
+        self.on_change(lane.share)
 
     def note_begun(self, owner: str, name: str, stamp: int) -> None:
         """The attempt with this permit has begun by now."""
         permit = self._permits.get((owner, name))
-        if permit is None or permit.has_begun:
-            return
-        self._permits.put((owner, name), permit._replace(has_begun=True))
-        if self.bounds_of(permit.limit).per_minute:
-            self._starts.put((permit.limit, stamp, self.next_ticket()), PRESENT)
+        if permit is not None and not permit.has_begun:
+            self._permits.put((owner, name), permit._replace(has_begun=True))
+            self.count_start(lane_in(permit.lane), stamp)
+
+    def count_start(self, lane: Lane, stamp: int) -> None:
+        """Count an attempt or a run towards the rates of its limit and of its tenant."""
+        for scope in (lane.limit, share_of(lane.limit, lane.tenant)):
+            if (bounds := self.bounds_of(scope)).rate:
+                self._add_start(scope, stamp, bounds.period_ms)
+        self.on_change(lane.share)
+
+    def _add_start(self, scope: str, stamp: int, period_ms: int) -> None:
+        """In a long period, starts share their rows, and count a little longer instead."""
+        if period_ms > MINUTE_MS:
+            place = scope, stamp + -stamp % (period_ms // _ROWS_PER_PERIOD), 0
+        else:
+            place = scope, stamp, self.next_ticket()
+        row = self._starts.get(place)
+        self._starts.put(place, (0 if row is None else row.value + 1,))
+        self._starts_per_scope[scope] = self._starts_per_scope.get(scope, 0) + 1
 
     def give_back(self, owner: str, name: str) -> None:
         """The attempt with this permit has ended, or will never begin."""
-        self._permits.pop((owner, name))
+        if (permit := self._permits.pop((owner, name))) is not None:
+            self.on_change(lane_in(permit.lane).share)
 
     def free(self, host: str, stamp: int) -> None:
         """A host's process is gone. Its attempts may have begun just before."""
@@ -92,20 +166,36 @@ class ActorPermits:
             self.note_begun(host, name, stamp)
             self.give_back(host, name)
 
-    def drop_old_starts(self, limit: str, stamp: int) -> None:
-        """Forget the starts that are older than a minute."""
-        old: Any = (limit,), (limit, stamp - self.bounds_of(limit).minute_ms)
-        self._starts.clear(*old)
+    def drop_old_starts(self, scope: str, stamp: int) -> None:
+        """Forget the starts that are older than the period."""
+        if scope in self._starts_per_scope:
+            self._drop_starts(scope, before=stamp - self.bounds_of(scope).period_ms)
+
+    def _drop_starts(self, scope: str, before: int) -> None:
+        old: Any = (scope,), (scope, before)
+        if dropped := sum(1 + row.value for _, row in self._starts.items(*old)):
+            self._starts.clear(*old)
+            if left := self._starts_per_scope.pop(scope) - dropped:
+                self._starts_per_scope[scope] = left
+            self.on_change(scope)
 
     def snapshot(self) -> dict[str, Any]:
         """Its part of the head."""
         head: dict[str, Any] = {"bounds": self.bounds.copy(), "last ticket": self._last_ticket}
-        if self.declared:  # snapshots of earlier feature levels must not have this key
-            head["declared limits"] = self.declared.copy()
-        return head
+        later = {  # snapshots of earlier feature levels must not have these keys
+            "declared limits": self.declared.copy(),
+            "max runs": self.max_runs,
+            "stopped limits": sorted(self.stopped),
+        }
+        return head | {key: value for key, value in later.items() if value}
 
     def load(self, head: Any) -> None:
         """See `Standard.load`."""
         self.bounds = dict(head.get("bounds", {}))
         self.declared = dict(head.get("declared limits", {}))
+        max_runs = head.get("max runs", NO_BOUND)
+        self.max_runs = max_runs if type(max_runs) is tuple else natural(max_runs)
+        self.stopped = dict.fromkeys(head.get("stopped limits", ()))
         self._last_ticket = natural(head.get("last ticket", 0))
+        for (scope, _, _), row in self._starts.items():
+            self._starts_per_scope[scope] = self._starts_per_scope.get(scope, 0) + 1 + row.value

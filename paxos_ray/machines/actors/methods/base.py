@@ -2,12 +2,13 @@
 
 from __future__ import annotations
 
-from typing import Any, Self
+from typing import Any, Final, Self
 
 from paxos_ray.machines.actors.limits.permits import ActorPermits
 from paxos_ray.machines.actors.runs.island_services import IslandServices
 from paxos_ray.machines.actors.runs.records import ActorRuns
 from paxos_ray.machines.actors.schema.keys import decode_key
+from paxos_ray.machines.actors.schema.limit_rows import MAX_RUNS
 from paxos_ray.machines.actors.schema.run_rows import (
     BLOCKED,
     BLOCKED_NOTE,
@@ -17,6 +18,7 @@ from paxos_ray.machines.actors.schema.run_rows import (
     QUEUED,
     RUNNING,
     SIGNAL_RUN,
+    STOPPED_NOTE,
     WAITING,
     RunRecord,
 )
@@ -32,10 +34,12 @@ from paxos_ray.machines.context import Context
 from paxos_ray.machines.errors import UnknownRun, WrongRunState
 from paxos_ray.machines.level import Feature
 from paxos_ray.machines.standard.backlog import OVER_QUOTA, Backlog
-from paxos_ray.machines.standard.base import Standard, check_quota
+from paxos_ray.machines.standard.base import Standard, check_quota, first
 from paxos_ray.machines.stored.tables import TablePlace
 from paxos_ray.machines.values.paged_snapshot import Fields
 from paxos_ray.machines.values.reprs import last_exception
+
+_SEARCHED_STEPS: Final = 100  # of a run, for one that waits for a stopped limit
 
 
 class StoreBase(Standard):
@@ -108,6 +112,8 @@ class StoreBase(Standard):
         run = _as_known_to_programs(run)
         if run.state == QUEUED and (paused := self._runs.paused_ahead(run)) is not None:
             run = run._replace(note=_describe_paused(paused, is_of_actor=paused.key == run.key))
+        if self._permits.stopped and self._waits_for_stopped(run):
+            run = run._replace(note=f"{run.note}; {STOPPED_NOTE}")
         steps = self._runs.steps
         if steps.attempt_count and run.state in (RUNNING, WAITING):
             attempts = list(whereabouts_of(steps.attempts(run.key, run.id)))
@@ -118,6 +124,13 @@ class StoreBase(Standard):
             run = run._replace(note=f"{run.note}; {effect} while the island is full")
         unread: Any = self._runs.unread(run) or ()  # earlier releases expect just so many fields
         return tuple(run._replace(payload=payload, signals=unread))
+
+    def _waits_for_stopped(self, run: RunRecord) -> bool:
+        stopped = self._permits.stopped
+        if run.state == QUEUED:
+            return run.note == BLOCKED_NOTE and MAX_RUNS in stopped
+        lanes = first(self._runs.requests.lanes_of(run.key, run.id), _SEARCHED_STEPS)
+        return any(lane.limit in stopped for lane in lanes)
 
     def _known(self, key: str, id: str) -> RunRecord:
         if (run := self._runs.get(key, id)) is None:

@@ -9,7 +9,7 @@ from paxos_ray.machines.actors.methods.base import StoreBase
 from paxos_ray.machines.actors.schema.attribute_rows import NO_ATTRIBUTES
 from paxos_ray.machines.actors.schema.family_rows import FamilyPage, Link, Parent, ParentId
 from paxos_ray.machines.actors.schema.keys import slot_of
-from paxos_ray.machines.actors.schema.rows import FAILED, AttemptRow
+from paxos_ray.machines.actors.schema.rows import FAILED, AttemptRow, SentRow
 from paxos_ray.machines.actors.schema.run_rows import (
     CANCEL_RUN,
     CONTINUED,
@@ -220,6 +220,24 @@ class FamilyMethods(StoreBase):
         for child, force in families.take_swept():
             self._cancel_child(context, child, force)
 
+    def _inherit_before_start(self, context: Context, messages: Sequence[SentRow]) -> None:
+        """A commit creates the run of a call, and `adopt_run` comes only after it. But the run must
+        be admitted under its parent's tenant and priority."""
+        for sent in messages:
+            if sent.operation[:2] == (self.name, "actors.adopt_run"):
+                fields, key, id = sent.arguments
+                parent = Parent._make(fields)
+                store = self._stores.get(parent.group)
+                if store is not None and self._runs.get(key, id) is None:
+                    self._inherit(context, store, (parent.key, parent.id), (key, id))
+
+    def _inherit(
+        self, context: Context, store: FamilyMethods, parent: RunKey, child: RunKey
+    ) -> None:
+        inherited = store._runs.attributes.of(parent)._replace(tags=())
+        if inherited not in (NO_ATTRIBUTES, self._runs.attributes.of(child)):
+            self._runs.set_attributes(context, child, inherited)
+
     def _note_attempt(self, attempt: AttemptRow) -> None:
         """A host has made an attempt at a message, which is still in the mail."""
         mail = self._mail.get(attempt.slot, attempt.number)
@@ -269,9 +287,7 @@ class FamilyMethods(StoreBase):
             return
         link = Link(*parent[:3], *runs.parent_id(run), parent.is_cleanup, timer_id)
         families.add(child, link)
-        inherited = runs.attributes.of((run.key, run.id))._replace(tags=())
-        if inherited != NO_ATTRIBUTES:
-            self._runs.set_attributes(context, child, inherited)
+        self._inherit(context, store, (run.key, run.id), child)
         order = runs.families.order_of((run.key, run.id))
         if order is not None and order.concerns(link):
             self._cancel_child(context, child, order.force)

@@ -104,7 +104,7 @@ class HostMethods(StoreBase):
         self._items.drop_drafts([each.slot for each in claimed])
         for each in claimed:
             self._runs.resume(context, each.slot)
-        self._runs.queues.renew_offers([each.slot for each in claimed])
+        self._runs.requests.renew_offers([each.slot for each in claimed])
         self._runs.wake_waiting(context)
         # Resuming runs adds messages, so `last_message` may have grown since the claim.
         now = self._hosts.slots

@@ -4,7 +4,7 @@ repeated."""
 from __future__ import annotations
 
 from collections import deque
-from collections.abc import Iterable
+from collections.abc import Callable, Iterable
 from sys import maxsize
 from typing import Any, Final
 
@@ -13,12 +13,16 @@ from paxos_ray.machines.actors.runs.records import ActorRuns
 from paxos_ray.machines.actors.schema.answers import Blockage, LimitsSummary
 from paxos_ray.machines.actors.schema.limit_rows import (
     MAX_LIMITS,
+    MAX_RUNS,
+    MINUTE_MS,
     NO_BOUND,
     PROCESSES,
     Bounds,
+    LimitDetails,
     LimitUse,
     PermitRow,
     Refusals,
+    share_of,
 )
 from paxos_ray.machines.actors.schema.run_rows import BEGUN, ENDED, RunRecord, RunRow
 from paxos_ray.machines.actors.schema.step_rows import ASK, AttemptName, StepOrder
@@ -27,6 +31,7 @@ from paxos_ray.machines.errors import InvalidArguments
 from paxos_ray.machines.level import Feature
 from paxos_ray.machines.standard.base import first
 from paxos_ray.machines.standard.method_spec import change, query, since
+from paxos_ray.machines.standard.table import span
 from paxos_ray.machines.values.argument_kinds import (
     FLAG,
     NATURAL,
@@ -37,24 +42,34 @@ from paxos_ray.machines.values.argument_kinds import (
 )
 from paxos_ray.machines.values.paged_snapshot import Fields
 
-_MAX_RUNS: Final = ""  # its name among the declared limits
 _NAMED_PARENTS: Final = 3
 _SEARCHED_GUESTS: Final = 100  # runs beyond the limit that have no queued descendant
+_SEARCHED_TENANTS: Final = 5  # that wait for their own bounds
+_SEARCHED_OF_OTHERS: Final = 1_000  # begun runs, for those without a tenant
 _SEARCHED_CHILDREN: Final = 20  # of one run in one group
 _SEARCHED_DESCENDANTS: Final = 20  # whose children are searched, for each run under the limit
 
 
-def _are_bounds(value: object) -> bool:
-    is_row = type(value) is tuple and len(value) == len(Bounds._fields)
-    return value is None or (is_row and all(map(NATURAL.fits, value)))  # type: ignore[call-overload]
+def _are_bounds(value: Any, parts: int = 1) -> bool:
+    is_row = type(value) is tuple and len(value) == parts * len(Bounds._fields)
+    return is_row and all(map(NATURAL.fits, value))
 
 
-_LIMITS: Final = ArgumentKind(
-    "bounds by name",
-    lambda value: (
-        type(value) is dict
-        and all(TEXT.fits(name) and name and _are_bounds(each) for name, each in value.items())
-    ),
+def _by_name(fits: Callable[[object], bool]) -> ArgumentKind:
+    return ArgumentKind(
+        "bounds by name",
+        lambda value: (
+            type(value) is dict
+            and all(TEXT.fits(name) and name for name in value)
+            and all(each is None or fits(each) for each in value.values())
+        ),
+    )
+
+
+_LIMITS: Final = _by_name(_are_bounds)
+_WIDE_LIMITS: Final = _by_name(lambda value: _are_bounds(value) or _are_bounds(value, parts=2))
+_WIDE_MAX_RUNS: Final = ArgumentKind(
+    "a number or bounds", lambda value: NATURAL.fits(value) or _are_bounds(value, parts=2)
 )
 _for_limits = since(Feature.LIMITS)
 
@@ -76,26 +91,60 @@ class LimitMethods(StoreBase):
         """Set `max_runs` unless it is None, and set or remove these `limits`. A value `is_declared`
         if a program passes it with the class. Then it has an effect only if it is new, so that a
         program which restarts does not undo what an operator has set."""
-        given: dict[str, Any] = limits if max_runs is None else {_MAX_RUNS: max_runs, **limits}
+        self.set_bounds(context, max_runs, limits, is_declared)
+
+    @since(Feature.ADMISSION)
+    @change(max_runs=maybe(_WIDE_MAX_RUNS), limits=_WIDE_LIMITS, is_declared=FLAG)
+    def set_bounds(
+        self,
+        context: Context,
+        max_runs: int | Fields | None,
+        limits: dict[str, Fields | None],
+        is_declared: bool,
+    ) -> None:
+        """As `set_limits`, and each limit may have bounds for each tenant: see `bounds_in`."""
+        given: dict[str, Any] = limits if max_runs is None else {MAX_RUNS: max_runs, **limits}
         permits = self._permits
         declared = permits.declared
         if is_declared:
             given = {
                 n: each for n, each in given.items() if each is None or each != declared.get(n)
             }
-        after = {**permits.bounds, **given, _MAX_RUNS: None}
+        after = {**permits.bounds, **given, MAX_RUNS: None}
         if sum(each is not None for each in after.values()) > MAX_LIMITS:
             raise InvalidArguments(f"a group of actors can have at most {MAX_LIMITS} limits")
         for name, value in given.items():
-            if value is None:
-                permits.remove(name)
-                continue
-            if name == _MAX_RUNS:
-                self._runs.max_runs = value
-            else:
-                permits.bounds[name] = value
-            if is_declared:
+            self._set_limit(name, value)
+            if is_declared and value is not None:
                 declared[name] = value
+
+    def _set_limit(self, name: str, value: Any) -> None:
+        permits = self._permits
+        any_share = share_of(name, "")
+        of_tenants = permits.bounds_of(any_share)
+        if value is None:
+            permits.remove(name)
+        elif name == MAX_RUNS:
+            permits.max_runs = value
+        else:
+            permits.bounds[name] = value
+        if permits.bounds_of(any_share) != of_tenants:
+            self._runs.admission.refresh_tenants(name)
+        self._runs.admission.refresh(name)
+
+    @since(Feature.ADMISSION)
+    @change(limit=TEXT, is_stopped=FLAG)
+    def stop_admission(self, context: Context, limit: str, is_stopped: bool) -> list[str] | None:
+        """Stop or resume a limit. If that is unknown, this returns the names of the known ones."""
+        permits = self._permits
+        if limit != MAX_RUNS and limit not in permits.bounds:
+            return sorted(permits.bounds)
+        if is_stopped:
+            permits.stopped[limit] = None
+        else:
+            permits.stopped.pop(limit, None)
+        self._runs.admission.refresh(limit)
+        return None
 
     @_for_limits
     @change(host=TEXT)
@@ -109,7 +158,7 @@ class LimitMethods(StoreBase):
     def held_runs(self, keys: list[str]) -> list[str] | None:
         """Those of these actors whose runs wait for `max_runs`; None if there is no such limit.
         The name is part of the protocol."""
-        if self._runs.max_runs == NO_BOUND:
+        if not self._permits.limits_runs:
             return None
         return [key for key in keys if self._runs.blocked_run(key) is not None]
 
@@ -117,7 +166,7 @@ class LimitMethods(StoreBase):
     @query(limit=TEXT, keys=list_of(TEXT))
     def queued_actors(self, limit: str, keys: list[str]) -> list[str]:
         """Those of these actors that a limit `blocks`."""
-        return [key for key in keys if self._runs.queues.blocks(limit, key)]
+        return [key for key in keys if self._runs.requests.blocks(limit, key)]
 
     @_for_limits
     @change(keys=list_of(TEXT))
@@ -136,20 +185,20 @@ class LimitMethods(StoreBase):
 
     def _apply_permits(self, context: Context, host: str, rows: Iterable[PermitRow]) -> Refusals:
         """Apply the accepted rows of a commit."""
-        queues = self._runs.queues
+        requests = self._runs.requests
         bounds = self._permits.bounds
         queued = []
         unknown = []
         for row in rows:
             name = row.key, row.id, row.step
             if not row.limit:
-                queues.withdraw(name)
+                requests.withdraw(name)
             elif not row.permit:
-                queues.wait(name, row.limit)
+                requests.wait(name, row.limit)
             elif row.limit not in bounds:
-                queues.withdraw(name)
+                requests.withdraw(name)
                 unknown.append(row.permit)
-            elif not queues.take(PROCESSES if row.is_detached else host, row, context.stamp):
+            elif not requests.take(PROCESSES if row.is_detached else host, row, context.stamp):
                 queued.append(row.permit)
         return Refusals(queued, unknown, sorted(bounds) if unknown else [])
 
@@ -157,15 +206,38 @@ class LimitMethods(StoreBase):
         """Those that the group has given up or let go, and whose attempts may still be running."""
         return [host for host in self._permits.hosts() if self._hosts.view(host) is None]
 
-    def _blockage(self) -> Blockage | None:
-        """None unless runs with queued descendants fill `max_runs` by themselves."""
+    def _blockage(self) -> tuple[str | None, Blockage] | None:
+        """None unless runs with queued descendants fill `max_runs` by themselves; or else the
+        bound of a tenant, which this returns, too."""
         runs = self._runs
-        spare = min(runs.begun_count - runs.max_runs, _SEARCHED_GUESTS)
-        if spare < 0 or not runs.blocked_count:
+        if not runs.blocked_count:
+            return None
+        for tenant in (None, *first(runs.admission.full_tenants(MAX_RUNS), _SEARCHED_TENANTS)):
+            if (blockage := self._blockage_of(tenant)) is not None:
+                return tenant, blockage
+        return None
+
+    def _begun_runs(self, tenant: str | None) -> Iterable[RunRecord]:
+        """Those of a tenant, or else all. The latest come first."""
+        tables = self._tables
+        if tenant:
+            rows = tables.begun_of_tenants.items(*span(tenant), reverse=True)
+            return (tables.runs[key, id] for _, (key, id) in rows)
+        begun = self._runs.listed(list(BEGUN), before=maxsize)
+        if tenant is None:
+            return begun
+        latest = first(begun, _SEARCHED_OF_OTHERS)
+        return (run for run in latest if not self._runs.attributes.of((run.key, run.id)).tenant)
+
+    def _blockage_of(self, tenant: str | None) -> Blockage | None:
+        scope = MAX_RUNS if tenant is None else share_of(MAX_RUNS, tenant)
+        at_once = self._permits.bounds_of(scope).at_once
+        spare = min(self._permits.running(scope) - at_once, _SEARCHED_GUESTS)
+        if spare < 0 or not at_once:
             return None
         families = []
         since_ms = 0
-        for parent in runs.listed(list(BEGUN), before=maxsize):
+        for parent in self._begun_runs(tenant):
             if (found := self._blocked_descendant(parent)) is not None:
                 child, blocked = found
                 families.append((parent.key, parent.id, child.key, child.id))
@@ -174,6 +246,8 @@ class LimitMethods(StoreBase):
                 spare -= 1
             else:
                 return None
+        if len(families) < at_once:
+            return None
         return Blockage(len(families), families[-_NAMED_PARENTS:][::-1], since_ms)
 
     def _blocked_descendant(self, parent: RunRecord) -> tuple[RunRecord, RunRecord] | None:
@@ -198,16 +272,38 @@ class LimitMethods(StoreBase):
     def _runs_of_all_groups(self) -> list[ActorRuns]:
         return [store._runs for _, store in sorted(self.island.stores.items())]  # noqa: SLF001
 
+    def _use_of(self, limit: str) -> LimitUse:
+        permits = self._permits
+        at_once, rate, period_ms = permits.bounds_of(limit)
+        per_minute = rate if period_ms == MINUTE_MS else NO_BOUND
+        last_minute = permits.counted_starts(limit) if per_minute else 0
+        waiting = self._tables.requests_per_limit.get(limit, 0)
+        if limit == MAX_RUNS:
+            waiting = self._runs.blocked_count
+        return LimitUse(at_once, per_minute, permits.running(limit), last_minute, waiting)
+
     def _limits_summary(self) -> LimitsSummary:
         summary: LimitsSummary = {}
-        runs = self._runs
-        if runs.max_runs:
-            use = LimitUse(runs.max_runs, NO_BOUND, runs.begun_count, 0, runs.blocked_count)
-            summary["max_runs"] = tuple(use)
-            if (blockage := self._blockage()) is not None:
+        permits = self._permits
+        names = list(permits.bounds)
+        if names:
+            summary["limits"] = {name: tuple(self._use_of(name)) for name in names}
+        if permits.limits_runs:
+            names.append(MAX_RUNS)
+            summary["max_runs"] = tuple(self._use_of(MAX_RUNS))
+            if (found := self._blockage()) is not None:
+                tenant, blockage = found
                 summary["blockage"] = tuple(blockage)
-        if bounds := self._permits.bounds:
-            summary["limits"] = {name: tuple(runs.queues.use(name)) for name in bounds}
+                if tenant is not None:
+                    summary["blocked_tenant"] = tenant
+        for name in names:
+            bounds = permits.plain_bounds(name)
+            has_period = permits.bounds_of(name).period_ms != MINUTE_MS
+            if has_period or _are_bounds(bounds, parts=2) or name in permits.stopped:
+                details = LimitDetails(
+                    bounds, permits.counted_starts(name), name in permits.stopped
+                )
+                summary.setdefault("limit_details", {})[name] = tuple(details)
         if departed := self._departed_hosts():
             summary["departed"] = departed
         return summary

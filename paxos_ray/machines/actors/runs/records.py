@@ -15,8 +15,10 @@ from itertools import islice
 from sys import maxsize
 from typing import Any, Final
 
+from paxos_ray.machines.actors.limits.admission import AdmissionQueue
 from paxos_ray.machines.actors.limits.permits import ActorPermits
-from paxos_ray.machines.actors.limits.queues import LimitQueues
+from paxos_ray.machines.actors.limits.requests import StepRequests
+from paxos_ray.machines.actors.limits.run_limit import RunLimit
 from paxos_ray.machines.actors.runs.attributes import Attributes
 from paxos_ray.machines.actors.runs.expiry import RunExpiry
 from paxos_ray.machines.actors.runs.failures import Failures
@@ -39,7 +41,7 @@ from paxos_ray.machines.actors.schema.holders import (
     tag_of,
 )
 from paxos_ray.machines.actors.schema.keys import slot_of
-from paxos_ray.machines.actors.schema.limit_rows import NO_BOUND
+from paxos_ray.machines.actors.schema.limit_rows import MAX_RUNS
 from paxos_ray.machines.actors.schema.rows import (
     AT,
     DEAD,
@@ -107,7 +109,8 @@ class ActorRuns:
 
     __slots__ = (
         *("_expiry", "_hosts", "_last", "_mail", "_of_timers", "_places", "_runs", "_tables"),
-        *("families", "island", "journals", "max_runs", "queues", "retained", "steps", "versions"),
+        *("families", "island", "journals", "requests", "retained", "steps", "versions"),
+        *("_limit", "_permits", "admission"),
         "attributes",
         *("failures", "group"),
         "search",
@@ -135,13 +138,15 @@ class ActorRuns:
         self.attributes = Attributes(tables)
         self.families = Families(tables)
         self.journals = Journals(tables, items)
-        self.queues = LimitQueues(tables, permits)
+        self.admission = AdmissionQueue(tables, permits)
+        self.requests = StepRequests(tables, permits, self.admission)
         self.retained = RetainedRuns(tables)
         self.search = RunSearch(tables)
         self.steps = ActorSteps(tables, permits)
         self.versions = RunVersions(tables, hosts)
         self.failures = Failures(hosts, self.versions)
-        self.max_runs = NO_BOUND
+        self._permits = permits
+        self._limit = RunLimit(tables, permits, self.admission)
 
     @property
     def blocked_count(self) -> int:
@@ -152,11 +157,6 @@ class ActorRuns:
     def last_number(self) -> int:
         """The number of the latest run."""
         return self._last
-
-    @property
-    def begun_count(self) -> int:
-        """The number of runs that count towards `max_runs`."""
-        return len(self._tables.active_runs) - self.blocked_count
 
     def get(self, key: str, id: str) -> RunRecord | None:
         """A run, if it is known."""
@@ -178,7 +178,8 @@ class ActorRuns:
         ahead = self.get(queued.key, self.active(queued.key))
         if ahead is None or ahead.state != BLOCKED:
             return ahead if ahead is not None and ahead.state == PAUSED else None
-        if self._tables.runs_per_state.get(PAUSED, 0) < self.max_runs:
+        paused = self._tables.runs_per_state.get(PAUSED, 0)
+        if not 0 < self._permits.bounds_of(MAX_RUNS).at_once <= paused:
             return None
         return next(self.listed([PAUSED], before=maxsize), None)
 
@@ -238,7 +239,8 @@ class ActorRuns:
         if (indexed := self._runs.get(name)) is not None:
             self.search.remove(indexed, self.attributes.of(name))
             self.search.add(indexed, attributes)
-        self.attributes.put(name, attributes)
+        with self._limit.changing_attributes(name):
+            self.attributes.put(name, attributes)
 
     def retry(self, context: Context, run: RunRecord, options: bytes = _NO_ARGUMENTS) -> None:
         """Queue a failed run again. Its host gets the `options` in place of arguments."""
@@ -288,14 +290,14 @@ class ActorRuns:
         if run is None:
             run = self._new(context, row.key, row.id, row.method, digest=b"")
         is_start = run.state == QUEUED and row.state == RUNNING
-        if is_start and self.max_runs and self._must_wait(run):
+        if is_start and self._permits.limits_runs and self._must_wait(run):
             row = row._replace(state=BLOCKED, note=BLOCKED_NOTE)
         for order in row.orders:
             resets = self.steps.apply(run.key, run.id, StepOrder._make(order), wall_ms(context))
             row = row._replace(output=row.output + resets)
         is_continued = row.state == CONTINUED
         if is_continued:
-            self.queues.withdraw_run(run.key, run.id)
+            self.requests.withdraw_run(run.key, run.id)
             self.steps.end_run(run.key, run.id, wall_ms(context), keeps_checkpoints=False)
             self.journals.clear_journal(run)
             run = run._replace(entries=0)
@@ -395,19 +397,20 @@ class ActorRuns:
 
     def wake_waiting(self, context: Context) -> None:
         """Wake the first of the runs and steps for which their limits have room."""
+        if not self._tables.fronts_per_limit:
+            return
         for _ in range(_WOKEN_PER_ENTRY):
-            if not self._can_admit():
+            first = self.admission.first(MAX_RUNS) if self.admission.is_ready(MAX_RUNS) else None
+            if first is None:
                 break
-            _, (key, _) = next(self._tables.runs_by_state.items(*span(BLOCKED)))
+            key, _ = first.name
             self.admit(context, [key])
-        for key, id, step in islice(self.queues.offer(), _WOKEN_PER_ENTRY):
+        for key, id, step in islice(self.requests.offer(), _WOKEN_PER_ENTRY):
             self.send(context, key, id, OFFER, step.encode(errors="surrogatepass"))
 
     def _must_wait(self, run: RunRecord) -> bool:
         """For `max_runs`. A run that is ahead of a guest at its actor passes the limit, too."""
-        if not self.blocked_count and self._has_room():
-            return False
-        return not self._has_guest(run.key)
+        return not (self._limit.may_begin(run) or self._has_guest(run.key))
 
     def _has_guest(self, key: str) -> bool:
         """Whether a run of this actor can use the place of an owner now."""
@@ -424,12 +427,6 @@ class ActorRuns:
 
     def _has_failed(self, name: tuple[str, str]) -> bool:
         return self._runs[name].state == FAILED
-
-    def _has_room(self) -> bool:
-        return not self.max_runs or self.begun_count < self.max_runs
-
-    def _can_admit(self) -> bool:
-        return BLOCKED in self._tables.runs_per_state and self._has_room()
 
     def pass_on_order(self, run: RunRecord) -> None:
         """Have the children of a run cancelled, if an order waits for that: see `families`."""
@@ -457,15 +454,15 @@ class ActorRuns:
         if self.families.is_sweeping:
             return 0
         if not self._last:  # the group has never had a run
-            return self.queues.due()
-        if self.retained.is_releasing or self._can_admit():
+            return self.admission.due()
+        if self.retained.is_releasing:
             return 0
-        due = [each for each in (self._expiry.due(), self.queues.due()) if each is not None]
+        due = [each for each in (self._expiry.due(), self.admission.due()) if each is not None]
         return min(due, default=None)
 
     def tick(self, context: Context) -> None:
         """Remove some of the runs that have expired. One that is retained waits for its holders."""
-        self.queues.tick(context.stamp)
+        self.admission.tick(context.stamp)
         self.wake_waiting(context)
         for name in self.retained.take_freed():
             is_final = self._runs[name].state in FINAL
@@ -580,11 +577,14 @@ class ActorRuns:
         if old is not None and old.state == new.state:
             self._runs.put((new.key, new.id), new)
             return
-        if (new.state in BEGUN) if old is None else not (old.state in BEGUN and new.state in BEGUN):
+        stays_begun = old is not None and old.state in BEGUN and new.state in BEGUN
+        if (new.state in BEGUN) if old is None else not stays_begun:
             self.versions.note_state(context, old, new)
         self._runs.put((new.key, new.id), new)
+        if not stays_begun:
+            self._limit.note_state(old, new, context.stamp)
         if new.state in ENDED or new.state == PAUSED:
-            self.queues.withdraw_run(new.key, new.id)  # it would never use an offer
+            self.requests.withdraw_run(new.key, new.id)  # it would never use an offer
             self.pass_on_order(new)
         if new.state in FINAL:  # a failed run stays until it is retried or deleted
             self._close(context, new)
@@ -606,14 +606,12 @@ class ActorRuns:
         """Its part of the head."""
         head = {"last run": self._last, **self.families.snapshot(), **self._expiry.snapshot()}
         head |= self.versions.snapshot() | self.failures.snapshot()
-        if self.max_runs:  # snapshots of earlier feature levels must not have this key
-            head["max runs"] = self.max_runs
         return head
 
     def load(self, head: Any) -> None:
         """See `Standard.load`."""
         self._last = natural(head.get("last run", 0))
-        self.max_runs = natural(head.get("max runs", NO_BOUND))
+        self.admission.rebuild()
         self.families.load(head)
         self._expiry.load(head)
         self.versions.load(head)

@@ -246,6 +246,8 @@ class LimitsSummary(TypedDict, total=False):
     max_runs: Fields  # its `LimitUse`, if the group has that limit
     limits: dict[str, Fields]  # likewise, by name
     blockage: Fields  # a `Blockage`, if there is one; from release 0.13 on
+    blocked_tenant: str  # if that concerns only the bound of this tenant; likewise
+    limit_details: dict[str, Fields]  # the `LimitDetails` of those that need them; likewise
     departed: list[str]  # the hosts with permits that are not among its `hosts`
 
 

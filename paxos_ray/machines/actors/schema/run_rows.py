@@ -30,6 +30,9 @@ Only the store and hosts know it. Programs see such a run as queued. Its value i
 BLOCKED_NOTE: Final = "the limit max_runs"
 """The note of such a run. It is part of the state."""
 
+STOPPED_NOTE: Final = "admission is stopped"
+"""Programs get this at the end of a note, if the run or its step waits for a stopped limit."""
+
 NOTE: Final = "note"
 CONTINUED: Final = "continued"
 """In place of the state in a `RunRow`. The entries of a note are added to the journal, and nothing

@@ -1,0 +1,106 @@
+"""`paxos-ray actors limit`: changes, stops and resumes a limit."""
+
+from __future__ import annotations
+
+from dataclasses import replace
+from functools import partial
+from typing import Annotated, Any
+
+import typer
+
+import paxos_ray
+from paxos_ray.cli import cluster, secret
+from paxos_ray.cli.commands.actor_lookup import Group, find_actors, within
+from paxos_ray.cli.exit_codes import CommandError, Exit
+from paxos_ray.cli.options import Address, IslandName, Json, Timeout, number
+from paxos_ray.cli.output.render import print_json, print_table
+from paxos_ray.cli.output.status_table import actors_json, actors_table, limit_notes
+
+
+def _flag(name: str, help: str) -> Any:
+    return typer.Option(name, help=help)
+
+
+def limit(
+    name: IslandName,
+    group: Group,
+    limit_name: Annotated[
+        str, typer.Argument(metavar="LIMIT", help="The name of a limit on steps, or max_runs.")
+    ],
+    at_once: Annotated[int | None, number("The most attempts, or runs, at once.")] = None,
+    per_minute: Annotated[int | None, number("The most that begin in a minute.")] = None,
+    rate: Annotated[int | None, number("The most that begin in any --period.")] = None,
+    period: Annotated[
+        float | None, typer.Option(metavar="SECONDS", help="The period of --rate.")
+    ] = None,
+    lift: Annotated[bool, _flag("--lift", "Remove the bounds that you do not name.")] = False,
+    each_tenant: Annotated[
+        bool, _flag("--each-tenant", "Change the bounds of each tenant, not those of the whole.")
+    ] = False,
+    stop: Annotated[bool, _flag("--stop", "Let nothing more begin under this limit.")] = False,
+    resume: Annotated[bool, _flag("--resume", "Undo --stop.")] = False,
+    address: Address = None,
+    timeout: Timeout = 30.0,
+    as_json: Json = False,
+) -> None:
+    """Change, stop or resume a limit, while runs go on. A bound that you do not name stays, except
+    with --lift."""
+    try:
+        given = paxos_ray.Limit(at_once=at_once, per_minute=per_minute, rate=rate, period_s=period)
+    except paxos_ray.InvalidArgument:
+        raise typer.BadParameter(
+            "Pass either --per-minute, or --rate with a --period from 0.001 seconds to 366 days."
+        ) from None
+    changes_bounds = lift or given != paxos_ray.Limit()
+    if (stop and resume) or ((stop or resume) and (changes_bounds or each_tenant)):
+        raise typer.BadParameter("Pass --stop or --resume alone: each concerns the whole limit.")
+    if not (changes_bounds or stop or resume):
+        raise typer.BadParameter(
+            "Pass --at-once, --per-minute, --rate, --lift, --stop or --resume."
+        )
+    with cluster.running(address):
+        actors = find_actors(name, group, timeout)
+        limits = within(timeout, actors.status).limits
+        if limit_name != "max_runs" and limit_name not in limits:
+            known = f", but {', '.join(map(repr, limits))}" if limits else ""
+            raise CommandError(f"{group!r} has no limit {limit_name!r}{known}", Exit.REFUSED)
+        if changes_bounds:
+            new = _limit_of(limits.get(limit_name))
+            if each_tenant:
+                share = _changed(new.each_tenant or paxos_ray.Limit(), given, lift)
+                new = replace(new, each_tenant=share)
+            else:
+                new = _changed(new, given, lift)
+            option = (
+                {"max_runs": new} if limit_name == "max_runs" else {"limits": {limit_name: new}}
+            )
+            within(timeout, partial(secret.attach(name).actors, group, **option))
+        else:
+            change = actors.stop_admission if stop else actors.resume_admission
+            within(timeout, partial(change, limit_name))
+        status = within(timeout, actors.status)
+    if as_json:
+        print_json({"island": name, **actors_json(status)})
+    else:
+        print_table(f"{name}: durable actors", actors_table([status]), limit_notes(status))
+
+
+def _limit_of(status: paxos_ray.LimitStatus | None) -> paxos_ray.Limit:
+    if status is None:
+        return paxos_ray.Limit()
+    return paxos_ray.Limit(
+        at_once=status.at_once,
+        per_minute=status.per_minute,
+        rate=status.rate,
+        period_s=status.period_s,
+        each_tenant=status.each_tenant,
+    )
+
+
+def _changed(old: paxos_ray.Limit, given: paxos_ray.Limit, lift: bool) -> paxos_ray.Limit:
+    if lift:
+        return given
+    new = replace(old, at_once=given.at_once or old.at_once)
+    if given.per_minute or given.rate:
+        new = replace(new, per_minute=given.per_minute, rate=given.rate, period_s=given.period_s)
+    return new

@@ -1,0 +1,147 @@
+"""Checks whom the store admits, by comparing its runs, requests and permits after each entry.
+
+It reads none of the tables of the queue itself.
+"""
+
+from __future__ import annotations
+
+from collections import Counter, defaultdict
+from typing import Any, Final, NamedTuple
+
+from paxos_ray.machines.actors.schema.limit_rows import (
+    MAX_RUNS,
+    Bounds,
+    Lane,
+    PermitRow,
+    lane_in,
+)
+from paxos_ray.machines.actors.schema.run_rows import BEGUN, BLOCKED
+from paxos_ray.machines.actors.tables import Tables
+from paxos_ray.machines.operations import Operation
+from paxos_ray.simulation.workloads import limit_ledger
+from paxos_ray.simulation.world.monitor import Violation
+
+IN_TURN: Final = "tenants in turn"
+BY_PRIORITY: Final = "lowest priority first"
+STOPPED: Final = "nothing begins while stopped"
+RUN_RATE: Final = "runs in a period"
+"""The names of the checks."""
+
+
+class _View(NamedTuple):
+    """The store after an entry: by lane, those that are `waiting` without an offer, and the number
+    of `offers`; and the lane of each permit and begun run, which are the `holders`."""
+
+    waiting: dict[Lane, set[object]]
+    offers: Counter[Lane]
+    holders: dict[object, Lane]
+
+
+class AdmissionLedger:
+    """`lanes` has the tenant and the priority of the runs of each actor. `bounds` has the present
+    ones of each limit and share, `highest` the highest so far, and `stopped` the stopped limits."""
+
+    def __init__(self, counts: Counter[str]) -> None:
+        self.lanes: dict[str, tuple[str, int]] = {}
+        self.bounds: dict[str, Bounds] = {}
+        self.highest: dict[str, Bounds] = {}
+        self.stopped: set[str] = set()
+        self._counts = counts
+        self._view = _View({}, Counter(), {})
+        self._passed: dict[Lane, Counter[Lane]] = {}  # how often each other lane has passed one
+        self._starts: defaultdict[str, list[int]] = defaultdict(list)  # of runs
+
+    def check(self, tables: Tables, operation: Operation | None, now: int) -> None:
+        """An entry was applied, perhaps with this operation."""
+        before = self._view
+        self._view = after = self._view_of(tables)
+        if after == before:
+            return
+        served = after.offers.copy()
+        served.subtract(before.offers)
+        resumed = _resumed_permits(operation)
+        for holder, lane in after.holders.items():
+            if holder not in before.holders:
+                self._check_start(lane, now)
+                served[lane] += holder not in resumed
+        self._passed = {
+            lane: self._passed.get(lane, Counter())
+            for lane, names in sorted(after.waiting.items())
+            if not (served[lane] or before.offers[lane])
+            and not names.isdisjoint(before.waiting.get(lane, ()))
+            and self._has_room(lane, before)
+            and self._has_room(lane, after)
+        }
+        for lane, passed in self._passed.items():
+            for other, count in served.items():
+                if other.limit == lane.limit:
+                    self._check_passing(lane, passed, other, count)
+
+    def note_new_bounds(self) -> None:
+        """A tenant may have had no room until now."""
+        self._passed = {}
+        self._view = self._view._replace(waiting={})
+
+    def _check_passing(self, lane: Lane, passed: Counter[Lane], other: Lane, count: int) -> None:
+        if other.priority == lane.priority:
+            passed[other] += count
+            self._counts["tenant waits for its turn"] += count > 0
+            if passed[other] > 1:
+                raise Violation(IN_TURN, f"{other} is served twice while {lane} waits")
+        elif count > 0:
+            self._counts["priority goes first"] += 1
+            if other.priority > lane.priority:
+                raise Violation(BY_PRIORITY, f"{other} is served while {lane} waits")
+
+    def _check_start(self, lane: Lane, now: int) -> None:
+        """`LimitLedger` checks the bounds of steps, by the functions that really run."""
+        if lane.limit in self.stopped:
+            raise Violation(STOPPED, f"{lane} is served")
+        if lane.limit != MAX_RUNS:
+            return
+        begun = [each for each in self._view.holders.values() if each.limit == MAX_RUNS]
+        of_tenant = sum(each.tenant == lane.tenant for each in begun)
+        for scope, count in ((MAX_RUNS, len(begun)), (lane.share, of_tenant)):
+            bounds = self.highest.get(scope, Bounds())
+            if 0 < bounds.at_once < count:
+                raise Violation(limit_ledger.MAX_RUNS, f"{count} have begun in {scope!r}: {bounds}")
+            self._starts[scope].append(now)
+            recent = [each for each in self._starts[scope] if each >= now - bounds.period_ms]
+            if 0 < bounds.rate < len(recent):
+                raise Violation(RUN_RATE, f"runs begin in {scope!r} at {recent}: {bounds}")
+
+    def _has_room(self, lane: Lane, view: _View) -> bool:
+        """Whether a lane's tenant is sure to be below its own bounds."""
+        bounds = self.bounds.get(lane.share, Bounds())
+        users = [*view.holders.values(), *view.offers.elements()]
+        used = sum(each.share == lane.share for each in users)
+        self._counts["tenant waits for its bound"] += 0 < bounds.at_once <= used
+        return not (bounds.rate or 0 < bounds.at_once <= used)
+
+    def _view_of(self, tables: Tables) -> _View:
+        view = _View(defaultdict(set), Counter(), {})
+        for name, run in tables.runs.items():
+            lane = Lane(MAX_RUNS, *self.lanes[run.key])
+            if run.state == BLOCKED:
+                view.waiting[lane].add(name)
+            elif run.state in BEGUN:
+                view.holders[run.number] = lane
+        for step, request in tables.requests.items():
+            lane = Lane(lane_in(request.lane).limit, *self.lanes[step[0]])
+            if request.is_offered:
+                view.offers[lane] += 1
+            else:
+                view.waiting[lane].add(step)
+        for name, permit in tables.permits.items():
+            view.holders[name] = lane_in(permit.lane)
+        return view
+
+
+def _resumed_permits(operation: Operation | None) -> list[tuple[str, str]]:
+    """Those of a commit's attempts that replace lost ones. They have had their turn."""
+    if operation is None or operation[1] != "actors.commit_with_permits":
+        return []
+    arguments: Any = operation[2]
+    (host, *_), _, _, rows, *_ = arguments
+    permits = map(PermitRow._make, rows)
+    return [("" if row.is_detached else host, row.permit) for row in permits if row.is_resumed]
