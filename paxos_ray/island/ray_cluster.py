@@ -16,6 +16,7 @@ from ray.exceptions import GetTimeoutError, RayError, RayTaskError
 from ray.util.scheduling_strategies import NodeAffinitySchedulingStrategy
 
 from paxos_ray.client.live_iterator import limit_of
+from paxos_ray.client.tracing import untraced
 from paxos_ray.machines.values.checks import Duration
 from paxos_ray.released_names import keep_names
 from paxos_ray.transport.ray_calls import as_remote
@@ -143,7 +144,7 @@ def start(
     options: dict[str, Any] = {"num_cpus": num_cpus, "max_retries": 0}
     if node_id is not None:
         options["scheduling_strategy"] = NodeAffinitySchedulingStrategy(node_id, soft=False)
-    return Task(as_remote(function).options(**options).remote(*arguments))
+    return Task(untraced(as_remote(function).options(**options).remote, *arguments))
 
 
 def _current_cluster() -> Cluster:

@@ -15,6 +15,7 @@ from ray.exceptions import (
     WorkerCrashedError,
 )
 
+from paxos_ray.client.tracing import untraced
 from paxos_ray.coordinator.membership.nodes import living_nodes
 from paxos_ray.coordinator.membership.placement import Needs
 from paxos_ray.coordinator.relaying.members import Member, launch
@@ -115,7 +116,7 @@ def _gather(tasks: Mapping[Node, Any], files_in: Callable[[Any], object] | None)
 def run_on_node(node: str, function: Any, *arguments: Any) -> Any:
     """Run a function on this node. Returns the reference to its result."""
     options = {"num_cpus": 0, "max_retries": 0, **pinned_to(node)}
-    return as_remote(function).options(**options).remote(*arguments)
+    return untraced(as_remote(function).options(**options).remote, *arguments)
 
 
 def start_again(

@@ -24,6 +24,7 @@ from paxos_ray.client.flow_control import in_event_loop
 from paxos_ray.client.large_values import CallDeadline, fetch, is_lost, is_stored, send
 from paxos_ray.client.response import Response
 from paxos_ray.client.steps import current_step, is_in_step
+from paxos_ray.client.tracing import untraced
 from paxos_ray.durable.data.values import MESSAGE_BYTES, too_large
 from paxos_ray.handles.large_map import PATIENCE_S
 from paxos_ray.machines.actors.runs.values import PLACEHOLDER, REFERENCES_MAP, key_of_value
@@ -154,7 +155,7 @@ class Loan:
         with_patience(lambda: self._require_level(subject, len(pickled)), is_patient)
         try:
             with ending_on_error(self):
-                while not with_patience(lambda: self._store(packed, run), is_patient):
+                while not with_patience(lambda: untraced(self._store, packed, run), is_patient):
                     time.sleep(_RETRY_DELAY_S)
         except StorageError as error:
             why = f"{error.why}, so {subject} ({len(pickled):,} bytes) could not be stored"

@@ -1,11 +1,5 @@
-"""The spans of a run, and of the attempts at its steps.
-
-1. A span ends when the entry that ends its work is committed. So none is exported twice, and a
-   host that dies can only lose some.
-2. The id of a span follows from the journal. So a later host can end a span that another has
-   begun, and the spans that were exported below it still find their parent.
-3. While a method is replayed, the current span is not sampled, and so neither are its own.
-"""
+"""The spans of a run, and of the attempts at its steps. They follow the entries of its journal, by
+the rules "spans end with commits", "derived ids" and "silent replays"."""
 
 from __future__ import annotations
 

@@ -17,7 +17,6 @@ from opentelemetry.sdk.trace.sampling import ALWAYS_OFF, ParentBased
 
 import paxos_ray
 from paxos_ray import context, step, testing, workflow
-from paxos_ray.durable.calling.large_values import content_of
 from paxos_ray.durable.data.trace_headers import header_in
 from paxos_ray.durable.data.values import MESSAGE_BYTES
 from paxos_ray.durable.workflows.journal import Entry
@@ -114,8 +113,19 @@ class Order:
         if left:
             context().continue_as_new(left - 1)
 
+    @workflow
+    async def large(self) -> bytes:
+        return await step(bytes, MESSAGE_BYTES + 1)
+
     def later(self) -> None:
         context().after(1_000, self.rounds, 1)
+
+
+@paxos_ray.replicated
+class Desk:
+    def pass_on(self, order: Any) -> None:
+        with span("in a citizen"):
+            order.simple.send()
 
 
 @pytest.fixture
@@ -211,12 +221,14 @@ def test_each_way_to_begin_a_run_keeps_the_trace(
         "delayed": method.options(delay_ms=1).send,
         "large start": method.start,
     }
+    exported.clear()
     with span("request"):
         ways.get(way, method)(large)
     island.advance(1)
     ended(exported, "run orders.simple")
     caller = "request > simple orders" if "call" in way else "request"
     assert f"{caller} > run orders.simple > step work > simple" in leaves(exported)
+    assert len({each.context.trace_id for each in exported.get_finished_spans()}) == 1
 
 
 @pytest.mark.parametrize("way", ["__call__", "send", "start"])
@@ -227,6 +239,22 @@ def test_the_largest_arguments_have_room_for_the_header(
     with span("request"):
         getattr(orders[0].simple, way)(bytes(MESSAGE_BYTES - overhead))
     assert outcomes(ended(exported, "run orders.simple")) == [("completed", True)]
+
+
+def test_large_results_begin_no_traces(orders: Any, exported: Any) -> None:
+    exported.clear()
+    orders[0].large.start().result(LIMIT_S)
+    ended(exported, "run orders.large")
+    assert leaves(exported) == ["run orders.large > step bytes"]
+
+
+def test_a_replicated_method_passes_no_trace_on(island: Any, orders: Any, exported: Any) -> None:
+    """Its citizens would store different bytes."""
+    desk = island.deploy("desk", Desk)
+    with span("request"):
+        desk.pass_on(orders[0])
+    (run,) = ended(exported, "run orders.simple")
+    assert run.parent is None
 
 
 def test_the_run_of_a_timer_begins_a_trace_that_its_continuation_keeps(
@@ -395,17 +423,6 @@ def test_tracing_can_begin_during_a_run(
     ended(exported, "run orders.phases")
     assert "run orders.phases > step work > second" in leaves(exported)
     assert not named(exported, "first phase")
-
-
-def test_earlier_releases_can_read_the_arguments(island: Any, orders: Any, exported: Any) -> None:
-    with span("request") as request:
-        runs = [orders[0].simple.start(bytes(size)) for size in (1, MESSAGE_BYTES + 1)]
-    runs[1].result(LIMIT_S)
-    small, large = (arguments_of(island, run) for run in runs)
-    assert pickle.loads(small) == ((b"\0",), {})
-    assert content_of(large) is not None
-    assert header_in(small) == header_in(large)
-    assert f"{request.get_span_context().span_id:016x}" in header_in(small)
 
 
 def test_arguments_cannot_pass_for_a_header() -> None:
