@@ -49,6 +49,8 @@ class IslandActors(IslandObjects):
         drain_s: Duration | None = ...,
         turn_timeout_s: Duration | None = ...,
         keep_runs_s: Duration | None = ...,
+        keep_failed_runs_s: Duration | None = ...,
+        keep_idle_actors_s: Duration | None = ...,
         max_runs: float | Limit | None = ...,
         limits: Mapping[str, Limit | None] | None = ...,
         timeout_s: Duration | None = ...,
@@ -77,6 +79,8 @@ class IslandActors(IslandObjects):
         drain_s: Duration | None = None,
         turn_timeout_s: Duration | None = None,
         keep_runs_s: Duration | None = None,
+        keep_failed_runs_s: Duration | None = None,
+        keep_idle_actors_s: Duration | None = None,
         max_runs: float | Limit | None = None,
         limits: Mapping[str, Limit | None] | None = None,
         timeout_s: Duration | None = None,
@@ -112,6 +116,10 @@ class IslandActors(IslandObjects):
           workflow, this time begins anew after each large value that it reads or stores.
         - `keep_runs_s`: how long a run of a workflow is kept after it has completed or was
           cancelled; at first a day, and at least 10 s. A change applies to all runs that are kept.
+        - `keep_failed_runs_s`: the same for a failed run, from its last failure on; at first
+          `math.inf`. It stays longer while its parent or its `on_failure` handler may retry it.
+        - `keep_idle_actors_s`: an actor that has had no call, query, message or run for this time
+          is deleted; at first `math.inf`, and at least 10 s. A new time counts from the change on.
         - `max_runs`: the most runs that have begun and not ended; at first `math.inf`: no limit.
           A `Limit` can also bound their rate, and the runs of each tenant.
         - `limits`: a `Limit` for each name that steps use, at most 100. Those that are not named
@@ -129,6 +137,12 @@ class IslandActors(IslandObjects):
         deploy the same class but differ in unrelated classes, each replaces the hosts only once. A
         deployed class that a method imports in its body is the same class that states and arguments
         use, but `importlib.import_module` gives a second copy.
+
+        An idle actor is deleted up to a tenth of `keep_idle_actors_s` late, and never while it has
+        a timer, a waiting or dead message, or a run that is open or has failed. Such an actor is
+        looked at again after the same time. Its other runs stay for their `keep_runs_s`. `inspect`
+        and `keys` are no use of an actor, and neither is reading its runs. The time begins anew
+        when a restored island is released, and when hosts of an earlier release have had the actor.
 
         After a change of Python's minor version, the states are kept, but no host starts until you
         pass the class again, with the migrations that actors still need.
@@ -169,6 +183,8 @@ class IslandActors(IslandObjects):
             "drain_s": drain_s,
             "turn_timeout_s": turn_timeout_s,
             "keep_runs_s": keep_runs_s,
+            "keep_failed_runs_s": keep_failed_runs_s,
+            "keep_idle_actors_s": keep_idle_actors_s,
         }
         if not isinstance(args, list | tuple) or not isinstance(kwargs or {}, Mapping):
             raise InvalidArgument("args must be a tuple or a list, and kwargs a dict")

@@ -23,7 +23,7 @@ that needs the new level is refused at its caller, with `UpgradeNeeded`.
 | 14 | 0.10.0 | runs have journals of version 2; they keep late outcomes and unread signals, can continue as new, and can be retried from a step |
 | 15 | 0.11.0 | steps can be detached, and have checkpoints; runs have large values |
 | 16 | 0.12.0 | runs and steps can be limited; timers can follow a cron expression; runs know their parents and their latest output; a retry keeps the order of signals |
-| 17 | 0.13.0 | steps retry failed children; failures are counted, and can have handlers; a changed `keep_runs_s` applies to all runs; a retry can give steps new keys; runs have journals of version 3; all timers can be read; calls with tables are compared by their content; only a changed checkpoint is progress between two deaths of a detached step; the drain of its node is no death; runs have tenants, priorities and tags, and can be searched; limits are fair to tenants, and can be stopped; a child can begin in its parent's place under `max_runs`; a run that continues as new drops its oldest output; a method's signal for an unknown run is a dead message; hosts learn which calls may be repeated, and which actors wait for a limit; digests do not read every kept run; the keys of a retired object are removed over several entries; only the quota bounds the keys of a stored island; large tables lie in a state file |
+| 17 | 0.13.0 | steps retry failed children; failures are counted, and can have handlers; failed runs and idle actors can expire; a changed `keep_runs_s` applies to all runs; a retry can give steps new keys; runs have journals of version 3; all timers can be read; calls with tables are compared by their content; only a changed checkpoint is progress between two deaths of a detached step; the drain of its node is no death; runs have tenants, priorities and tags, and can be searched; limits are fair to tenants, and can be stopped; a child can begin in its parent's place under `max_runs`; a run that continues as new drops its oldest output; a method's signal for an unknown run is a dead message; hosts learn which calls may be repeated, and which actors wait for a limit; digests do not read every kept run; the keys of a retired object are removed over several entries; only the quota bounds the keys of a stored island; large tables lie in a state file |
 """  # noqa: E501 - a table
 
 from __future__ import annotations
@@ -216,6 +216,8 @@ class Feature:
     """The store knows the version of each run's code, and keeps the deployments that runs need."""
     FAILURE_HANDLERS: Final = 17
     """The store counts the failures of runs, and sends a message for each to its `on_failure`."""
+    RETENTION: Final = 17
+    """Failed runs and idle actors can be deleted after a time."""
     RUN_ATTRIBUTES: Final = 17
     """A run can have a tenant, a priority and tags."""
     RUN_SEARCH: Final = 17

@@ -18,6 +18,7 @@ from paxos_ray.simulation.workloads.counter_schedule import CounterSchedule
 from paxos_ray.simulation.workloads.limit_schedule import LimitSchedule
 from paxos_ray.simulation.workloads.object_schedule import ObjectSchedule
 from paxos_ray.simulation.workloads.pinned_schedule import PinnedSchedule
+from paxos_ray.simulation.workloads.retention_schedule import RetentionSchedule
 from paxos_ray.simulation.workloads.workflow_schedule import WorkflowSchedule
 from paxos_ray.simulation.world.base import MakeLegislator
 from paxos_ray.simulation.world.random_world import RandomWorld
@@ -46,9 +47,8 @@ class Workload(StrEnum):
     LIMITS = "limits"  # as `WORKFLOWS`, with more runs, which compete for limits
     ADMISSION = "admission"  # as `LIMITS`, with short runs that have tenants and priorities
     PINNED = "pinned"  # as `WORKFLOWS`, with many releases, and runs that keep their code
-    STORED = (
-        "stored"  # `ACTORS`, `WORKFLOWS` or `LIMITS`, always with a second replica on a state file
-    )
+    RETENTION = "retention"  # as `WORKFLOWS`, while failed runs and idle actors expire
+    STORED = "stored"  # `ACTORS`, `WORKFLOWS` or `LIMITS`, with a second replica on a state file
 
     @property
     def has_citizens(self) -> bool:
@@ -73,6 +73,7 @@ _ON_ONE_LOG: dict[Workload, Callable[[int, Callable[[str], None] | None], ActorS
     Workload.LIMITS: LimitSchedule,
     Workload.ADMISSION: AdmissionSchedule,
     Workload.PINNED: PinnedSchedule,
+    Workload.RETENTION: RetentionSchedule,
     Workload.STORED: _stored_schedule,
 }
 _SCHEDULES = {

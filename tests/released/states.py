@@ -359,6 +359,23 @@ def failures(shop: Shop) -> None:
     assert "_failed" in repr(store.ask("inspect", KEY)["messages"])
 
 
+def retention(shop: Shop) -> None:
+    """Ask a host about an idle actor, and begin a sweep of the failed runs."""
+    store = Store(shop)
+    deployment = {"class": "Cart", "methods": {"add": ""}, "max_waiting": 1_000}
+    store.change("deploy", "h", 0, {**deployment, "keep_idle_actors_s": 0.1}, 1)
+    store.join("h-1")
+    store.change("claim_and_watch", "h-1", [SLOT], 100)
+    store.change("register", "c")
+    store.commit(1, states=[(KEY, b"state", 1, b"")])
+    _end_run(store, 2, COMPLETED, "id")
+    store.wait(150)
+    both = {"keep_idle_actors_s": 0.1, "keep_failed_runs_s": 0.1}
+    store.change("deploy", "h", 1, {**deployment, **both}, 1)
+    snapshot = shop.replica._objects.messages.stores[NAME].snapshot()
+    assert {"idle checks", "next failed run"} <= set(snapshot) and KEY in snapshot["idle actors"][1]
+
+
 def lost_signals(shop: Shop) -> None:
     """Let a method signal an unknown run."""
     actors(shop)
@@ -444,6 +461,7 @@ def main() -> None:
         retries,
         sweeps,
         failures,
+        retention,
         lost_signals,
     ):
         shop = Shop(ScriptedLog())

@@ -51,6 +51,7 @@ class HostSettings(NamedTuple):
     idle_s: float = 300.0
     drain_s: float = 600.0
     turn_timeout_s: float = float("inf")
+    keep_idle_actors_s: float = float("inf")
 
 
 class Description(_Named):
@@ -98,6 +99,8 @@ class Settings(TypedDict):
     drain_s: NotRequired[float]
     turn_timeout_s: NotRequired[float]
     keep_runs_s: NotRequired[float]
+    keep_failed_runs_s: NotRequired[float]
+    keep_idle_actors_s: NotRequired[float]
     max_waiting: int
     ray_options: bytes
     ray_digest: str

@@ -38,6 +38,8 @@ DEFAULT_HOSTS = 2
 MAX_STATE_BYTES = 2 * MESSAGE_BYTES
 MIN_KEEP_RUNS_S = 10
 
+_RETENTION = "keep_failed_runs_s", "keep_idle_actors_s"
+
 
 class _Group(NamedTuple):
     """A group of actors as its store has it."""
@@ -70,6 +72,11 @@ def checked_settings(given: Mapping[str, Any]) -> dict[str, Any]:
         raise InvalidArgument(
             f"keep_runs_s must be at least {MIN_KEEP_RUNS_S}: callers read the results of runs"
         )
+    for name in _RETENTION:
+        if settings.get(name, MIN_KEEP_RUNS_S) < MIN_KEEP_RUNS_S:
+            raise InvalidArgument(
+                f"{name} must be at least {MIN_KEEP_RUNS_S}: pass math.inf to keep them for ever"
+            )
     if settings.get("state_bytes", 0) > MAX_STATE_BYTES:
         raise InvalidArgument(
             f"state_bytes must be at most {MAX_STATE_BYTES:,}: each change writes the whole state"
@@ -140,6 +147,8 @@ def _require_features(client: Client, cls: type, code: Code, settings: Mapping[s
         feature_level.require(client, Feature.WORKFLOWS)
     if any(map(is_pinned, deployment.functions_of(cls).values())):
         feature_level.require(client, Feature.PINNED_RUNS)
+    if any(name in settings for name in _RETENTION):
+        feature_level.require(client, Feature.RETENTION)
     if "on_failure" in code:
         feature_level.require(client, Feature.FAILURE_HANDLERS)
 

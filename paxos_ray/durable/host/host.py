@@ -29,7 +29,7 @@ from __future__ import annotations
 from collections.abc import Callable, Sequence
 from functools import partial
 from itertools import islice
-from typing import Final, Literal
+from typing import Final
 
 from paxos_ray.durable.data.deployment_fields import HostSettings
 from paxos_ray.durable.data.effects import FiredTimer
@@ -57,7 +57,7 @@ from paxos_ray.durable.host.slots import (
     TurnKind,
 )
 from paxos_ray.durable.host.stopping import stop
-from paxos_ray.durable.host.store_client import StoreClient
+from paxos_ray.durable.host.store_client import SlotChange, StoreClient
 from paxos_ray.durable.host.turns import MAX_REPLY_BYTES, Turns
 from paxos_ray.machines.actors.schema.answers import (
     HOSTS_CHANGED,
@@ -474,7 +474,8 @@ class Host:
 
     def _change_slots(self) -> None:
         """Release or claim slots that are not in memory."""
-        method: Literal["claim", "claim_with_crashes", "release"]
+        method: SlotChange
+        arguments: tuple[int, ...] = ()
         if self._to_release:  # first, since another host waits for these
             method = "release"
             indices = self._to_release
@@ -482,12 +483,15 @@ class Host:
         else:
             knows_crashes = self.turns.runs.level >= Feature.REPEATED_MESSAGES
             method = "claim_with_crashes" if knows_crashes else "claim"
+            if self.turns.idle_watch is not None:
+                method = "claim_and_watch"
+                arguments = (self.turns.idle_watch.keep_ms,)
             indices = self._to_claim
             self._to_claim = []
         self._changing = True
         # The view that has listed them may be older than this host's last claim.
         indices = [index for index in indices if index not in self.slots]
-        self._store.change_slots(method, indices, self._on_changed)
+        self._store.change_slots(method, indices, self._on_changed, *arguments)
 
     def _on_changed(self, claimed: list[ClaimedSlot] | None) -> None:
         self._changing = False

@@ -45,7 +45,8 @@ from paxos_ray.machines.standard.backlog import pause_ms
 
 RESUME: Final = ""
 """In place of a method, for the timer that ends the pause after a failed message. Its name is
-the error, for `inspect`. With a payload, the message is a `Question` instead."""
+the error, for `inspect`. With a payload, the message is a `Question` instead. Without a timer, it
+asks whether the actor is idle: see `idle_watch`."""
 
 _TURN_BYTES: Final = 100  # of a turn, a timer or a message, besides its contents
 

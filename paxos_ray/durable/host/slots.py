@@ -55,6 +55,7 @@ class HostedCode(NamedTuple):
     - `next_time`: answers the store's question for the next time of a schedule; None if it cannot.
     - `report_end`: gets the actor's key, the run's id and the update, after the commit of an end
       that has no entries, as by force.
+    - `now_ms`: returns the wall clock.
     """
 
     methods: Collection[str] = ()
@@ -67,6 +68,7 @@ class HostedCode(NamedTuple):
     report_overtaken: Callable[[Attempt, str], None] = lambda *_: None
     next_time: Callable[[Question], int | None] = lambda _: None
     report_end: Callable[[str, str, RunUpdate], None] = lambda *_: None
+    now_ms: Callable[[], int] = lambda: 0
 
 
 class RunUpdate(NamedTuple):
@@ -255,6 +257,8 @@ class Actor:
     size: int = 0
     item_bytes: int = 0  # the part of its size that the collections of its instance take
     used_at: float = 0.0
+    reported_in: int = 0  # the number of the commit that has last reported a use: see `idle_watch`
+    reported_ms: int = 0
     was_loaded: bool = False
     has_failed_run: bool = False  # whose retry may need its state as it is
     run: ActiveRun | None = None

@@ -40,6 +40,8 @@ this time. A commit takes as much CPU time as a method that computes for a few m
 MAX_REQUESTS: Final = 2_000
 """The most requests in one read."""
 
+SlotChange = Literal["claim", "claim_with_crashes", "claim_and_watch", "release"]
+
 T = TypeVar("T")
 
 
@@ -191,9 +193,10 @@ class StoreClient:
 
     def change_slots(
         self,
-        method: Literal["claim", "claim_with_crashes", "release"],
+        method: SlotChange,
         slots: list[int],
         then: Callable[[list[ClaimedSlot] | None], None],
+        *arguments: int,
     ) -> None:
         """Claim or release slots. `then` gets those that were claimed; None after a release, or if
         the outcome is unknown."""
@@ -204,7 +207,9 @@ class StoreClient:
             else:
                 then(None if rows is None else [ClaimedSlot(*row) for row in rows])
 
-        self._island.write((self.name, f"actors.{method}", (self._host, slots)), 0, done)
+        self._island.write(
+            (self.name, f"actors.{method}", (self._host, slots, *arguments)), 0, done
+        )
 
     def flush(self, now: float, backlog_s: float, has_room: bool = True) -> None:
         """Send what can be sent. The next turn has been waiting to run for `backlog_s` seconds.

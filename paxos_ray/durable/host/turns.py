@@ -27,6 +27,7 @@ from paxos_ray.durable.data.protocol import (
 )
 from paxos_ray.durable.host.cache import ActorCache
 from paxos_ray.durable.host.handover import Handover
+from paxos_ray.durable.host.idle_watch import IdleWatch
 from paxos_ray.durable.host.isolation import Isolation
 from paxos_ray.durable.host.item_reads import ItemReads
 from paxos_ray.durable.host.outcomes import RESUME, OutcomeRecorder, unpack_timers
@@ -50,6 +51,7 @@ from paxos_ray.durable.host.waits import Wait
 from paxos_ray.machines.actors.schema.answers import LoadedActor, MailPage, StoredResult
 from paxos_ray.machines.actors.schema.cron_rows import Question
 from paxos_ray.machines.actors.schema.holders import RESULT_GONE
+from paxos_ray.machines.actors.schema.idle_rows import keep_ms_of
 from paxos_ray.machines.actors.schema.rows import HANDLED, NEXT, AttemptRow, StartRow, TimerRow
 from paxos_ray.machines.errors import (
     HostCrashed,
@@ -98,6 +100,9 @@ class Turns:
         self._recorder = OutcomeRecorder(store, settings.attempts)
         self.now = 0.0
         self.cache = ActorCache(settings)
+        self.idle_watch: IdleWatch | None = None
+        if keep_ms := keep_ms_of(settings.keep_idle_actors_s):
+            self.idle_watch = IdleWatch(store, self.cache, keep_ms, code.now_ms, self.advance)
         self.scheduler = Scheduler(self._must_wait)
         self.isolation = Isolation(self.advance)
         self.items = ItemReads(store, self._repeat, self.doubt)
@@ -136,8 +141,12 @@ class Turns:
             self._store.batch(actor.slot).handled.append(attempt)
             if turn.payload:
                 self._set_next_time(turn)
-            else:
+            elif turn.timer is not None:
                 _resume(actor)
+            else:
+                if self.idle_watch is not None:
+                    self.idle_watch.answer(actor, has_queries=actor.key in self.items.copies)
+                return
         else:
             actor.queue.append(turn)
             if turn.kind in CALLS:
@@ -583,6 +592,8 @@ class Turns:
             self.cache.set_state(actor, outcome.state)
         if turn.origin is not None and outcome.run is not None:
             outcome = self.runs.with_parent(turn, turn.origin, outcome)
+        if self.idle_watch is not None:
+            self.idle_watch.note_turn(actor)
         self._recorder.record(turn, outcome)
         if outcome.run is not None:
             self.runs.recorded(turn, outcome.run)
@@ -620,6 +631,8 @@ class Turns:
         is_read = actor.is_copy or (outcome.is_query and not (turn.blame.counted or turn.keyed))
         if is_read and stream is not None:
             answer = partial(self._answer, stream, turn.number, outcome.reply)
+            if self.idle_watch is not None:
+                self.idle_watch.note_query(actor)
             actor.after_commits(partial(self._confirm, actor.slot, answer))
         else:
             self.record(turn, outcome)

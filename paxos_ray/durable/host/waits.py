@@ -35,7 +35,7 @@ from enum import Enum, auto
 class Wait(Enum):
     """An answer that an actor waits for. Only `Actor.begin_wait` and `Actor.end_wait` change it.
 
-    The store answers the first five. Except for `STATE`, it is asked only after the actor's earlier
+    The store answers the first six. Except for `STATE`, it is asked only after the actor's earlier
     turns are committed, since these may have changed the answer."""
 
     STATE = auto()
@@ -68,6 +68,11 @@ class Wait(Enum):
 
     `Runs.advance` begins this wait, and `Runs._on_journal` ends it with the journal's last page, or
     with any page if the run was ended meanwhile."""
+
+    DELETION = auto()
+    """The actor is idle, and the store decides with its last commit whether to delete it.
+
+    `IdleWatch.answer` begins this wait, and `IdleWatch._on_decided` ends it after that commit."""
 
     ISOLATION = auto()
     """The next turn was running when a host died, and so was another one, which is running again

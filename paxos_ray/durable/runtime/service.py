@@ -267,6 +267,7 @@ class HostService:
             report_overtaken=self._runner.report_overtaken,
             next_time=self._runner.next_time,
             report_end=self._trace_end,
+            now_ms=self._runner.now_ms,
         )
 
     def _trace_end(self, key: str, id: str, update: RunUpdate) -> None:

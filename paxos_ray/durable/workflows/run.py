@@ -74,9 +74,9 @@ class Run(Identified, Generic[R]):
     completes, is cancelled or is deleted. If a step has called the child, it stays only until that
     step's result is recorded.
 
-    A failed run is kept until it is retried or deleted, with its children and the idempotency keys
-    of its unfinished steps. But a periodic timer keeps only its latest 100 failed runs, or fewer
-    once the group's timers have 10,000 of them."""
+    A failed run is kept until it is retried or deleted, or for `keep_failed_runs_s`, with its
+    children and the idempotency keys of its unfinished steps. But a periodic timer keeps only its
+    latest 100 failed runs, or fewer once the group's timers have 10,000 of them."""
 
     __slots__ = ("_actor", "_client", "group", "id", "key")
 

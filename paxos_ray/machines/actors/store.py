@@ -138,6 +138,8 @@ class ActorStore(
     def due(self) -> int | None:
         """See `Alarmed.due`."""
         timer_due = self._mail.due(self._wall_offset_ms)
+        if self._idle.is_active and (idle_due := self._idle.due()) is not None:
+            timer_due = idle_due if timer_due is None else min(timer_due, idle_due)
         expiry_due = self._runs.due()
         if expiry_due is None:
             return timer_due
@@ -150,6 +152,8 @@ class ActorStore(
         fired = self._mail.tick(context)
         self._tick_families(context, fired)
         self._runs.tick(context)
+        if self._idle.is_active:
+            self._idle.tick(context)
 
     # -- callers ------------------------------------------------------------------------------
 
@@ -272,6 +276,8 @@ class ActorStore(
         for row in items:  # after the deletions of actors
             if row.slot in accepted:
                 self._items.apply(row)
+        if self._idle.is_active:
+            self._idle.apply(context, commit)
         return tuple(CommitResult(list(accepted), ended, self.island.full()))
 
     def _apply_outcomes(self, context: Context, commit: Commit) -> list[str]:
@@ -470,7 +476,7 @@ class ActorStore(
     def _parts(self) -> tuple[Any, ...]:
         """Those that have a part of the head."""
         turns = self._hosts, self._faults, self._items, self._callers, self._backlog, self._mail
-        return *turns, self._permits, self._runs
+        return *turns, self._permits, self._runs, self._idle
 
 
 def _check_deploys(spec: MethodSpec | None) -> None:

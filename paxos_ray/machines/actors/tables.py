@@ -19,6 +19,7 @@ from paxos_ray.machines.actors.schema.attribute_rows import RunAttributes, Tags
 from paxos_ray.machines.actors.schema.cron_rows import StoredCron, TimerName
 from paxos_ray.machines.actors.schema.family_rows import Link, Order, PlaceOwner, Retries, Sweep
 from paxos_ray.machines.actors.schema.holders import tag_of_run
+from paxos_ray.machines.actors.schema.idle_rows import IdleCheck
 from paxos_ray.machines.actors.schema.item_rows import ITEM_BYTES, StoredItem
 from paxos_ray.machines.actors.schema.keys import slot_of
 from paxos_ray.machines.actors.schema.limit_rows import (
@@ -166,6 +167,12 @@ class Tables:
             name="signals",
         )
         self.dead: Table[int, DeadRow] = Table(DeadRow, opaque=True, place=self._at("dead"))
+        self.dead_per_actor = self.dead.counts(lambda _, target: target, name="per actor")
+
+        # by actor, if the group has `keep_idle_actors_s`
+        self.idle_checks: Schedule[str, IdleCheck] = Schedule(
+            IdleCheck, row_bytes=ITEM_BYTES, place=self._at("idle checks")
+        )
 
         # in log time, and in that of the wall clock
         self.timers: Schedule[TimerName, StoredTimer] = Schedule(

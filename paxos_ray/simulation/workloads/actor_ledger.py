@@ -17,7 +17,7 @@ from paxos_ray.durable.data.effects import Outgoing, TimerOrder
 from paxos_ray.durable.data.protocol import CONFIRM_BYTES, DELETE, decode_reply, encode_error
 from paxos_ray.durable.host.slots import Outcome, Turn
 from paxos_ray.machines.actors.schema.keys import slot_of
-from paxos_ray.machines.actors.schema.rows import AFTER, AT, CANCEL, Commit, RepliesRow
+from paxos_ray.machines.actors.schema.rows import AFTER, AT, CANCEL, IDLE, Commit, RepliesRow
 from paxos_ray.machines.actors.turns.mail import PUBLISHED_BYTES
 from paxos_ray.machines.errors import InvalidArguments
 from paxos_ray.machines.operations import Operation
@@ -58,6 +58,7 @@ class Job:
     overtakes: bool = False  # it need not wait for earlier jobs
     is_forced: bool = False  # a deletion that drops the messages which wait
     size: int = 0
+    made_ms: int = 0  # if a program has made it
     due_ms: int = 0  # of a timer or a delayed message
     repeats: bool = False
     source: Run | None = None  # the run that has sent it
@@ -200,6 +201,7 @@ class Ledger:
         deletions = self._note_replies([row for row in commit.replies if row.slot in accepted])
         # A deletion runs no method, so its place among the runs of its commit is not known.
         deleted = [job.key for job in deletions]
+        expired = [row.key for row in commit.timers if row.action == IDLE and row.slot in accepted]
         for sent in commit.messages:
             if sent.target == RECEIPTS and sent.slot in accepted:
                 (number,) = sent.arguments
@@ -208,6 +210,8 @@ class Ledger:
             history = self.history[key]
             if key in deleted:
                 history += 0, (state and history[-1])
+            if key in expired and not state:
+                history.append(0)
             if state != history[-1]:
                 raise Violation(STATE, f"the store has {state} for {key}, not {history[-1]}")
         for job in deletions:

@@ -48,7 +48,8 @@ class HostProcess(Process):
         self, island: ActorIsland, id: str, version: int, settings: HostSettings, batch_bytes: int
     ) -> None:
         super().__init__(island, id)
-        self.host = Host(GROUP, id, self, settings, self.hosted, batch_bytes)
+        hosted = self.hosted._replace(now_ms=lambda: self.clock.now + self.skew_ms)
+        self.host = Host(GROUP, id, self, settings, hosted, batch_bytes)
         self.version = version
         self.deaf = False
         self.skew_ms = 0
@@ -172,6 +173,7 @@ class CallerProcess(Process):
 
     def _submit(self, job: Job, call: Call) -> None:
         self.island.note("new:", job)
+        job.made_ms = self.clock.now
         self.island.ledger.made(job)
         call.response.when_done(partial(self._on_done, job, call.response))
         self.calls.add(call)

@@ -63,6 +63,9 @@ from paxos_ray.simulation.world.monitor import Violation
 WORKFLOW: Final = "work"
 """The kind of job, and the name of the method."""
 
+HANDLER: Final = "failed"
+"""The method that gets its failures, if a workload names it as `on_failure`."""
+
 NOTICES: Final = "notices"
 """The counter to which workflows send messages."""
 

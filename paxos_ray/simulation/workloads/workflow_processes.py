@@ -41,6 +41,7 @@ from paxos_ray.simulation.workloads.coroutines import ask, drive
 from paxos_ray.simulation.workloads.long_steps import LongStep
 from paxos_ray.simulation.workloads.step_processes import RayClient, SimulatedRay, job_for
 from paxos_ray.simulation.workloads.workflow_ledger import (
+    HANDLER,
     OLD_STATE,
     PATH,
     PINNED,
@@ -295,12 +296,26 @@ class WorkflowHost(HostProcess):
             self._begin(attempt)
 
     def _run(self, turn: Turn) -> None:
-        if turn.kind is not TurnKind.ACTIVATION and turn.method != WORKFLOW:
+        if turn.method == HANDLER:
+            self._handle_failure(turn)
+        elif turn.kind is not TurnKind.ACTIVATION and turn.method != WORKFLOW:
             super()._run(turn)
         elif self.island.ledger.happens("slow activation"):
             self.after(self.island.delay(), self._activate, turn)
         else:  # after the other steps that end now
             self.after(0, self._activate, turn)
+
+    def _handle_failure(self, turn: Turn) -> None:
+        """It may retry the failed runs of its actor."""
+        island = self.island
+        island.ledger.counts["failure is handled"] += 1
+        retries = []
+        for run in island.runs() if island.ledger.happens("handler retries") else ():
+            if run.key == turn.actor.key and run.state == FAILED:
+                arguments = run.key, run.id, pickle.dumps(((), {}), 5)
+                retries.append(Outgoing((GROUP, "actors.retry_if_failed", arguments), 0, 0))
+        outcome = Outcome(NO_RESULT, messages=retries)
+        self.after(island.random.choice((0, 20, 200)), self.host.turns.finish, turn, outcome)
 
     def _activate(self, turn: Turn) -> None:
         self._replayed.clear()

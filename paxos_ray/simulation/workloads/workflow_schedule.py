@@ -84,6 +84,7 @@ _LOSES_STEPS: Final = (
 class WorkflowSchedule(ActorSchedule):
     """The schedule of a seed. `note` is called with a line for each event."""
 
+    island_type: type[WorkflowIsland] = WorkflowIsland
     _island: WorkflowIsland
     _ledger: WorkflowLedger
 
@@ -126,7 +127,7 @@ class WorkflowSchedule(ActorSchedule):
             rates |= dict.fromkeys(_LOSES_STEPS, 0)
         self._choose_keys()
         ledger = WorkflowLedger(self._random, self._keys, rates, is_planned)
-        return WorkflowIsland(self._random, ledger, delay_ms, self._publish, note)
+        return self.island_type(self._random, ledger, delay_ms, self._publish, note)
 
     def _choose_keys(self) -> None:
         del self._keys[self._random.randint(1, 2) :]  # so that the few jobs meet

@@ -5,6 +5,7 @@ from __future__ import annotations
 from typing import Any, Final, Self
 
 from paxos_ray.machines.actors.limits.permits import ActorPermits
+from paxos_ray.machines.actors.runs.idle_actors import IdleActors
 from paxos_ray.machines.actors.runs.island_services import IslandServices
 from paxos_ray.machines.actors.runs.records import ActorRuns
 from paxos_ray.machines.actors.schema.keys import decode_key
@@ -50,7 +51,7 @@ class StoreBase(Standard):
 
     __slots__ = (
         *("_backlog", "_callers", "_faults", "_hosts", "_items", "_mail", "_permits", "_runs"),
-        *("_states", "_tables", "island", "name"),
+        *("_states", "_tables", "_idle", "island", "name"),
     )
 
     since = Feature.DURABLE_ACTORS
@@ -67,6 +68,7 @@ class StoreBase(Standard):
         self._callers = ActorCallers(tables)
         self._backlog = Backlog(tables.dead)
         self._mail = ActorMail(tables, self._hosts, self._backlog)
+        self._idle = IdleActors(tables, self._hosts, self._mail, self._states)
         self._permits = ActorPermits(tables)
         self._runs = ActorRuns(tables, self._hosts, self._mail, self._items, self._permits)
 

@@ -37,7 +37,9 @@ class HostMethods(StoreBase):
     ) -> int:
         """Make a deployment the current one. Only this method creates the store."""
         with self._runs.changing_deployment(context):
-            return self._hosts.deploy(context, id, replaces, deployment, hosts)
+            version = self._hosts.deploy(context, id, replaces, deployment, hosts)
+        self._idle.follow_deployment()
+        return version
 
     @query(fields=list_of(TEXT))
     def deployment(self, fields: list[str]) -> dict[str, object]:
@@ -67,6 +69,7 @@ class HostMethods(StoreBase):
         """The coordinator gives up a host."""
         with self._runs.changing_deployment(context):
             self._hosts.remove(context, host, error)
+        self._idle.follow_deployment()
 
     @change(host=TEXT)
     def make_room(self, context: Context, host: str) -> None:
@@ -100,7 +103,16 @@ class HostMethods(StoreBase):
     @change(host=TEXT, slots=list_of(SLOT))
     def claim_with_crashes(self, context: Context, host: str, slots: list[int]) -> list[Fields]:
         """A host takes slots. Returns a `ClaimedSlot` for each that it gets."""
+        return self.claim_and_watch(context, host, slots, 0)
+
+    @since_level(Feature.RETENTION)
+    @change(host=TEXT, slots=list_of(SLOT), keep_ms=NATURAL)
+    def claim_and_watch(
+        self, context: Context, host: str, slots: list[int], keep_ms: int
+    ) -> list[Fields]:
+        """As `claim_with_crashes`, for a host that reports uses: see `idle_actors`."""
         claimed = self._hosts.claim(host, slots)
+        self._idle.note_claim(context, [each.slot for each in claimed], keep_ms)
         self._items.drop_drafts([each.slot for each in claimed])
         for each in claimed:
             self._runs.resume(context, each.slot)
@@ -123,6 +135,7 @@ class HostMethods(StoreBase):
     def drop_hosts(self) -> None:
         """The island is held from now on."""
         self._hosts.drop_all()
+        self._idle.restart()
 
     def plan_hosts(self, context: Context) -> None:
         """The island is released."""

@@ -12,6 +12,7 @@ from contextlib import contextmanager
 from functools import partial
 from heapq import merge
 from itertools import islice
+from math import inf
 from sys import maxsize
 from typing import Any, Final
 
@@ -40,6 +41,7 @@ from paxos_ray.machines.actors.schema.holders import (
     holder_of_run,
     tag_of,
 )
+from paxos_ray.machines.actors.schema.idle_rows import MAX_KEEP_MS, keep_ms_of, slack_ms
 from paxos_ray.machines.actors.schema.keys import slot_of
 from paxos_ray.machines.actors.schema.limit_rows import MAX_RUNS
 from paxos_ray.machines.actors.schema.rows import (
@@ -99,7 +101,6 @@ MAX_LATE_SIGNALS: Final = 1_000
 
 _TIMER_ID: Final = 1  # those that hosts choose are far higher
 _WOKEN_PER_ENTRY: Final = 200
-_MAX_KEEP_MS: Final = 1 << 50  # `keep_runs_s` can be infinite
 _NO_ARGUMENTS: Final = b"\x80\x05)}\x86."  # the pickle of ((), {})
 _DROPPED: Final = "it was cancelled or dropped before it began, or its method is no workflow now"
 
@@ -245,6 +246,7 @@ class ActorRuns:
     def retry(self, context: Context, run: RunRecord, options: bytes = _NO_ARGUMENTS) -> None:
         """Queue a failed run again. Its host gets the `options` in place of arguments."""
         self._of_timers.remove(run)
+        self._expiry.times.pop((run.key, run.id))
         self.families.lift((run.key, run.id))
         if context.level >= Feature.RETRIED_CHILDREN:
             self.families.count_retry((run.key, run.id))
@@ -465,28 +467,53 @@ class ActorRuns:
         self.admission.tick(context.stamp)
         self.wake_waiting(context)
         for name in self.retained.take_freed():
-            is_final = self._runs[name].state in FINAL
-            if is_final and name not in self._expiry.times:  # it has expired while it was retained
+            state = self._runs[name].state
+            expires = state in FINAL or (state == FAILED and self._keep_failed_ms < MAX_KEEP_MS)
+            if expires and name not in self._expiry.times:  # it has expired while it was retained
                 self._expiry.set(name, context.stamp)
         for name in self._expiry.take_expired(context, partial(self._left_ms, context)):
-            if not self.retained.is_retained(*name):
-                self.delete(context, self._runs[name])
+            if self.retained.is_retained(*name):
+                continue
+            run = self._runs[name]
+            if run.state == FAILED and self._may_await_handler(run):
+                self._expiry.set(name, context.stamp + slack_ms(self._keep_failed_ms))
+            else:
+                self.delete(context, run)
+
+    def _may_await_handler(self, failed: RunRecord) -> bool:
+        """Whether the handler of a run may yet retry it. Any message of its actor may be for that
+        handler: looking through them would take too long."""
+        has_mail = any(self._mail.for_actor(failed.key))
+        active = self.get(failed.key, self.active(failed.key))
+        handler = self.failures.handler_of(failed) if has_mail or active else None
+        if handler is None:
+            return False
+        return has_mail or (active is not None and active.method == handler.method)
 
     def _left_ms(self, context: Context, name: tuple[str, str]) -> int:
-        ended_ms = self._runs[name].changed_ms
-        return ended_ms + self._keep_ms - wall_ms(context)
+        run = self._runs[name]
+        keep_ms = self._keep_failed_ms if run.state == FAILED else self._keep_ms
+        return run.changed_ms + keep_ms - wall_ms(context)
 
     @property
     def _keep_ms(self) -> int:
         keep_s: Any = self._hosts.deployment.get("keep_runs_s", KEEP_RUNS_S)
-        return int(min(1000 * keep_s, _MAX_KEEP_MS))
+        return int(min(1000 * keep_s, MAX_KEEP_MS))
+
+    @property
+    def _keep_failed_ms(self) -> int:
+        deployment: Any = self._hosts.deployment
+        return keep_ms_of(deployment.get("keep_failed_runs_s", inf)) or MAX_KEEP_MS
 
     @contextmanager
     def changing_deployment(self, context: Context) -> Iterator[None]:
         """Within this, another deployment may become the current one."""
         self.versions.note_upgrade(context)
         former_ms = self._keep_ms if self._last else 0
+        former_failed_ms = self._keep_failed_ms if self._last else 0
         yield
+        if former_failed_ms and self._keep_failed_ms < former_failed_ms:
+            self._expiry.begin_sweep_of_failed()
         if former_ms and self._keep_ms < former_ms:
             self._expiry.begin_sweep(context)
 
@@ -586,7 +613,7 @@ class ActorRuns:
         if new.state in ENDED or new.state == PAUSED:
             self.requests.withdraw_run(new.key, new.id)  # it would never use an offer
             self.pass_on_order(new)
-        if new.state in FINAL:  # a failed run stays until it is retried or deleted
+        if new.state in FINAL:  # a failed run can still be retried
             self._close(context, new)
             self._expiry.set((new.key, new.id), context.stamp + self._keep_ms)
         elif new.state == FAILED:
@@ -595,6 +622,8 @@ class ActorRuns:
                 self._await_retry_of_parent(new)
             if context.level >= Feature.FAILURE_HANDLERS:
                 self._report_failure(context, new)
+            if (keep_ms := self._keep_failed_ms) < MAX_KEEP_MS:
+                self._expiry.set((new.key, new.id), context.stamp + keep_ms)
             self._limit_failures(context, new)
         if new.state in ENDED:
             for key in (RUN_ENDED, topic(new.key, new.id)):

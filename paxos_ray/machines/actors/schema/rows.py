@@ -34,6 +34,11 @@ NEXT: Final = 4
 """Likewise, for a timer that was set with `AT`: see `cron_timers`. `CRON` makes it follow the
 expression in the row's payload. Both give it its next time."""
 
+USED: Final = 5
+IDLE: Final = 6
+"""In place of these, with the id 0: the actor was used, or its host consents to its deletion. See
+`idle_actors`."""
+
 TurnName = tuple[str, int]
 """The id of a caller and the number of its call; or `NO_CALLER` and the number of a message."""
 

@@ -19,8 +19,10 @@ from paxos_ray.machines.actors.schema.rows import (
     CRON,
     DEAD,
     FAILED,
+    IDLE,
     NEXT,
     NO_TIMER,
+    USED,
     AttemptRow,
     DeadMail,
     Delivery,
@@ -204,6 +206,8 @@ class ActorMail:
         """Set or cancel a timer."""
         if order.action in (CRON, NEXT) and context.level >= Feature.CRON:
             self._cron.order(order)
+            return
+        if not order.id and order.action in (USED, IDLE):
             return
         name = order.key, order.id
         self.cancel_timer(name)

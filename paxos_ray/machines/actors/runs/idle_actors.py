@@ -1,0 +1,223 @@
+"""Deletes the actors that nobody has used for `keep_idle_actors_s`, from `Feature.RETENTION` on.
+
+The store sees neither queries nor calls that change nothing, and a host may have the actor in
+memory. So both take part:
+
+1. A host that *watches* its slots reports each use of an actor, before it answers.
+2. Each actor has a time. A use puts it off, to between one and two `slack_ms` beyond the setting.
+3. When that time comes, the store *asks* the host by a message, unless the actor has timers,
+   messages, or runs that can go on or be retried. The slot must have been watched for that long.
+4. The host reports a use if the actor is busy. Otherwise it drops the actor's state from its
+   memory, commits its consent, and begins no turn until that commit is answered.
+5. The store deletes the actor with that commit, unless anything has happened since it asked.
+"""
+
+from __future__ import annotations
+
+from math import inf
+from typing import Any, Final
+
+from paxos_ray.machines.actors.schema.idle_rows import Watch, keep_ms_of, slack_ms
+from paxos_ray.machines.actors.schema.keys import slot_of
+from paxos_ray.machines.actors.schema.rows import (
+    IDLE,
+    NO_TIMER,
+    USED,
+    Commit,
+    Delivery,
+    StateRow,
+)
+from paxos_ray.machines.actors.schema.run_rows import FINAL
+from paxos_ray.machines.actors.tables import Tables
+from paxos_ray.machines.actors.turns.hosts import ActorHosts
+from paxos_ray.machines.actors.turns.mail import ActorMail
+from paxos_ray.machines.actors.turns.states import ActorStates
+from paxos_ray.machines.context import Context
+from paxos_ray.machines.standard.base import first
+from paxos_ray.machines.standard.table import span
+
+# These numbers are part of `Feature.RETENTION`.
+
+ROWS_PER_ENTRY: Final = 200
+"""The most actors and runs that one entry looks at."""
+
+MAX_ASKED: Final = 200
+"""The most questions that wait for hosts. They take at most a tenth of `max_waiting`."""
+
+CLAIM_GRACE_MS: Final = 60_000
+"""After a claim, the calls that have waited for the slot get this time to reach their actors."""
+
+_QUESTION: Final = Delivery(NO_TIMER, "", 0, b"")  # a host of an earlier release just removes it
+
+
+class IdleActors:
+    """Those of one group. It has nothing to do unless it `is_active`."""
+
+    __slots__ = (
+        *("_asked", "_checks", "_hosts", "_keep_ms", "_mail", "_next_swept", "_states", "_tables"),
+        *("_watches", "is_active"),
+    )
+
+    def __init__(
+        self, tables: Tables, hosts: ActorHosts, mail: ActorMail, states: ActorStates
+    ) -> None:
+        self._tables = tables
+        self._checks = tables.idle_checks
+        self._hosts = hosts
+        self._mail = mail
+        self._states = states
+        self._keep_ms = 0
+        self._watches: dict[int, Watch] = {}  # by slot
+        self._asked: dict[str, None] = {}
+        self._next_swept: str | None = None  # the next actor that gets the time of a new setting
+        self.is_active = False
+
+    def follow_deployment(self) -> None:
+        """Another deployment may be the current one. A new time counts from now on."""
+        if (keep_ms := self._setting_ms()) != self._keep_ms:
+            self._keep_ms = keep_ms
+            self._asked.clear()
+            self._next_swept = "" if keep_ms else None
+            self.is_active = bool(keep_ms or self._checks)
+
+    def note_claim(self, context: Context, slots: list[int], keep_ms: int) -> None:
+        """A host has claimed these slots. It watches them unless its `keep_ms` is 0."""
+        for slot in slots:
+            earlier = self._watches.pop(slot, None)
+            if not keep_ms:
+                continue
+            ready = context.stamp + keep_ms
+            if earlier is not None and earlier.keep_ms == keep_ms:
+                ready = max(earlier.ready, context.stamp + min(keep_ms, CLAIM_GRACE_MS))
+            self._watches[slot] = Watch(keep_ms, ready)
+        self._asked = {key: None for key in self._asked if slot_of(key) not in slots}
+
+    def restart(self) -> None:
+        """The island is held, so nobody can use an actor. The time begins anew with the hosts."""
+        self._watches.clear()
+        self._asked.clear()
+
+    def apply(self, context: Context, commit: Commit) -> None:
+        """Follow a commit whose other rows have been applied."""
+        if not self._keep_ms:
+            return
+        for row in commit.states:
+            if row.state:
+                self._note_use(context, row.key, is_known=True)
+            else:
+                self._forget(row.key)
+        for order in commit.timers:
+            if order.action == USED:
+                self._note_use(context, order.key, is_known=False)
+        for order in commit.timers:
+            if order.action == IDLE and order.key in self._asked:
+                del self._asked[order.key]
+                if not self._has_work(order.key):
+                    self._states.store([StateRow(order.slot, order.key, b"", 0, b"")])
+                    self._forget(order.key)
+
+    def due(self) -> int | None:
+        """The stamp at which there is work for `tick`."""
+        if self._next_swept is not None or not self._keep_ms:
+            return 0
+        return self._checks.next() if self._may_ask() else None
+
+    def tick(self, context: Context) -> None:
+        """Do a part of the work that is due."""
+        if not self._keep_ms:
+            for key, _ in list(first(self._checks.items(), ROWS_PER_ENTRY)):
+                self._checks.pop(key)
+            self.is_active = bool(self._checks)
+        elif self._next_swept is not None:
+            keys = self._states.keys(self._next_swept, None, ROWS_PER_ENTRY + 1)
+            self._next_swept = keys.pop() if len(keys) > ROWS_PER_ENTRY else None
+            for key in keys:
+                self._put_off(context, key)
+        else:
+            left = ROWS_PER_ENTRY
+            while left > 0 and self._may_ask() and self._checks.is_due(context.stamp):
+                key, check = self._checks.take(context.stamp)
+                left -= 1 + self._check(context, key, check.next_run, left)
+
+    def _check(self, context: Context, key: str, next_run: str, most: int) -> int:
+        """Ask about an actor whose time has come, or give it another time. Returns how many of its
+        runs were read, which is about `most` at the most."""
+        now = context.stamp
+        if key in self._asked:
+            self._await_answer(now, key)
+            return 0
+        if key not in self._tables.states:  # it was deleted while the setting was off
+            return 0
+        watch = self._watches.get(slot_of(key))
+        if watch is None or watch.keep_ms != self._keep_ms or self._has_work(key):
+            self._set(key, now + self._keep_ms)
+            return 0
+        if now < watch.ready:
+            self._set(key, watch.ready)
+            return 0
+        _, end = span(key)
+        runs = [run for _, run in first(self._tables.runs.items((key, next_run), end), most + 1)]
+        if any(run.state not in FINAL for run in runs):
+            self._set(key, now + self._keep_ms)
+        elif len(runs) > most:
+            self._set(key, now, runs[-1].id)
+        else:
+            self._asked[key] = None
+            self._mail.add_marked(context, key, _QUESTION, mark="")
+            self._await_answer(now, key)
+        return len(runs)
+
+    def _await_answer(self, now: int, key: str) -> None:
+        """A claim of its slot voids a question, which is then asked again at this time."""
+        self._set(key, now + min(self._keep_ms, CLAIM_GRACE_MS))
+
+    def _has_work(self, key: str) -> bool:
+        """Whether an actor has timers or messages, even dead ones, or a run that has begun."""
+        tables = self._tables
+        by_actor = tables.mail_by_actor, tables.timers, tables.wall_timers
+        if any(any(table.items(*span(key))) for table in by_actor):
+            return True
+        return key in tables.active_runs or tables.dead_per_actor.get(key, 0) > 0
+
+    def _may_ask(self) -> bool:
+        return len(self._asked) < min(MAX_ASKED, self._hosts.deployment["max_waiting"] // 10 + 1)
+
+    def _note_use(self, context: Context, key: str, is_known: bool) -> None:
+        """A busy actor's time is rewritten only once in each `slack_ms`."""
+        self._asked.pop(key, None)
+        if (check := self._checks.get(key)) is None:
+            if is_known or key in self._tables.states:
+                self._put_off(context, key)
+        elif check.due < context.stamp + self._keep_ms + slack_ms(self._keep_ms):
+            self._put_off(context, key)
+
+    def _put_off(self, context: Context, key: str) -> None:
+        self._set(key, context.stamp + self._keep_ms + 2 * slack_ms(self._keep_ms))
+
+    def _set(self, key: str, due: int, next_run: str = "") -> None:
+        self._checks.set(key, due, None, next_run)
+
+    def _forget(self, key: str) -> None:
+        self._checks.pop(key)
+        self._asked.pop(key, None)
+
+    def _setting_ms(self) -> int:
+        deployment: Any = self._hosts.deployment
+        return keep_ms_of(deployment.get("keep_idle_actors_s", inf))
+
+    # -- snapshots ----------------------------------------------------------------------------
+
+    def snapshot(self) -> dict[str, Any]:
+        """Its part of the head. A group without the setting has none."""
+        if not (self._keep_ms or self._watches):
+            return {}
+        watches = {slot: tuple(watch) for slot, watch in sorted(self._watches.items())}
+        return {"idle actors": (watches, list(self._asked), self._next_swept)}
+
+    def load(self, head: Any) -> None:
+        """See `Standard.load`. The hosts' part comes first."""
+        watches, asked, self._next_swept = head.get("idle actors", ({}, (), None))
+        self._watches = {slot: Watch._make(watch) for slot, watch in watches.items()}
+        self._asked = dict.fromkeys(asked)
+        self._keep_ms = self._setting_ms()
+        self.is_active = bool(self._keep_ms or self._checks)

@@ -1,0 +1,126 @@
+"""The workload `retention`: the workload `workflows`, in which failures have a handler, and failed
+runs and idle actors expire within milliseconds.
+
+Each release may change these times, and some hosts report no uses, as those of an earlier release.
+After the faults, all failed runs and all actors must go.
+"""
+
+from __future__ import annotations
+
+import pickle
+from collections.abc import Callable
+from math import inf
+from typing import Any, Final
+
+from paxos_ray.client.response import Response
+from paxos_ray.durable.data.protocol import decode_reply
+from paxos_ray.machines.actors.schema.rows import named
+from paxos_ray.machines.actors.schema.run_rows import FAILED, RunRecord
+from paxos_ray.machines.replies import RESULT
+from paxos_ray.machines.standard.backlog import ListedLetter
+from paxos_ray.simulation.workloads.actor_ledger import CALL, MESSAGE, QUERY, Job
+from paxos_ray.simulation.workloads.actor_processes import TICK_MS, CallerProcess
+from paxos_ray.simulation.workloads.actor_schedule import FAULTS_MS, REST_MS
+from paxos_ray.simulation.workloads.retention_ledger import RetentionIsland
+from paxos_ray.simulation.workloads.workflow_ledger import HANDLER, LEFT, WORKFLOW
+from paxos_ray.simulation.workloads.workflow_processes import WorkflowCaller, WorkflowHost
+from paxos_ray.simulation.workloads.workflow_schedule import WorkflowSchedule
+from paxos_ray.simulation.world.monitor import Violation
+
+_TIMES_S: Final = 1 / 64, 1 / 16, 1 / 8
+_RATES: Final = {
+    "handler retries": 1.0,
+    "host of an earlier release": 0.4,
+    "constructor raises": 1.0,
+}
+
+
+class _Reader(CallerProcess):
+    """A program whose queries the island is told of."""
+
+    island: RetentionIsland
+
+    def _on_done(self, job: Job, response: Response[Any]) -> None:
+        super()._on_done(job, response)
+        is_read = job.kind == QUERY and response.error is None
+        if is_read and decode_reply(response.result()).status is RESULT:
+            self.island.note_read(pickle.loads(response.result()), job.made_ms)
+
+
+class RetentionSchedule(WorkflowSchedule):
+    """The schedule of a seed. `note` is called with a line for each event."""
+
+    island_type = RetentionIsland
+    _island: RetentionIsland
+
+    def __init__(self, seed: int, note: Callable[[str], None] | None = None) -> None:
+        super().__init__(seed, note)
+        self._deployment |= {"fingerprint": "code", "on_failure": {"code": {WORKFLOW: HANDLER}}}
+
+    def _draw_rates(self, highest: dict[str, float]) -> dict[str, float]:
+        return super()._draw_rates(highest | _RATES) | {"step fails": 0.8}
+
+    def _choose_keys(self) -> None:
+        del self._keys[3:]
+
+    def _deploy(self, replaces: int, hosts: int) -> None:
+        times_s = (*_TIMES_S, inf) if self._ledger.lively else _TIMES_S
+        for name in ("keep_idle_actors_s", "keep_failed_runs_s"):
+            if self._deployment.get(name) not in times_s or self._random.random() < 0.3:
+                self._deployment = {**self._deployment, name: self._random.choice(times_s)}
+        super()._deploy(replaces, hosts)
+
+    def _new_host(self, id: str, version: int) -> WorkflowHost:
+        keep_s = self._island.ask("deployment_of", version)["keep_idle_actors_s"]
+        if self._ledger.happens("host of an earlier release"):
+            keep_s = inf
+        self._settings = self._settings._replace(keep_idle_actors_s=keep_s)
+        return super()._new_host(id, version)
+
+    def _plan(self) -> None:
+        super()._plan()
+        random = self._random
+        reader = _Reader(self._island, "q", self._hosts)
+        self._callers.append(reader)
+        caller = self._callers[0]
+        assert isinstance(caller, WorkflowCaller)
+        for key in self._keys:
+            caller.after(random.randrange(FAULTS_MS // 2), caller.start, "start", key)
+            reader.after(random.randrange(100), reader.make, CALL, key)
+            for kind in random.choices((QUERY, CALL, MESSAGE), (6, 2, 1), k=random.randint(2, 12)):
+                reader.after(random.randrange(FAULTS_MS), reader.make, kind, key)
+
+    def _give(self, order: str, run: RunRecord) -> None:
+        if order == "delete_run" and run.state == FAILED:
+            self._island.deleted_by_hand.add(run.number)
+        super()._give(order, run)
+
+    def _help(self, run: RunRecord) -> None:
+        """A failed run is left to expire, if it can."""
+        if run.state != FAILED or self._current("keep_failed_runs_s") == inf:
+            super()._help(run)
+
+    def _current(self, name: str) -> Any:
+        return self._island.ask("deployment", [name])[name]
+
+    def _check_end(self) -> None:
+        island = self._island
+        self._inject("new version")  # with both times, and hosts that report uses
+        deadline_ms = self._clock.now + REST_MS
+        while True:
+            self._clock.run(self._clock.now + TICK_MS)
+            self._heal()
+            dead = named(ListedLetter, island.ask("dead", 1_000))
+            for letter in dead:
+                if letter.method == HANDLER:
+                    island.change("drop", letter.id)
+            left = set(island.ask("keys", "", None, 100)) - {letter.target for letter in dead}
+            if not left and not any(letter.method == HANDLER for letter in dead):
+                break
+            if self._clock.now > deadline_ms:
+                raise Violation(LEFT, f"the actors {sorted(left)} do not expire")
+        island.check_reads()
+        self._deployment = {**self._deployment, "keep_idle_actors_s": inf}
+        super()._deploy(self._current("version"), 1)
+        self._clock.run(self._clock.now + TICK_MS)
+        super()._check_end()

@@ -1,0 +1,15 @@
+"""Only idle actors and old failed runs expire, and each failure has one message."""
+
+from __future__ import annotations
+
+from paxos_ray.simulation import Tally, Workload, run_schedule
+
+
+def test_a_few_schedules_hold_and_let_things_expire() -> None:
+    tally = Tally()
+    for seed in range(6):
+        summary = run_schedule(seed, workload=Workload.RETENTION)
+        assert summary.failure is None, f"seed {seed}: {summary.failure} {summary.detail}"
+        tally.add(summary)
+    wanted = "idle actor is deleted", "failed run expires", "failure is handled"
+    assert [name for name in wanted if not tally.deeds[name]] == []
