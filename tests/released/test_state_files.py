@@ -6,12 +6,15 @@ from __future__ import annotations
 import json
 import pickle
 import shutil
+import sys
 from pathlib import Path
 
 import pytest
 
 import paxos_ray
 from paxos_ray.machines import Replica
+from paxos_ray.machines.actors.schema.run_rows import STATES, RunRecord, RunsWithOutput
+from paxos_ray.machines.actors.schema.search_rows import Found, RunFilter
 from paxos_ray.machines.classes.deployed_class import PYTHON
 from paxos_ray.storage.state_file import FORMAT
 from tests.released.shop import HERE, shop_module
@@ -44,6 +47,21 @@ def test_each_row_is_read_as_it_was_written(source: Path, tmp_path: Path) -> Non
     in_memory = Replica()
     in_memory.restore(pickle.loads(pickle.dumps(replica.snapshot())))
     assert in_memory.digest() == expected, "this digest does not use the hashes in the file"
+
+
+@each_source
+def test_each_run_is_found_by_its_indexes(source: Path, tmp_path: Path) -> None:
+    """No digest covers them."""
+    replica, _ = OPENERS[source.name](source, tmp_path)
+    records = replica.query(NAME, "actors.runs", (list(STATES), sys.maxsize, 1_000))
+    assert records
+    for run in map(RunRecord._make, records):
+        times = {"since_ms": run.created_ms, "until_ms": run.created_ms + 1}
+        wanted = tuple(RunFilter(key=run.key, method=run.method, **times))
+        found = Found._make(
+            replica.query(NAME, "actors.find_runs", (wanted, run.number + 1, 1, False))
+        )
+        assert RunsWithOutput(*found.runs).records == [run]
 
 
 @pytest.mark.slow

@@ -361,6 +361,8 @@ def retry(
     """
     filters = Filters(states, tenant, tags, key, method, since, until)
     if (one := filters.one_run(actor, id)) is None:
+        if new_keys and from_step is None:
+            raise typer.BadParameter("--new-keys needs --from-step.")
         possible = State.FAILED, State.PAUSED
         action = Action(
             "retry", "retried", possible, lambda run: run.begin_retry(from_step, new_keys)

@@ -12,7 +12,7 @@ from paxos_ray.island.viewer import RunFilter, checked_filter, parse_tags
 
 FIELDS = [
     Field("tenant", "Tenant"),
-    Field("tags", "Tags", "name=value, name=value"),
+    Field("tags", "Tags", "name=value, …"),
     Field("actor", "Actor"),
     Field("method", "Method"),
     Field("since", "Created since (UTC)", "2026-01-31 15:00"),

@@ -82,6 +82,7 @@ def test_wrong_usage_changes_nothing(refunds, command):
         ("delete", "--tag", "order"): "NAME=VALUE",
         ("delete", "--tag", "a=1", "--tag", "a=2"): "only one value",
         ("delete", "--state", "running"): "cannot be deleted",
+        ("retry", "--state", "failed", "--new-keys"): "needs --from-step",
         ("cancel", "--state", "paused"): "needs --force",
     }.items():
         result = command(*words, "--yes")

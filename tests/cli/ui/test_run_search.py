@@ -84,8 +84,9 @@ def test_runs_are_searched_in_a_browser(shop: Any, refunds: Any, browser: Any) -
         assert [field(name).get_property("value") for name in ("tenant", "tags")] == ["acme", ""]
         browser.find_element("link text", "waiting").click()
         shows("r2")
-        set_screen(browser, 400, 800)
-        assert browser.execute_script("return document.documentElement.scrollWidth") <= 400
+        for width in (800, 400):
+            set_screen(browser, width, 800)
+            assert browser.execute_script("return document.documentElement.scrollWidth") <= width
         browser.find_element("link text", "r2").click()
         until(browser, lambda: "acme" in text_of(browser, "[data-key=Summary]"))
         browser.back()

@@ -10,7 +10,7 @@ questions, and says where the next one goes on.
 
 from __future__ import annotations
 
-from collections.abc import Callable, Iterator, Sequence
+from collections.abc import Callable, Iterator, Mapping, Sequence
 from functools import partial
 from itertools import islice
 from typing import Any, Final, Protocol
@@ -29,7 +29,7 @@ from paxos_ray.machines.actors.tables import Tables
 
 MAX_PROBES: Final = 1_000
 
-_ROWS_BEFORE_SEEK: Final = 8  # passing so many rows of a file costs about as much as one seek
+_ROWS_BEFORE_SEEK: Final = 3  # a seek in a file has read so many beyond its own
 _END: Final = -1, None
 
 _Condition = Callable[[int], int]
@@ -132,8 +132,11 @@ class RunSearch:
     def _block_conditions(self, wanted: RunFilter) -> Iterator[_Condition]:
         tables = self._tables
         if wanted.has_time:
-            yield partial(_in_time, _Cursor(tables.times_by_large_block), LARGE_BLOCK_RUNS, wanted)
-            yield partial(_in_time, _Cursor(tables.times_by_small_block), SMALL_BLOCK_RUNS, wanted)
+            levels = {
+                LARGE_BLOCK_RUNS: _Cursor(tables.times_by_large_block),
+                SMALL_BLOCK_RUNS: _Cursor(tables.times_by_small_block),
+            }
+            yield partial(_in_time, levels, wanted)
         if wanted.method:
             yield partial(_in_bitmap, _Cursor(tables.runs_by_method, wanted.method))
 
@@ -157,15 +160,19 @@ def _terms(tenant: str, tags: Sequence[tuple[str, str]]) -> Sequence[tuple[str, 
     return (*tags, (TENANT, tenant)) if tenant else tags
 
 
-def _in_time(blocks: _Cursor, length: int, wanted: RunFilter, number: int) -> int:
-    """The wall clock can go back, so the order of numbers need not be that of times."""
-    block = blocks.at_most(number // length)
-    if block < 0:
-        return 0
-    times = Times._make(blocks.value)
-    if times.last_ms < wanted.since_ms or times.first_ms >= wanted.until_ms:
-        return block * length - 1
-    return min(number, (block + 1) * length - 1)
+def _in_time(levels: Mapping[int, _Cursor], wanted: RunFilter, number: int) -> int:
+    """The `levels` have the blocks of each length, the longest first. The wall clock can go back,
+    so the order of numbers need not be that of times."""
+    for length, blocks in levels.items():
+        block = blocks.at_most(number // length)
+        if block < number // length:
+            return (block + 1) * length - 1
+        times = Times._make(blocks.value)
+        if times.last_ms < wanted.since_ms or times.first_ms >= wanted.until_ms:
+            return block * length - 1
+        if wanted.since_ms <= times.first_ms and times.last_ms < wanted.until_ms:
+            break
+    return number
 
 
 def _in_bitmap(blocks: _Cursor, number: int) -> int:
