@@ -17,7 +17,7 @@ from paxos_ray.durable.workflows.run import Run
 from paxos_ray.machines.actors.schema.keys import encode_key
 from paxos_ray.machines.values.reprs import last_exception
 from paxos_ray.transport.log_files import LogFiles, LogPage
-from paxos_ray.transport.ray_calls import as_remote, call_ray
+from paxos_ray.transport.ray_calls import as_remote, call_ray, normal_priority
 from paxos_ray.transport.scheduling import pinned_to, reserving
 
 
@@ -62,7 +62,8 @@ class _Node:
         self._files: Any = None
         self._failure = _why_unreachable(id)
         if not self._failure:
-            files = as_remote(LogFiles).options(**reserving(0), **pinned_to(id))
+            options = {**reserving(0), **pinned_to(id), "runtime_env": normal_priority()}
+            files = as_remote(LogFiles).options(**options)
             self._files = call_ray(files.remote)
 
     def read(self, source: LogSource, mark: str | None) -> Iterator[LogPart]:

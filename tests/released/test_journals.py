@@ -10,6 +10,8 @@ from datetime import timedelta
 import pytest
 
 from paxos_ray import Limit, check_runs, testing
+from paxos_ray.durable.workflows.journal import Entry
+from paxos_ray.durable.workflows.processes import Process
 from paxos_ray.machines.classes.deployed_class import PYTHON
 from tests.released import batches, contents, outputs, pinned, trainings
 from tests.released.groups import Placeholder, adopt
@@ -137,3 +139,10 @@ def test_the_open_runs_of_earlier_releases_have_the_code_of_the_upgrade():
         assert run.pin() == version
         assert run.result(SOON_S) == result
         assert orders.status().versions[version]["open"] == len(waiting) - 1
+
+
+def test_a_process_is_stored_as_release_0_13_stores_it():
+    fields = (*Entry("begin")[:25], ("10.0.0.3", 7, b"\xab\xcd", b"\x0a"))
+    process = Process("10.0.0.3", 7, node_id="abcd", worker="0a")
+    assert pickle.loads(Entry("begin", process=process.pack()).pack()) == fields
+    assert Process.unpack(Entry.unpack(pickle.dumps(fields)).process) == process

@@ -42,10 +42,10 @@ def _attributes() -> _Attributes:
         mark = mark_of(context._execution.seed) + (REPLAY_SUFFIX if context.is_replaying else "")
         return _Attributes(group, key, escaped(context.run_id), paxos_mark=mark)
     if isinstance(context, StepContext):
-        attempt = context._attempt
-        step = escaped(attempt.step.key)
-        mark = mark_of(attempt.step.seed)
-        return _Attributes(group, key, escaped(context.run_id), step, attempt.number, mark)
+        step = context._attempt.step
+        run_id = escaped(context.run_id)
+        mark = mark_of(step.seed)
+        return _Attributes(group, key, run_id, escaped(step.key), context.attempt, mark)
     return _Attributes(group, key)
 
 

@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+from collections import Counter
 from dataclasses import dataclass, field
 from typing import Final, NamedTuple
 
@@ -20,7 +21,8 @@ _MARK_LENGTH: Final = 12
 
 
 class LogSource(NamedTuple):
-    """A host of a run; or the process of this `attempt` at the detached `step` with this key."""
+    """A host of a run; or the process of this `attempt` at the detached `step` with this key.
+    Attempts count as in `RunStep`, without those that have only waited."""
 
     process: Process
     step: str | None = None
@@ -45,30 +47,47 @@ def mark_of(seed: str) -> str:
 
 async def read_log_sources(ask: Ask, key: str, id: str) -> LogSources:
     """Those of a run. Raises `UnknownRun`."""
-    found = LogSources()
-    detached: set[str] = set()
-    version = journal.Version.FIRST
+    reader = _Reader()
+    await read_entries(ask, RunRecord._make(await ask("run", key, id, False)), reader.add)
+    if reader.detached:  # no host may have noted the latest processes yet
+        for name, fields in await ask("attempts", [key, id]):
+            record = AttemptRecord._make(fields)
+            if record.claimant:
+                number = AttemptName._make(name).number
+                reader.add_attempt(record.step, number, Process.of_claim(record))
+    return reader.found
 
-    def add(entry: Entry) -> None:
-        nonlocal version
-        detached.update(entry.detached)
+
+class _Reader:
+    """Collects what the entries of a journal say of its processes."""
+
+    def __init__(self) -> None:
+        self.found = LogSources()
+        self.detached: dict[tuple[str, int], int] = {}
+        """By step and number, the `LogSource.attempt` of each detached attempt."""
+        self._begun = Counter[str]()
+        self._taken_back = Counter[str]()
+        self._version: int = journal.Version.FIRST
+
+    def add(self, entry: Entry) -> None:
         if entry.kind == journal.START:
-            version, _ = journal.parse_seed(entry.name)
-            found.mark = mark_of(entry.name)
-            found.continuations = entry.number
-        elif not entry.process:
-            if entry.began and version < journal.Version.CARRIED_HOSTS:
-                found.is_complete = False
-        elif entry.kind != journal.STARTED:
-            found.sources[LogSource(Process.unpack(entry.process))] = None
-        elif entry.name in detached:  # else it is of the journal before a continuation
-            found.sources[LogSource(Process.unpack(entry.process), entry.name, entry.number)] = None
+            self._version, _ = journal.parse_seed(entry.name)
+            self.found.mark = mark_of(entry.name)
+            self.found.continuations = entry.number
+        elif entry.kind == journal.PUT_BACK:
+            self._taken_back[entry.name] += 1
+        elif entry.kind == journal.HANDOVER:
+            self._taken_back.update(entry.stopped)
+        self._begun.update(entry.began)
+        for step in entry.detached:
+            self.detached[step, self._begun[step]] = self._begun[step] - self._taken_back[step]
+        if entry.process and entry.kind == journal.STARTED:
+            self.add_attempt(entry.name, entry.number, Process.unpack(entry.process))
+        elif entry.process:
+            self.found.sources[LogSource(Process.unpack(entry.process))] = None
+        elif entry.began and self._version < journal.Version.CARRIED_HOSTS:
+            self.found.is_complete = False
 
-    await read_entries(ask, RunRecord._make(await ask("run", key, id, False)), add)
-    # No host may have noted the latest processes yet.
-    for name, fields in await ask("attempts", [key, id]) if detached else ():
-        record = AttemptRecord._make(fields)
-        if record.claimant and record.step in detached:
-            number = AttemptName._make(name).number
-            found.sources[LogSource(Process.of_claim(record), record.step, number)] = None
-    return found
+    def add_attempt(self, step: str, number: int, process: Process) -> None:
+        if attempt := self.detached.get((step, number)):  # else it is of an earlier journal
+            self.found.sources[LogSource(process, step, attempt)] = None

@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import asyncio
+import os
 from collections.abc import Iterator
 from datetime import UTC, datetime, timedelta
 from typing import Any
@@ -169,5 +170,6 @@ def test_the_timeline_shows_attempts_waits_and_a_crash(
             summary.click()
         assert "ConnectionError: the bank does not answer" in text_of(browser)
         assert "Attempt 1: lost with its process. 140 ms" in text_of(browser)
+        assert f", in process {os.getpid()} on local" in text_of(browser)
         set_screen(browser, 400, 800)
         assert browser.execute_script("return document.documentElement.scrollWidth") <= 400

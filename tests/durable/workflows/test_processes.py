@@ -44,6 +44,11 @@ class Job:
         await step.options(detached=True)(hang)
 
     @workflow
+    async def queue(self):
+        limited = step.options(limit="one", detached=True)
+        await asyncio.gather(limited(abs, 1), limited(abs, 2))
+
+    @workflow
     async def crowd(self):
         await asyncio.gather(*(step.options(limit="one")(hang) for _ in range(2)))
 
@@ -126,6 +131,14 @@ def test_an_attempt_that_waits_for_its_limit_has_no_process(jobs):
     until(lambda: any(each.is_waiting for each in run.steps()))
     assert pids(run) == [1, None]
     run.cancel()
+
+
+def test_a_wait_for_a_limit_counts_as_no_attempt(jobs):
+    run = jobs["a"].queue.start()
+    run.result(SOON_S)
+    assert journal.PUT_BACK in [each.kind for each in entries_of(run)]
+    assert pids(run) == [101, 102]
+    assert [each.attempt for each in log_sources(run).sources] == [None, 1, 1]
 
 
 def test_what_earlier_releases_have_stored_lacks_rays_ids():
