@@ -14,6 +14,8 @@ import paxos_ray
 from paxos_ray import testing
 from paxos_ray.client.times import read_time
 from paxos_ray.machines.actors.runs import search
+from paxos_ray.machines.level import LEVEL, Feature
+from tests.cli.refunds import Refund, reaches
 from tests.support.soon import SOON_S, until
 
 pytestmark = pytest.mark.filterwarnings("ignore::paxos_ray.testing.UnheardError")
@@ -73,6 +75,22 @@ def test_children_of_all_kinds_are_found_by_the_tenant_that_they_inherit(agents)
     assert sorted(keys(agents.runs(tenant="acme"))) == ["called", "parent", "sent", "started"]
     assert keys(agents.runs(tags={"role": "child"})) == ["started"]
     assert keys(agents.runs(tags={"role": "parent"})) == ["parent"]
+
+
+def test_a_run_that_waits_for_max_runs_is_found_as_queued(island):
+    refunds = island.actors("refunds", Refund, hosts=1, max_runs=1)
+    reaches(refunds["ann"].request.options(tenant="acme").start(1), "waiting")
+    blocked = refunds["bob"].request.options(tenant="acme").start(1)
+    until(lambda: "max_runs" in (blocked.status().waits_for or ""))
+    assert refunds.runs("queued", tenant="acme") == [blocked.status()]
+    assert keys(refunds.runs(method="request")) == ["bob", "ann"]
+
+
+def test_only_filters_beyond_the_state_need_the_feature_level(agents, monkeypatch):
+    monkeypatch.setattr(Feature, "RUN_SEARCH", LEVEL + 1)
+    assert agents.runs("failed") == []
+    with pytest.raises(paxos_ray.UpgradeNeeded):
+        agents.runs(method="answer")
 
 
 def test_a_filter_that_cannot_be_read_is_refused(agents):
