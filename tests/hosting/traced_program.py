@@ -89,10 +89,11 @@ def main():
     with trace.get_tracer("shop").start_as_current_span("request"):
         id = agents[0].answer.start().id
     await_span("step work")
-    island.shutdown()
-
-    island = paxos_ray.launch("shop", citizens=1, storage=storage)
-    island.actors("agents", Agent, hosts=1).run(0, id).signal("go")
+    if sys.argv[1] == "cluster":  # once is enough, and a job's workers start slowly
+        island.shutdown()
+        island = paxos_ray.launch("shop", citizens=1, storage=storage)
+        agents = island.actors("agents", Agent, hosts=1)
+    agents.run(0, id).signal("go")
     await_span("run agents.answer")
     island.shutdown()
     trace.get_tracer_provider().force_flush()
