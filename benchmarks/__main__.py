@@ -141,6 +141,17 @@ def limits(json: Json = None, trials: int = 3, queued: int = 100_000) -> None:
 
 
 @app.command()
+def admission(
+    json: Json = None, trials: int = 3, queued: int = 10_000, tenants: int = 10_000
+) -> None:
+    """A run beside the `--queued` runs of another tenant, and the store with many `--tenants`."""
+    from benchmarks.admission import measure
+
+    console = Console(file=sys.stdout)  # still prints while the output of Ray is hidden
+    _finish(measure(console, trials, queued, tenants), console, json)
+
+
+@app.command()
 def pinned_runs(json: Json = None, versions: int = 50, releases: int = 500) -> None:
     """Open runs of many `--versions`, and what is left after many `--releases`."""
     from benchmarks.pinned_runs import measure

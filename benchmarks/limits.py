@@ -78,7 +78,7 @@ def measure(console: Console, trials: int, queued: int) -> Report:
                 "limits",
             )
         with report.part(console, "a full limit"):
-            report.figures["limits.use"] = [_use(jobs, folder / f"use {n}") for n in range(trials)]
+            report.figures["limits.use"] = [use(jobs, folder / f"use {n}") for n in range(trials)]
         with report.part(console, "four hosts under kills"):
             jobs.scale(4)
             _under_kills(report, jobs, folder / "kills")
@@ -100,7 +100,7 @@ def _read(trace: Path) -> list[tuple[float, int, int]]:
     return sorted((float(at), int(change), int(pid)) for pid, at, change in lines)
 
 
-def _use(jobs: Any, trace: Path) -> float:
+def use(jobs: Any, trace: Path) -> float:
     """The mean number of running steps over the limit, while others wait."""
     for each in [jobs[next(_keys)].chain.remote(10, "once", work, trace) for _ in range(RUNS)]:
         each.result()

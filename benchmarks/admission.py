@@ -1,0 +1,154 @@
+"""Admission with tenants: an interactive run beside another tenant's backlog, the store's time with
+many tenants, and the use of a limit."""
+
+from __future__ import annotations
+
+import asyncio
+import time
+from itertools import count
+from pathlib import Path
+from statistics import median
+from tempfile import TemporaryDirectory
+from typing import Any
+
+import ray
+from rich.console import Console
+
+import paxos_ray
+from benchmarks import limits
+from benchmarks.counters import CITIZENS, local_ray
+from benchmarks.report import Report
+from paxos_ray import Limit, step
+from paxos_ray.core.log import Entry
+from paxos_ray.core.position import Position
+from paxos_ray.machines import LEVEL, Replica, encode_batch, encode_open, encode_raise, value_of
+from paxos_ray.machines.actors.schema.keys import slot_of
+from paxos_ray.machines.actors.schema.limit_rows import Bounds
+from paxos_ray.machines.actors.schema.run_rows import COMPLETED, RUNNING, RunRow
+
+STEPS = 3
+STEP_S = 0.2
+MODEL = Limit(at_once=50, each_tenant=Limit(at_once=10))
+FEW_TENANTS = 10
+ADMISSIONS = 300
+
+_keys = count()
+
+
+class Agent:
+    """The workflow that is measured."""
+
+    @paxos_ray.workflow
+    async def answer(self) -> None:
+        """A few calls of a model."""
+        for _ in range(STEPS):
+            await step.options(limit="model")(asyncio.sleep, STEP_S)
+
+
+def measure(console: Console, trials: int, queued: int, tenants: int) -> Report:
+    """Measure in one replica, and then on a new local Ray with a stored island."""
+    report = Report()
+    with report.part(console, "the store with many tenants"):
+        few = _Store(FEW_TENANTS)
+        many = _Store(tenants)
+        ratios = [many.admission_ms() / few.admission_ms() for _ in range(trials)]
+        report.figures["admission.store_many_over_few"] = ratios
+        report.details["admission.store.baseline_ms"] = few.admission_ms()
+    with TemporaryDirectory(dir=".", ignore_cleanup_errors=True) as name, local_ray():
+        folder = Path(name).resolve()
+        island = paxos_ray.launch("admission", CITIZENS, storage=folder / "island", progress=False)
+        with report.part(console, "a full limit"):
+            jobs = island.actors("jobs", limits.Job, limits={"once": Limit(at_once=limits.AT_ONCE)})
+            uses = [limits.use(jobs, folder / f"use {trial}") for trial in range(trials)]
+            report.figures["admission.use"] = uses
+            island.retire("jobs")
+        with report.part(console, "beside another tenant"):
+            _beside(report, island.actors("agents", Agent, limits={"model": MODEL}), queued)
+    return report
+
+
+def _interactive_s(agents: Any) -> float:
+    began = time.perf_counter()
+    agents[f"chat {next(_keys)}"].answer.options(tenant="chat").start().result()
+    return time.perf_counter() - began
+
+
+def _start_backlog(agents: Any, runs: int) -> None:
+    """It runs in another process, as another customer's program would."""
+
+    async def start_all() -> None:
+        methods = (agents[number].answer.options(tenant="batch") for number in range(runs))
+        await asyncio.gather(*(method.start_async() for method in methods))
+
+    asyncio.run(start_all())
+
+
+def _beside(report: Report, agents: Any, queued: int) -> None:
+    alone_s = median(_interactive_s(agents) for _ in range(7))
+    starting = ray.remote(num_cpus=0)(_start_backlog).remote(agents, queued)
+    while not agents.status().runs.get("queued") and not ray.wait([starting], timeout=0.01)[0]:
+        pass
+    during_s = [_interactive_s(agents)]
+    while agents.status().runs.get("queued") or not ray.wait([starting], timeout=0)[0]:
+        during_s.append(_interactive_s(agents))
+    ray.get(starting)
+    after_s = [_interactive_s(agents) for _ in range(7)]
+    report.figures["admission.starting_over_alone"] = max(during_s) / alone_s
+    report.figures["admission.queued_over_alone"] = [each / alone_s for each in after_s]
+    report.details["admission.starting_s"] = during_s
+    report.details["admission.alone_s"] = alone_s
+    report.details["admission.still_waiting"] = agents.status().limits["model"].waiting
+
+
+class _Store:
+    """A replica in which `max_runs` is full, and each of so many tenants has a run that waits."""
+
+    def __init__(self, tenants: int) -> None:
+        self._replica = Replica()
+        self._calls = 0
+        self._commits = count(1)
+        self._keys: dict[str, str] = {}  # the tenant of each, in the order of their turns
+        self._append(encode_raise(LEVEL, ()))
+        self._session = self._append(encode_open(1 << 40)).position
+        self._change("deploy", "h", 0, {"class": "Agent", "methods": {}, "max_waiting": 1 << 30}, 1)
+        self._change("join", "h-1", 1, "node", 1)
+        self._change("claim", "h-1", [0])
+        self._change("set_bounds", (*Bounds(at_once=1), *Bounds(at_once=1)), {}, False)
+        self._names = (key for key in map("s{}".format, count()) if slot_of(key) == 0)
+        for number in range(tenants + 1):
+            self._add(f"tenant {number}")
+
+    def admission_ms(self) -> float:
+        """The time of the entry that ends one run, and admits that of the next tenant."""
+        times_s = []
+        for _ in range(ADMISSIONS):
+            key = next(iter(self._keys))
+            began = time.perf_counter()
+            self._commit(key, COMPLETED)
+            times_s.append(time.perf_counter() - began)
+            self._add(self._keys.pop(key))
+        counts = self._replica.query("agents", "actors.summary", ())["runs"]
+        assert (counts["running"], counts["queued"]) == (1, len(self._keys) - 1), counts
+        return 1e3 * median(times_s)
+
+    def _add(self, tenant: str) -> None:
+        key = next(self._names)
+        start = "actors.start_run", (key, "id", "answer", b"", b"", True)
+        self._change("with_attributes", (tenant, 0, ()), key, "id", *start)
+        self._commit(key, RUNNING)
+        self._keys[key] = tenant
+
+    def _commit(self, key: str, state: str) -> None:
+        nothing: list[Any] = []
+        commit = "h-1", [(0, 1, next(self._commits))], *[nothing] * 7
+        self._change("commit_with_items", commit, [], [RunRow(0, key, "id", "", state).plain()])
+
+    def _change(self, method: str, *arguments: Any) -> None:
+        operation = "agents", f"actors.{method}", arguments
+        self._calls += 1
+        body = encode_batch(self._session, self._calls, self._calls - 1, [operation])
+        value_of(self._append(body).replies[0])
+
+    def _append(self, body: bytes) -> Any:
+        last = self._replica.applied
+        return self._replica.apply(Entry(Position(1, last.entry + 1), last, 0, body))
