@@ -77,9 +77,10 @@ def _start_backlog(agents: Any, runs: int) -> None:
     """It runs in another process, as another customer's program would."""
 
     async def start_all() -> None:
-        methods = (agents[number].answer.options(tenant="batch") for number in range(runs))
-        await asyncio.gather(*(method.start_async() for method in methods))
+        await asyncio.gather(*(method.start_async() for method in others))
 
+    first, *others = (agents[number].answer.options(tenant="batch") for number in range(runs))
+    first.start()  # this connects the process
     asyncio.run(start_all())
 
 

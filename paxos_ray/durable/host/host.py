@@ -202,7 +202,11 @@ class Host:
         for slot, answers in self._confirming.items():
             self._store.load_owner(slot, partial(self._on_owner, slot, answers))
         self._confirming = {}
-        self._store.flush(now, self.turns.scheduler.waited_s(now), self._has_room(now))
+        scheduler = self.turns.scheduler
+        unsent_bytes = self._store.unsent_bytes
+        self._store.flush(now, scheduler.waited_s(now), self._has_room(now))
+        if scheduler.tenants.windows and self._store.unsent_bytes < max(unsent_bytes, 1):
+            scheduler.tenants.advance()  # a commit has left, or nothing waits for one
         callers = self._to_notify
         self._to_notify = {}
         for caller in callers:

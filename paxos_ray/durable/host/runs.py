@@ -436,6 +436,7 @@ class Runs:
             if page is None:  # another host has claimed the slot
                 self._turns.doubt(actor.slot)
             else:
+                actor.tenant = page.tenant
                 then(page)
 
         self._store.load_journal(actor, id, start, self.level, on_page)

@@ -13,6 +13,7 @@ from collections.abc import Callable
 from typing import Final
 
 from paxos_ray.durable.host.slots import CALLS, Turn
+from paxos_ray.durable.host.tenant_windows import TenantWindows
 
 MAX_RUNNING: Final = 1_000
 """The most methods that run at once in one host, apart from the reserve."""
@@ -47,6 +48,7 @@ class Scheduler:
         self._extra_awaited: set[Turn] = set()
         self._extra_calls: set[Turn] = set()
         self.ready: set[Turn] = set()
+        self.tenants = TenantWindows(self._messages, self.ready)
         self.postponed: dict[Turn, None] = {}
         self.running: dict[Turn, None] = {}
         """The oldest first."""
@@ -87,6 +89,8 @@ class Scheduler:
             self._needed.append(turn)
         elif turn.kind in CALLS:
             self._calls.append(turn)
+        elif turn.actor.tenant:
+            self.tenants.add(turn, turn.actor.tenant)
         else:
             self._messages.append(turn)
         if turn.actor.depth:

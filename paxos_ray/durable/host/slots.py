@@ -261,6 +261,7 @@ class Actor:
     reported_ms: int = 0
     was_loaded: bool = False
     has_failed_run: bool = False  # whose retry may need its state as it is
+    tenant: str = ""  # of the run that the host has read last
     run: ActiveRun | None = None
     run_mail: list[Turn] = field(default_factory=list)  # not passed on to its run yet
 

@@ -57,6 +57,8 @@ from paxos_ray.machines.actors.schema.rows import (
 )
 from paxos_ray.machines.actors.schema.run_rows import (
     FAILED,
+    NO_VERSION,
+    PAGE_FIELDS,
     PAUSED,
     RUNNING,
     RUNS,
@@ -354,14 +356,18 @@ class ActorStore(
                 if slot.epoch != epoch:
                     return None, 0  # the host has lost the slot
                 if (run := self._runs.get(key, id)) is None:
-                    return UNKNOWN_RUN[:-1], 0
+                    return UNKNOWN_RUN[:PAGE_FIELDS], 0
                 entries = self._runs.journals.page(
                     run, is_output=False, start=start, limit_bytes=left
                 )
-                answer: Fields = entries[:-1]
-                if request[0] != "journal" and run.entries:
-                    version = self._runs.versions.of(run)
-                    if version != (slot.version, False, False, ""):
+                answer: Fields = entries[:PAGE_FIELDS]
+                if request[0] != "journal":
+                    version = self._runs.versions.of(run) if run.entries else NO_VERSION
+                    if version == (slot.version, False, False, ""):
+                        version = NO_VERSION
+                    if tenant := self._runs.attributes.of((key, id)).tenant:
+                        answer += tuple(version), tenant
+                    elif version != NO_VERSION:
                         answer += (tuple(version),)
                 return answer, sum(ITEM_BYTES + len(row) for row in entries.rows)
             case "items", str(key), int(epoch), wanted if PAGE_REQUEST.fits(wanted):

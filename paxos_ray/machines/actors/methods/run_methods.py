@@ -30,6 +30,7 @@ from paxos_ray.machines.actors.schema.run_rows import (
     END_RUN,
     ENDED,
     FAILED,
+    PAGE_FIELDS,
     PAUSED,
     RESUME_RUN,
     SIGNAL_RUN,
@@ -319,7 +320,7 @@ class RunMethods(StoreBase):
                 f"the run {id!r} has dropped its oldest output: follow it with after={dropped}, or "
                 "upgrade paxos_ray in this process"
             )
-        return self._runs.journals.page(run, is_output, start, PAGE_BYTES)[:-1]
+        return self._runs.journals.page(run, is_output, start, PAGE_BYTES)[:PAGE_FIELDS]
 
     @since(Feature.NEW_KEYS)
     @query(key=TEXT, id=TEXT, tags=list_of(TEXT))

@@ -205,7 +205,8 @@ class RunPage(NamedTuple):
     `size` bytes, without the output from before its last continuation.
 
     Only a host that asks for it gets the run's `version`, and only if the run is pinned, or has
-    other code than its slot. Otherwise that field is not sent."""
+    other code than its slot. Likewise it gets the `tenant`, if the run has one. Otherwise these
+    fields are not sent."""
 
     method: str
     state: str
@@ -213,13 +214,19 @@ class RunPage(NamedTuple):
     size: int
     rows: list[bytes]
     version: RunVersion = NO_VERSION
+    tenant: str = ""
 
     @classmethod
     def parse(cls, fields: Fields) -> RunPage:
         """The page in an answer."""
-        if len(fields) < len(cls._fields):
+        if len(fields) <= PAGE_FIELDS:
             return cls(*fields)
-        return cls._make((*fields[:-1], RunVersion._make(fields[-1])))
+        page = cls(*fields)
+        return page._replace(version=RunVersion._make(page.version))
+
+
+PAGE_FIELDS: Final = RunPage._fields.index("version")
+"""The number of the fields of a `RunPage` that all readers get."""
 
 
 class OutputPage(NamedTuple):
