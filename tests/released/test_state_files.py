@@ -52,14 +52,16 @@ def test_each_row_is_read_as_it_was_written(source: Path, tmp_path: Path) -> Non
 @each_source
 def test_each_run_is_found_by_its_indexes(source: Path, tmp_path: Path) -> None:
     """No digest covers them."""
-    replica, _ = OPENERS[source.name](source, tmp_path)
-    records = replica.query(NAME, "actors.runs", (list(STATES), sys.maxsize, 1_000))
+    replica, entries = OPENERS[source.name](source, tmp_path)
+    for entry in entries:
+        replica.apply(entry)
+    records = replica.query("pipelines", "actors.runs", (list(STATES), sys.maxsize, 1_000))
     assert records
     for run in map(RunRecord._make, records):
         times = {"since_ms": run.created_ms, "until_ms": run.created_ms + 1}
         wanted = tuple(RunFilter(key=run.key, method=run.method, **times))
         found = Found._make(
-            replica.query(NAME, "actors.find_runs", (wanted, run.number + 1, 1, False))
+            replica.query("pipelines", "actors.find_runs", (wanted, run.number + 1, 1, False))
         )
         assert RunsWithOutput(*found.runs).records == [run]
 
