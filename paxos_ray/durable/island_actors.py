@@ -143,6 +143,8 @@ class IslandActors(IslandObjects):
         looked at again after the same time. Its other runs stay for their `keep_runs_s`. `inspect`
         and `keys` are no use of an actor, and neither is reading its runs. The time begins anew
         when a restored island is released, and when hosts of an earlier release have had the actor.
+        Neither that time nor `keep_failed_runs_s` passes while the island is down, but failed runs
+        do age while it is held.
 
         After a change of Python's minor version, the states are kept, but no host starts until you
         pass the class again, with the migrations that actors still need.

@@ -15,6 +15,7 @@ from tests.mutants import (
     pinned_runs,
     promises,
     reads,
+    retention,
     sessions,
     state_file,
     workflows,
@@ -38,6 +39,7 @@ AREAS = {
     "Detached steps and checkpoints": long_steps,
     "Limits": limits,
     "Pinned runs": pinned_runs,
+    "Retention and failures": retention,
     "Tables in a state file": state_file,
 }
 

@@ -14,8 +14,10 @@ from typing import Any, Final
 
 from paxos_ray.client.response import Response
 from paxos_ray.durable.data.protocol import decode_reply
+from paxos_ray.machines.actors.schema.answers import MailEvent
 from paxos_ray.machines.actors.schema.rows import named
 from paxos_ray.machines.actors.schema.run_rows import FAILED, RunRecord
+from paxos_ray.machines.context import Event
 from paxos_ray.machines.replies import RESULT
 from paxos_ray.machines.standard.backlog import ListedLetter
 from paxos_ray.simulation.workloads.actor_ledger import CALL, MESSAGE, QUERY, Job
@@ -28,10 +30,11 @@ from paxos_ray.simulation.workloads.workflow_schedule import WorkflowSchedule
 from paxos_ray.simulation.world.monitor import Violation
 
 _TIMES_S: Final = 1 / 64, 1 / 16, 1 / 8
-_RATES: Final = {
-    "handler retries": 1.0,
-    "host of an earlier release": 0.4,
-    "constructor raises": 1.0,
+_RATES: Final = {"handler retries": 1.0, "constructor raises": 1.0}
+_FIXED_RATES: Final = {
+    "step fails": 0.8,
+    "host of an earlier release": 0.3,
+    "use meets a question": 0.6,
 }
 
 
@@ -58,7 +61,7 @@ class RetentionSchedule(WorkflowSchedule):
         self._deployment |= {"fingerprint": "code", "on_failure": {"code": {WORKFLOW: HANDLER}}}
 
     def _draw_rates(self, highest: dict[str, float]) -> dict[str, float]:
-        return super()._draw_rates(highest | _RATES) | {"step fails": 0.8}
+        return super()._draw_rates(highest | _RATES) | _FIXED_RATES
 
     def _choose_keys(self) -> None:
         del self._keys[3:]
@@ -74,6 +77,7 @@ class RetentionSchedule(WorkflowSchedule):
         keep_s = self._island.ask("deployment_of", version)["keep_idle_actors_s"]
         if self._ledger.happens("host of an earlier release"):
             keep_s = inf
+            self._clock.after(self._random.randint(50, 400), self._island.change, "dismiss", [id])
         self._settings = self._settings._replace(keep_idle_actors_s=keep_s)
         return super()._new_host(id, version)
 
@@ -89,6 +93,18 @@ class RetentionSchedule(WorkflowSchedule):
             reader.after(random.randrange(100), reader.make, CALL, key)
             for kind in random.choices((QUERY, CALL, MESSAGE), (6, 2, 1), k=random.randint(2, 12)):
                 reader.after(random.randrange(FAULTS_MS), reader.make, kind, key)
+
+    def _publish(self, event: Event) -> None:
+        """Random times seldom meet the moment at which the store asks about an actor."""
+        super()._publish(event)
+        mail = MailEvent.parse(event.value).mail if event.key in self._hosts else None
+        if mail is None or mail.method or mail.timer_id:
+            return
+        if self._ledger.happens("use meets a question"):
+            reader = self._callers[-1]
+            kind = self._random.choice((QUERY, QUERY, CALL, MESSAGE))
+            delay_ms = self._random.choice((0, self._island.delay()))
+            reader.after(delay_ms, reader.make, kind, mail.key)
 
     def _give(self, order: str, run: RunRecord) -> None:
         if order == "delete_run" and run.state == FAILED:

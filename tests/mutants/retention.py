@@ -1,0 +1,61 @@
+"""The rules of retention, and of the handlers of failures."""
+
+from __future__ import annotations
+
+import pytest
+
+from paxos_ray.durable.host.idle_watch import IdleWatch
+from paxos_ray.machines.actors.runs.idle_actors import IdleActors
+from paxos_ray.machines.actors.runs.records import ActorRuns
+from paxos_ray.simulation.workloads.actor_ledger import QUERIES, STATE
+from paxos_ray.simulation.workloads.retention_ledger import FAILED_KEPT, IN_USE, REPORTED
+from paxos_ray.simulation.workloads.retention_schedule import RetentionSchedule
+from tests.core.harness import plant
+from tests.mutants.mutant import mutant
+
+
+def retention(seed: int) -> str | None:
+    """Run the schedule of that seed with retention."""
+    return RetentionSchedule(seed).run().failure
+
+
+@mutant(IN_USE, run=retention)
+def query_is_no_use(patch: pytest.MonkeyPatch) -> None:
+    """Reported uses: a host does not report the queries of an actor."""
+    patch.setattr(IdleWatch, "note_query", lambda *_: None)
+
+
+@mutant(IN_USE, run=retention)
+def unwatched_time_counts(patch: pytest.MonkeyPatch) -> None:
+    """Watched slots: the time in which a host has reported no uses counts as idle."""
+    plant(patch, IdleActors, "_check", "now < watch.ready", "False")
+
+
+@mutant(IN_USE, run=retention)
+def use_after_the_question_ignored(patch: pytest.MonkeyPatch) -> None:
+    """The store decides: it deletes an actor that was used since it has asked about it."""
+    plant(patch, IdleActors, "_note_use", "self._asked.pop(key, None)", "pass")
+
+
+@mutant(STATE, QUERIES, run=retention)
+def deleted_actor_stays_in_memory(patch: pytest.MonkeyPatch) -> None:
+    """The store decides: the next turn has the state from before the deletion."""
+    plant(patch, IdleWatch, "answer", "self._cache.set_state(actor, None)", "pass")
+
+
+@mutant(IN_USE, run=retention)
+def failed_run_loses_its_actor(patch: pytest.MonkeyPatch) -> None:
+    """An actor is deleted although a run of it can be retried."""
+    plant(patch, IdleActors, "_check", "any(run.state not in FINAL for run in runs)", "False")
+
+
+@mutant(FAILED_KEPT, run=retention)
+def run_expires_before_its_handler(patch: pytest.MonkeyPatch) -> None:
+    """A failed run is deleted while the message for its handler waits."""
+    patch.setattr(ActorRuns, "_may_await_handler", lambda *_: False)
+
+
+@mutant(REPORTED, run=retention)
+def failed_start_is_not_reported(patch: pytest.MonkeyPatch) -> None:
+    """One message for each failure: a run that fails before it has begun gets none."""
+    plant(patch, ActorRuns, "_replace", "context.level >= Feature.FAILURE_HANDLERS", "new.entries")
