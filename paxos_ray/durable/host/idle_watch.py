@@ -62,7 +62,7 @@ class IdleWatch:
 
     def _on_decided(self, actor: Actor) -> None:
         actor.end_wait(Wait.DELETION)
-        if _is_in_use(actor) or actor.commit > actor.slot.committed:
+        if _is_in_use(actor):
             self._advance(actor)
         else:
             self._cache.drop(actor)
@@ -78,4 +78,5 @@ class IdleWatch:
 
 
 def _is_in_use(actor: Actor) -> bool:
-    return bool(actor.is_busy or actor.queue or actor.run) or actor.paused is not None
+    has_turns = actor.queue or actor.paused is not None or actor.commit > actor.slot.committed
+    return bool(has_turns or actor.is_busy or actor.run)

@@ -13,3 +13,7 @@ def test_a_few_schedules_hold_and_let_things_expire() -> None:
         tally.add(summary)
     wanted = "idle actor is deleted", "failed run expires", "failure is handled"
     assert [name for name in wanted if not tally.deeds[name]] == []
+
+
+def test_a_host_does_not_let_go_of_an_actor_whose_turn_is_not_committed() -> None:
+    assert run_schedule(1_104, workload=Workload.RETENTION).failure is None
