@@ -31,6 +31,7 @@ STEP_S = 0.2
 MODEL = Limit(at_once=50, each_tenant=Limit(at_once=10))
 FEW_TENANTS = 10
 ADMISSIONS = 300
+_FEW_RUNS = 100
 
 _keys = count()
 
@@ -84,13 +85,19 @@ def _start_backlog(agents: Any, runs: int) -> None:
     asyncio.run(start_all())
 
 
+def _is_starting(agents: Any) -> bool:
+    """Whether runs have yet to reach the queue of the limit. Only a few can be running there."""
+    runs = agents.status().runs
+    return bool(runs.get("queued") or runs.get("running", 0) > _FEW_RUNS)
+
+
 def _beside(report: Report, agents: Any, queued: int) -> None:
     alone_s = median(_interactive_s(agents) for _ in range(7))
     starting = ray.remote(num_cpus=0)(_start_backlog).remote(agents, queued)
     while not agents.status().runs.get("queued") and not ray.wait([starting], timeout=0.01)[0]:
         pass
     during_s = [_interactive_s(agents)]
-    while agents.status().runs.get("queued") or not ray.wait([starting], timeout=0)[0]:
+    while not ray.wait([starting], timeout=0)[0] or _is_starting(agents):
         during_s.append(_interactive_s(agents))
     ray.get(starting)
     after_s = [_interactive_s(agents) for _ in range(7)]
