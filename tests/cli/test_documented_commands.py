@@ -102,7 +102,9 @@ def parse(command: Command) -> str:
     for word in words[: words.index("--")] if "--" in words else words:
         assert not word.startswith("--") or word in options, f"{command}: no option {word}"
     if command.complete:
-        found.make_context(names[-1], ["3" if word == "n" else word for word in words])
+        arguments = ["3" if word == "n" else word for word in words]
+        # A command keeps the help option of its first context, and all tests share the commands.
+        found.make_context(names[-1], arguments, **PROGRAM.context_settings)
     return " ".join(names)
 
 
