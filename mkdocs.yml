@@ -72,6 +72,7 @@ nav:
       - workflows.md
       - ray-steps.md
       - many-runs.md
+      - tenants.md
       - objects.md
       - classes.md
       - determinism.md

@@ -25,7 +25,7 @@ from tests.shown import ROOT, not_printed, programs
 DOCS = ROOT / "docs"
 ON_AN_ISLAND = (
     *("actors", "async", "classes", "collections", "workflows", "determinism", "objects"),
-    *("many-runs", "ray-steps", "reads", "sessions", "streams", "types"),
+    *("many-runs", "ray-steps", "reads", "sessions", "streams", "tenants", "types"),
 )
 
 
