@@ -12,7 +12,7 @@ from typing import Final
 
 from paxos_ray.durable.host.slots import Turn
 
-WINDOW: Final = 64
+WINDOW: Final = 16
 """The most turns of one tenant that join the queue between two commits."""
 
 
