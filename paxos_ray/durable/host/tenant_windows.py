@@ -35,8 +35,11 @@ class TenantWindows:
     def add(self, turn: Turn, tenant: str) -> None:
         """A turn is ready."""
         window = self.windows.setdefault(tenant, _Window())
-        window.behind.append(turn)
-        self._fill(window)
+        if turn in window.queued:  # it was postponed, and must not wait behind its own place
+            self._queue.append(turn)
+        else:
+            window.behind.append(turn)
+            self._fill(window)
 
     def advance(self) -> None:
         """The outcomes so far were sent, so the turns that have started make room for others."""

@@ -37,6 +37,20 @@ def test_turns_that_are_given_up_make_room_for_the_others():
     assert list(iter(scheduler.start, None)) == burst[-1:]
 
 
+def test_postponed_turns_that_return_before_the_next_commit_start():
+    must_wait = True
+    scheduler = Scheduler(lambda _: must_wait)
+    burst = ready_turns(scheduler, "batch", WINDOW + 1)
+    assert scheduler.start() is None
+    must_wait = False
+    scheduler.review()
+    started = []
+    for _ in range(3):
+        scheduler.tenants.advance()
+        started += iter(scheduler.start, None)
+    assert started == burst
+
+
 class Job:
     @workflow
     async def work(self):
