@@ -123,6 +123,16 @@ def test_the_starts_of_a_long_period_share_their_rows(island):
     assert len(tables(island).starts) <= 2
 
 
+@both_kinds
+def test_the_starts_of_a_long_period_do_not_outlast_a_shorter_one(island, name):
+    deploy(island, name, Limit(rate=2, period_s=timedelta(days=366)))
+    island.advance(1)
+    start(island, name, "a1 a2 a3")
+    deploy(island, name, Limit(rate=2, period_s=20))
+    island.advance(timedelta(seconds=25))
+    assert starts(island) == ["a1", "a2", "a3"]
+
+
 def test_a_long_attempt_is_reported_as_soon_as_it_is_known_to_be_called():
     permits = Permits()
     for name in ("called", "unsure"):

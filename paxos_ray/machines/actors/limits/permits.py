@@ -146,13 +146,14 @@ class ActorPermits:
         self.on_change(lane.share)
 
     def _add_start(self, scope: str, stamp: int, period_ms: int) -> None:
-        """In a long period, starts share their rows, and count a little longer instead."""
+        """In a long period, a start takes over the row of those just before it. They count a little
+        longer instead."""
+        earlier = 0
         if period_ms > MINUTE_MS:
-            place = scope, stamp + -stamp % (period_ms // _ROWS_PER_PERIOD), 0
-        else:
-            place = scope, stamp, self.next_ticket()
-        row = self._starts.get(place)
-        self._starts.put(place, (0 if row is None else row.value + 1,))
+            recent: Any = (scope, stamp - stamp % (period_ms // _ROWS_PER_PERIOD)), (scope, maxsize)
+            earlier = sum(1 + row.value for _, row in self._starts.items(*recent))
+            self._starts.clear(*recent)
+        self._starts.put((scope, stamp, self.next_ticket()), (earlier,))
         self._starts_per_scope[scope] = self._starts_per_scope.get(scope, 0) + 1
 
     def give_back(self, owner: str, name: str) -> None:
