@@ -213,7 +213,8 @@ class IslandActors(IslandObjects):
                 f"there are no durable actors named {name!r}: pass their class to deploy them"
             ) from None
         if given is not None:
-            self._client.write(given.operation(name, is_declared=False)).result(TIMEOUT_S)
+            operation = given.operation(self._client, name, is_declared=False)
+            self._client.write(operation).result(TIMEOUT_S)
         return self._actors(name)
 
     @property

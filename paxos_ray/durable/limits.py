@@ -7,6 +7,8 @@ from dataclasses import dataclass, fields, replace
 from math import inf
 from typing import Final, NamedTuple, Self
 
+from paxos_ray.client import feature_level
+from paxos_ray.client.client import Client
 from paxos_ray.durable.data.later_fields import gains_fields
 from paxos_ray.machines.actors.schema.limit_rows import (
     MAX_LIMITS,
@@ -19,7 +21,7 @@ from paxos_ray.machines.level import Feature
 from paxos_ray.machines.operations import Operation
 from paxos_ray.machines.values.checks import Duration, integer, seconds, text
 from paxos_ray.machines.values.paged_snapshot import Fields
-from paxos_ray.wire.errors import InvalidArgument
+from paxos_ray.wire.errors import InvalidArgument, UpgradeNeeded
 
 _MAX_NAME_LENGTH: Final = 80
 _MAX_BOUND: Final = 1 << 60
@@ -122,9 +124,13 @@ class GivenLimits(NamedTuple):
         is_wide = any(type(each) is tuple and len(each) > len(Bounds._fields) for each in values)
         return Feature.ADMISSION if is_wide else Feature.LIMITS
 
-    def operation(self, group: str, is_declared: bool) -> Operation:
-        """See `LimitMethods.set_limits`."""
-        method = "set_limits" if self.feature == Feature.LIMITS else "set_bounds"
+    def operation(self, client: Client, group: str, is_declared: bool) -> Operation:
+        """See `LimitMethods.set_limits`. Raises `TimedOut`."""
+        try:
+            feature_level.require(client, Feature.ADMISSION)
+            method = "set_bounds"
+        except UpgradeNeeded:
+            method = "set_limits"
         return group, f"actors.{method}", (*self, is_declared)
 
 

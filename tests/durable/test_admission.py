@@ -133,6 +133,21 @@ def test_the_starts_of_a_long_period_do_not_outlast_a_shorter_one(island, name):
     assert starts(island) == ["a1", "a2", "a3"]
 
 
+@both_kinds
+def test_an_earlier_release_leaves_the_bounds_that_it_cannot_see(island, name):
+    def bounds():
+        limit = jobs.status().limits[name]
+        return limit.at_once, limit.rate, limit.each_tenant
+
+    share = Limit(at_once=1)
+    jobs = deploy(island, name, Limit(at_once=3, rate=100, period_s=86_400, each_tenant=share))
+    given = (5, {}) if name == "max_runs" else (None, {name: (5, 0, 60_000)})
+    jobs._write("set_limits", *given, False)
+    assert bounds() == (5, 100, share)
+    deploy(island, name, Limit(at_once=4))
+    assert bounds() == (4, None, None)
+
+
 def test_a_long_attempt_is_reported_as_soon_as_it_is_known_to_be_called():
     permits = Permits()
     for name in ("called", "unsure"):

@@ -246,7 +246,7 @@ def _keeps_newer_code(name: str, current: Deployment, wanted: Wanted, code: Code
 
 def _declare_limits(client: Client, name: str, wanted: Wanted) -> None:
     if wanted.limits is not None:
-        client.write(wanted.limits.operation(name, is_declared=True)).result(TIMEOUT_S)
+        client.write(wanted.limits.operation(client, name, is_declared=True)).result(TIMEOUT_S)
 
 
 def _with_stored_version(client: Client, current: Deployment, wanted: Wanted, code: Code) -> Code:

@@ -22,6 +22,7 @@ from paxos_ray.machines.actors.schema.limit_rows import (
     LimitUse,
     PermitRow,
     Refusals,
+    bounds_in,
     share_of,
 )
 from paxos_ray.machines.actors.schema.run_rows import BEGUN, ENDED, RunRecord, RunRow
@@ -90,8 +91,10 @@ class LimitMethods(StoreBase):
     ) -> None:
         """Set `max_runs` unless it is None, and set or remove these `limits`. A value `is_declared`
         if a program passes it with the class. Then it has an effect only if it is new, so that a
-        program which restarts does not undo what an operator has set."""
-        self.set_bounds(context, max_runs, limits, is_declared)
+        program which restarts does not undo what an operator has set.
+
+        The callers are of earlier releases, so the bounds that those cannot see stay."""
+        self._set_limits(max_runs, limits, is_declared, keeps_unseen=True)
 
     @since(Feature.ADMISSION)
     @change(max_runs=maybe(_WIDE_MAX_RUNS), limits=_WIDE_LIMITS, is_declared=FLAG)
@@ -102,7 +105,16 @@ class LimitMethods(StoreBase):
         limits: dict[str, Fields | None],
         is_declared: bool,
     ) -> None:
-        """As `set_limits`, and each limit may have bounds for each tenant: see `bounds_in`."""
+        """As `set_limits`, but it replaces all bounds, also those of tenants: see `bounds_in`."""
+        self._set_limits(max_runs, limits, is_declared, keeps_unseen=False)
+
+    def _set_limits(
+        self,
+        max_runs: int | Fields | None,
+        limits: dict[str, Fields | None],
+        is_declared: bool,
+        keeps_unseen: bool,
+    ) -> None:
         given: dict[str, Any] = limits if max_runs is None else {MAX_RUNS: max_runs, **limits}
         permits = self._permits
         declared = permits.declared
@@ -114,9 +126,20 @@ class LimitMethods(StoreBase):
         if sum(each is not None for each in after.values()) > MAX_LIMITS:
             raise InvalidArguments(f"a group of actors can have at most {MAX_LIMITS} limits")
         for name, value in given.items():
-            self._set_limit(name, value)
+            self._set_limit(name, self._with_unseen(name, value) if keeps_unseen else value)
             if is_declared and value is not None:
                 declared[name] = value
+
+    def _with_unseen(self, name: str, value: Any) -> Any:
+        """A limit from `set_limits`, with the present bounds that its caller could not name."""
+        present = self._permits.plain_bounds(name)
+        if value is None or not _are_bounds(present, parts=2):
+            return value
+        new = bounds_in(value)
+        old = bounds_in(present)
+        if name == MAX_RUNS or (not new.rate and old.period_ms != MINUTE_MS):
+            new = old._replace(at_once=new.at_once)
+        return *new, *bounds_in(present, of_tenant=True)
 
     def _set_limit(self, name: str, value: Any) -> None:
         permits = self._permits
