@@ -22,7 +22,7 @@ from paxos_ray.durable.workflows.run import Run
 from paxos_ray.durable.workflows.run_requests import RunRequests
 from paxos_ray.durable.workflows.search import level_for, read_page
 from paxos_ray.machines.actors.schema.keys import decode_key
-from paxos_ray.machines.actors.schema.run_rows import RunRecord, RunsWithOutput
+from paxos_ray.machines.actors.schema.run_rows import QUEUED, RunRecord, RunsWithOutput
 from paxos_ray.machines.actors.schema.search_rows import Found, RunFilter, stage_of
 from paxos_ray.machines.errors import UnknownMethod, UnknownRun, WrongRunState
 from paxos_ray.machines.level import Feature
@@ -55,6 +55,11 @@ class Listed(NamedTuple):
     key: str
     id: str
     stage: Fields
+
+    @property
+    def is_queued(self) -> bool:
+        """Whether it had not begun when it was listed."""
+        return QUEUED in self.stage
 
     def in_any_state(self) -> Listed:
         """The same run, whatever it has done since."""

@@ -105,7 +105,7 @@ class Filters(NamedTuple):
 
 class Action(NamedTuple):
     """A `change` of runs in these `states`, with its `verb` and `participle`. It takes the oldest
-    run first, unless it `stops` runs: then those that are queued must not take the freed places."""
+    run first, unless it `stops` runs: then the queued go first, or they would take freed places."""
 
     verb: str
     participle: str
@@ -143,10 +143,12 @@ def change_all(
         say(f"{texts.count(len(runs), 'run')} {'matches' if len(runs) == 1 else 'match'}.")
         if runs and not yes:
             _confirm(action, target, len(runs))
-        if not action.stops:
+        if action.stops:
+            runs.sort(key=lambda run: not run.is_queued)
+            if not filters.states:  # it still matches if it has begun, or has begun to wait
+                runs = [run.in_any_state() for run in runs]
+        else:
             runs.reverse()
-        elif not filters.states:  # it still matches if it has begun, or has begun to wait
-            runs = [run.in_any_state() for run in runs]
         try:
             bulk.apply(action.change, runs, action.participle.capitalize())
         except BaseException:

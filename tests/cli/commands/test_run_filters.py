@@ -163,3 +163,19 @@ def test_cancel_spares_a_run_that_no_longer_matches(refunds, command, answer_aft
     reaches(queued, "cancelled")
     reaches(begun, "waiting" if states else "cancelled")
     assert refunds.runs(key="later")[0].state == "waiting"
+
+
+def test_cancel_frees_no_place_for_an_older_run_that_is_queued(shop, refunds, command, monkeypatch):
+    def wait_for_hosts(*_: object) -> Any:
+        return nullcontext(lambda _: shop.advance(0))
+
+    monkeypatch.setattr(bulk, "display", wait_for_hosts)
+    monkeypatch.setattr(bulk, "RUNS_AT_ONCE", 1)
+    shop.actors("refunds", max_runs=1).stop_admission()
+    queued = refunds["ann"].request.options(tenant="acme").start(1)
+    urgent = refunds["bob"].request.options(tenant="acme", priority=-1).start(1)
+    shop.advance(0)
+    refunds.resume_admission()
+    reaches(urgent, "waiting")
+    assert "Cancelled 2 runs." in command("cancel", "--tenant", "acme", "--yes").err
+    assert reaches(queued, "cancelled").steps() == []
