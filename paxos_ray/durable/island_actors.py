@@ -143,6 +143,8 @@ class IslandActors(IslandObjects):
         looked at again after the same time. Its other runs stay for their `keep_runs_s`. `inspect`
         and `keys` are no use of an actor, and neither is reading its runs. The time begins anew
         when a restored island is released, and when hosts of an earlier release have had the actor.
+        After an outage of its host, no actor is deleted for as long as that has lasted, but at most
+        for `keep_idle_actors_s`.
         Neither that time nor `keep_failed_runs_s` passes while the island is down, but failed runs
         do age while it is held.
 

@@ -54,6 +54,19 @@ def test_the_calls_that_have_waited_for_a_host_come_before_the_question(store: S
     assert wait(store, 2_000) == 1
 
 
+@pytest.mark.parametrize("outage_ms", [KEEP_MS // 2, 5 * KEEP_MS])
+def test_callers_get_time_to_return_after_an_outage_of_hosts(store: Store, outage_ms: int) -> None:
+    wait(store, KEEP_MS // 2 + KEEP_MS // 20)
+    store.change("remove", "h-1")
+    wait(store, outage_ms // 2)
+    store.change("remove", "h-2")  # it could not start
+    wait(store, outage_ms // 2)
+    watch(store)
+    assert store.commit(1, handled=[(1, HANDLED, "")]), "the claim has voided any question"
+    assert wait(store, min(outage_ms, KEEP_MS) - 1_000) == 0
+    assert wait(store, 2 * CLAIM_GRACE_MS) == 1
+
+
 def test_the_time_in_which_an_island_is_held_does_not_count(store: Store) -> None:
     store.shop.replica.hold()
     wait(store, 5 * KEEP_MS)

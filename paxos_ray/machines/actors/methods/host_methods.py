@@ -69,6 +69,7 @@ class HostMethods(StoreBase):
         """The coordinator gives up a host."""
         with self._runs.changing_deployment(context):
             self._hosts.remove(context, host, error)
+        self._idle.note_vacancies(context)
         self._idle.follow_deployment()
 
     @change(host=TEXT)
@@ -126,6 +127,7 @@ class HostMethods(StoreBase):
     def release(self, context: Context, host: str, slots: list[int]) -> None:
         """A host gives up slots."""
         self._hosts.release(context, host, slots)
+        self._idle.note_vacancies(context)
 
     @change(digest=TEXT, error=TEXT)
     def note_failed_migration(self, context: Context, digest: str, error: str) -> None:

@@ -45,7 +45,8 @@ MAX_ASKED: Final = 200
 """The most questions that wait for hosts. They take at most a tenth of `max_waiting`."""
 
 CLAIM_GRACE_MS: Final = 60_000
-"""After a claim, the calls that have waited for the slot get this time to reach their actors."""
+"""After a claim, the calls that have waited for the slot get this time to reach their actors.
+If the slot had no owner for longer, its callers get as long to return."""
 
 _QUESTION: Final = Delivery(NO_TIMER, "", 0, b"")  # a host of an earlier release just removes it
 
@@ -88,9 +89,17 @@ class IdleActors:
                 continue
             ready = context.stamp + keep_ms
             if earlier is not None and earlier.keep_ms == keep_ms:
-                ready = max(earlier.ready, context.stamp + min(keep_ms, CLAIM_GRACE_MS))
+                outage_ms = context.stamp - (earlier.vacant_since or context.stamp)
+                grace_ms = min(keep_ms, max(CLAIM_GRACE_MS, outage_ms))
+                ready = max(earlier.ready, context.stamp + grace_ms)
             self._watches[slot] = Watch(keep_ms, ready)
         self._asked = {key: None for key in self._asked if slot_of(key) not in slots}
+
+    def note_vacancies(self, context: Context) -> None:
+        """Slots may have lost their owners, so that nobody can use their actors."""
+        for slot, watch in self._watches.items():
+            if not (watch.vacant_since or self._hosts.slots[slot].host):
+                self._watches[slot] = watch._replace(vacant_since=context.stamp)
 
     def restart(self) -> None:
         """The island is held, so nobody can use an actor. The time begins anew with the hosts."""

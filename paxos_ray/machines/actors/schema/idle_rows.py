@@ -30,7 +30,9 @@ class IdleCheck(NamedTuple):
 
 class Watch(NamedTuple):
     """The owners of a slot have reported the uses of its actors for this `keep_ms`, without a gap.
-    From the stamp `ready` on, they have done so for long enough."""
+    From the stamp `ready` on, they have done so for long enough. If the slot has no owner, it has
+    been `vacant_since` that stamp."""
 
     keep_ms: int
     ready: int
+    vacant_since: int = 0
