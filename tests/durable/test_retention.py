@@ -283,6 +283,20 @@ def test_a_failed_run_stays_while_its_handler_may_retry_it(island, deploy):
     assert run.status().state == "completed"
 
 
+def test_a_failed_run_expires_although_its_actor_always_has_a_queue(island, deploy):
+    jobs = deploy(keep_failed_runs_s=KEEP_S)
+    outside.faults.add("declined")
+    jobs["ann"].patient.start()
+    island.advance(0)
+    (handler,) = jobs.runs("waiting")
+    jobs.run("ann", handler.id).cancel()
+    island.advance(10)
+    for _ in range(3):
+        jobs["ann"].work.start(10 * KEEP_S)
+    island.advance(OVER_MS)
+    assert not list(jobs.runs("failed"))
+
+
 @pytest.mark.parametrize("name", ["keep_idle_actors_s", "keep_failed_runs_s"])
 @pytest.mark.parametrize("value", [0, 9.9, -1, math.nan, "1d", True])
 def test_a_wrong_time_is_refused(deploy, name, value):

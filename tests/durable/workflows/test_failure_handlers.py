@@ -237,3 +237,42 @@ def test_a_wrong_handler_is_refused(island, code, deploy, parts, error):
         deploy(code("pass", **parts))
     with pytest.raises(paxos_ray.UnknownObject):
         island.actors("orders")
+
+
+class Caller:
+    @paxos_ray.workflow
+    async def order(self):
+        child = paxos_ray.context().island.actors("orders")["ann"].place.start()
+        await paxos_ray.context().receive("go")
+        try:
+            await paxos_ray.step(child.result)
+        except ValueError as error:
+            return str(error)
+
+
+def test_a_child_that_its_handler_deletes_stays_while_its_parent_can_ask_for_it(
+    island, code, deploy
+):
+    cls = code("run.delete()")
+    deploy(cls)
+    parent = island.actors("callers", Caller, hosts=1)[0].order.start()
+    island.advance(0)
+    orders = deploy(cls, keep_failed_runs_s=1_000)  # its sweep must not undo the deletion
+    island.advance(0)
+    restore(island)
+    parent.signal("go")
+    assert parent.result(SOON_S) == "declined"
+    island.advance(10)
+    assert not list(orders.runs())
+
+
+def test_a_retry_takes_back_a_deletion_that_waits_for_the_parent(island, code, deploy):
+    orders = deploy(code("run.delete()"))
+    parent = island.actors("callers", Caller, hosts=1)[0].order.start()
+    island.advance(0)
+    outside.faults.clear()
+    (child,) = orders.runs()
+    orders.run(child.key, child.id).retry()
+    parent.signal("go")
+    island.advance(10)
+    assert [each.state for each in orders.runs()] == ["completed"]

@@ -217,10 +217,11 @@ class RunMethods(StoreBase):
     @since(Feature.FAILURE_HANDLERS)
     @change(key=TEXT, id=TEXT)
     def delete_if_ended(self, context: Context, key: str, id: str) -> None:
-        """As `delete_run`, for a handler's message. It has no effect in place of an error."""
+        """As `delete_run`, for a handler's message. It has no effect in place of an error. A parent
+        may not have read the run's error yet."""
         run = self._runs.get(key, id)
         if run is not None and run.state in ENDED:
-            self._runs.delete(context, run)
+            self._runs.delete_when_freed(context, run)
 
     @since(Feature.RUN_SEARCH)
     @change(key=TEXT, id=TEXT, stage=_ARGUMENTS, method=_OF_LISTED_RUN, arguments=_ARGUMENTS)

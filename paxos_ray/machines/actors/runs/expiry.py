@@ -14,6 +14,7 @@ from collections.abc import Callable, Iterator
 from sys import maxsize
 from typing import Any, Final
 
+from paxos_ray.machines.actors.schema.idle_rows import MAX_KEEP_MS
 from paxos_ray.machines.actors.schema.run_rows import FAILED, RunKey
 from paxos_ray.machines.actors.tables import Tables
 from paxos_ray.machines.context import Context
@@ -22,6 +23,8 @@ from paxos_ray.machines.standard.base import first, natural
 
 EXPIRED_PER_ENTRY: Final = 100
 SWEPT_PER_ENTRY: Final = 200
+
+_DISCARDED: Final = b"discarded"
 
 
 class RunExpiry:
@@ -38,6 +41,15 @@ class RunExpiry:
     def set(self, name: RunKey, stamp: int) -> None:
         """Let a run expire at this stamp."""
         self.times.set(name, stamp, None, b"")
+
+    def discard(self, name: RunKey) -> None:
+        """Note that a run is to go with its last holder, whatever the settings."""
+        self.times.set(name, MAX_KEEP_MS, None, _DISCARDED)
+
+    def is_discarded(self, name: RunKey) -> bool:
+        """See `discard`."""
+        row = self.times.get(name)
+        return row is not None and row.mark == _DISCARDED
 
     def begin_sweep(self, context: Context) -> None:
         """Runs are to be kept for a shorter time."""
@@ -75,7 +87,7 @@ class RunExpiry:
         if len(rows) > SWEPT_PER_ENTRY:
             self._next_swept, _ = rows.pop()
         for name, scheduled in rows:
-            if (due := now + max(left_ms(name), 0)) < scheduled.due:
+            if (due := now + max(left_ms(name), 0)) < scheduled.due and not scheduled.mark:
                 self.set(name, due)
 
     def _sweep_failed(self, now: int, left_ms: Callable[[RunKey], int]) -> None:
@@ -85,7 +97,8 @@ class RunExpiry:
         if len(rows) > SWEPT_PER_ENTRY:
             (_, self._next_failed), _ = rows.pop()
         for _, name in rows:
-            self.set(name, now + max(left_ms(name), 0))
+            if not self.is_discarded(name):
+                self.set(name, now + max(left_ms(name), 0))
 
     def snapshot(self) -> dict[str, Any]:
         """Its part of the head. There is one only during a sweep."""

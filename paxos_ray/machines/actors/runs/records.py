@@ -451,6 +451,13 @@ class ActorRuns:
         self._set_unread(run, 0)
         self.journals.delete(run)
 
+    def delete_when_freed(self, context: Context, run: RunRecord) -> None:
+        """As `delete`, but a run that is retained waits for its holders, unless it is retried."""
+        if self.retained.is_retained(run.key, run.id):
+            self._expiry.discard((run.key, run.id))
+        else:
+            self.delete(context, run)
+
     def due(self) -> int | None:
         """The stamp at which there is work for `tick`."""
         if self.families.is_sweeping:
@@ -469,7 +476,9 @@ class ActorRuns:
         for name in self.retained.take_freed():
             state = self._runs[name].state
             expires = state in FINAL or (state == FAILED and self._keep_failed_ms < MAX_KEEP_MS)
-            if expires and name not in self._expiry.times:  # it has expired while it was retained
+            if self._expiry.is_discarded(name):
+                self.delete(context, self._runs[name])
+            elif expires and name not in self._expiry.times:  # it has expired while it was retained
                 self._expiry.set(name, context.stamp)
         for name in self._expiry.take_expired(context, partial(self._left_ms, context)):
             if self.retained.is_retained(*name):
@@ -481,9 +490,11 @@ class ActorRuns:
                 self.delete(context, run)
 
     def _may_await_handler(self, failed: RunRecord) -> bool:
-        """Whether the handler of a run may yet retry it. Any message of its actor may be for that
-        handler: looking through them would take too long."""
-        has_mail = any(self._mail.for_actor(failed.key))
+        """Whether the handler of a run may yet retry it. Looking through its actor's messages would
+        take too long, so any may be for that handler, unless the first is a later start."""
+        mail = next(self._mail.for_actor(failed.key), None)
+        queued = None if mail is None else self.get(failed.key, mail.id)
+        has_mail = mail is not None and (queued is None or queued.created_ms <= failed.changed_ms)
         active = self.get(failed.key, self.active(failed.key))
         handler = self.failures.handler_of(failed) if has_mail or active else None
         if handler is None:

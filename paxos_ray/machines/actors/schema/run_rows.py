@@ -192,12 +192,12 @@ class OldRows(NamedTuple):
 
 
 class Expiry(NamedTuple):
-    """When a run is removed: see `Schedule`."""
+    """When a run is removed: see `Schedule`. Only `RunExpiry.discard` gives it a `mark`."""
 
     number: int
     due: int
     every: None
-    unused: bytes
+    mark: bytes
 
 
 class RunPage(NamedTuple):
