@@ -109,6 +109,12 @@ class Host:
         """See `HostService.hurry`."""
         self._service.hurry(depths)
 
+    async def flush(self) -> None:
+        """Export the spans that are left, before the host is killed."""
+        from paxos_ray.durable.runtime.run_traces import flush_spans
+
+        await in_thread(flush_spans)
+
     async def _start(
         self, island: str, settings: Settings, name: str, id: str
     ) -> tuple[LineAddress | None, str | None]:
@@ -160,13 +166,11 @@ class Host:
             return None
 
     async def _serve(self, process: Process) -> None:
-        from paxos_ray.durable.runtime.run_traces import flush_spans
-
         try:
             await self._service.run(process)
         finally:
             asyncio.get_running_loop().call_later(LINGER_S, os._exit, 0)
-            await in_thread(flush_spans)
+            await self.flush()
 
 
 async def _adapt_switch_interval(service: HostService) -> None:

@@ -16,6 +16,8 @@ from opentelemetry import trace
 
 import paxos_ray
 from paxos_ray import context, step, workflow
+from paxos_ray.client.tracing import untraced
+from tests.support.soon import until
 
 LIMIT_S = 120
 NEVER_BY_ITSELF = {"runtime_env": {"env_vars": {"OTEL_BSP_SCHEDULE_DELAY": "3600000"}}}
@@ -52,6 +54,13 @@ class Agent:
     async def help(self):
         await step(work, "in a child")
 
+    def slow_down_exports(self):
+        def force_flush():
+            time.sleep(1)
+            Path("flushed").touch()
+
+        trace.get_tracer_provider().force_flush = force_flush
+
 
 def exported():
     spans = {}
@@ -75,6 +84,13 @@ def await_span(name):
         time.sleep(0.05)
 
 
+def replace_host(island, agents):
+    """The old host must live until it has exported its spans."""
+    untraced(agents[0].slow_down_exports)
+    untraced(island.actors, "agents", Agent, attempts=3)
+    until(Path("flushed").exists)
+
+
 def main():
     options = {"address": "local", "num_cpus": 2, "include_dashboard": False}
     if sys.argv[1] == "cluster":
@@ -95,6 +111,8 @@ def main():
         agents = island.actors("agents", Agent, hosts=1)
     agents.run(0, id).signal("go")
     await_span("run agents.answer")
+    if sys.argv[1] == "cluster":
+        replace_host(island, agents)
     island.shutdown()
     trace.get_tracer_provider().force_flush()
     spans = exported()

@@ -36,7 +36,7 @@ from paxos_ray.coordinator.relaying.router import Router
 from paxos_ray.durable.activity import STALL_S
 from paxos_ray.durable.runtime.step_processes import ProcessSweeper
 from paxos_ray.durable.status import ActorsStatus, status_of
-from paxos_ray.hosting.host_actor import HostIntroduction
+from paxos_ray.hosting.host_actor import LINGER_S, HostIntroduction
 from paxos_ray.hosting.step_actor import RayStepProcesses
 from paxos_ray.machines import OK, decode_replies
 from paxos_ray.machines.actors.schema.answers import Summary, hosts_in
@@ -232,6 +232,7 @@ class HostSupervisor:
 
     def _follow(self, groups: dict[str, Summary]) -> None:
         """Have one task for each host of these groups, and end the other hosts."""
+        had_joined = self._joined
         wanted, self._joined = {}, set()
         for name, group in groups.items():
             for host in hosts_in(group):
@@ -242,9 +243,14 @@ class HostSupervisor:
         self._answered_at = {id: self._answered_at.get(id, time.monotonic()) for id in self._joined}
         self.activity = {id: each for id, each in self.activity.items() if id in self._joined}
         for id in [id for id in self._tasks if id not in wanted]:
-            self._tasks.pop(id).cancel()
+            task = self._tasks.pop(id)
+            leaves_by_plan = id in had_joined and not task.done()
+            task.cancel()
             self._homes.pop(id, None)
-            self._killing[id] = spawn(asyncio.to_thread(self._kill, id))
+            ending = (
+                self._flush_and_kill(id) if leaves_by_plan else asyncio.to_thread(self._kill, id)
+            )
+            self._killing[id] = spawn(ending)
         for id, (name, host) in wanted.items():
             if id not in self._tasks or self._tasks[id].done():
                 self._tasks[id] = spawn(self._keep(name, id, host.version, bool(host.node)))
@@ -398,6 +404,13 @@ class HostSupervisor:
     async def _read_deployment(self, name: str) -> dict[str, Any]:
         fields: dict[str, Any] = await self._ask((name, "actors.deployment", (FIELDS,)), True)
         return fields
+
+    async def _flush_and_kill(self, id: str) -> None:
+        with contextlib.suppress(Exception):  # it is gone or slow, or of a release before 0.13
+            actor = await asyncio.to_thread(find_named, HOST + id, self._router.island)
+            with contextlib.closing(HostPeer(actor, self._router.credentials)) as peer:
+                await asyncio.wait_for(peer.flush.remote(), LINGER_S)
+        await asyncio.to_thread(self._kill, id)
 
     def _kill(self, id: str) -> None:
         with contextlib.suppress(RayError, OSError, RuntimeError, ValueError):  # it ends by itself

@@ -4,6 +4,7 @@ the rules "spans end with commits", "derived ids" and "silent replays"."""
 from __future__ import annotations
 
 import logging
+import threading
 import time
 from collections import Counter
 from collections.abc import Iterable, Sequence
@@ -41,9 +42,14 @@ log = logging.getLogger("paxos_ray")
 FLUSH_TIMEOUT_S: Final = 5.0
 """How long a process that is about to end waits for its exporters."""
 
+MAX_WAITING_EXPORTS: Final = 10_000
+"""While the spans of this many commits wait for a slow exporter, further ones are dropped."""
+
 _LOST: Final = "lost"
 _HOST_LOST: Final = "its host ended, or gave the run up, before the attempt had an outcome"
 _NS_PER_MS: Final = 1_000_000
+
+_room = threading.Semaphore(MAX_WAITING_EXPORTS)
 
 
 class _Ids(NamedTuple):
@@ -313,9 +319,12 @@ def _export_soon(ends: list[_End], ended_ns: int) -> None:
                 span.end(outcome, error, ended_ns)
         except Exception:  # a processor of spans may raise anything
             log.exception("the spans of a run cannot be exported")
+        finally:
+            _room.release()
 
-    with suppress(RuntimeError):  # the program ends
-        _exporting().submit(Context().run, export)
+    if _room.acquire(blocking=False):
+        with suppress(RuntimeError):  # the program ends
+            _exporting().submit(Context().run, export)
 
 
 @cache

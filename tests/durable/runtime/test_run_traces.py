@@ -19,6 +19,7 @@ import paxos_ray
 from paxos_ray import context, step, testing, workflow
 from paxos_ray.durable.data.trace_headers import header_in
 from paxos_ray.durable.data.values import MESSAGE_BYTES
+from paxos_ray.durable.runtime import run_traces
 from paxos_ray.durable.workflows.journal import Entry
 from paxos_ray.machines.actors.schema.keys import encode_key
 from paxos_ray.machines.actors.schema.run_rows import RunPage
@@ -427,6 +428,22 @@ def test_tracing_can_begin_during_a_run(
 
 def test_arguments_cannot_pass_for_a_header() -> None:
     assert header_in(pickle.dumps(((b"\0trace1 00-1-2-01\0",), {}), 5)) == ""
+
+
+def test_spans_do_not_pile_up_behind_an_exporter_that_hangs(
+    monkeypatch: pytest.MonkeyPatch, orders: Any, exported: Any
+) -> None:
+    monkeypatch.setattr(run_traces, "_room", threading.Semaphore(2))
+    is_back = threading.Event()
+    run_traces._exporting().submit(is_back.wait, LIMIT_S)
+    for _ in range(5):
+        orders[0].simple()
+    is_back.set()
+    run_traces.flush_spans()
+    assert len(named(exported, "run orders.simple")) <= 2
+    exported.clear()
+    orders[0].simple()
+    ended(exported, "run orders.simple")
 
 
 def test_a_broken_processor_does_no_harm(
