@@ -276,3 +276,17 @@ def test_a_retry_takes_back_a_deletion_that_waits_for_the_parent(island, code, d
     parent.signal("go")
     island.advance(10)
     assert [each.state for each in orders.runs()] == ["completed"]
+
+
+def test_a_handler_does_not_bring_back_the_child_of_a_cancelled_parent(island, code, deploy):
+    body = "await asyncio.sleep(60)", "run.retry()"
+    orders = deploy(code(*body, head="@workflow\n    async def _failed"))
+    parent = island.actors("callers", Caller, hosts=1)[0].order.start()
+    island.advance(0)
+    parent.cancel(children=True)
+    outside.faults.clear()
+    island.advance(60_000)
+    (child,) = orders.runs(method="place")
+    assert child.state == "failed"
+    orders.run(child.key, child.id).retry()
+    assert orders.run(child.key, child.id).result(SOON_S) == ()

@@ -207,9 +207,11 @@ class RunMethods(StoreBase):
     @since(Feature.FAILURE_HANDLERS)
     @change(key=TEXT, id=TEXT, options=BYTES)
     def retry_if_failed(self, context: Context, key: str, id: str, options: bytes) -> None:
-        """As `retry_run_with`, for a handler's message. It has no effect in place of an error."""
+        """As `retry_run_with`, for a handler's message. It has no effect in place of an error, nor
+        on a run of a tree that was cancelled."""
         run = self._runs.get(key, id)
-        if run is not None and run.state == FAILED:
+        is_cancelled = self._runs.families.order_of((key, id)) is not None
+        if run is not None and run.state == FAILED and not is_cancelled:
             with suppress(UnknownMethod):
                 self._check_retry(run)
                 self._runs.retry(context, run, options)
