@@ -279,9 +279,9 @@ class Run(Identified, Generic[R]):
         it later. It is also None below feature level 17.
 
         In an `on_failure` handler of the run's actor, the retry is a message that leaves with the
-        commit. It returns None, and has no effect unless the run is still failed. Nor has it after
-        `cancel(children=True)` of the run or of an ancestor. A handler that is a workflow needs a
-        step to pass `from_step`, and that is an ordinary retry.
+        commit. It returns None, and has no effect unless the run is still failed. Nor has it if a
+        `cancel` has found the run failed. A handler that is a workflow needs a step to pass
+        `from_step`, and that is an ordinary retry.
 
         The replay begins with the actor as it is now. If an attribute has changed from which a
         completed step got its arguments, the run fails again, unless that step has a `key`.

@@ -290,3 +290,28 @@ def test_a_handler_does_not_bring_back_the_child_of_a_cancelled_parent(island, c
     assert child.state == "failed"
     orders.run(child.key, child.id).retry()
     assert orders.run(child.key, child.id).result(SOON_S) == ()
+
+
+def test_a_cancellation_of_a_failed_run_ends_the_retries_of_its_handler(island, code, deploy):
+    body = "await asyncio.sleep(60)", "run.retry()"
+    run = deploy(code(*body, head="@workflow\n    async def _failed"))["a"].place.start()
+    island.advance(0)
+    assert not run.cancel()
+    island.advance(60_000)
+    assert len(run.steps()[-1].attempts) == 1
+    run.retry()  # it fails again, and its handler is in charge again
+    island.advance(0)
+    outside.faults.clear()
+    island.advance(60_000)
+    assert run.status().state == "completed"
+
+
+def test_a_handler_does_not_undo_a_cancellation_that_a_failure_has_overtaken(island, code, deploy):
+    orders = deploy(code(MEND, "run.retry()", sleep="hold('method') or check('declined') or 0"))
+    run = orders["a"].place.start()
+    outside.wait("method")
+    assert run.cancel()
+    outside.release("method")
+    until(lambda: not outside.faults)
+    island.advance(0)
+    assert run.status().state == "failed"

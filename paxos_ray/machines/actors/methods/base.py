@@ -106,6 +106,8 @@ class StoreBase(Standard):
         if run is None or run.state in ENDED:
             if run is not None and order == SIGNAL_RUN and context.level >= Feature.JOURNALS_2:
                 self._runs.add_late_signal(context, run, payload)
+            elif order != SIGNAL_RUN:
+                self._runs.note_late_cancellation(context, key, id)
             return False
         self._runs.send(context, key, id, order, payload)
         return True

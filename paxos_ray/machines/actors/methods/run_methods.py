@@ -208,9 +208,9 @@ class RunMethods(StoreBase):
     @change(key=TEXT, id=TEXT, options=BYTES)
     def retry_if_failed(self, context: Context, key: str, id: str, options: bytes) -> None:
         """As `retry_run_with`, for a handler's message. It has no effect in place of an error, nor
-        on a run of a tree that was cancelled."""
+        on a run that was cancelled meanwhile."""
         run = self._runs.get(key, id)
-        is_cancelled = self._runs.families.order_of((key, id)) is not None
+        is_cancelled = self._runs.families.retries_of((key, id)).is_cancelled
         if run is not None and run.state == FAILED and not is_cancelled:
             with suppress(UnknownMethod):
                 self._check_retry(run)

@@ -130,6 +130,10 @@ class Families:
         """A run is retried."""
         self._retries.put(run, Retries(self.retries_of(run).made + 1))
 
+    def stop_handler(self, failed: RunKey) -> None:
+        """See `Retries`."""
+        self._retries.put(failed, self.retries_of(failed)._replace(is_cancelled=True))
+
     def plan_retry(self, child: RunKey, due: int) -> None:
         """See `Retries`."""
         retries = self.retries_of(child)

@@ -59,8 +59,10 @@ from paxos_ray.machines.actors.schema.run_rows import (
     BEGUN,
     BLOCKED,
     BLOCKED_NOTE,
+    CANCEL_RUN,
     CANCELLED,
     CONTINUED,
+    END_RUN,
     ENDED,
     FAILED,
     FINAL,
@@ -111,10 +113,7 @@ class ActorRuns:
     __slots__ = (
         *("_expiry", "_hosts", "_last", "_mail", "_of_timers", "_places", "_runs", "_tables"),
         *("families", "island", "journals", "requests", "retained", "steps", "versions"),
-        *("_limit", "_permits", "admission"),
-        "attributes",
-        *("failures", "group"),
-        "search",
+        *("_limit", "_permits", "admission", "attributes", "failures", "group", "search"),
     )
 
     island: IslandServices
@@ -353,6 +352,8 @@ class ActorRuns:
         if mail.method in FOR_RUNS:
             if mail.method == SIGNAL_RUN and attempt.outcome == DEAD:
                 self.keep_signal(context, mail.key, mail.id, mail.payload)
+            elif mail.method in (CANCEL_RUN, END_RUN) and attempt.outcome == DEAD:
+                self.note_late_cancellation(context, mail.key, mail.id)
             return attempt._replace(outcome=HANDLED)
         run = self.get(mail.key, mail.id)
         if run is None:
@@ -540,6 +541,12 @@ class ActorRuns:
         elif run.state in ENDED and context.level >= Feature.JOURNALS_2:
             self._set_unread(run, self.unread(run) + 1)
             self._add_notes(context, run, (_unread_entry(payload),))
+
+    def note_late_cancellation(self, context: Context, key: str, id: str) -> None:
+        """A cancellation came after the end of its run. A handler must not bring that run back."""
+        run = self.get(key, id)
+        if run is not None and run.state == FAILED and context.level >= Feature.FAILURE_HANDLERS:
+            self.families.stop_handler((key, id))
 
     def add_late_signal(self, context: Context, run: RunRecord, payload: bytes) -> None:
         """A method has signalled a run that had ended. It gets no error, and may go on for ever. So

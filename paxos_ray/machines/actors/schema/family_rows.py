@@ -42,10 +42,12 @@ class Order(NamedTuple):
 
 class Retries(NamedTuple):
     """A run has had `made` retries. If it has failed, its parent retries it once that has
-    had `due` retries itself."""
+    had `due` retries itself. Its handler does not retry it if it `is_cancelled`, which means that
+    a cancellation has found it failed."""
 
     made: int = 0
     due: int = 1
+    is_cancelled: bool = False
 
 
 class Sweep(NamedTuple):
