@@ -11,6 +11,7 @@ import pytest
 import paxos_ray
 from paxos_ray import DurableList, context, step, workflow
 from paxos_ray.durable.host import turns
+from paxos_ray.durable.host.idle_watch import IdleWatch
 from paxos_ray.machines.actors.runs import expiry, idle_actors
 from tests.durable import outside
 from tests.durable.runs import ignores_unheard_errors
@@ -120,14 +121,15 @@ def test_any_call_keeps_an_actor_even_if_its_host_dies(island, deploy, method):
     assert jobs["ann"].seen() == ["x"]
 
 
-def test_repeated_queries_are_reported_once(island, deploy):
+def test_repeated_queries_are_reported_once(island, deploy, monkeypatch):
     ann = deploy(keep_idle_actors_s=KEEP_S)["ann"]
     ann.add()
     island.advance(KEEP_MS // 2)
-    ann.seen()
-    commits = [slot.commits for slot in store_of(island)._hosts.slots]
-    assert [ann.seen(), ann.peek()] == [["x"], 1]
-    assert [slot.commits for slot in store_of(island)._hosts.slots] == commits
+    reports = []
+    add = IdleWatch._add
+    monkeypatch.setattr(IdleWatch, "_add", lambda *each: reports.append(each) or add(*each))
+    assert [ann.seen(), ann.seen(), ann.peek()] == [["x"], ["x"], 1]
+    assert len(reports) == 1
 
 
 def test_timers_messages_and_runs_keep_their_actors(island, deploy):

@@ -14,7 +14,7 @@ from paxos_ray.machines.actors.runs.values import PLACEHOLDER
 HEADER_END: Final = b"\0"
 """No pickle ends with this."""
 
-_HEADER_START: Final = b"\0trace1 "
+_HEADER_START: Final = HEADER_END + b"trace1 "
 
 
 def with_header(payload: bytes, context: Any) -> bytes:
