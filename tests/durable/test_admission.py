@@ -25,6 +25,10 @@ class Job(gated_jobs.Job):
         return await step(context().island.actors(group)[key].wait)
 
     @workflow
+    async def produce(self):
+        return bytes(100_000)
+
+    @workflow
     async def leave_child(self, in_place):
         context().actors["child"].wait.options(in_parents_place=in_place).start()
         await context().receive("go")
@@ -246,3 +250,29 @@ def test_stops_and_new_bounds_need_a_known_limit_and_their_feature_level(island,
             deploy(island, "model", limit)
     deploy(island, "model", Limit(rate=1, period_s=60))
     deploy(island, "max_runs", Limit(at_once=1))
+
+
+def test_a_run_that_is_admitted_on_a_full_island_waits_for_room(island):
+    jobs = island.actors("jobs", Job, hosts=1, max_runs=1)
+    jobs.stop_admission()
+    first, cancelled, last = (jobs[key].produce.start() for key in "aab")
+    island.advance(0)
+    island.map("ballast").put("a", bytes(3 << 20))
+    island.set_quota(1 << 20)
+    cancelled.cancel()  # its commit tells the host that the island is full
+    island.advance(0)
+    jobs.resume_admission()
+    island.advance(0)
+    assert "completed" not in jobs.status().runs
+    assert all("the island is full" in run.status().waits_for for run in (first, last))
+    island.set_quota(None)
+    assert [len(run.result(SOON_S)) for run in (first, last)] == [100_000] * 2
+    assert cancelled.status().state == "cancelled"
+
+
+@both_kinds
+def test_a_run_says_that_it_waits_for_its_tenants_bound(island, name):
+    deploy(island, name, Limit(per_minute=2, each_tenant=Limit(per_minute=1)))
+    _, bounded, _, other = start(island, name, "a1 a2 b1 c1")
+    assert "its tenant has reached its own bound" in bounded.status().waits_for
+    assert "tenant" not in other.status().waits_for

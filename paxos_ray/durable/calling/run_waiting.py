@@ -16,13 +16,13 @@ from paxos_ray.durable.data.protocol import encode_error
 from paxos_ray.handles.watch import Watch
 from paxos_ray.machines.actors.schema.keys import decode_key
 from paxos_ray.machines.actors.schema.run_rows import (
+    ACTOR_NOTE,
     BLOCKED_NOTE,
     CANCELLED,
     ENDED,
     PAUSED,
     QUEUED,
     RUN_ENDED,
-    STOPPED_NOTE,
     OutputPage,
     RunPage,
     RunRecord,
@@ -38,7 +38,7 @@ _RETRY_DELAY_S: Final = 0.1
 _LINGER_S: Final = 2.0  # a follower comes back soon
 _POLL_BACKOFF_S: Final = (1.0, 30.0)  # no event says that a run has paused
 
-_PLAIN_WAITS: Final = "", BLOCKED_NOTE, f"{BLOCKED_NOTE}; {STOPPED_NOTE}"
+_PLAIN_WAITS: Final = "", ACTOR_NOTE, BLOCKED_NOTE
 _PAUSE_WARNING: Final = (
     "the run %r of %s[%r] cannot go on, so this process keeps waiting for it. %s. Deploy code that "
     "fits the paused run, or cancel that one by force"
@@ -147,7 +147,8 @@ class _PauseNotice:
     async def wait(self, changed: asyncio.Event, run: RunRecord, polls: bool) -> None:
         """Wait until the run should be read again. Unless it `polls`, it notices only a pause that
         exists already."""
-        is_behind_paused = run.state == QUEUED and run.note not in _PLAIN_WAITS
+        awaited, _, _ = run.note.partition("; ")
+        is_behind_paused = run.state == QUEUED and awaited not in _PLAIN_WAITS
         is_stuck = run.state == PAUSED or is_behind_paused
         if is_stuck and self._is_suspected and not self._has_warned:
             self._has_warned = True

@@ -1,8 +1,9 @@
 """The runs of a host while the island is full, as a pure object.
 
 An activation cannot be refused, since a replay could not repeat that. So a run gets one, in which
-it may end or make room, and then waits for room. It still records the outcomes of its steps, and
-can be cancelled or moved.
+it may end or make room, and then waits for room. A run whose method has yet to be called gets none,
+or a queue of them could grow without a bound. A run that waits still records the outcomes of its
+steps, and can be cancelled or moved.
 """
 
 from __future__ import annotations
@@ -24,7 +25,7 @@ class GrowingRuns:
         """The actors whose runs wait for room."""
 
     def note(self, actor: Actor, run: ActiveRun) -> None:
-        """A run has added to its journal or its output."""
+        """A run has added to its journal or its output, or is about to begin."""
         if self._is_full():
             self._grown[actor.key] = run.id
 

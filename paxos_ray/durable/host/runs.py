@@ -422,6 +422,8 @@ class Runs:
                 return
             run.method = page.method
             run.journal = page._replace(rows=rows)
+            if page.total == 1:  # it has only its start, which may be from before the island filled
+                self.growing.note(actor, run)
         actor.end_wait(Wait.JOURNAL)
         self._turns.advance(actor)
 

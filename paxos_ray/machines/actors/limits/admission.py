@@ -73,6 +73,11 @@ class AdmissionQueue:
         first = self.first(lane.limit)
         return first is None or first.name == name or lane.priority < first.lane.priority
 
+    def is_tenant_full(self, lane: Lane) -> bool:
+        """Whether those in a lane wait for the bound of their tenant."""
+        front = self._fronts.get((lane.limit, lane.tenant))
+        return front is not None and not front.has_room
+
     def full_tenants(self, limit: str) -> Iterator[str]:
         """Those that wait for their own bounds: first the one that was not served for longest."""
         return (tenant for _, (_, tenant) in self._tables.closed_fronts.items(*span(limit)))

@@ -11,6 +11,7 @@ from paxos_ray.machines.actors.runs.records import ActorRuns
 from paxos_ray.machines.actors.schema.keys import decode_key
 from paxos_ray.machines.actors.schema.limit_rows import MAX_RUNS
 from paxos_ray.machines.actors.schema.run_rows import (
+    ACTOR_NOTE,
     BLOCKED,
     BLOCKED_NOTE,
     CANCEL_RUN,
@@ -19,7 +20,6 @@ from paxos_ray.machines.actors.schema.run_rows import (
     QUEUED,
     RUNNING,
     SIGNAL_RUN,
-    STOPPED_NOTE,
     WAITING,
     RunRecord,
 )
@@ -116,8 +116,8 @@ class StoreBase(Standard):
         run = _as_known_to_programs(run)
         if run.state == QUEUED and (paused := self._runs.paused_ahead(run)) is not None:
             run = run._replace(note=_describe_paused(paused, is_of_actor=paused.key == run.key))
-        if self._permits.stopped and self._waits_for_stopped(run):
-            run = run._replace(note=f"{run.note}; {STOPPED_NOTE}")
+        if reason := self._why_not_admitted(run):
+            run = run._replace(note=f"{run.note}; {reason}")
         steps = self._runs.steps
         if steps.attempt_count and run.state in (RUNNING, WAITING):
             attempts = list(whereabouts_of(steps.attempts(run.key, run.id)))
@@ -126,15 +126,24 @@ class StoreBase(Standard):
         if run.state in (RUNNING, WAITING) and OVER_QUOTA in self.island.full():
             effect = "no step begins" if run.state == RUNNING else "it may be held up"
             run = run._replace(note=f"{run.note}; {effect} while the island is full")
+        elif run.state == QUEUED and OVER_QUOTA in self.island.full():
+            run = run._replace(note=f"{run.note or ACTOR_NOTE}; the island is full")
         unread: Any = self._runs.unread(run) or ()  # earlier releases expect just so many fields
         return tuple(run._replace(payload=payload, signals=unread))
 
-    def _waits_for_stopped(self, run: RunRecord) -> bool:
-        stopped = self._permits.stopped
-        if run.state == QUEUED:
-            return run.note == BLOCKED_NOTE and MAX_RUNS in stopped
-        lanes = first(self._runs.requests.lanes_of(run.key, run.id), _SEARCHED_STEPS)
-        return any(lane.limit in stopped for lane in lanes)
+    def _why_not_admitted(self, run: RunRecord) -> str:
+        """Empty unless the run or its step waits for a limit that may have room."""
+        if not self._tables.fronts_per_limit:
+            return ""
+        if run.state == QUEUED and run.note == BLOCKED_NOTE:
+            lanes = [self._tables.lane_of(MAX_RUNS, (run.key, run.id))]
+        else:
+            lanes = list(first(self._runs.requests.lanes_of(run.key, run.id), _SEARCHED_STEPS))
+        if any(lane.limit in self._permits.stopped for lane in lanes):
+            return "admission is stopped"
+        if any(map(self._runs.admission.is_tenant_full, lanes)):
+            return "its tenant has reached its own bound"
+        return ""
 
     def _known(self, key: str, id: str) -> RunRecord:
         if (run := self._runs.get(key, id)) is None:

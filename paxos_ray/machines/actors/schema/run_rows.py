@@ -30,8 +30,8 @@ Only the store and hosts know it. Programs see such a run as queued. Its value i
 BLOCKED_NOTE: Final = "the limit max_runs"
 """The note of such a run. It is part of the state."""
 
-STOPPED_NOTE: Final = "admission is stopped"
-"""Programs get this at the end of a note, if the run or its step waits for a stopped limit."""
+ACTOR_NOTE: Final = "its actor"
+"""In place of the empty note of a queued run, before a remark."""
 
 NOTE: Final = "note"
 CONTINUED: Final = "continued"
