@@ -145,6 +145,8 @@ class Bulk:
 
     async def _apply_batch(self, change: Change, batch: Sequence[Listed]) -> None:
         tasks = [asyncio.create_task(self._apply(change, listed)) for listed in batch]
+        for task in tasks:  # after an interruption, asyncio would print each error
+            task.add_done_callback(lambda each: each.cancelled() or each.exception())
         done, pending = await asyncio.wait(tasks, timeout=self._timeout_s)
         errors = [error for error in map(asyncio.Task.exception, done) if error is not None]
         if errors:

@@ -39,14 +39,19 @@ def _text_option(name: str, metavar: str, help: str) -> object:
 States = Annotated[
     list[State] | None, _text_option("--state", "STATE", f"One of {', '.join(State)}. Repeatable.")
 ]
-Tenant = Annotated[str | None, _text_option("--tenant", "TENANT", "Only runs of this tenant.")]
+# These are lists only so that a repetition can be refused, instead of replacing the first value.
+Tenant = Annotated[
+    list[str] | None, _text_option("--tenant", "TENANT", "Only runs of this tenant.")
+]
 Tags = Annotated[
     list[str] | None, _text_option("--tag", "NAME=VALUE", "Only runs with this tag. Repeatable.")
 ]
-OfKey = Annotated[str | None, _text_option("--key", "KEY", "Only runs of this actor.")]
-OfMethod = Annotated[str | None, _text_option("--method", "METHOD", "Only runs of this method.")]
+OfKey = Annotated[list[str] | None, _text_option("--key", "KEY", "Only runs of this actor.")]
+OfMethod = Annotated[
+    list[str] | None, _text_option("--method", "METHOD", "Only runs of this method.")
+]
 Since = Annotated[
-    str | None,
+    list[str] | None,
     _text_option(
         "--since",
         "TIME",
@@ -54,7 +59,9 @@ Since = Annotated[
         "local time, unless it ends with a zone such as +01:00 or UTC.",
     ),
 ]
-Until = Annotated[str | None, _text_option("--until", "TIME", "Only runs created before this.")]
+Until = Annotated[
+    list[str] | None, _text_option("--until", "TIME", "Only runs created before this.")
+]
 OneKey = Annotated[str | None, typer.Argument(metavar="KEY", help="The key of one run's actor.")]
 OneId = Annotated[str | None, typer.Argument(metavar="ID", help="The id of that run.")]
 Yes = Annotated[bool, typer.Option("--yes", "-y", help="With filters: do not ask first.")]
@@ -64,33 +71,35 @@ class Filters(NamedTuple):
     """The options as they were typed."""
 
     states: list[State] | None
-    tenant: str | None
+    tenant: list[str] | None
     tags: list[str] | None
-    key: str | None
-    method: str | None
-    since: str | None
-    until: str | None
+    key: list[str] | None
+    method: list[str] | None
+    since: list[str] | None
+    until: list[str] | None
 
     def checked(self, key_type: KeyType) -> RunFilter:
         """Raises `BadParameter`."""
         from paxos_ray.island.viewer import checked_filter, parse_tags  # slow to import
 
+        since = _only("--since", self.since)
         try:
             return checked_filter(
                 [state.value for state in self.states or State],
-                tenant=self.tenant,
+                tenant=_only("--tenant", self.tenant),
                 tags=parse_tags(self.tags or ()),
                 key=self.actor(key_type),
-                method=self.method,
-                since=None if self.since == "earliest" else self.since,
-                until=self.until,
+                method=_only("--method", self.method),
+                since=None if since == "earliest" else since,
+                until=_only("--until", self.until),
             )
         except paxos_ray.InvalidArgument as error:
             raise typer.BadParameter(f"{error}.") from None
 
     def actor(self, key_type: KeyType) -> ActorKey | None:
         """The `key` with its type. Raises `BadParameter`."""
-        return None if self.key is None else parse_key(self.key, key_type)
+        key = _only("--key", self.key)
+        return None if key is None else parse_key(key, key_type)
 
     def one_run(self, actor: str | None, id: str | None) -> tuple[str, str] | None:
         """The key and the id, or None if these filters stand in their place. Raises
@@ -103,15 +112,23 @@ class Filters(NamedTuple):
         raise typer.BadParameter("pass either a KEY and an ID, or filters such as --state.")
 
 
+def _only(option: str, values: list[str] | None) -> str | None:
+    if values and len(values) > 1:
+        raise typer.BadParameter(f"pass {option} only once, and repeat the command for each value.")
+    return values[0] if values else None
+
+
 class Action(NamedTuple):
     """A `change` of runs in these `states`, with its `verb` and `participle`. It takes the oldest
-    run first, unless it `stops` runs: then the queued go first, or they would take freed places."""
+    run first, unless it `stops` runs: then the queued go first, or they would take freed places.
+    It takes the `further_states` only if the user names them."""
 
     verb: str
     participle: str
     states: tuple[State, ...]
     change: Change
     stops: bool = False
+    further_states: tuple[State, ...] = ()
 
 
 class Target(NamedTuple):
@@ -129,9 +146,11 @@ def change_all(
     """Count the matching runs, ask the user, and change them."""
     from paxos_ray.island.bulk import Bulk  # slow to import
 
-    if other := [state for state in filters.states or () if state not in action.states]:
-        possible = ", ".join(action.states)
-        hint = " A paused run needs --force." if action.stops and State.PAUSED in other else ""
+    allowed = *action.states, *action.further_states
+    if other := [state for state in filters.states or () if state not in allowed]:
+        possible = ", ".join(allowed)
+        option = "--force" if other[0] == State.PAUSED else "--children"
+        hint = f" A {other[0]} run needs {option}." if action.stops else ""
         raise typer.BadParameter(
             f"a {other[0]} run cannot be {action.participle}: choose among {possible}.{hint}"
         )

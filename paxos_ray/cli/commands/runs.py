@@ -83,6 +83,7 @@ from paxos_ray.cli.signals import until_pipe_closes
 
 if TYPE_CHECKING:
     from paxos_ray import HostStatus, Run, RunStatus
+    from paxos_ray.island.bulk import ListedRequests
 
 _ANSWER_TIMEOUT_S = 30.0
 
@@ -306,14 +307,18 @@ def cancel(
     Its method may still take steps to clean up. The command does not wait for that.
 
     With filters in place of KEY and ID, it counts the open runs that match, asks, and cancels them.
-    Paused runs match only with --force.
+    Paused runs match only with --force. To reach the children of runs that have ended, pass
+    --children and their --state.
     """
     filters = Filters(states, tenant, tags, key, method, since, until)
     if (one := filters.one_run(actor, id)) is None:
         possible = State.QUEUED, State.RUNNING, State.WAITING, *([State.PAUSED] if force else ())
-        action = Action(
-            "cancel", "cancelled", possible, lambda run: run.cancel(force, children), stops=True
-        )
+        ended = (State.COMPLETED, State.FAILED, State.CANCELLED) if children else ()
+
+        async def change(run: ListedRequests) -> bool:
+            return await run.cancel(force, children) or children
+
+        action = Action("cancel", "cancelled", possible, change, stops=True, further_states=ended)
         change_all(action, Target(name, group, address, timeout), filters, key_type, yes, as_json)
         return
     with _found(name, group, *one, key_type, address, timeout) as run:

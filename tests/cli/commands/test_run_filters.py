@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import gc
 import io
 import json
 import sys
@@ -11,6 +12,7 @@ from typing import Any
 
 import pytest
 
+import paxos_ray
 from paxos_ray.cli.commands import run_filters
 from paxos_ray.island import bulk
 from paxos_ray.machines.actors.runs import search
@@ -18,6 +20,12 @@ from tests.cli.refunds import Refund, reaches
 from tests.durable import outside
 
 pytestmark = pytest.mark.filterwarnings("ignore::paxos_ray.testing.UnheardError")
+
+
+class Parent:
+    @paxos_ray.workflow
+    async def leave(self):
+        paxos_ray.context().island.actors("refunds")["ann"].request.start(1)
 
 
 @pytest.fixture
@@ -28,7 +36,7 @@ def refunds(shop: Any) -> Iterator[Any]:
 
 @pytest.fixture
 def command(refunds: Any, program: Any) -> Any:
-    return lambda command, *words: program("runs", command, "shop", "refunds", *words)
+    return lambda command, *words, group="refunds": program("runs", command, "shop", group, *words)
 
 
 @pytest.fixture
@@ -81,6 +89,9 @@ def test_wrong_usage_changes_nothing(refunds, command):
         ("delete", "--until", "yesterday"): "until must be a date or a time",
         ("delete", "--tag", "order"): "NAME=VALUE",
         ("delete", "--tag", "a=1", "--tag", "a=2"): "only one value",
+        ("delete", "--tenant", "zeta", "--tenant", "acme"): "--tenant only once",
+        ("delete", "--key", "bob", "--key", "ann"): "--key only once",
+        ("cancel", "--state", "cancelled"): "needs --children",
         ("delete", "--state", "running"): "cannot be deleted",
         ("retry", "--state", "failed", "--new-keys"): "needs --from-step",
         ("cancel", "--state", "paused"): "needs --force",
@@ -179,3 +190,24 @@ def test_cancel_frees_no_place_for_an_older_run_that_is_queued(shop, refunds, co
     reaches(urgent, "waiting")
     assert "Cancelled 2 runs." in command("cancel", "--tenant", "acme", "--yes").err
     assert reaches(queued, "cancelled").steps() == []
+
+
+def test_cancel_reaches_the_children_of_runs_that_have_ended(shop, refunds, command):
+    parent = shop.actors("parents", Parent, hosts=1)["p"].leave.options(tags={"job": "1"}).start()
+    (child,) = reaches(parent, "completed").children()
+    reaches(child, "waiting")
+    words = "--tag", "job=1", "--state", "completed", "--children", "--yes"
+    assert "Cancelled 1 run." in command("cancel", *words, group="parents").err
+    reaches(child, "cancelled")
+
+
+def test_an_interrupted_batch_leaves_no_error_unheard(refunds, caplog):
+    errors = [ValueError("the island has gone"), SystemExit(143)]
+
+    async def interrupt(_: object) -> None:
+        raise errors.pop(0)
+
+    with pytest.raises(SystemExit):
+        bulk.Bulk(refunds, 30).apply(interrupt, [bulk.Listed("sann", "r", ())] * 2, "Cancelled")
+    gc.collect()
+    assert "never retrieved" not in caplog.text
