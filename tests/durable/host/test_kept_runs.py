@@ -91,7 +91,7 @@ def test_many_runs_are_swept_in_short_steps_that_a_snapshot_does_not_disturb(
         tick(runs, context)
         counts.append(runs.counts().get("completed", 0))
         snapshot = runs.snapshot()
-        runs._expiry = run_expiry.RunExpiry(runs._tables)
+        runs._expiry = run_expiry.RunExpiry(runs._tables, runs._hosts)
         runs._expiry.load(snapshot)
 
     monkeypatch.setattr(ActorRuns, "tick", tick_and_reload)

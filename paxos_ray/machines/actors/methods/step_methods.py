@@ -6,7 +6,7 @@ from __future__ import annotations
 from typing import Final
 
 from paxos_ray.machines.actors.methods.base import StoreBase
-from paxos_ray.machines.actors.runs.records import wall_ms
+from paxos_ray.machines.actors.runs.wall_clock import wall_ms
 from paxos_ray.machines.actors.schema.limit_rows import PROCESSES
 from paxos_ray.machines.actors.schema.step_rows import CLAIMED, AttemptName, AttemptView
 from paxos_ray.machines.context import Context

@@ -8,11 +8,9 @@ from __future__ import annotations
 
 from collections import deque
 from collections.abc import Iterator, Sequence
-from contextlib import contextmanager
-from functools import partial
+from contextlib import contextmanager, nullcontext
 from heapq import merge
 from itertools import islice
-from math import inf
 from sys import maxsize
 from typing import Any, Final
 
@@ -32,6 +30,7 @@ from paxos_ray.machines.actors.runs.shared_places import SharedPlaces
 from paxos_ray.machines.actors.runs.steps import ActorSteps
 from paxos_ray.machines.actors.runs.timer_runs import TimerRuns
 from paxos_ray.machines.actors.runs.versions import RunVersions
+from paxos_ray.machines.actors.runs.wall_clock import wall_ms
 from paxos_ray.machines.actors.schema.attribute_rows import NO_ATTRIBUTES, RunAttributes
 from paxos_ray.machines.actors.schema.failure_messages import arguments_for
 from paxos_ray.machines.actors.schema.family_rows import ParentId, PlaceOwner
@@ -41,7 +40,6 @@ from paxos_ray.machines.actors.schema.holders import (
     holder_of_run,
     tag_of,
 )
-from paxos_ray.machines.actors.schema.idle_rows import MAX_KEEP_MS, keep_ms_of, slack_ms
 from paxos_ray.machines.actors.schema.keys import slot_of
 from paxos_ray.machines.actors.schema.limit_rows import MAX_RUNS
 from paxos_ray.machines.actors.schema.rows import (
@@ -95,9 +93,6 @@ from paxos_ray.machines.standard.backlog import OVER_QUOTA
 from paxos_ray.machines.standard.base import natural
 from paxos_ray.machines.standard.table import span
 
-KEEP_RUNS_S: Final = 86_400.0
-"""How long a run is kept by default, after it has completed or was cancelled."""
-
 MAX_LATE_SIGNALS: Final = 1_000
 """See `ActorRuns.add_late_signal`. It is part of `Feature.JOURNALS_2`."""
 
@@ -131,7 +126,7 @@ class ActorRuns:
         self._runs = tables.runs
         self._hosts = hosts
         self._mail = mail
-        self._expiry = RunExpiry(tables)
+        self._expiry = RunExpiry(tables, hosts)
         self._of_timers = TimerRuns(tables)
         self._places = SharedPlaces(tables)
         self._last = 0  # the number of the latest run
@@ -475,18 +470,16 @@ class ActorRuns:
         self.admission.tick(context.stamp)
         self.wake_waiting(context)
         for name in self.retained.take_freed():
-            state = self._runs[name].state
-            expires = state in FINAL or (state == FAILED and self._keep_failed_ms < MAX_KEEP_MS)
             if self._expiry.is_discarded(name):
                 self.delete(context, self._runs[name])
-            elif expires and name not in self._expiry.times:  # it has expired while it was retained
-                self._expiry.set(name, context.stamp)
-        for name in self._expiry.take_expired(context, partial(self._left_ms, context)):
+            else:
+                self._expiry.note_freed(context, self._runs[name])
+        for name in self._expiry.take_expired(context):
             if self.retained.is_retained(*name):
                 continue
             run = self._runs[name]
             if run.state == FAILED and self._may_await_handler(run):
-                self._expiry.set(name, context.stamp + slack_ms(self._keep_failed_ms))
+                self._expiry.put_off(context, name)
             else:
                 self.delete(context, run)
 
@@ -502,32 +495,12 @@ class ActorRuns:
             return False
         return has_mail or (active is not None and active.method == handler.method)
 
-    def _left_ms(self, context: Context, name: tuple[str, str]) -> int:
-        run = self._runs[name]
-        keep_ms = self._keep_failed_ms if run.state == FAILED else self._keep_ms
-        return run.changed_ms + keep_ms - wall_ms(context)
-
-    @property
-    def _keep_ms(self) -> int:
-        keep_s: Any = self._hosts.deployment.get("keep_runs_s", KEEP_RUNS_S)
-        return int(min(1000 * keep_s, MAX_KEEP_MS))
-
-    @property
-    def _keep_failed_ms(self) -> int:
-        deployment: Any = self._hosts.deployment
-        return keep_ms_of(deployment.get("keep_failed_runs_s", inf)) or MAX_KEEP_MS
-
     @contextmanager
     def changing_deployment(self, context: Context) -> Iterator[None]:
         """Within this, another deployment may become the current one."""
         self.versions.note_upgrade(context)
-        former_ms = self._keep_ms if self._last else 0
-        former_failed_ms = self._keep_failed_ms if self._last else 0
-        yield
-        if former_failed_ms and self._keep_failed_ms < former_failed_ms:
-            self._expiry.begin_sweep_of_failed()
-        if former_ms and self._keep_ms < former_ms:
-            self._expiry.begin_sweep(context)
+        with self._expiry.changing_settings(context) if self._last else nullcontext():
+            yield
 
     def keep_signal(self, context: Context, key: str, id: str, payload: bytes) -> None:
         """Keep a signal that came after the end of its run: for a retry, or as unread."""
@@ -633,15 +606,14 @@ class ActorRuns:
             self.pass_on_order(new)
         if new.state in FINAL:  # a failed run can still be retried
             self._close(context, new)
-            self._expiry.set((new.key, new.id), context.stamp + self._keep_ms)
+            self._expiry.note_end(context, new)
         elif new.state == FAILED:
             self.steps.end_run(new.key, new.id, wall_ms(context), keeps_checkpoints=True)
             if context.level >= Feature.RETRIED_CHILDREN:
                 self._await_retry_of_parent(new)
             if context.level >= Feature.FAILURE_HANDLERS:
                 self._report_failure(context, new)
-            if (keep_ms := self._keep_failed_ms) < MAX_KEEP_MS:
-                self._expiry.set((new.key, new.id), context.stamp + keep_ms)
+            self._expiry.note_end(context, new)
             self._limit_failures(context, new)
         if new.state in ENDED:
             for key in (RUN_ENDED, topic(new.key, new.id)):
@@ -675,9 +647,3 @@ def _unread_entry(signal: bytes) -> bytes:
     """The pickle of `("unread", "", signal)`, an entry of a journal. It is put together here, since
     `pickle` need not write the same bytes on all citizens."""
     return b"\x80\x05\x8c\x06unread\x8c\x00B%b%b\x87." % (len(signal).to_bytes(4, "little"), signal)
-
-
-def wall_ms(context: Context) -> int:
-    """The time of the wall clock, according to the log."""
-    offset_ms, _ = context.clock or (0, b"")
-    return context.stamp + offset_ms
