@@ -62,7 +62,7 @@ def test_the_metrics_follow_the_activity_of_an_island(
         exporter.export(readings(report, queue, meter, totals))
 
     island.counter("sold").increment(1)
-    limits = {"bank": Limit(at_once=2, per_minute=9)}
+    limits = {"bank": Limit(at_once=2, per_minute=9), "mail": Limit(rate=5, period_s=1)}
     island.actors("carts", Cart, hosts=1, limits=limits)["ann"].add("rope")
     await_status(island, lambda s: (seen := s.actors[0].hosts[0].activity) and seen.methods)
     island.counter("sold").value.options(consistency="eventual")()
