@@ -325,12 +325,14 @@ def log_directory() -> Path:
 def worker_log_files(directory: Path, worker: str, pid: int, stream: str) -> list[Path]:
     """The files with the `stream` "out" or "err" of the worker whose id begins with `worker`, the
     oldest first. Ray may move those of a dead worker to `old`."""
-    name = re.compile(rf"worker-\w+-(?:\w+-)?{pid}(?:\.(\d+))?\.{stream}(?:\.(\d+))?")
+    # The number of a rotated file stands before or after its suffix.
+    suffix = rf"(?:\.(?P<before>\d+))?\.{stream}(?:\.(?P<after>\d+))?"
+    name = re.compile(rf"worker-\w+-(?:\w+-)?{pid}{suffix}")
     rotations = {}
     for folder in (directory, directory / "old"):
         for path in folder.glob(f"worker-{worker}*"):
             if found := name.fullmatch(path.name):
-                rotations[path] = int(found[1] or found[2] or 0)
+                rotations[path] = int(found["before"] or found["after"] or 0)
     return sorted(rotations, key=rotations.__getitem__, reverse=True)
 
 

@@ -6,7 +6,7 @@ It reads none of the tables of the queue itself.
 from __future__ import annotations
 
 from collections import Counter, defaultdict
-from typing import Any, Final, NamedTuple
+from typing import Final, NamedTuple
 
 from paxos_ray.machines.actors.schema.limit_rows import (
     MAX_RUNS,
@@ -139,9 +139,12 @@ class AdmissionLedger:
 
 def _resumed_permits(operation: Operation | None) -> list[tuple[str, str]]:
     """Those of a commit's attempts that replace lost ones. They have had their turn."""
-    if operation is None or operation[1] != "actors.commit_with_permits":
+    if operation is None:
         return []
-    arguments: Any = operation[2]
-    (host, *_), _, _, rows, *_ = arguments
+    _, method, arguments = operation
+    if method != "actors.commit_with_permits":
+        return []
+    commit, _items, _runs, rows, _begun, _ended = arguments
+    host, *_ = commit
     permits = map(PermitRow._make, rows)
     return [("" if row.is_detached else host, row.permit) for row in permits if row.is_resumed]
