@@ -132,7 +132,8 @@ class StoreBase(Standard):
         return tuple(run._replace(payload=payload, signals=unread))
 
     def _why_not_admitted(self, run: RunRecord) -> str:
-        """Empty unless the run or its step waits for a limit that may have room."""
+        """A remark if the run or its step waits because its limit is stopped, or because its tenant
+        has reached its own bound. Otherwise it is empty."""
         if not self._tables.fronts_per_limit:
             return ""
         if run.state == QUEUED and run.note == BLOCKED_NOTE:

@@ -12,7 +12,8 @@ from paxos_ray.machines.actors.tables import Tables
 
 
 class Attributes:
-    """Those of one group. Change those of a run with `ActorRuns.set_attributes`."""
+    """The attributes of one group's runs. Change them with `ActorRuns.set_attributes`, which also
+    updates the indexes of searches and the queue of admission."""
 
     __slots__ = ("_rows",)
 

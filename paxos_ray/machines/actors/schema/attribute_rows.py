@@ -24,8 +24,8 @@ Tags = tuple[tuple[str, str], ...]
 
 
 class RunAttributes(NamedTuple):
-    """Those of a run. The runs without a `tenant` share the empty one. A lower `priority` is served
-    first."""
+    """The attributes of a run. Runs without a `tenant` share the empty one. A lower `priority` is
+    served first."""
 
     tenant: str = ""
     priority: int = 0
