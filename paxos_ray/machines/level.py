@@ -24,6 +24,7 @@ that needs the new level is refused at its caller, with `UpgradeNeeded`.
 | 15 | 0.11.0 | steps can be detached, and have checkpoints; runs have large values |
 | 16 | 0.12.0 | runs and steps can be limited; timers can follow a cron expression; runs know their parents and their latest output; a retry keeps the order of signals |
 | 17 | 0.13.0 | steps retry failed children; failures are counted, and can have handlers; failed runs and idle actors can expire; a changed `keep_runs_s` applies to all runs; a retry can give steps new keys; runs have journals of version 3; all timers can be read; calls with tables are compared by their content; only a changed checkpoint is progress between two deaths of a detached step; the drain of its node is no death; runs have tenants, priorities and tags, and can be searched; limits are fair to tenants, and can be stopped; a child can begin in its parent's place under `max_runs`; a run that continues as new drops its oldest output; a method's signal for an unknown run is a dead message; hosts learn which calls may be repeated, and which actors wait for a limit; digests do not read every kept run; the keys of a retired object are removed over several entries; only the quota bounds the keys of a stored island; large tables lie in a state file |
+| 18 | 0.14.0 | retries, deletions and cancellations respect a run's family and version; the key of a signal lasts as long as its run; times of retention are kept like limits; rates follow the wall clock; runs can be searched by their end and their id |
 """  # noqa: E501 - a table
 
 from __future__ import annotations
@@ -33,7 +34,7 @@ from typing import Final, final
 FIRST: Final = 1
 """The level of an island that was never raised, and of a citizen that reports no level."""
 
-LEVEL: Final = 17
+LEVEL: Final = 18
 """The highest level that this release knows."""
 
 
@@ -222,6 +223,17 @@ class Feature:
     """A run can have a tenant, a priority and tags."""
     RUN_SEARCH: Final = 17
     """The store finds runs by filters, and can change a run only if it is still as it was found."""
+
+    DEPENDENT_RUNS: Final = 18
+    """Retries, deletions and cancellations respect the family and the version of a run."""
+    SIGNAL_KEYS: Final = 18
+    """The idempotency key of a signal lasts as long as its run."""
+    KEPT_RETENTION: Final = 18
+    """The store keeps the times of retention apart from the deployment, and counts deletions."""
+    WALL_CLOCK_RATES: Final = 18
+    """Rates follow the wall clock, and take a few dozen rows for a period."""
+    SEARCH_BY_END: Final = 18
+    """The store finds runs by the time of their end, and by their id."""
 
 
 # Earlier releases have these names here.
