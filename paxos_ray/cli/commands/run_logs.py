@@ -29,7 +29,8 @@ if TYPE_CHECKING:
 
 _NOTHING = (
     "No records were found. By default Python logs only warnings and errors: for more, call "
-    'logging.basicConfig(level="INFO") in the hosts. A format of your own must have %(paxos_mark)s.'
+    'logging.basicConfig(level="INFO") in the hosts. A handler of your own needs a format with '
+    "%(paxos_mark)s."
 )
 
 

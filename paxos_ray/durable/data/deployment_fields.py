@@ -145,8 +145,10 @@ class Deployed(Deployment, _Identity):
     """A host adds it to one that was replaced, for the runs that are pinned to it."""
     guards_imports: NotRequired[bool]
     """A host adds it for the process of a detached step whose run has an `ImportGuard`."""
+    tenant: NotRequired[str]
+    """The tenant of a detached step's run, for the log records of its process."""
     trace_header: NotRequired[str]
-    """Likewise, the span of the attempt if its run is traced: see `tracing.to_header`."""
+    """The span of a detached step if its run is traced: see `tracing.to_header`."""
 
 
 class Migration(NamedTuple):

@@ -121,6 +121,8 @@ class DetachedSteps:
         deployment = runner.deployment
         if step.variables.get(import_guard):
             deployment = {**deployment, "guards_imports": True}
+        if step.tenant:
+            deployment = {**deployment, "tenant": step.tenant}
         if attempt.span is not None:
             deployment = {**deployment, "trace_header": to_header(attempt.span.context)}
         return StepJob(runner.name, deployment, name, step.key, call, run.call_id, fields)
@@ -261,6 +263,7 @@ def _attempt_for(job: StepJob) -> Attempt:
     no_future: Any = None
     target = Target(name_in(job.step))
     step = Step(job.step, _refuse, target, StepOptions(), variables, no_future, **job.fields)
+    step.tenant = job.deployment.get("tenant", "")
     return Attempt(step, name.number, run, name.id, is_detached=True)
 
 

@@ -131,6 +131,7 @@ class LoadedRun:
         self.workflow = _UserWorkflow(runner.code, turn.method, self.instance.object, warn)
         arguments = ArgumentCheck(self.instance.object, runner.code.version, warn)
         self.execution = Execution(self.workflow, start, arguments)
+        self.execution.tenant = turn.actor.tenant
         invocation = DetachedInvocation(
             turn.actor.key,
             id=self.execution.seed,

@@ -20,14 +20,16 @@ from paxos_ray.machines.values.reprs import escaped, escaped_lines
 
 
 class _Attributes(NamedTuple):
-    """What a record gains. All records have all of them, so that a format can name them. The mark
-    is the last, because `LogFiles` takes it for the end of a record in Ray's text format."""
+    """What a record gains. All records have all of them, so that a format can name them. Each has
+    one type, as stores of logs demand. The mark is the last, because `LogFiles` takes it for the
+    end of a record in Ray's text format."""
 
     paxos_group: str = ""
-    paxos_key: str | int = ""
+    paxos_key: str = ""
     paxos_run: str = ""
+    paxos_tenant: str = ""
     paxos_step: str = ""
-    paxos_attempt: int | str = ""
+    paxos_attempt: int = 0
     paxos_mark: str = ""
 
 
@@ -37,15 +39,17 @@ def _attributes() -> _Attributes:
     if not isinstance(context, ActorContext):
         return _Attributes()
     group = escaped(context._group.name)
-    key = context.key if isinstance(context.key, int) else escaped(str(context.key))
+    key = escaped(str(context.key))
     if isinstance(context, RunContext):
         mark = mark_of(context._execution.seed) + (REPLAY_SUFFIX if context.is_replaying else "")
-        return _Attributes(group, key, escaped(context.run_id), paxos_mark=mark)
+        tenant = escaped(context._execution.tenant)
+        return _Attributes(group, key, escaped(context.run_id), tenant, paxos_mark=mark)
     if isinstance(context, StepContext):
         step = context._attempt.step
         run_id = escaped(context.run_id)
         mark = mark_of(step.seed)
-        return _Attributes(group, key, run_id, escaped(step.key), context.attempt, mark)
+        tenant = escaped(step.tenant)
+        return _Attributes(group, key, run_id, tenant, escaped(step.key), context.attempt, mark)
     return _Attributes(group, key)
 
 
@@ -71,11 +75,13 @@ class _Formatter(logging.Formatter):
     """The lines after the first are indented, which tells where a record ends."""
 
     def formatMessage(self, record: logging.LogRecord) -> str:  # noqa: N802
-        origin = _Attributes(*(getattr(record, name, "") for name in _Attributes._fields))
+        origin = _Attributes._make(getattr(record, name, "") for name in _Attributes._fields)
         words = [f"{self.formatTime(record)} {record.levelname} {record.name}"]
-        words.append(f"{origin.paxos_group}[{origin.paxos_key!r}]")
+        words.append(f"{origin.paxos_group}[{_shown_key(origin.paxos_key)}]")
         if origin.paxos_run:
             words.append(f"run={origin.paxos_run!r}")
+        if origin.paxos_tenant:
+            words.append(f"tenant={origin.paxos_tenant!r}")
         if origin.paxos_step:
             words.append(f"step={origin.paxos_step} attempt={origin.paxos_attempt}")
         if origin.paxos_mark:
@@ -86,11 +92,18 @@ class _Formatter(logging.Formatter):
         return escaped_lines(super().format(record))
 
 
+def _shown_key(key: str) -> str:
+    """An integer has no quotes, because 7 and "7" are different actors."""
+    context = current_context.get()
+    is_integer = isinstance(context, ActorContext) and isinstance(context.key, int)
+    return key if is_integer else repr(key)
+
+
 @cache
 def show_attributes() -> None:
-    """From now on, the records of actors show their attributes on standard output and error, unless
-    users have chosen a format. Handlers without one appear at any time: even `logging.warning`
-    adds one. It is for processes that belong to the island."""
+    """From now on, the records of actors show their attributes on standard output and error, if
+    there is no handler, or one with the default format of `basicConfig`. That can appear at any
+    time: even `logging.warning` adds one. Only for processes that belong to the island."""
     format_record = logging.StreamHandler.format
     formatter = _Formatter()
 
@@ -99,7 +112,8 @@ def show_attributes() -> None:
         own = handler.formatter
         is_basic = type(own) is logging.Formatter and own._fmt == logging.BASIC_FORMAT
         is_standard = getattr(handler, "stream", None) in (sys.stdout, sys.stderr)
-        if (own is None or is_basic) and is_standard and record.__dict__.get("paxos_group"):
+        is_last_resort = own is None and handler is logging.lastResort
+        if (is_last_resort or is_basic) and is_standard and record.__dict__.get("paxos_group"):
             return formatter.format(record)
         return format_record(handler, record)
 

@@ -101,6 +101,7 @@ class Execution:
         self.arguments = arguments
         self._start = start
         self.seed = start.name
+        self.tenant = ""
         version, random_hex = journal.parse_seed(self.seed)
         if version > journal.VERSION:
             raise Misfit("it was begun by a later release of paxos_ray than that of its host")
@@ -243,6 +244,7 @@ class Execution:
         future = self.loop.create_future()
         step = Step(key, call, target, options, copy_context(), future, is_new=True)
         step.seed = self.seed
+        step.tenant = self.tenant
         step.holds = self.version >= Version.HOLDERS
         step.is_cleanup = self.is_cancelled
         step.checksums = checksums

@@ -110,6 +110,7 @@ class Step:
     notes_start: bool = False  # its next attempt waits for a note that it starts
     resuming: int = -1  # the number of the attempt that `is_resumed`: see `PermitRow`
     seed: str = ""  # of its run
+    tenant: str = ""  # of its run
     holds: bool = False  # whether its run holds keys and children
     checksums: bytes = b""  # see `Entry.checksums`
     is_cleanup: bool = False  # the method asked for it after it had got a cancellation

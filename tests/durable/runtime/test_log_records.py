@@ -38,6 +38,10 @@ class Order:
         await step(mail)
 
     @workflow
+    async def delegate(self):
+        await step(context().actors["child"].place)
+
+    @workflow
     async def wait(self):
         log.warning("waiting")
         await context().receive("go")
@@ -61,18 +65,38 @@ def live(caplog):
 
 @pytest.mark.parametrize("detached", [False, True])
 def test_records_name_the_actor_the_run_and_the_attempt(orders, caplog, detached):
-    run = orders[7].place.options(run_id="r").start(detached)
+    run = orders[7].place.options(run_id="r", tenant="acme").start(detached)
     run.result(SOON_S)
     paying, mailing = (each.id for each in run.steps())
     assert [(each.message, each.paxos_step, each.paxos_attempt) for each in live(caplog)] == [
-        ("placing", "", ""),
+        ("placing", "", 0),
         ("paying", paying, 1),
         ("paying", paying, 2),
         ("mailing", mailing, 1),
     ]
     assert {(r.paxos_group, r.paxos_key, r.paxos_run, r.paxos_mark) for r in live(caplog)} == {
-        ("orders", 7, "r", log_sources(run).mark)
+        ("orders", "7", "r", log_sources(run).mark)
     }
+    assert {each.paxos_tenant for each in caplog.records} == {"acme"}
+
+
+def test_each_attribute_has_one_type(orders, caplog):
+    orders[7].place()
+    orders["a"].note("inside")
+    log.warning("outside")
+    types = {(name, type(value)) for each in caplog.records for name, value in vars(each).items()}
+    others = {name: kind for name, kind in types if name.startswith("paxos_") and kind is not str}
+    assert others == {"paxos_attempt": int}
+    assert ("paxos_attempt", str) not in types
+
+
+def test_a_tenant_reaches_children_but_not_the_next_work_of_its_actor(orders, caplog):
+    orders["a"].delegate.options(tenant="acme").start().result(SOON_S)
+    assert {each.paxos_tenant for each in caplog.records} == {"acme"}
+    caplog.clear()
+    orders["a"].note("plain")
+    orders["a"].place()
+    assert {each.paxos_tenant for each in caplog.records} == {""}
 
 
 def test_a_plain_method_has_no_run_and_other_code_no_actor(orders, caplog):
@@ -116,7 +140,7 @@ def test_runs_with_the_same_id_have_different_marks(orders, caplog):
 @pytest.mark.parametrize(
     ("format", "ending"),
     [
-        (None, " WARNING shop orders['a'] -- one\\x1b[2J\n    two\noutside\n"),
+        (None, "one\x1b[2J\ntwo\noutside\n"),
         (logging.BASIC_FORMAT, " orders['a'] -- one\\x1b[2J\n    two\nWARNING:shop:outside\n"),
         ("<%(paxos_key)s> %(message)s", "<a> one\x1b[2J\ntwo\n<> outside\n"),
     ],
@@ -134,3 +158,13 @@ def test_the_attributes_are_shown_unless_a_format_was_chosen(
         log.warning("outside")
     assert capsys.readouterr().err.endswith(ending)
     assert (tmp_path / "own").read_text() == "one\x1b[2J\ntwo\noutside\n"
+
+
+def test_the_attributes_are_shown_without_any_handler(orders, capsys, monkeypatch):
+    monkeypatch.setattr(logging.StreamHandler, "format", logging.StreamHandler.format)
+    monkeypatch.setattr(log, "propagate", False)
+    show_attributes.__wrapped__()
+    run = orders[7].place.options(run_id="r", tenant="acme").start()
+    run.result(SOON_S)
+    origin = f"orders[7] run='r' tenant='acme' mark={log_sources(run).mark}"
+    assert f" WARNING shop {origin} -- placing\n" in capsys.readouterr().err
