@@ -170,7 +170,7 @@ class Host:
             await self._service.run(process)
         finally:
             asyncio.get_running_loop().call_later(LINGER_S, os._exit, 0)
-            await self.flush()
+            await Host.flush(self)  # the actor's own method takes only signed calls
 
 
 async def _adapt_switch_interval(service: HostService) -> None:

@@ -9,6 +9,7 @@ from __future__ import annotations
 import asyncio
 import logging
 
+from paxos_ray.coordinator.relaying.leader_queue import UNANSWERED
 from paxos_ray.coordinator.relaying.router import Router
 from paxos_ray.core.government import Government
 from paxos_ray.machines import FIRST, encode_raise
@@ -54,7 +55,10 @@ async def _call_leader(router: Router, kind: str, payload: bytes) -> None:
     try:
         answer: ClientAnswer = unseal(await router.ask(kind, payload))
     except Exception as error:  # noqa: BLE001 - it is tried again
-        log.warning("island %s: cannot read or raise its feature level: %s", router.island, error)
+        level = logging.DEBUG if isinstance(error, UNANSWERED) else logging.ERROR
+        log.log(
+            level, "island %s: cannot read or raise its feature level: %s", router.island, error
+        )
         await asyncio.sleep(_RETRY_DELAY_S)
     else:
         router.level = max(router.level, answer.level)

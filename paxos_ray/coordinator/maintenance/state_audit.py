@@ -18,6 +18,7 @@ from collections.abc import Mapping, Set
 import ray
 from ray.exceptions import RayError
 
+from paxos_ray.coordinator.relaying.leader_queue import UNANSWERED
 from paxos_ray.coordinator.relaying.members import CallLost, Member
 from paxos_ray.coordinator.relaying.router import Router
 from paxos_ray.core.government import Government
@@ -27,7 +28,6 @@ from paxos_ray.machines.level import Feature
 from paxos_ray.retry import Deadline
 from paxos_ray.wire import messages
 from paxos_ray.wire.codec import unseal
-from paxos_ray.wire.errors import Overloaded
 from paxos_ray.wire.events import sentence
 from paxos_ray.wire.reports import Digests, Divergence
 
@@ -89,8 +89,8 @@ class StateAudit:
                 leader = self._router.leader
                 if leader is not None and leader.top not in (None, self._audited_at):
                     took_s = await self._audit()
-            except Overloaded:
-                pass  # clients' writes fill the queue, and the next audit covers them
+            except UNANSWERED:
+                pass  # the next audit covers the same entries
             except Exception:
                 log.exception("island %s: an audit failed", self._router.island)
             pause_s = max(self._every_s, PAUSE_FACTOR * took_s)

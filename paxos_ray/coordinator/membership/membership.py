@@ -21,6 +21,7 @@ from paxos_ray.coordinator.membership.joining import Joining
 from paxos_ray.coordinator.membership.nodes import Nodes
 from paxos_ray.coordinator.membership.rate_limit import RateLimit
 from paxos_ray.coordinator.membership.stored_files import READ_BYTES_PER_S, list_files, start_again
+from paxos_ray.coordinator.relaying.leader_queue import UNANSWERED
 from paxos_ray.coordinator.relaying.members import Member
 from paxos_ray.coordinator.relaying.quorum import missing_voters
 from paxos_ray.coordinator.relaying.router import Router
@@ -497,6 +498,8 @@ class Membership:
                     await router.stop(member)
         except ValueError as refused:
             self.joining.note_error(f"{member.id} cannot leave: {refused}")
+        except UNANSWERED:
+            await asyncio.sleep(_CHECK_INTERVAL_S)  # the next comparison tries again
         finally:
             self._leaving.pop(member.id, None)
             router.changed.notify()

@@ -13,7 +13,7 @@ from ray.exceptions import ActorUnavailableError
 from paxos_ray.machines.errors import Malformed
 from paxos_ray.wire import messages
 from paxos_ray.wire.codec import reply_version, seal
-from paxos_ray.wire.errors import RELAY_RESTARTING, NotAdmitted, Overloaded, TimedOut
+from paxos_ray.wire.errors import RELAY_RESTARTING, NoQuorum, NotAdmitted, Overloaded, TimedOut
 from paxos_ray.wire.fields import BASELINE_VERSION
 from paxos_ray.wire.messages import CallResult, RelayedCall
 from paxos_ray.wire.settings import Limits
@@ -34,6 +34,10 @@ FULL_RETRY_DELAY_S = 0.03
 
 REPEAT_WITHIN_S = 5.0
 """A client that still waits for an expired write repeats it within this time."""
+
+UNANSWERED = (NoQuorum, Overloaded, TimedOut, ActorUnavailableError)
+"""The errors of a read or write while the island is starting, busy or without a majority, or this
+relay is restarting. The coordinator repeats its own calls quietly, since events report outages."""
 
 _CLIENT_KINDS = (messages.WRITE, messages.READ)
 

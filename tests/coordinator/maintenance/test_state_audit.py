@@ -2,12 +2,15 @@
 
 from __future__ import annotations
 
+import asyncio
 from types import SimpleNamespace
 from typing import Any
+from unittest.mock import AsyncMock, Mock
 
 import pytest
 
-from paxos_ray.coordinator.maintenance.state_audit import compare, next_to_replace
+from paxos_ray import NoQuorum, TimedOut
+from paxos_ray.coordinator.maintenance.state_audit import StateAudit, compare, next_to_replace
 from paxos_ray.core.position import Position
 
 GOVERNMENT: Any = SimpleNamespace(leader="a", parliament=("a", "b", "c"))
@@ -45,3 +48,13 @@ def test_a_majority_remains_and_the_leader_comes_last(
     diverged: str, answering: str, replaced: str | None
 ) -> None:
     assert next_to_replace(set(diverged), set(answering), GOVERNMENT) == replaced
+
+
+def test_an_audit_in_an_outage_is_repeated_without_a_traceback(
+    caplog: pytest.LogCaptureFixture,
+) -> None:
+    errors = [NoQuorum("away"), TimedOut("late"), asyncio.CancelledError()]
+    audit = Mock(_every_s=0.001, _audit=AsyncMock(side_effect=errors))
+    with pytest.raises(asyncio.CancelledError):
+        asyncio.run(StateAudit.run(audit))
+    assert not caplog.records
