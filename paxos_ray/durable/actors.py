@@ -231,6 +231,9 @@ class Actors(Messages, Generic[T]):
         method: str | None = None,
         since: date | str | None = None,
         until: date | str | None = None,
+        id: str | None = None,
+        ended_since: date | str | None = None,
+        ended_until: date | str | None = None,
         after: RunStatus | int | None = None,
         limit: int = 100,
         timeout_s: Duration = TIMEOUT_S,
@@ -240,15 +243,27 @@ class Actors(Messages, Generic[T]):
         last one.
 
         A run matches if it is in this `state`, or in one of these; if it has this `tenant` and all
-        these `tags`; if it is of the actor `key`, and of the `method` with this name; and if it was
-        created from `since` on and before `until`. A time is a datetime, a date, or a text such as
-        "2026-01-31 15:00". Without a zone, it is local time.
+        these `tags`; if it is of the actor `key`, and of the `method` with this name; if it has
+        this `id`; if it was created from `since` on and before `until`; and if it has ended from
+        `ended_since` on and before `ended_until`. An open run has no end, and a retried run only
+        its latest. A time is a datetime, a date, or a text such as "2026-01-31 15:00". Without a
+        zone, it is local time.
 
-        If each filter matches many runs, but few runs match all, the search takes many short
-        queries. Each of them may take `timeout_s`. Raises `InvalidArgument`, `TimedOut`, and
-        `UpgradeNeeded` for filters other than `state`."""
+        The id and the end are compared with each run that matches the other filters. If those are
+        many, the search takes many short queries. So it does if each filter matches many runs, but
+        few runs match all. Each query may take `timeout_s`. Raises `InvalidArgument`, `TimedOut`,
+        and `UpgradeNeeded` for filters other than `state`."""
         wanted = search.checked_filter(
-            state, tenant=tenant, tags=tags, key=key, method=method, since=since, until=until
+            state,
+            tenant=tenant,
+            tags=tags,
+            key=key,
+            method=method,
+            since=since,
+            until=until,
+            id=id,
+            ended_since=ended_since,
+            ended_until=ended_until,
         )
         return finish(self._runs(Blocking(self._client), wanted, after, limit, timeout_s))
 
@@ -262,13 +277,25 @@ class Actors(Messages, Generic[T]):
         method: str | None = None,
         since: date | str | None = None,
         until: date | str | None = None,
+        id: str | None = None,
+        ended_since: date | str | None = None,
+        ended_until: date | str | None = None,
         after: RunStatus | int | None = None,
         limit: int = 100,
         timeout_s: Duration = TIMEOUT_S,
     ) -> list[RunStatus]:
         """Async version of `runs`."""
         wanted = search.checked_filter(
-            state, tenant=tenant, tags=tags, key=key, method=method, since=since, until=until
+            state,
+            tenant=tenant,
+            tags=tags,
+            key=key,
+            method=method,
+            since=since,
+            until=until,
+            id=id,
+            ended_since=ended_since,
+            ended_until=ended_until,
         )
         return await self._runs(awaiting(self._client), wanted, after, limit, timeout_s)
 

@@ -121,13 +121,13 @@ class Bulk:
     def find(self, wanted: RunFilter) -> list[Listed]:
         """All matching runs, the latest first. Raises `TimedOut`, `UpgradeNeeded`."""
         waiter = Blocking(self._client)
-        finish(waiter.require(Feature.RUN_SEARCH, self._timeout_s))
+        finish(waiter.require(max(Feature.RUN_SEARCH, level_for(wanted)), self._timeout_s))
         ask = partial(waiter.ask, self._actors.name, "find_runs", timeout_s=self._timeout_s)
         listed: list[Listed] = []
         before = maxsize
         with display("Searching", None) as show:
             while before:
-                found = Found._make(finish(ask(tuple(wanted), before, PAGE_ENTRIES, False)))
+                found = Found._make(finish(ask(wanted.plain(), before, PAGE_ENTRIES, False)))
                 runs = map(RunRecord._make, RunsWithOutput(*found.runs).records)
                 listed += (Listed(run.key, run.id, stage_of(run)) for run in runs)
                 before = found.before

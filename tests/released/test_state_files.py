@@ -13,7 +13,7 @@ import pytest
 
 import paxos_ray
 from paxos_ray.machines import Replica
-from paxos_ray.machines.actors.schema.run_rows import STATES, RunRecord, RunsWithOutput
+from paxos_ray.machines.actors.schema.run_rows import ENDED, STATES, RunRecord, RunsWithOutput
 from paxos_ray.machines.actors.schema.search_rows import Found, RunFilter
 from paxos_ray.machines.classes.deployed_class import PYTHON
 from paxos_ray.storage.state_file import FORMAT
@@ -59,7 +59,9 @@ def test_each_run_is_found_by_its_indexes(source: Path, tmp_path: Path) -> None:
     assert records
     for run in map(RunRecord._make, records):
         times = {"since_ms": run.created_ms, "until_ms": run.created_ms + 1}
-        wanted = tuple(RunFilter(key=run.key, method=run.method, **times))
+        if run.state in ENDED:
+            times |= {"ended_since_ms": run.changed_ms, "ended_until_ms": run.changed_ms + 1}
+        wanted = tuple(RunFilter(key=run.key, id=run.id, method=run.method, **times))
         found = Found._make(
             replica.query("pipelines", "actors.find_runs", (wanted, run.number + 1, 1, False))
         )

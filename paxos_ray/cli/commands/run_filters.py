@@ -62,6 +62,15 @@ Since = Annotated[
 Until = Annotated[
     list[str] | None, _text_option("--until", "TIME", "Only runs created before this.")
 ]
+OfId = Annotated[list[str] | None, _text_option("--id", "ID", "Only runs with this id.")]
+EndedSince = Annotated[
+    list[str] | None,
+    _text_option("--ended-since", "TIME", "Only runs that have ended at this time or later."),
+]
+EndedUntil = Annotated[
+    list[str] | None,
+    _text_option("--ended-until", "TIME", "Only runs that have ended before this."),
+]
 OneKey = Annotated[str | None, typer.Argument(metavar="KEY", help="The key of one run's actor.")]
 OneId = Annotated[str | None, typer.Argument(metavar="ID", help="The id of that run.")]
 Yes = Annotated[bool, typer.Option("--yes", "-y", help="With filters: do not ask first.")]
@@ -77,6 +86,9 @@ class Filters(NamedTuple):
     method: list[str] | None
     since: list[str] | None
     until: list[str] | None
+    id: list[str] | None
+    ended_since: list[str] | None
+    ended_until: list[str] | None
 
     def checked(self, key_type: KeyType) -> RunFilter:
         """Raises `BadParameter`."""
@@ -92,6 +104,9 @@ class Filters(NamedTuple):
                 method=_only("--method", self.method),
                 since=None if since == "earliest" else since,
                 until=_only("--until", self.until),
+                id=_only("--id", self.id),
+                ended_since=_only("--ended-since", self.ended_since),
+                ended_until=_only("--ended-until", self.ended_until),
             )
         except paxos_ray.InvalidArgument as error:
             raise typer.BadParameter(f"{error}.") from None

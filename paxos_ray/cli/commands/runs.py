@@ -38,7 +38,10 @@ from paxos_ray.cli.commands.data import (
 from paxos_ray.cli.commands.run_family import family_json, family_lines, family_of
 from paxos_ray.cli.commands.run_filters import (
     Action,
+    EndedSince,
+    EndedUntil,
     Filters,
+    OfId,
     OfKey,
     OfMethod,
     OneId,
@@ -102,6 +105,9 @@ def ls(
     method: OfMethod = None,
     since: Since = None,
     until: Until = None,
+    run_id: OfId = None,
+    ended_since: EndedSince = None,
+    ended_until: EndedUntil = None,
     key_type: OfType = KeyType.TEXT,
     after: Annotated[int | None, number("Begin after the run with this number.")] = None,
     count: Annotated[int | None, number("Print at most this many runs.")] = None,
@@ -117,7 +123,9 @@ def ls(
     """
     from paxos_ray.island.bulk import list_runs  # slow to import
 
-    filters = Filters(states, tenant, tags, key, method, since, until)
+    filters = Filters(
+        states, tenant, tags, key, method, since, until, run_id, ended_since, ended_until
+    )
     wanted = filters.checked(key_type)
     with until_pipe_closes(), cluster.running(address):
         actors = find_actors(name, group, timeout, filters.actor(key_type))
@@ -300,6 +308,9 @@ def cancel(
     method: OfMethod = None,
     since: Since = None,
     until: Until = None,
+    run_id: OfId = None,
+    ended_since: EndedSince = None,
+    ended_until: EndedUntil = None,
     yes: Yes = False,
 ) -> None:
     """Cancel a run. Print 1, or 0 if it had ended already.
@@ -310,7 +321,9 @@ def cancel(
     Paused runs match only with --force. To reach the children of runs that have ended, pass
     --children and their --state.
     """
-    filters = Filters(states, tenant, tags, key, method, since, until)
+    filters = Filters(
+        states, tenant, tags, key, method, since, until, run_id, ended_since, ended_until
+    )
     if (one := filters.one_run(actor, id)) is None:
         possible = State.QUEUED, State.RUNNING, State.WAITING, *([State.PAUSED] if force else ())
         ended = (State.COMPLETED, State.FAILED, State.CANCELLED) if children else ()
@@ -354,6 +367,9 @@ def retry(
     method: OfMethod = None,
     since: Since = None,
     until: Until = None,
+    run_id: OfId = None,
+    ended_since: EndedSince = None,
+    ended_until: EndedUntil = None,
     yes: Yes = False,
 ) -> None:
     """Let a failed or paused run go on, with the current code.
@@ -364,7 +380,9 @@ def retry(
     With filters in place of KEY and ID, it counts the failed and paused runs that match, asks, and
     retries them, the oldest first.
     """
-    filters = Filters(states, tenant, tags, key, method, since, until)
+    filters = Filters(
+        states, tenant, tags, key, method, since, until, run_id, ended_since, ended_until
+    )
     if (one := filters.one_run(actor, id)) is None:
         if new_keys and from_step is None:
             raise typer.BadParameter("--new-keys needs --from-step.")
@@ -430,6 +448,9 @@ def delete(
     method: OfMethod = None,
     since: Since = None,
     until: Until = None,
+    run_id: OfId = None,
+    ended_since: EndedSince = None,
+    ended_until: EndedUntil = None,
     yes: Yes = False,
 ) -> None:
     """Delete a run that has ended, with its journal and its output.
@@ -437,7 +458,9 @@ def delete(
     With filters in place of KEY and ID, it counts the ended runs that match, asks, and deletes
     them.
     """
-    filters = Filters(states, tenant, tags, key, method, since, until)
+    filters = Filters(
+        states, tenant, tags, key, method, since, until, run_id, ended_since, ended_until
+    )
     if (one := filters.one_run(actor, id)) is None:
         possible = State.COMPLETED, State.FAILED, State.CANCELLED
         action = Action("delete", "deleted", possible, lambda run: run.delete())

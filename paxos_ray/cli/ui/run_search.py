@@ -11,12 +11,15 @@ from paxos_ray.cli.ui.texts import key_in
 from paxos_ray.island.viewer import RunFilter, checked_filter, parse_tags
 
 FIELDS = [
+    Field("id", "Run id"),
     Field("tenant", "Tenant"),
     Field("tags", "Tags", "name=value, …"),
     Field("actor", "Actor"),
     Field("method", "Method"),
     Field("since", "Created since (UTC)", "2026-01-31 15:00"),
     Field("until", "Created before (UTC)", "2026-02-01"),
+    Field("ended_since", "Ended since (UTC)", "2026-01-31 15:00"),
+    Field("ended_until", "Ended before (UTC)", "2026-02-01"),
 ]
 
 _BETWEEN_TAGS = re.compile(r",\s*(?=[^=,]+=)")
@@ -35,5 +38,8 @@ def filter_in(state: str, typed: Mapping[str, str]) -> RunFilter:
         method=typed.get("method") or None,
         since=typed.get("since") or None,
         until=typed.get("until") or None,
+        id=typed.get("id") or None,
+        ended_since=typed.get("ended_since") or None,
+        ended_until=typed.get("ended_until") or None,
         zone=UTC,
     )

@@ -58,10 +58,11 @@ def runs_table(request: Request, counts: dict[str, int], before: int) -> Table:
     table = Table("Runs", [], [], empty, cursor="before", choices=choices, fields=FIELDS)
     try:
         wanted = filter_in(request.choice, request.typed)
-        runs, before = request.viewer.runs(request.name, wanted, before, PAGE_ROWS + 1)
     except paxos_ray.InvalidArgument as problem:
         return replace(table, empty=f"This search is not valid: {texts.plain(str(problem))}.")
-    except paxos_ray.UnknownMethod:
+    try:
+        runs, before = request.viewer.runs(request.name, wanted, before, PAGE_ROWS + 1)
+    except (paxos_ray.UnknownMethod, paxos_ray.InvalidArguments):  # from an earlier release
         return replace(table, empty="This search needs a newer paxos_ray: renew the island.")
     if len(runs) > PAGE_ROWS:
         runs = runs[:PAGE_ROWS]

@@ -11,6 +11,7 @@ from typing import NamedTuple
 from paxos_ray.client.times import read_time
 from paxos_ray.durable.inspection import time_of
 from paxos_ray.durable.workflows.reports import Ask, RunStatus, read_statuses, statuses_in
+from paxos_ray.durable.workflows.run import checked_id
 from paxos_ray.machines.actors.schema.attribute_rows import checked_tags, checked_tenant
 from paxos_ray.machines.actors.schema.keys import encode_key
 from paxos_ray.machines.actors.schema.run_rows import STATES, RunsWithOutput
@@ -37,6 +38,9 @@ def checked_filter(
     method: object = None,
     since: object = None,
     until: object = None,
+    id: object = None,
+    ended_since: object = None,
+    ended_until: object = None,
     zone: tzinfo | None = None,
 ) -> RunFilter:
     """The filter with the arguments of `Actors.runs`. For `zone`, see `read_time`. Raises
@@ -47,8 +51,11 @@ def checked_filter(
         tags=() if tags is None else checked_tags(tags),
         key="" if key is None else encode_key(key),
         method="" if method is None else text("method", method),
-        since_ms=-maxsize if since is None else _checked_ms("since", since, zone),
-        until_ms=maxsize if until is None else _checked_ms("until", until, zone),
+        since_ms=_checked_ms("since", since, zone, default=-maxsize),
+        until_ms=_checked_ms("until", until, zone, default=maxsize),
+        id="" if id is None else checked_id(id),
+        ended_since_ms=_checked_ms("ended_since", ended_since, zone, default=-maxsize),
+        ended_until_ms=_checked_ms("ended_until", ended_until, zone, default=maxsize),
     )
 
 
@@ -66,6 +73,8 @@ def parse_tags(words: Iterable[str]) -> dict[str, str]:
 
 def level_for(wanted: RunFilter) -> int:
     """The feature level that `read_page` needs for this filter."""
+    if wanted.id or wanted.has_end:
+        return Feature.SEARCH_BY_END
     return Feature.WORKFLOWS if wanted.has_only_states else Feature.RUN_SEARCH
 
 
@@ -80,7 +89,7 @@ async def read_page(
         return RunsPage(runs, runs[-1].number if len(runs) == most else 0)
     runs = []
     for _ in range(max_queries):
-        found = Found._make(await ask("find_runs", tuple(wanted), before, most - len(runs), True))
+        found = Found._make(await ask("find_runs", wanted.plain(), before, most - len(runs), True))
         runs += statuses_in(RunsWithOutput(*found.runs))
         before = found.before
         if not before or len(runs) == most:
@@ -100,8 +109,10 @@ def _checked_states(state: object) -> tuple[str, ...]:
     return tuple(each for each in STATES if each in states)
 
 
-def _checked_ms(name: str, value: object, zone: tzinfo | None) -> int:
+def _checked_ms(name: str, value: object, zone: tzinfo | None, default: int) -> int:
     """Rounded down, like the times of runs. So one that was created at `since` is found."""
+    if value is None:
+        return default
     time = read_time(value, zone)
     if time is None:
         raise InvalidArgument(

@@ -78,6 +78,22 @@ def test_ls_takes_all_filters_and_keeps_text_harmless(shop, refunds, command, mo
     assert (run["priority"], run["tags"]) == (-1, {"note": "\n", "order": "a=b"})
 
 
+def test_each_command_chooses_runs_by_their_end_and_their_id(shop, refunds, command):
+    def done(*words: object) -> int:
+        return json.loads(command(*words, "--yes", "--json").out)["done"]
+
+    early = failed(refunds, "ann")
+    cancelled = waiting(refunds, "bob")
+    shop.advance(60_000)
+    outage = waiting(refunds, "cy").status().created.isoformat()
+    assert done("cancel", "--id", cancelled.id) == 1
+    reaches(cancelled, "cancelled")
+    assert json.loads(command("ls", "--ended-since", outage, "--json").out)["id"] == cancelled.id
+    assert done("delete", "--ended-since", outage) == 1
+    assert done("retry", "--ended-since", outage) == 0
+    assert done("retry", "--ended-until", outage, "--id", early.id) == 1
+
+
 def test_wrong_usage_changes_nothing(refunds, command):
     run = failed(refunds, "ann")
     for words, reason in {

@@ -41,7 +41,15 @@ def test_each_field_filters_the_runs(shop: Any, refunds: Any) -> None:
     assert ids(tags="note=a, b, order=1") == ["r1"]
     assert ids(method="request", until=created) == ["r1"]
     assert ids(since=created) == ["r3", "r2"]
+    assert ids(ended_until=created) == ids(ended_since="2020-01-01") == ids(id="r0") == ["r0"]
     assert ids(actor="'2'") == []
+
+
+def test_an_island_that_does_not_know_a_filter_is_named_as_the_reason(
+    shop: Any, refunds: Any, monkeypatch: Any
+) -> None:
+    monkeypatch.setattr(search.RunFilter, "plain", lambda wanted: (*wanted, "a later field"))
+    assert "renew the island" in Page(shop).sheet("refunds", id="r0")["Runs"]["empty"]
 
 
 def test_a_long_search_goes_on_with_the_next_page(
@@ -91,5 +99,7 @@ def test_runs_are_searched_in_a_browser(shop: Any, refunds: Any, browser: Any) -
         until(browser, lambda: "acme" in text_of(browser, "[data-key=Summary]"))
         browser.back()
         shows("r2")
+        field("ended_since").send_keys("2020-01-01", ENTER)
+        until(browser, lambda: "No run matches" in text_of(browser))
         field("since").send_keys("monday", ENTER)
         until(browser, lambda: "since must be a date or a time" in text_of(browser))

@@ -27,6 +27,11 @@ class Agent:
         return 1 / number
 
     @paxos_ray.workflow
+    async def answer_later(self, number: int) -> float:
+        await asyncio.sleep(3_600)
+        return 1 / number
+
+    @paxos_ray.workflow
     async def delegate(self) -> None:
         agents = paxos_ray.context().island.actors("agents")
         agents["started"].answer.options(tags={"role": "child"}).start(1)
@@ -68,6 +73,23 @@ def test_filters_combine_and_a_page_is_filled_by_several_queries(island, agents,
     assert agents.runs(key="3") == agents.runs(method="delegate") == agents.runs([], key=3) == []
 
 
+def test_a_run_that_began_before_an_outage_is_found_by_its_end_and_by_its_id(island, agents):
+    before = reaches(agents["ann"].answer.options(run_id="17").start(0), "failed")
+    during = reaches(agents["bob"].answer_later.options(run_id="17").start(0), "waiting")
+    island.advance(1_800_000)
+    outage = reaches(agents["cy"].answer_later.start(0), "waiting").status().created
+    island.advance(1_900_000)
+    ended = reaches(during, "failed").status().changed
+    assert agents.runs("failed", since=outage) == []
+    assert keys(agents.runs(ended_since=outage)) == keys(agents.runs(ended_since=ended)) == ["bob"]
+    assert keys(agents.runs(ended_until=ended)) == ["ann"]
+    assert keys(agents.runs(id="17")) == ["bob", "ann"]
+    assert keys(asyncio.run(agents.runs_async(id="17", ended_since=outage))) == ["bob"]
+    before.retry()
+    reaches(before, "failed")
+    assert keys(agents.runs("failed", ended_since=outage)) == ["bob", "ann"]
+
+
 def test_children_of_all_kinds_are_found_by_the_tenant_that_they_inherit(agents):
     parent = agents["parent"].delegate.options(tenant="acme", tags={"role": "parent"}).start()
     parent.result(SOON_S)
@@ -87,6 +109,11 @@ def test_a_run_that_waits_for_max_runs_is_found_as_queued(island):
 
 
 def test_only_filters_beyond_the_state_need_the_feature_level(agents, monkeypatch):
+    monkeypatch.setattr(Feature, "SEARCH_BY_END", LEVEL + 1)
+    assert agents.runs(method="answer") == []
+    for name in ("id", "ended_since", "ended_until"):
+        with pytest.raises(paxos_ray.UpgradeNeeded):
+            agents.runs(**{name: "2026-01-31"})
     monkeypatch.setattr(Feature, "RUN_SEARCH", LEVEL + 1)
     assert agents.runs("failed") == []
     with pytest.raises(paxos_ray.UpgradeNeeded):
@@ -97,6 +124,9 @@ def test_a_filter_that_cannot_be_read_is_refused(agents):
     wrong = {
         "since": ("monday", "5/17", "", 17, timedelta(days=1), "0001-01-01T00:00+01:00"),
         "until": ("2026-13-01",),
+        "ended_since": ("monday",),
+        "ended_until": (17,),
+        "id": ("", 1.5),
         "tenant": ("", 17),
         "tags": ("a=b", {"a": 1}),
         "method": ("", Agent.answer),

@@ -89,6 +89,9 @@ class Runs(Store):
                 and wanted.key in ("", run.key)
                 and wanted.method in ("", run.method)
                 and wanted.since_ms <= run.created_ms < wanted.until_ms
+                and wanted.id in ("", run.id)
+                and not (wanted.has_end and run.state == "queued")
+                and wanted.ended_since_ms <= run.changed_ms < wanted.ended_until_ms
             )
 
         runs = (run for _, run in self.store._tables.runs.items())
@@ -109,6 +112,9 @@ def drawn_filter(random: Random, end_ms: int) -> RunFilter:
         "method": random.choice(METHODS),
         "since_ms": since_ms,
         "until_ms": until_ms,
+        "id": f"r{random.randrange(300)}",
+        "ended_since_ms": since_ms,
+        "ended_until_ms": until_ms,
     }
     return RunFilter(**dict(random.sample(sorted(conditions.items()), random.randrange(4))))
 
@@ -118,14 +124,14 @@ def pages(replica: Replica, wanted: RunFilter, most: int = 1_000) -> list[list[i
     answers = []
     before = maxsize
     while before:
-        arguments = tuple(wanted), before, most, False
+        arguments = wanted.plain(), before, most, False
         runs, before = Found._make(replica.query(NAME, "actors.find_runs", arguments))
         answers.append([RunRecord._make(each).number for each in RunsWithOutput(*runs).records])
     return answers
 
 
 def check(runs: Runs, replica: Replica, random: Random) -> None:
-    for _ in range(60):
+    for _ in range(90):
         wanted = drawn_filter(random, runs.shop.log.stamp)
         found = pages(replica, wanted, most=random.choice((7, 1_000)))
         assert [number for page in found for number in page] == runs.expected(wanted), wanted
@@ -175,6 +181,13 @@ def test_a_rare_match_takes_one_query_and_frequent_conditions_take_bounded_ones(
     disjoint = pages(log.replica, RunFilter(tenant="acme", method="pay"))
     assert len(disjoint) > 300 / 20
     assert not any(disjoint)
+    first_end_ms = runs.store._tables.runs["srare", "r0"].changed_ms
+    for unindexed in (RunFilter(id="r0"), RunFilter(ended_until_ms=first_end_ms + 1)):
+        assert pages(log.replica, unindexed) == [[]] * (300 // 20) + [[1]]
+
+
+def test_a_filter_that_level_17_knows_is_sent_in_its_form():
+    assert RunFilter(key="sann").plain() == (STATES, "", (), "sann", "", -maxsize, maxsize)
 
 
 def test_deleted_and_expired_runs_leave_nothing_in_the_indexes(log):

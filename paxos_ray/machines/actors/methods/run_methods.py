@@ -309,7 +309,7 @@ class RunMethods(StoreBase):
     def find_runs(self, wanted: Fields, before: int, most: int, with_details: bool) -> Fields:
         """A `Found`: see `RunSearch.find`. Without details, its runs have only their records."""
         search = self._runs.search
-        runs, before = search.find(RunFilter._make(wanted), before, min(most, PAGE_ENTRIES))
+        runs, before = search.find(RunFilter(*wanted), before, min(most, PAGE_ENTRIES))
         records = [self._for_programs(run, b"") for run in runs]
         return tuple(Found(self._with_versions(records) if with_details else (records, []), before))
 

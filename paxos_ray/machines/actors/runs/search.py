@@ -1,11 +1,12 @@
 """Finds the runs that match a filter, the latest first: a part of `ActorRuns`.
 
-Each condition has an index that is ordered by the numbers of runs. Asked about a number, it says
+Most conditions have an index that is ordered by the numbers of runs. Asked about a number, it says
 the highest one up to that which can match. The search moves down to each such answer, until all
 conditions agree on a run. So the rarest condition skips what the others would have to read.
 
-Two frequent conditions can still have few runs in common. So a query stops after `MAX_PROBES`
-questions, and says where the next one goes on.
+The id and the time of the end have no index, for which every run would pay. They are compared with
+each run that the other conditions find. Two frequent conditions can have few runs in common, too.
+So a query stops after `MAX_PROBES` questions, and says where the next one goes on.
 """
 
 from __future__ import annotations
@@ -16,7 +17,14 @@ from itertools import islice
 from typing import Any, Final, Protocol
 
 from paxos_ray.machines.actors.schema.attribute_rows import RunAttributes
-from paxos_ray.machines.actors.schema.run_rows import BLOCKED, QUEUED, STATES, RunKey, RunRecord
+from paxos_ray.machines.actors.schema.run_rows import (
+    BLOCKED,
+    ENDED,
+    QUEUED,
+    STATES,
+    RunKey,
+    RunRecord,
+)
 from paxos_ray.machines.actors.schema.search_rows import (
     BITMAP_RUNS,
     LARGE_BLOCK_RUNS,
@@ -92,7 +100,7 @@ class _AnyOf:
 
 
 class RunSearch:
-    """That of one group."""
+    """Searches the runs of one group."""
 
     __slots__ = ("_tables",)
 
@@ -123,11 +131,20 @@ class RunSearch:
                     number = lower
                     break
             else:
-                run = self._tables.runs[exact[0].name]
-                if wanted.since_ms <= run.created_ms < wanted.until_ms:
+                if (run := self._matching(wanted, *exact[0].name)) is not None:
                     found.append(run)
                 number -= 1
         return found, (number + 1 if number > 0 else 0)
+
+    def _matching(self, wanted: RunFilter, key: str, id: str) -> RunRecord | None:
+        """The record of a run that the indexes have found, if its id and its times match, too."""
+        if wanted.id not in ("", id):
+            return None
+        run = self._tables.runs[key, id]
+        fits_creation = wanted.since_ms <= run.created_ms < wanted.until_ms
+        # After the end of a run, only a retry changes this time.
+        fits_end = wanted.ended_since_ms <= run.changed_ms < wanted.ended_until_ms
+        return run if fits_creation and fits_end else None
 
     def _block_conditions(self, wanted: RunFilter) -> Iterator[_Condition]:
         tables = self._tables
@@ -148,8 +165,10 @@ class RunSearch:
         if wanted.key:
             conditions.append(_AnyOf(_Cursor(tables.runs_by_actor, wanted.key)))
         states: list[str] = [state for state in STATES if state in wanted.states]
+        if wanted.has_end:
+            states = [state for state in states if state in ENDED]
         if len(states) < len(STATES) or not conditions:
-            if QUEUED in wanted.states:
+            if QUEUED in states:
                 states.append(BLOCKED)
             used = (state for state in states if state in tables.runs_per_state)
             conditions.append(_AnyOf(*(_Cursor(tables.runs_by_state, state) for state in used)))

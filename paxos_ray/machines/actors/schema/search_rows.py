@@ -22,7 +22,8 @@ TENANT: Final = ""
 
 class RunFilter(NamedTuple):
     """Matches the runs in one of the `states` that have all the `tags`, and were created from
-    `since_ms` on and before `until_ms`. An empty `tenant`, `key` or `method` matches any."""
+    `since_ms` on and before `until_ms`. An empty `tenant`, `key`, `method` or `id` matches any.
+    With `ended_since_ms` or `ended_until_ms`, only runs that have ended in that time match."""
 
     states: tuple[str, ...] = STATES
     tenant: str = ""
@@ -31,6 +32,13 @@ class RunFilter(NamedTuple):
     method: str = ""
     since_ms: int = -maxsize
     until_ms: int = maxsize
+    id: str = ""
+    ended_since_ms: int = -maxsize
+    ended_until_ms: int = maxsize
+
+    def plain(self) -> Fields:
+        """The filter as it is sent: without the fields of `Feature.SEARCH_BY_END`, if it can be."""
+        return tuple(self) if self.id or self.has_end else self[:_SHORT]
 
     @property
     def has_only_states(self) -> bool:
@@ -41,6 +49,14 @@ class RunFilter(NamedTuple):
     def has_time(self) -> bool:
         """Whether it has `since_ms` or `until_ms`."""
         return (self.since_ms, self.until_ms) != (-maxsize, maxsize)
+
+    @property
+    def has_end(self) -> bool:
+        """Whether it has `ended_since_ms` or `ended_until_ms`."""
+        return (self.ended_since_ms, self.ended_until_ms) != (-maxsize, maxsize)
+
+
+_SHORT: Final = RunFilter._fields.index("id")
 
 
 class Found(NamedTuple):
@@ -89,6 +105,8 @@ def stage_of(run: RunRecord) -> Fields:
 
 
 def _is_filter(fields: Fields) -> bool:
+    if type(fields) is tuple and len(fields) == _SHORT:
+        fields = tuple(RunFilter(*fields))
     if not _FILTERS.fits([fields]):
         return False
     wanted = RunFilter._make(fields)

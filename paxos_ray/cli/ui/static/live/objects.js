@@ -10,7 +10,17 @@ import { timelineCard } from "./timeline.js";
 const FOLDED_LENGTH = 140;
 const QUOTED = /('(?:[^'\\]|\\.)*'|"(?:[^"\\]|\\.)*")/;
 const RIGHT_TO_LEFT = /[\u0590-\u08ff\ufb1d-\ufdff\ufe70-\ufeff]/;
-const RUN_FIELDS = ["tenant", "tags", "actor", "method", "since", "until"];
+const RUN_FIELDS = [
+  "id",
+  "tenant",
+  "tags",
+  "actor",
+  "method",
+  "since",
+  "until",
+  "ended_since",
+  "ended_until",
+];
 const TYPING_DELAY_MS = 150;
 
 let typing = 0;
