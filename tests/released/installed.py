@@ -36,6 +36,7 @@ COMMITS = {
     "0.10.0": "542a247fc7fea0479fe741c373ee2e05d750eecb",
     "0.11.0": "d5bd34843dc1d025467d434a06deeedd5bed10fa",
     "0.12.0": "4fd86b5a85bbd63720ba5d1266718969a06a2fa0",
+    "0.13.0": "17fc7adda6574e676e250d40d436df00c18e62d7",
 }
 """The commit of each release, oldest first."""
 

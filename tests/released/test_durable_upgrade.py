@@ -1,4 +1,4 @@
-"""A stored island of the newest release is upgraded while clients of both releases use its durable
+"""A stored island of release 0.12.0 is upgraded while clients of both releases use its durable
 actors. Its tables move to state files only when it can no longer go back."""
 
 from __future__ import annotations
@@ -9,12 +9,13 @@ import pytest
 
 import paxos_ray
 from paxos_ray.wire.settings import CITIZEN
-from tests.released.installed import NEWEST, Failed, Packages, Program, old_and_new
+from tests.released.installed import Failed, Packages, Program, old_and_new
 from tests.released.payments import ACCOUNTS
 from tests.support.soon import until
 
 pytestmark = [pytest.mark.slow, pytest.mark.ray]
 
+LAST_IN_MEMORY = "0.12.0"
 PAYMENTS = Path(__file__).with_name("payments.py")
 ALBUMS = Path(__file__).with_name("albums.py")
 CITIZENS = "list(island.government().citizens)"
@@ -23,7 +24,7 @@ ROUNDS_PER_STAGE = 5
 
 
 def test_each_call_message_and_timer_counts_once(tmp_path: Path) -> None:
-    packages = Packages(tmp_path, NEWEST)
+    packages = Packages(tmp_path, LAST_IN_MEMORY)
     storage = tmp_path / "storage"
     launch = f"str(island := paxos_ray.launch('shop', 3, storage={str(storage)!r}, progress=False))"
     with old_and_new(packages) as (old, new):
@@ -88,11 +89,11 @@ def go_there_and_back(packages: Packages, old: Program, storage: Path) -> None:
     packages.install_beside()
     old.ask("str(island.scale(5, progress=False))")
     old.ask(f"str(island.scale(3, leaving={leaving}, progress=False))")
-    assert releases_of_citizens(old) == {NEWEST, paxos_ray.__version__}
+    assert releases_of_citizens(old) == {LAST_IN_MEMORY, paxos_ray.__version__}
     assert not list(storage.rglob("*-state"))
     packages.remove_beside()
     old.ask("str(island.renew(timeout_s=LIMIT_S, progress=False))")
-    assert releases_of_citizens(old) == {NEWEST}
+    assert releases_of_citizens(old) == {LAST_IN_MEMORY}
 
 
 def releases_of_citizens(client: Program) -> set[str]:

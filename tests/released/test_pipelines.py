@@ -89,8 +89,8 @@ def test_runs_go_on_through_a_live_upgrade(tmp_path: Path) -> None:
         assert attempts["detached"] == [ONCE, ONCE]
         assert attempts["in_host"] == [ONCE, TWICE]
         in_host = "paxos_ray.attach('shop').actors('pipelines').run('in_host', RUN_ID).steps()[-1]"
-        unnamed, named = new.ask(f"[each.pid for each in {in_host}.attempts]")
-        assert unnamed is None and named not in (None, *old_hosts)
+        lost, completed = new.ask(f"[each.pid for each in {in_host}.attempts]")
+        assert lost in old_hosts and completed not in (None, *old_hosts)
         assert old.ask(f"len({in_host}.attempts)") == 2
         assert new.ask("island.counter('payments').value()") == PAYMENTS
         assert old.ask("paxos_ray.attach('shop').counter('checkpoints').value()") == 4
