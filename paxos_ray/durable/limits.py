@@ -54,9 +54,14 @@ class Limit:
 
     A rate allows bursts: all its attempts can begin at once, and the next ones a period later. That
     period begins when an attempt has ended, or has run for 0.2 s (a detached one: 1 s); for a run,
-    when it is admitted. A period above a minute may last a thousandth longer. A detached step
-    counts as running while it waits for resources, and a Ray task even counts as begun. A limit
-    counts starts only while it has a rate.
+    when it is admitted. It may last 2 % longer, because close starts are counted together. A
+    detached step counts as running while it waits for resources, and a Ray task even counts as
+    begun. A limit counts starts only while it has a rate.
+
+    A period goes on while the island is down, except for the first minute. So the clocks of the
+    nodes may differ by a minute. A clock that is set further ahead looks like downtime, and ends
+    the current period that much earlier. Setting a clock back has no effect, and neither has
+    undoing that within a day. A restored island knows only the starts in its backup.
 
     An attempt after an error joins the end of the queue. A step keeps its place while it waits
     for another run, so wait in a step without a limit. If such a run has been queued for the step's

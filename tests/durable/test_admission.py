@@ -11,7 +11,9 @@ from paxos_ray import Limit, context, step, workflow
 from paxos_ray.durable import status
 from paxos_ray.durable.host.permits import CALLED_S, START_S, Permits
 from paxos_ray.durable.workflows.steps import Attempt
+from paxos_ray.machines.actors.runs import records
 from paxos_ray.machines.level import LEVEL, Feature
+from paxos_ray.machines.operations import encode_clock
 from tests.durable import gated_jobs
 from tests.durable.gated_jobs import gated, note, starts, use
 from tests.support.soon import SOON_S, until
@@ -119,6 +121,21 @@ def test_a_rate_has_any_period_also_for_each_tenant(island, name, period):
     assert not (tables(island).starts or tables(island).oldest_starts)
 
 
+@both_kinds
+def test_downtime_counts_towards_the_period_of_a_rate(island, name):
+    deploy(island, name, Limit(each_tenant=Limit(rate=1, period_s=timedelta(days=1))))
+    _, second, _ = start(island, name, "a1 a2 a3")
+    island.kill_hosts()
+    island._server._began_ms += 10 * 86_400_000
+    island._server.append(encode_clock(island._server._began_ms, bytes(16)))
+    island.advance(0)
+    assert second.status().state == "completed"
+    island.advance(timedelta(hours=23))
+    assert starts(island) == ["a1", "a2"]
+    island.advance(timedelta(hours=2))
+    assert starts(island) == ["a1", "a2", "a3"]
+
+
 def test_the_starts_of_a_long_period_share_their_rows(island):
     jobs = deploy(island, "model", Limit(rate=10**6, period_s=86_400))
     jobs["a"].many(50)
@@ -176,6 +193,24 @@ def test_a_stop_is_shown_and_outlasts_a_deployment_and_a_kill(island, name, capl
     jobs.resume_admission(name)
     assert run.result(SOON_S) == "-1"
     assert not jobs.status().limits[name].is_stopped
+
+
+@pytest.mark.parametrize("max_runs", [math.inf, 100])
+def test_resuming_wakes_all_runs_without_a_further_write(island, max_runs, monkeypatch):
+    monkeypatch.setattr(records, "_WOKEN_PER_ENTRY", 1)
+    jobs = deploy(island, "max_runs", max_runs)
+    jobs.stop_admission()
+    runs = start(island, "max_runs", "-1 -2 -3 -4")
+    jobs.resume_admission()
+    assert "queued" not in jobs.status().runs
+    assert [run.result(SOON_S) for run in runs] == ["-1", "-2", "-3", "-4"]
+
+
+def test_lifting_the_only_limit_wakes_its_runs_without_a_further_write(island):
+    jobs = deploy(island, "max_runs", Limit(per_minute=1))
+    start(island, "max_runs", "-1 -2")
+    island.actors("jobs", max_runs=math.inf)
+    assert "queued" not in jobs.status().runs
 
 
 def test_a_run_that_has_begun_gets_its_child_in_spite_of_a_stop_or_its_tenants_bound(island):

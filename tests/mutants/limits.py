@@ -80,14 +80,14 @@ def start_counted_with_its_permit(patch: pytest.MonkeyPatch) -> None:
         StepRequests,
         "take",
         rule,
-        f"{rule}; self._permits.note_begun(owner, row.permit, stamp)",
+        f"{rule}; self._permits.note_begun(owner, row.permit, context)",
     )
 
 
 @mutant(RATE, run=limits)
 def starts_of_a_dead_host_forgotten(patch: pytest.MonkeyPatch) -> None:
     """Starts counted late: those that a host has not reported before its death do not count."""
-    plant(patch, ActorPermits, "free", "self.note_begun(host, name, stamp)", "pass")
+    plant(patch, ActorPermits, "free", "self.note_begun(host, name, context)", "pass")
 
 
 @mutant(PROGRESS, run=limits)

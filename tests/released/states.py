@@ -303,8 +303,10 @@ def admission(shop: Shop) -> None:
         slots = host, [(SLOT, epoch, number)], *[[]] * 7
         store.change("commit_with_permits", slots, [], *rows, [])
     store.change("stop_admission", "model", True)
+    for ahead_ms in (7_200_000, 3_600_000):
+        shop.log.append(encode_clock(WALL_MS + ahead_ms, bytes(range(16))))
     snapshot = shop.replica._objects.messages.stores[NAME].snapshot()
-    assert {"lane turns", "begun of tenants", "stopped limits"} <= snapshot.keys()
+    assert {"lane turns", "begun of tenants", "stopped limits", "rate clock"} <= snapshot.keys()
 
 
 def old_output(shop: Shop) -> None:

@@ -204,8 +204,8 @@ class Tables:
         self.unbegun_per_limit = self.permits.counts(_limit_of, where=_is_unbegun)
         self.unbegun_per_share = self.permits.counts(_share_of, where=_is_unbegun)
 
-        # Those that count towards a rate, by limit or share, stamp and ticket. The value of a row
-        # is the number of further starts that share it.
+        # Those that count towards a rate, by limit or share, time of the `RateClock` and ticket.
+        # The value of a row is the number of further starts that share it.
         self.starts: Table[tuple[str, int, int], Number] = Table(Number, row_bytes=3 * ITEM_BYTES)
 
         # by lane and number

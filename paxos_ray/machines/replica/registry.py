@@ -158,6 +158,12 @@ class ObjectRegistry:
 
         self.messages.deliver(stamp, apply)
 
+    def note_clock_jump(self, jump_ms: int, stamp: int) -> None:
+        """Tell the rates of all groups how far `set_clock` is about to move the wall clock."""
+        for name, store in self.messages.stores.items():
+            store.note_clock_jump(jump_ms, stamp)
+            self._note_change(name)
+
     def set_clock(self, clock: ClockSetting | None) -> None:
         """Note the wall clock, by which some timers of durable actors are due."""
         self.messages.clock = clock

@@ -136,8 +136,7 @@ class Replica:
         except Malformed as error:
             decoded = error
         if type(decoded) is SetClock:  # first, so that timers that are due get the new time
-            self.clock = (decoded.offset_ms, decoded.seed)
-            self._objects.set_clock(self.clock)
+            self._set_clock(decoded)
         contexts: HookContexts | None = None
         if ended or self._objects.has_alarms:
             contexts = self._hook_contexts(events)
@@ -176,6 +175,13 @@ class Replica:
             return None
         fields = position, replies, fresh, events, type(decoded) is Pass and decoded.audit
         return tuple.__new__(Applied, fields)  # half the time of `Applied(…)`
+
+    def _set_clock(self, setting: SetClock) -> None:
+        if self.clock is not None and self.level >= Feature.WALL_CLOCK_RATES:
+            former_offset_ms, _ = self.clock
+            self._objects.note_clock_jump(setting.offset_ms - former_offset_ms, self.last_stamp)
+        self.clock = (setting.offset_ms, setting.seed)
+        self._objects.set_clock(self.clock)
 
     def _hook_contexts(self, events: list[Event], step: int = -1) -> HookContexts:
         return HookContexts(self.applied, self.last_stamp, events, self.level, self.clock, step)

@@ -79,15 +79,18 @@ class LocalServer:
         """Write an entry to the log, and apply it."""
         with self._lock:
             answer = self._apply(self._log.append(body))
-            while self._is_cancelling_children():  # a real leader writes these entries at once
+            while self._has_work_left():  # a real leader writes these entries at once
                 self._apply(self._log.append(encode_pass()))
             if self._replica.quota.limit is not None:
                 self._watch_quota()
             return answer
 
-    def _is_cancelling_children(self) -> bool:
+    def _has_work_left(self) -> bool:
+        """Whether a group has children to cancel, or waiting runs or steps to wake."""
         router = self._replica._objects.messages  # noqa: SLF001 - it has no copies
-        return not router.is_held and any(store.is_sweeping for store in router.stores.values())
+        return not router.is_held and any(
+            store.is_sweeping or store.is_admitting for store in router.stores.values()
+        )
 
     def _watch_quota(self) -> None:
         """Measure the state at once, so that a test always finds it full at the same call."""

@@ -164,12 +164,14 @@ class AdmissionQueue:
             return None
         if tables.ready_limits:
             return 0
-        return next((due for (due, _), _ in tables.oldest_starts_by_due.items()), None)
+        due = next((due for (due, _), _ in tables.oldest_starts_by_due.items()), None)
+        return None if due is None else self._permits.clock.stamp_at(due)
 
     def tick(self, stamp: int) -> None:
         """Forget some of the starts that are older than their periods."""
         if self._tables.oldest_starts:
-            ended = self._tables.oldest_starts_by_end.items(None, (stamp, ""))
+            now_ms = self._permits.clock.time_at(stamp)
+            ended = self._tables.oldest_starts_by_end.items(None, (now_ms, ""))
             for _, scope in list(islice(ended, _CLEANED_PER_ENTRY)):
                 self._permits.drop_old_starts(scope, stamp)
 

@@ -7,6 +7,7 @@ from collections.abc import Callable, Iterator
 from sys import maxsize
 from typing import Any, Final
 
+from paxos_ray.machines.actors.limits.rate_clock import RateClock
 from paxos_ray.machines.actors.schema.limit_rows import (
     MAX_RUNS,
     MINUTE_MS,
@@ -22,11 +23,14 @@ from paxos_ray.machines.actors.schema.limit_rows import (
 )
 from paxos_ray.machines.actors.schema.run_rows import BLOCKED
 from paxos_ray.machines.actors.tables import Tables
+from paxos_ray.machines.context import Context
+from paxos_ray.machines.level import Feature
 from paxos_ray.machines.standard.base import natural
 from paxos_ray.machines.standard.table import span
 from paxos_ray.machines.values.paged_snapshot import Fields
 
-_ROWS_PER_PERIOD: Final = 1_000  # of a rate whose period is longer than a minute
+_ROWS_PER_PERIOD: Final = 50  # part of `Feature.WALL_CLOCK_RATES`
+_EARLIER_ROWS_PER_PERIOD: Final = 1_000  # below that level, if the period is longer than a minute
 
 
 class ActorPermits:
@@ -35,7 +39,7 @@ class ActorPermits:
 
     __slots__ = (
         *("_last_ticket", "_permits", "_starts", "_starts_per_scope", "_tables"),
-        *("bounds", "declared", "max_runs", "on_change", "stopped"),
+        *("bounds", "clock", "declared", "max_runs", "on_change", "stopped"),
     )
 
     on_change: Callable[[str], None]
@@ -55,6 +59,8 @@ class ActorPermits:
         """The limits that programs have last passed with the class."""
         self.stopped: dict[str, None] = {}
         """The limits that admit nothing for now."""
+        self.clock = RateClock()
+        """The clock by which starts are dated."""
 
     @property
     def limits_runs(self) -> bool:
@@ -107,11 +113,11 @@ class ActorPermits:
         return iter(self._starts_per_scope)
 
     def end_of_oldest_start(self, scope: str) -> int | None:
-        """The last stamp at which the oldest start counts, if there is one."""
+        """The last time of the `clock` at which the oldest start counts, if there is one."""
         if scope not in self._starts_per_scope:
             return None
-        (_, stamp, _), _ = next(self._starts.items(*span(scope)))
-        return stamp + self.bounds_of(scope).period_ms
+        (_, time_ms, _), _ = next(self._starts.items(*span(scope)))
+        return time_ms + self.bounds_of(scope).period_ms
 
     def next_ticket(self) -> int:
         """A number above all earlier ones. Starts, waiting steps and turns share them."""
@@ -131,29 +137,30 @@ class ActorPermits:
         self._permits.put((owner, name), Permit(lane.plain()))
         self.on_change(lane.share)
 
-    def note_begun(self, owner: str, name: str, stamp: int) -> None:
+    def note_begun(self, owner: str, name: str, context: Context) -> None:
         """The attempt with this permit has begun by now."""
         permit = self._permits.get((owner, name))
         if permit is not None and not permit.has_begun:
             self._permits.put((owner, name), permit._replace(has_begun=True))
-            self.count_start(lane_in(permit.lane), stamp)
+            self.count_start(lane_in(permit.lane), context)
 
-    def count_start(self, lane: Lane, stamp: int) -> None:
+    def count_start(self, lane: Lane, context: Context) -> None:
         """Count an attempt or a run towards the rates of its limit and of its tenant."""
         for scope in (lane.limit, share_of(lane.limit, lane.tenant)):
             if (bounds := self.bounds_of(scope)).rate:
-                self._add_start(scope, stamp, bounds.period_ms)
+                self._add_start(scope, bounds.period_ms, context)
         self.on_change(lane.share)
 
-    def _add_start(self, scope: str, stamp: int, period_ms: int) -> None:
-        """In a long period, a start takes over the row of those just before it. They count a little
-        longer instead."""
+    def _add_start(self, scope: str, period_ms: int, context: Context) -> None:
+        """A start takes over the row of those just before it. They count a little longer instead,
+        so the rate is never exceeded."""
+        now_ms = self.clock.time_at(context.stamp)
         earlier = 0
-        if period_ms > MINUTE_MS:
-            recent: Any = (scope, stamp - stamp % (period_ms // _ROWS_PER_PERIOD)), (scope, maxsize)
+        if row_ms := _row_ms(period_ms, context.level):
+            recent: Any = (scope, now_ms - now_ms % row_ms), (scope, maxsize)
             earlier = sum(1 + row.value for _, row in self._starts.items(*recent))
             self._starts.clear(*recent)
-        self._starts.put((scope, stamp, self.next_ticket()), (earlier,))
+        self._starts.put((scope, now_ms, self.next_ticket()), (earlier,))
         self._starts_per_scope[scope] = self._starts_per_scope.get(scope, 0) + 1
 
     def give_back(self, owner: str, name: str) -> None:
@@ -161,16 +168,17 @@ class ActorPermits:
         if (permit := self._permits.pop((owner, name))) is not None:
             self.on_change(lane_in(permit.lane).share)
 
-    def free(self, host: str, stamp: int) -> None:
+    def free(self, host: str, context: Context) -> None:
         """A host's process is gone. Its attempts may have begun just before."""
         for (_, name), _ in list(self._permits.items(*span(host))):
-            self.note_begun(host, name, stamp)
+            self.note_begun(host, name, context)
             self.give_back(host, name)
 
     def drop_old_starts(self, scope: str, stamp: int) -> None:
         """Forget the starts that are older than the period."""
         if scope in self._starts_per_scope:
-            self._drop_starts(scope, before=stamp - self.bounds_of(scope).period_ms)
+            now_ms = self.clock.time_at(stamp)
+            self._drop_starts(scope, before=now_ms - self.bounds_of(scope).period_ms)
 
     def _drop_starts(self, scope: str, before: int) -> None:
         old: Any = (scope,), (scope, before)
@@ -187,6 +195,7 @@ class ActorPermits:
             "declared limits": self.declared.copy(),
             "max runs": self.max_runs,
             "stopped limits": sorted(self.stopped),
+            "rate clock": tuple(self.clock) if any(self.clock) else (),
         }
         return head | {key: value for key, value in later.items() if value}
 
@@ -197,6 +206,14 @@ class ActorPermits:
         max_runs = head.get("max runs", NO_BOUND)
         self.max_runs = max_runs if type(max_runs) is tuple else natural(max_runs)
         self.stopped = dict.fromkeys(head.get("stopped limits", ()))
+        self.clock = RateClock(*map(natural, head.get("rate clock", ())))
         self._last_ticket = natural(head.get("last ticket", 0))
         for (scope, _, _), row in self._starts.items():
             self._starts_per_scope[scope] = self._starts_per_scope.get(scope, 0) + 1 + row.value
+
+
+def _row_ms(period_ms: int, level: int) -> int:
+    """The length of the intervals whose starts share a row; 0 if each start has its own."""
+    if level >= Feature.WALL_CLOCK_RATES:
+        return (period_ms + _ROWS_PER_PERIOD - 1) // _ROWS_PER_PERIOD
+    return period_ms // _EARLIER_ROWS_PER_PERIOD if period_ms > MINUTE_MS else 0

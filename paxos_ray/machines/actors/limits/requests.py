@@ -20,6 +20,7 @@ from paxos_ray.machines.actors.schema.limit_rows import (
     lane_in,
 )
 from paxos_ray.machines.actors.tables import Tables
+from paxos_ray.machines.context import Context
 from paxos_ray.machines.standard.table import span
 
 
@@ -51,7 +52,7 @@ class StepRequests:
 
     # -- for commits ----------------------------------------------------------------------------
 
-    def take(self, owner: str, row: PermitRow, stamp: int) -> bool:
+    def take(self, owner: str, row: PermitRow, context: Context) -> bool:
         """Give an attempt its permit, or else queue its step. Returns whether it has got it."""
         name = row.key, row.id, row.step
         goes_first = row.is_resumed and name not in self._requests  # it has waited before
@@ -59,7 +60,7 @@ class StepRequests:
         lane = lane_in(request.lane)
         scopes = lane.limit, lane.share
         for scope in scopes:
-            self._permits.drop_old_starts(scope, stamp)
+            self._permits.drop_old_starts(scope, context.stamp)
         if goes_first:
             request = request._replace(ticket=-request.ticket)
         if goes_first or request.is_offered:  # the room of an offer may have been lost since

@@ -10,6 +10,7 @@ from paxos_ray.machines.actors.limits.permits import ActorPermits
 from paxos_ray.machines.actors.schema.limit_rows import MAX_RUNS, Lane
 from paxos_ray.machines.actors.schema.run_rows import BEGUN, BLOCKED, QUEUED, RunKey, RunRecord
 from paxos_ray.machines.actors.tables import Tables
+from paxos_ray.machines.context import Context
 
 
 class RunLimit:
@@ -26,7 +27,7 @@ class RunLimit:
         """Whether a new run need not wait."""
         return self._queue.may_pass(self._lane_of(run), None)
 
-    def note_state(self, old: RunRecord | None, new: RunRecord, stamp: int) -> None:
+    def note_state(self, old: RunRecord | None, new: RunRecord, context: Context) -> None:
         """A record was stored with another state, unless both states are among the `BEGUN`."""
         tables = self._tables
         if not (self._permits.limits_runs or tables.run_attributes or tables.fronts_per_limit):
@@ -35,7 +36,7 @@ class RunLimit:
             self._remove(old, is_admitted=new.state in BEGUN)
         self._add(new)
         if new.state in BEGUN:
-            self._permits.count_start(self._lane_of(new), stamp)
+            self._permits.count_start(self._lane_of(new), context)
 
     @contextmanager
     def changing_attributes(self, name: RunKey) -> Iterator[None]:

@@ -174,7 +174,7 @@ class LimitMethods(StoreBase):
     def free_permits(self, context: Context, host: str) -> None:
         """The supervisor has seen that the process of a departed host is gone."""
         if host in self._departed_hosts():
-            self._permits.free(host, context.stamp)
+            self._permits.free(host, context)
 
     @_for_limits
     @query(keys=list_of(TEXT))
@@ -197,12 +197,21 @@ class LimitMethods(StoreBase):
         """Let the runs of these actors begin beyond `max_runs`: rule "awaited runs pass"."""
         self._runs.admit(context, keys)
 
+    @property
+    def is_admitting(self) -> bool:
+        """Whether a limit has room for a waiting run or step, which the next entry wakes."""
+        return bool(self._tables.ready_limits)
+
+    def note_clock_jump(self, jump_ms: int, stamp: int) -> None:
+        """See `RateClock.after_jump`."""
+        self._permits.clock = self._permits.clock.after_jump(jump_ms, stamp)
+
     def _report_permits(
         self, context: Context, host: str, begun: Iterable[str], ended: Iterable[str]
     ) -> None:
         """A host reports on its permits whether it still has their slots or not."""
         for permit in begun:
-            self._permits.note_begun(host, permit, context.stamp)
+            self._permits.note_begun(host, permit, context)
         for permit in ended:
             self._permits.give_back(host, permit)
 
@@ -221,7 +230,7 @@ class LimitMethods(StoreBase):
             elif row.limit not in bounds:
                 requests.withdraw(name)
                 unknown.append(row.permit)
-            elif not requests.take(PROCESSES if row.is_detached else host, row, context.stamp):
+            elif not requests.take(PROCESSES if row.is_detached else host, row, context):
                 queued.append(row.permit)
         return Refusals(queued, unknown, sorted(bounds) if unknown else [])
 

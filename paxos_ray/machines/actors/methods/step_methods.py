@@ -130,4 +130,4 @@ class StepMethods(StoreBase):
     def _count_as_begun(self, context: Context, name: AttemptName) -> None:
         """Its process has reported, or is gone. A claim alone is too early for the rule "starts
         counted late", since loading the function can take long."""
-        self._permits.note_begun(PROCESSES, name.process, context.stamp)
+        self._permits.note_begun(PROCESSES, name.process, context)

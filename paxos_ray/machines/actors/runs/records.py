@@ -600,7 +600,7 @@ class ActorRuns:
             self.versions.note_state(context, old, new)
         self._runs.put((new.key, new.id), new)
         if not stays_begun:
-            self._limit.note_state(old, new, context.stamp)
+            self._limit.note_state(old, new, context)
         if new.state in ENDED or new.state == PAUSED:
             self.requests.withdraw_run(new.key, new.id)  # it would never use an offer
             self.pass_on_order(new)

@@ -102,7 +102,7 @@ class Front(NamedTuple):
 
 
 class OldestStart(NamedTuple):
-    """The last stamp at which it counts towards its rate, and that at which it is to be removed."""
+    """The last time at which a start counts, and that of its removal, by the `RateClock`."""
 
     end: int
     due: int
