@@ -151,14 +151,14 @@ class ActorMethod(ObjectMethod):
     def options(
         self,
         *,
-        overload: Literal["wait", "raise"] = "wait",
+        overload: Literal["wait", "raise"] | None = None,
         timeout_s: Duration | None = None,
         consistency: Consistency | None = None,
         idempotency_key: str | None = None,
         idempotency_ttl_ms: Duration | None = None,
         delay_ms: Duration | None = None,
         run_id: str | None = None,
-        in_parents_place: bool = False,
+        in_parents_place: bool | None = None,
         tenant: str | None = None,
         priority: int | None = None,
         tags: Mapping[str, str] | None = None,
@@ -179,8 +179,11 @@ class ActorMethod(ObjectMethod):
         )
         if run_id is not None:
             changed._run_id = checked_id(run_id)  # noqa: SLF001 - of the same class
-        if flag("in_parents_place", in_parents_place):
-            changed._in_parents_place = True  # noqa: SLF001 - of the same class
+        if in_parents_place is not None:
+            if flag("in_parents_place", in_parents_place):
+                changed._in_parents_place = True  # noqa: SLF001 - of the same class
+            elif hasattr(changed, "_in_parents_place"):
+                del changed._in_parents_place  # noqa: SLF001 - of the same class
         if tenant is not None or priority is not None or tags is not None:
             given = checked_attributes(tenant, priority, tags)
             earlier = getattr(self, "_attributes", NOT_GIVEN)

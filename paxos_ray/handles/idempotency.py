@@ -47,8 +47,14 @@ class IdempotencyKey(NamedTuple):
     arguments."""
 
     @classmethod
-    def checked(cls, key: str | None, ttl_ms: Duration | None) -> IdempotencyKey | None:
-        """The key for these options; None if there is none. Raises `InvalidArgument`."""
+    def checked(
+        cls, key: str | None, ttl_ms: Duration | None, earlier: IdempotencyKey | None = None
+    ) -> IdempotencyKey | None:
+        """The key for these options; None if neither is given. If only one is, the `earlier` key
+        supplies the other. Raises `InvalidArgument`."""
+        if earlier is not None and (key is not None or ttl_ms is not None):
+            key = earlier.key if key is None else key
+            ttl_ms = earlier.ttl_ms if ttl_ms is None else ttl_ms
         if key is None:
             if ttl_ms is not None:
                 raise InvalidArgument("idempotency_ttl_ms needs an idempotency_key")
@@ -187,7 +193,8 @@ class MethodWithKey(partial[R], Generic[P, R]):
         self, *, idempotency_key: str | None = None, idempotency_ttl_ms: Duration | None = None
     ) -> MethodWithKey[P, R]:
         """This method with an idempotency key, see `Method.options`. Raises `InvalidArgument`."""
-        key = IdempotencyKey.checked(idempotency_key, idempotency_ttl_ms)
+        earlier = self.args[-1] if self.func is _call_with else None
+        key = IdempotencyKey.checked(idempotency_key, idempotency_ttl_ms, earlier)
         return self if key is None else MethodWithKey(_call_with, self, key)
 
 

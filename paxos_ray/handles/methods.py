@@ -6,6 +6,7 @@ import time
 from contextlib import suppress
 from copy import copy
 from functools import partial
+from math import inf
 from typing import TYPE_CHECKING, Any, Generic, Literal, NamedTuple, Self, TypeVar
 
 from paxos_ray.client import feature_level
@@ -98,18 +99,20 @@ class Method(Identified, Generic[T]):
     def options(
         self,
         *,
-        overload: Literal["wait", "raise"] = "wait",
+        overload: Literal["wait", "raise"] | None = None,
         timeout_s: Duration | None = None,
         consistency: Consistency | None = None,
         idempotency_key: str | None = None,
         idempotency_ttl_ms: Duration | None = None,
         delay_ms: Duration | None = None,
     ) -> Self:
-        """Return a copy of this method with other options. Raises `InvalidArgument`.
+        """Return a copy of this method with further options. Its earlier options stay, unless they
+        are given again. Raises `InvalidArgument`.
 
-        - `overload`: the behaviour when too many calls are unanswered. `"wait"` waits, at most
-          `timeout_s` seconds; `"raise"` raises `Overloaded` at once.
-        - `timeout_s`: also limits how long to wait for the value of an ObjectRef argument.
+        - `overload`: the behaviour when too many calls are unanswered. `"wait"`, the default, waits
+          at most `timeout_s` seconds; `"raise"` raises `Overloaded` at once.
+        - `timeout_s`: also limits how long to wait for the value of an ObjectRef argument. It
+          replaces an earlier `overload="raise"`, and `math.inf` removes the limit.
         - `consistency`: for queries only, see above.
         - `idempotency_key`: for calls that change the object. Of all calls of the object with this
           key, from any process, one is applied, and the others return its result. They raise
@@ -124,12 +127,15 @@ class Method(Identified, Generic[T]):
         changed = copy(self)
         if delay_ms is not None:
             changed._delay_ms = milliseconds("delay_ms", delay_ms)  # noqa: SLF001 - of the same class
-        changed.patience_s = self.options_of(overload, timeout_s)
+        patience_s = self.options_of("wait" if overload is None else overload, timeout_s)
+        ends_raising = overload == "wait" and self.patience_s == 0
+        if patience_s is not None or ends_raising:
+            changed.patience_s = None if patience_s == inf else patience_s
         if consistency is not None:
             changed.consistency = check_consistency(consistency)
             if not self._reads:
                 raise self._refuse_for_changes("consistency")
-        return changed.keyed(IdempotencyKey.checked(idempotency_key, idempotency_ttl_ms))
+        return changed.keyed(IdempotencyKey.checked(idempotency_key, idempotency_ttl_ms, self._key))
 
     def _refuse_for_changes(self, option: str) -> InvalidArgument:
         """The error for an option that only queries have."""

@@ -281,7 +281,8 @@ class StepCaller:
         retry_on: RetryOn | None = None,
         undo: bool | None = None,
     ) -> StepCaller:
-        """A `step` with other options. Raises `InvalidArgument`.
+        """A `step` with further options. Its earlier options stay, unless they are given again.
+        Raises `InvalidArgument`.
 
         - `attempts`: how often it is tried if it raises; by default once. `DoNotRetry` ends them.
           Each attempt gets the lists, dicts and sets among its arguments as the first one got them.
@@ -370,12 +371,16 @@ class StepCaller:
             changed["detached"] = flag("detached", detached)
         if ray_options is not None:
             changed["ray_options"] = check_ray_options(ray_options)
-        if max_pause_s is None:  # the present maximum must not cut a longer `pause_s` short
-            changed["max_pause_s"] = max(self._options.max_pause_s, changed.get("pause_s", 0))
-        return StepCaller(self._options._replace(**changed))
+        earlier = self._options
+        has_default_maximum = earlier.max_pause_s == max(_DEFAULTS.max_pause_s, earlier.pause_s)
+        if max_pause_s is None and has_default_maximum:  # it must not cut a longer `pause_s` short
+            changed["max_pause_s"] = max(earlier.max_pause_s, changed.get("pause_s", 0))
+        return StepCaller(earlier._replace(**changed))
 
 
-step: Final = StepCaller(StepOptions())
+_DEFAULTS: Final = StepOptions()
+
+step: Final = StepCaller(_DEFAULTS)
 """Calls a function from a workflow, and records its outcome: see `StepCaller`."""
 
 

@@ -55,7 +55,7 @@ class TwiceMethod:
     ) -> Self:
         """This method with an idempotency key. Other options have no effect, since nothing waits
         here. Raises `InvalidArgument`."""
-        key = IdempotencyKey.checked(idempotency_key, idempotency_ttl_ms)
+        key = IdempotencyKey.checked(idempotency_key, idempotency_ttl_ms, self._key)
         if key is None:
             return self
         if methods_of(self._cls)[self._method]:
