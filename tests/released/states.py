@@ -378,6 +378,16 @@ def retention(shop: Shop) -> None:
     assert {"idle checks", "next failed run"} <= set(snapshot) and KEY in snapshot["idle actors"][1]
 
 
+def signal_keys(shop: Shop) -> None:
+    """Send a run two signals with keys."""
+    store = Store(shop)
+    store.deploy(hosts=1)
+    store.change("start_run", KEY, "id", "add", b"", b"", True)
+    signal = NAME, "actors.notify_run", (KEY, "id", SIGNAL_RUN, b"signal", False)
+    shop.send(*(with_key(signal, key, 1, b"digest") for key in "ab"))
+    assert "signal keys" in shop.replica._objects.messages.stores[NAME].snapshot()
+
+
 def lost_signals(shop: Shop) -> None:
     """Let a method signal an unknown run."""
     actors(shop)
@@ -464,6 +474,7 @@ def main() -> None:
         sweeps,
         failures,
         retention,
+        signal_keys,
         lost_signals,
     ):
         shop = Shop(ScriptedLog())

@@ -210,6 +210,11 @@ class Run(Identified, Generic[R]):
         Signals overtake all calls that wait for the actor. After `NoQuorum` or `TimedOut`, a signal
         may still arrive, so give it a key if you would send it again.
 
+        A key lasts as long as the run is kept, also through retries and `continue_as_new`. So
+        repeating a signal succeeds even after the run's end, or on a full island, and raises
+        `UnknownRun` once the run is gone. Another name or value with that key raises
+        `IdempotencyConflict`. Beyond its latest 100,000 keys, a run keeps each for at least a day.
+
         A run can end while signals are waiting, or on their way. Its status then counts them as
         `unread_signals`, its history has their values, and its host logs a warning. A signal that a
         method sends after the end is only counted if the island is full, or if the run has 1,000

@@ -7,6 +7,7 @@ This module has commits, the reads of hosts and snapshots; `methods` has the oth
 
 from __future__ import annotations
 
+from collections.abc import Callable
 from sys import maxsize
 from typing import Any, Final
 
@@ -56,6 +57,7 @@ from paxos_ray.machines.actors.schema.rows import (
     named,
 )
 from paxos_ray.machines.actors.schema.run_rows import (
+    ENDED,
     FAILED,
     NO_VERSION,
     PAGE_FIELDS,
@@ -63,6 +65,7 @@ from paxos_ray.machines.actors.schema.run_rows import (
     RUNNING,
     RUNS,
     UNKNOWN_RUN,
+    RunKey,
     RunRow,
     run_rows,
 )
@@ -70,6 +73,8 @@ from paxos_ray.machines.actors.turns.hosts import SLOT
 from paxos_ray.machines.context import Context
 from paxos_ray.machines.errors import InvalidArguments, UnknownObject, island_held
 from paxos_ray.machines.level import Feature
+from paxos_ray.machines.operations import is_same_call
+from paxos_ray.machines.replies import OK, Reply
 from paxos_ray.machines.standard.base import BySession
 from paxos_ray.machines.standard.method_spec import MethodSpec, change, query
 from paxos_ray.machines.standard.method_spec import since as since_level
@@ -177,6 +182,23 @@ class ActorStore(
                 if caller in ended:
                     del slot.starts[caller, number]
         return session in self.owned
+
+    def signal_once(
+        self, name: RunKey, key: str, digest: bytes, stamp: int, send: Callable[[], Reply]
+    ) -> Reply | None:
+        """Call `send` unless the run has got a signal with this key: see `signal_keys`. Returns the
+        reply, or None if that was another signal."""
+        keys = self._runs.journals.signal_keys
+        if (run := self._runs.get(*name)) is None:
+            return send()
+        if (earlier := keys.digest_of(run, key)) is not None:
+            return Reply(OK, run.state not in ENDED) if is_same_call(earlier, digest) else None
+        reply = send()
+        # A signal that was only counted must not use up its key: see `add_late_signal`.
+        is_kept = run.state not in ENDED or self._runs.get(*name) != run
+        if reply.status is OK and is_kept:
+            keys.add(run, key, digest, stamp)
+        return reply
 
     # -- the turns of hosts -------------------------------------------------------------------
 

@@ -66,6 +66,7 @@ from paxos_ray.machines.actors.schema.search_rows import (
     fold_bitmap,
     fold_times,
 )
+from paxos_ray.machines.actors.schema.signal_rows import KeyList, SignalKey
 from paxos_ray.machines.actors.schema.step_rows import (
     ALARMING_DEATHS,
     ASKED,
@@ -289,6 +290,16 @@ class Tables:
         self.unread_signals: Table[RunKey, Number] = Table(Number, place=self._at("unread signals"))
         # by the number of the run
         self.old_output: Table[int, OldRows] = Table(OldRows, place=self._at("old output"))
+        self.signal_key_lists: Table[int, KeyList] = Table(
+            KeyList,
+            row_bytes=ITEM_BYTES,
+            size=lambda _, length: 2 * ITEM_BYTES * length,
+            place=self._at("signal key lists"),
+        )
+        # by the number of the run, and the `tag_of` the key
+        self.signal_keys: Table[tuple[int, str], SignalKey] = Table(
+            SignalKey, place=self._at("signal keys"), large_ranges=True
+        )
 
         # by holder, id and key; and the same by key, id and holder
         self.holdings = Holdings()

@@ -10,6 +10,7 @@
 5. The key of a step does not expire while the step retains it: see `actors.schema.holders`.
    Afterwards, an attempt that was given up may still make the call. So the key stays for
    `GUARD_MS`, but without its result if that is large.
+6. The key that a user gives to a signal is kept by its run instead: see `actors.runs.signal_keys`.
 
 The operation is `(object, KEYED, (key, ttl_ms, digest, method, *arguments))`.
 """
@@ -18,6 +19,7 @@ from __future__ import annotations
 
 import pickle
 from collections.abc import Callable
+from functools import partial
 from hashlib import blake2b
 from itertools import islice
 from math import inf
@@ -25,6 +27,8 @@ from typing import Any, Final, NamedTuple
 
 from paxos_ray.machines.actors.holdings import Holdings
 from paxos_ray.machines.actors.schema.holders import RESULT_GONE, holder_in
+from paxos_ray.machines.actors.schema.signal_rows import signalled_run
+from paxos_ray.machines.actors.store import ActorStore
 from paxos_ray.machines.context import Context
 from paxos_ray.machines.errors import (
     IdempotencyConflict,
@@ -114,10 +118,15 @@ class IdempotencyKeys:
         return self._calls.content_bytes
 
     def call(
-        self, operation: Operation, context: Context, apply: Callable[[Operation], Reply]
+        self,
+        operation: Operation,
+        context: Context,
+        apply: Callable[[Operation], Reply],
+        store: ActorStore | None = None,
     ) -> Reply:
         """The reply to an operation with a key. If the key is new, `apply` gets the operation
-        without it; a `RESULT` must have its size as a third field."""
+        without it; a `RESULT` must have its size as a third field. `store` is the operation's
+        object, if that is a group of actors."""
         name, _, arguments = operation
         if not _is_valid(operation):
             return _error(InvalidArguments("the call with an idempotency key is malformed"))
@@ -134,6 +143,11 @@ class IdempotencyKeys:
                 return _error(result_gone())
             else:
                 return _error(conflict(name, key))
+        if store is not None and context.level >= Feature.SIGNAL_KEYS:
+            plain = without_key(operation)
+            if (run := signalled_run(plain)) is not None and not holder_in(key):
+                sent = store.signal_once(run, key, digest, stamp, partial(apply, plain))
+                return sent or _error(conflict(name, key))
         if not self.is_island_stored:
             while self._calls.content_bytes >= CAPACITY_BYTES:
                 if not self.expire(stamp, most=1):

@@ -126,7 +126,8 @@ class ObjectRegistry:
     ) -> Reply:
         if method == KEYED and context.level >= Feature.IDEMPOTENCY_KEYS:
             apply = partial(self._apply_keyed, context)
-            reply = self.keys.call((name, method, arguments), context, apply)
+            store = self.messages.stores.get(name)
+            reply = self.keys.call((name, method, arguments), context, apply, store)
             if reply.status is not ERROR:
                 self.messages.retain_result(context, name, key=arguments[0])
             return reply

@@ -8,6 +8,7 @@ from paxos_ray.core.log import Entry
 from paxos_ray.core.position import Position
 from paxos_ray.machines import InvalidSnapshot, Replica, encode_pass
 from paxos_ray.machines.actors.schema.item_rows import EVERYTHING
+from paxos_ray.machines.actors.schema.run_rows import SIGNAL_RUN, RunRecord
 from paxos_ray.machines.operations import with_key
 from paxos_ray.machines.replica.retired_keys import RETIRED_PER_ENTRY
 from paxos_ray.machines.stored.changes import DELETED
@@ -118,6 +119,19 @@ def test_a_short_run_takes_few_reads_and_leaves_no_range_to_a_checkpoint(twins, 
     checkpoint = twins.tables.freeze()
     _, (changes,) = checkpoint.tables[NAME, "items"]
     assert (len(changes.rows), changes.cleared.edges) == (1, [])
+    assert twins.disk.digest() == twins.memory.digest()
+
+
+def test_the_keys_of_a_runs_signals_are_found_in_the_file_and_go_unread(twins, monkeypatch):
+    twins.follow(monkeypatch)
+    signal = NAME, "actors.notify_run", (KEY, "s7", SIGNAL_RUN, b"", True)
+    for _ in range(2):
+        twins.store.shop.send(*(with_key(signal, str(key), 1, b"") for key in range(2 * FEW)))
+        twins.save()
+        twins.open()
+    assert RunRecord._make(twins.store.ask("run", KEY, "s7", False)).signals == 2 * FEW
+    twins.store.change("delete_run", KEY, "s7")
+    assert twins.file.rows_read < FEW
     assert twins.disk.digest() == twins.memory.digest()
 
 

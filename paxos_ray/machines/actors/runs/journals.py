@@ -6,6 +6,7 @@ Each is a collection of the run's actor, with a negative number: it stays if the
 from __future__ import annotations
 
 from paxos_ray.machines.actors.runs.old_output import OldOutput
+from paxos_ray.machines.actors.runs.signal_keys import SignalKeys
 from paxos_ray.machines.actors.schema.item_rows import END, EVERYTHING, PageRequest
 from paxos_ray.machines.actors.schema.keys import encode_key
 from paxos_ray.machines.actors.schema.run_rows import (
@@ -22,11 +23,12 @@ from paxos_ray.machines.actors.turns.items import ActorItems
 class Journals:
     """They are among these `items`."""
 
-    __slots__ = ("_items", "old_output")
+    __slots__ = ("_items", "old_output", "signal_keys")
 
     def __init__(self, tables: Tables, items: ActorItems) -> None:
         self._items = items
         self.old_output = OldOutput(tables, items)
+        self.signal_keys = SignalKeys(tables)
 
     def page(self, run: RunRecord, is_output: bool, start: int, limit_bytes: int) -> RunPage:
         """The entries or the output of a run, from the index `start` on."""
@@ -71,7 +73,8 @@ class Journals:
         self._items.remove_list((run.key, journal), run.entries)
 
     def delete(self, run: RunRecord) -> None:
-        """Remove the entries and the output of a run."""
+        """Remove the entries, the output and the signal keys of a run."""
+        self.signal_keys.remove(run)
         self.old_output.remove(run)
         self.clear_journal(run)
         if run.outputs:
