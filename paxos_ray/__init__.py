@@ -69,6 +69,7 @@ if TYPE_CHECKING:  # the names that `_WHERE` lists, for type checkers
     from paxos_ray.durable.status import ActorsStatus as ActorsStatus
     from paxos_ray.durable.status import HostStatus as HostStatus
     from paxos_ray.durable.status import LimitStatus as LimitStatus
+    from paxos_ray.durable.status import RetentionStatus as RetentionStatus
     from paxos_ray.durable.transient import transient as transient
     from paxos_ray.durable.typed_methods import typed_method as typed_method
     from paxos_ray.durable.workflow_contexts import RunContext as RunContext
@@ -245,7 +246,7 @@ _WHERE = {
     "durable.handles": "ActorHandle",
     "durable.inspection": "ActorInspection ActorTimer StoredCollection StoredObject WaitingMessage",
     "durable.limits": "Limit",
-    "durable.status": "ActorsStatus HostStatus LimitStatus",
+    "durable.status": "ActorsStatus HostStatus LimitStatus RetentionStatus",
     "durable.transient": "transient",
     "durable.typed_methods": "typed_method",
     "durable.workflows.api": "StepCaller step workflow",

@@ -425,10 +425,10 @@ class Actors(Messages, Generic[T]):
         deadline: Deadline,
         progress: bool | None,
         awaits_turns: bool = False,
-    ) -> None:
-        """For this package: wait until the store's summary `is_done`. If it `awaits_turns`, the
-        deadline is put off while hosts do. Raises `TimedOut`, `IslandHeld`, and `InvalidClass` if a
-        host of `version`, by default the current one, cannot start."""
+    ) -> Summary:
+        """For this package: wait until the store's summary `is_done`, and return it. If it
+        `awaits_turns`, the deadline is put off while hosts do. Raises `TimedOut`, `IslandHeld`, and
+        `InvalidClass` if a host of `version`, by default the current one, cannot start."""
         next_reminder = Deadline(0)
         next_check = Deadline(1)
         turns = steps = 0  # those that leaving hosts wait for
@@ -438,7 +438,7 @@ class Actors(Messages, Generic[T]):
                 summary: Summary = self._read("summary")
                 self._check_start(summary, version)
                 if is_done(summary):
-                    return
+                    return summary
                 if next_reminder.expired:  # the coordinator may not know of the change yet
                     self._client.link.hosts.supervise()
                     next_reminder = Deadline(_REMINDER_INTERVAL_S)

@@ -8,6 +8,9 @@ from typing import TYPE_CHECKING, Any, TypeVar, overload
 from paxos_ray.client import feature_level
 from paxos_ray.client.client import Client
 from paxos_ray.handles.island_objects import IslandObjects
+from paxos_ray.machines.actors.schema.retention_rows import (
+    DEFAULT_KEEP_S,
+)
 from paxos_ray.machines.errors import UnknownObject
 from paxos_ray.machines.level import Feature
 from paxos_ray.machines.values.checks import Duration, flag, seconds, text
@@ -129,6 +132,12 @@ class IslandActors(IslandObjects):
         `max_runs` and `limits` replace no host, and can also be changed without `cls`. Passing the
         earlier values with `cls` again does not undo such a change.
 
+        The three `keep_` times can be changed without `cls` in the same way, also on a held island.
+        Only a new, finite `keep_idle_actors_s` then replaces the hosts, which the call does not
+        wait for. With `cls`, a shorter time applies once a host has started with this deployment.
+        The times stay through later deployments and a `downgrade`. A warning names each that is
+        shorter than the one passed with `cls`, or else than its default.
+
         New values of `drain_s` and `turn_timeout_s` apply only to new hosts. `math.inf` removes
         either limit.
 
@@ -204,8 +213,8 @@ class IslandActors(IslandObjects):
             adopt = flag("adopt_environment", adopt_environment)
             wanted = Wanted(cls, args, kwargs or {}, migrations, downgrade, adopt, settings, given)
             return deploy(self._client, name, wanted, limit_s, progress)
-        has_settings = any(value is not None for value in settings.values())
-        if args or kwargs or migrate or adopt_environment or has_settings:
+        passed = {setting: value for setting, value in settings.items() if value is not None}
+        if args or kwargs or migrate or adopt_environment or passed.keys() - DEFAULT_KEEP_S.keys():
             raise InvalidArgument("settings need the class; to change only the hosts, use scale")
         feature_level.require(self._client, Feature.DURABLE_ACTORS)
         try:
@@ -214,6 +223,8 @@ class IslandActors(IslandObjects):
             raise UnknownObject(
                 f"there are no durable actors named {name!r}: pass their class to deploy them"
             ) from None
+        if passed:
+            self._set_retention(name, passed)
         if given is not None:
             operation = given.operation(self._client, name, is_declared=False)
             self._client.write(operation).result(TIMEOUT_S)
@@ -226,6 +237,15 @@ class IslandActors(IslandObjects):
         from paxos_ray.handles.messages import Messages
 
         return Messages(self._client)
+
+    def _set_retention(self, name: str, times: Mapping[str, Any]) -> None:
+        from paxos_ray.durable.deploy.deploying import checked_settings
+        from paxos_ray.handles.messages import TIMEOUT_S
+
+        operation = name, "actors.set_retention", (checked_settings(times),)
+        feature_level.require(self._client, Feature.KEPT_RETENTION)
+        self._client.write(operation).result(TIMEOUT_S)
+        self._client.link.hosts.supervise()
 
     def _actors(self, name: str) -> Actors[Any]:
         from paxos_ray.durable.actors import Actors

@@ -18,8 +18,10 @@ from paxos_ray.machines.actors.schema.answers import (
     Summary,
     group_summary,
     hosts_in,
+    retention_in,
     start_error_in,
 )
+from paxos_ray.machines.actors.schema.idle_rows import MAX_KEEP_MS
 from paxos_ray.machines.actors.schema.keys import SLOTS, ActorKey, decode_key
 from paxos_ray.machines.actors.schema.limit_rows import MAX_RUNS, LimitDetails, LimitUse
 from paxos_ray.machines.actors.schema.run_rows import FAILED, PAUSED, RunRecord, VersionUse
@@ -72,6 +74,16 @@ class LimitStatus:
 
 @gains_fields
 @dataclass(frozen=True, slots=True)
+class RetentionStatus:
+    """A time of retention: `keep_s` applies now, and is None if nothing expires. `deleted` counts
+    the runs or actors that have expired, from feature level 18 on."""
+
+    keep_s: float | None
+    deleted: int
+
+
+@gains_fields
+@dataclass(frozen=True, slots=True)
 class ActorsStatus:
     """The status of the actors called `name`, of the class `class_name`.
 
@@ -89,6 +101,7 @@ class ActorsStatus:
     - `limits`: the use of each limit by its name, which is `"max_runs"` for that on runs.
     - `versions`: for each version that runs need, how many are `"open"`, and how many pinned ones
       have `"failed"`. Queued runs count only if they are pinned.
+    - `retention`: the status of `"keep_runs_s"`, `"keep_failed_runs_s"` and `"keep_idle_actors_s"`.
     """
 
     name: str
@@ -109,6 +122,7 @@ class ActorsStatus:
     runs: dict[str, int] = field(default_factory=dict, hash=False)
     limits: dict[str, LimitStatus] = field(default_factory=dict, hash=False)
     versions: dict[int, dict[str, int]] = field(default_factory=dict, hash=False)
+    retention: dict[str, RetentionStatus] = field(default_factory=dict, hash=False)
 
     @property
     def running_hosts(self) -> int:
@@ -145,6 +159,12 @@ def status_of(
         size_bytes=summary.get("size", 0),
         runs=summary.get("runs", {}),
         limits=limits_in(summary),
+        retention={
+            setting: RetentionStatus(
+                each.keep_s if 1000 * each.keep_s < MAX_KEEP_MS else None, each.deleted
+            )
+            for setting, each in retention_in(summary).items()
+        },
         versions={
             version: VersionUse._make(use)._asdict()
             for version, use in summary.get("versions", {}).items()

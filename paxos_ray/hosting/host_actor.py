@@ -119,7 +119,7 @@ class Host:
         self, island: str, settings: Settings, name: str, id: str
     ) -> tuple[LineAddress | None, str | None]:
         from paxos_ray.client.client import Client
-        from paxos_ray.durable.calling.port import ask_island
+        from paxos_ray.durable.calling.port import read_deployment
         from paxos_ray.durable.runtime.log_records import show_attributes
         from paxos_ray.durable.runtime.misuse import exit_actor
         from paxos_ray.durable.runtime.service import HostService
@@ -136,7 +136,7 @@ class Host:
         os.environ.setdefault("RAY_WARN_BLOCKING_GET_INSIDE_ASYNC", "0")  # turns have threads
         raise_file_limit()  # a thousand methods may have connections
         client = await in_thread(connect, island, self._credentials)
-        deployment = await ask_island(client, (name, "actors.deployment", ([],)), is_query=True)
+        deployment = await read_deployment(client, name)
         processes = RayStepProcesses(island, self._credentials, settings.relay_cpus)
         try:
             self._service = await in_thread(HostService, client, name, id, deployment, processes)

@@ -229,7 +229,8 @@ class Feature:
     SIGNAL_KEYS: Final = 18
     """The idempotency key of a signal lasts as long as its run."""
     KEPT_RETENTION: Final = 18
-    """The store keeps the times of retention apart from the deployment, and counts deletions."""
+    """A shorter time of retention waits for the success of its deployment. The times can be set
+    without one, and the store counts their deletions."""
     WALL_CLOCK_RATES: Final = 18
     """Rates follow the wall clock, and take a few dozen rows for a period."""
     SEARCH_BY_END: Final = 18

@@ -374,8 +374,10 @@ def retention(shop: Shop) -> None:
     store.wait(150)
     both = {"keep_idle_actors_s": 0.1, "keep_failed_runs_s": 0.1}
     store.change("deploy", "h", 1, {**deployment, **both}, 1)
+    store.change("set_retention", {"keep_failed_runs_s": 0.2})
     snapshot = shop.replica._objects.messages.stores[NAME].snapshot()
-    assert {"idle checks", "next failed run"} <= set(snapshot) and KEY in snapshot["idle actors"][1]
+    assert {"idle checks", "next failed run", "retention"} <= set(snapshot)
+    assert KEY in snapshot["idle actors"][1]
 
 
 def signal_keys(shop: Shop) -> None:

@@ -66,8 +66,7 @@ from paxos_ray.cli.output.status_table import (
     activity_json,
     actors_json,
     actors_table,
-    limit_notes,
-    version_notes,
+    group_notes,
 )
 from paxos_ray.cli.signals import until_pipe_closes
 from paxos_ray.cli.ui.texts import key_text
@@ -104,7 +103,7 @@ def ls(
     if as_json:
         print_json({"island": name, "actors": [actors_json(group) for group in groups]})
     elif groups:
-        notes = [note for group in groups for note in (*version_notes(group), *limit_notes(group))]
+        notes = [note for group in groups for note in group_notes(group)]
         print_table(f"{name}: durable actors", actors_table(groups), notes)
     else:
         say(f"Island {name!r} has no durable actors.")

@@ -18,7 +18,7 @@ from paxos_ray.cli.output.render import (
     print_table,
     table,
 )
-from paxos_ray.cli.ui.texts import limit_remarks, limit_texts
+from paxos_ray.cli.ui.texts import limit_remarks, limit_texts, retention_texts
 from paxos_ray.machines.values.reprs import byte_size
 
 if TYPE_CHECKING:
@@ -80,7 +80,8 @@ def actors_json(group: ActorsStatus) -> dict[str, Any]:
         name: {**fields_json(limit), "each_tenant": limit.each_tenant and asdict(limit.each_tenant)}
         for name, limit in group.limits.items()
     }
-    return {**fields_json(group), "hosts": hosts, "limits": limits}
+    retention = {name: fields_json(each) for name, each in group.retention.items()}
+    return {**fields_json(group), "hosts": hosts, "limits": limits, "retention": retention}
 
 
 def activity_json(activity: HostActivity) -> dict[str, Any]:
@@ -113,6 +114,12 @@ def actors_table(groups: Iterable[ActorsStatus]) -> Table:
 def runs_text(group: ActorsStatus) -> str:
     """Such as `2 running, 1 failed`."""
     return ", ".join(f"{count:,} {state}" for state, count in group.runs.items())
+
+
+def group_notes(group: ActorsStatus) -> list[str]:
+    """The lines about the versions, limits and retention of a group."""
+    retention = (f"{subject} of {group.name}: {text}" for subject, text in retention_texts(group))
+    return [*version_notes(group), *limit_notes(group), *retention]
 
 
 def version_notes(group: ActorsStatus) -> Iterator[str]:
@@ -204,8 +211,7 @@ def notes(status: IslandStatus) -> Iterator[str]:
         if group.runs:
             steps = sum(host.activity.steps for host in group.hosts if host.activity)
             yield f"runs of {group.name}: {runs_text(group)}; steps under way {steps:,}"
-        yield from version_notes(group)
-        yield from limit_notes(group)
+        yield from group_notes(group)
     if status.waiting_messages or status.dead_messages:
         yield (
             f"messages to objects: waiting {status.waiting_messages:,}, "

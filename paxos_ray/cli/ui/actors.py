@@ -44,6 +44,7 @@ def group_sheet(request: Request, dead_after: int, runs_before: int) -> Sheet:
     }
     if status.runs:
         facts["Steps under way"] = f"{sum(host.steps for host in activity.values()):,}"
+    facts |= {subject.capitalize(): text for subject, text in texts.retention_texts(status)}
     waiting = [
         [actor_link(group, message.target), _call(message), str(message.attempts)]
         for message in (viewer.waiting(group, PAGE_ROWS + 1) if status.waiting else ())

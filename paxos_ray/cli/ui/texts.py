@@ -7,14 +7,28 @@ import re
 from ast import literal_eval
 from collections.abc import Iterable, Iterator, Mapping, Sequence
 from contextlib import suppress
+from datetime import timedelta
+from math import inf
 from typing import Any
 from uuid import UUID
 
 import paxos_ray
 from paxos_ray.cli.exact import LARGE_BITS
+from paxos_ray.machines.actors.schema.retention_rows import (
+    DEFAULT_KEEP_S,
+    KEEP_FAILED_RUNS,
+    KEEP_IDLE_ACTORS,
+    KEEP_RUNS,
+)
 
 CELL_LENGTH = 2_000
 """The most characters in a cell of a table."""
+
+_RETENTION_SUBJECTS = {
+    KEEP_RUNS: "completed and cancelled runs",
+    KEEP_FAILED_RUNS: "failed runs",
+    KEEP_IDLE_ACTORS: "idle actors",
+}
 
 _MAX_DEPTH = 20
 _BRACKETS: dict[type, Sequence[str]] = {
@@ -131,6 +145,15 @@ def _arguments(
     for index, (label, value) in enumerate(labelled):
         yield f", {label}" if index else label
         yield from _pieces(value, length, depth)
+
+
+def retention_texts(group: paxos_ray.ActorsStatus) -> Iterator[tuple[str, str]]:
+    """The subject and the text of each time of retention that was changed, or has deleted data."""
+    for name, each in group.retention.items():
+        if each.deleted or (each.keep_s or inf) != DEFAULT_KEEP_S[name]:
+            time = "ever" if each.keep_s is None else str(timedelta(seconds=each.keep_s))
+            kept = time.removesuffix(", 0:00:00")
+            yield _RETENTION_SUBJECTS[name], f"kept for {kept}, {each.deleted:,} deleted"
 
 
 def limit_texts(limit: paxos_ray.LimitStatus) -> tuple[str, str]:

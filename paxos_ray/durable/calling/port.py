@@ -13,6 +13,10 @@ from paxos_ray.client.event_loop import shared_loop
 from paxos_ray.client.flow_control import CALL_BYTES
 from paxos_ray.client.response import Response
 from paxos_ray.durable.data.protocol import Done, Repeatable
+from paxos_ray.machines.actors.schema.answers import retention_in
+from paxos_ray.machines.actors.schema.retention_rows import (
+    KEEP_IDLE_ACTORS,
+)
 from paxos_ray.machines.operations import Operation
 from paxos_ray.wire.errors import OutcomeUnknown, Overloaded, TimedOut
 
@@ -27,6 +31,14 @@ async def ask_island(client: Client, operation: Operation, is_query: bool = Fals
             response = await submit(operation)
             return await response
         await asyncio.sleep(_RETRY_DELAY_S)
+
+
+async def read_deployment(client: Client, name: str) -> Any:
+    """The `Deployed` for a new host of a group, with the time for which it is to report uses."""
+    deployment = await ask_island(client, (name, "actors.deployment", ([],)), is_query=True)
+    summary = await ask_island(client, (name, "actors.summary", ()), is_query=True)
+    idle = retention_in(summary).get(KEEP_IDLE_ACTORS)
+    return deployment if idle is None else {**deployment, KEEP_IDLE_ACTORS: idle.planned_s}
 
 
 class ClientPort:

@@ -19,6 +19,7 @@ from paxos_ray.durable.data.deployment_fields import Code, Deployed, Deployment
 from paxos_ray.durable.data.values import MESSAGE_BYTES
 from paxos_ray.durable.deploy.class_warnings import warn_of_class
 from paxos_ray.durable.deploy.environment import portable_options, with_environment
+from paxos_ray.durable.deploy.retention import warn_of_shorter_times, with_inherited_times
 from paxos_ray.durable.handles import about
 from paxos_ray.durable.limits import GivenLimits
 from paxos_ray.handles.messages import TIMEOUT_S
@@ -123,7 +124,8 @@ def deploy(
         return summary["settled"] or (not has_changed and serves_current_code(summary))
 
     actors: Actors[Any] = Actors(client, name)
-    actors.await_hosts(is_done, version, deadline, progress, awaits_turns=limit_s is None)
+    summary = actors.await_hosts(is_done, version, deadline, progress, awaits_turns=limit_s is None)
+    warn_of_shorter_times(name, summary, settings)
     about(client, name, fresh=True)
     return actors
 
@@ -194,6 +196,8 @@ def _update(
     with AtHome(client):
         new = deployment.successor(current, cls, code, settings, wanted.migrations, failed)
     new = with_environment(client, name, current, new, wanted.adopt_environment, deadline)
+    if new is not None and group is not None:
+        new = with_inherited_times(new, group.summary, settings)
     # A program that passes the same number again does not undo a `scale`.
     is_new_number = hosts is not None and hosts != declared_hosts
     if group is not None:  # before the code that needs them

@@ -87,6 +87,7 @@ _WHILE_HELD: Final = frozenset(
         *RunMethods.changes,
         *FamilyMethods.changes,
         *VersionMethods.changes,
+        "set_retention",
         "set_limits",
         "set_bounds",
         "stop_admission",
@@ -436,6 +437,7 @@ class ActorStore(
         """The numbers for the island's status, and the hosts for the coordinator."""
         latest_paused = self.runs([PAUSED], before=maxsize, most=1)
         latest_failed = self.runs([FAILED], before=maxsize, most=1)
+        has_served = any(slot.version for slot in self._hosts.slots)
         summary: Summary = {
             **self._hosts.summary(),
             **self.backlog(),
@@ -446,6 +448,7 @@ class ActorStore(
             "alarms": self._faults.alarms(),
             "dismissed": self._hosts.dismissed.copy(),
             "size": self.size_bytes,
+            "retention": self._hosts.retention.summary(has_served),
             "runs": self._runs.counts(),
             "stuck": [*latest_paused, *latest_failed],
             "failures": self._runs.failures.count,

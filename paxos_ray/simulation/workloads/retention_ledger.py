@@ -135,4 +135,6 @@ class RetentionIsland(WorkflowIsland):
             raise Violation(FAILED_KEPT, f"{run} expires after {age_ms} ms, or before its handler")
 
     def _setting_ms(self, name: str) -> float:
-        return 1000 * float(self.ask("deployment", [name])[name]) - 1  # the store rounds down
+        """A shorter time does not apply until its deployment has succeeded."""
+        keep_s: float = max(each[name] for each in self.ask("deployments", [name]))
+        return 1000 * keep_s - 1  # the store rounds down

@@ -224,14 +224,14 @@ class LocalHosts:
             await sweeper.sweep(self._groups(), self.now_ms())
 
     async def _serve(self, client: Client, name: str, id: str) -> None:
-        from paxos_ray.durable.calling.port import ask_island
+        from paxos_ray.durable.calling.port import ask_island, read_deployment
         from paxos_ray.testing.local.service import LocalService, disconnect
 
         error = None
         own = self._new_client()
         with suppress(PaxosError):  # the actors were retired, or the island was shut down
             try:
-                deployment = self._server.query(name, "actors.deployment", [])
+                deployment = await read_deployment(client, name)
                 service = LocalService(
                     own,
                     name,

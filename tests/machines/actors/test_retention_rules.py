@@ -5,6 +5,7 @@ from __future__ import annotations
 import pytest
 
 from paxos_ray.machines.actors.runs.idle_actors import CLAIM_GRACE_MS
+from paxos_ray.machines.actors.schema.answers import retention_in
 from paxos_ray.machines.actors.schema.rows import HANDLED, IDLE
 from paxos_ray.machines.actors.schema.run_rows import FAILED, RunRow
 from paxos_ray.machines.level import Feature
@@ -83,3 +84,38 @@ def test_failures_are_counted_from_their_feature_level_on(log, level: int) -> No
     run = RunRow(SLOT, KEY, "id", "add", FAILED, entries=(b"start",))
     store.change("commit_with_items", (host, [(SLOT, epoch, 1)], *[[]] * 7), [], [run.plain()])
     assert store.ask("summary").get("failures", 0) == (level == Feature.FAILURE_HANDLERS)
+
+
+def keep_s(store: Store) -> float:
+    return retention_in(store.ask("summary"))["keep_runs_s"].keep_s
+
+
+@pytest.mark.parametrize(
+    ("level", "meanwhile_s"), [(Feature.RETENTION, 10), (Feature.KEPT_RETENTION, 50)]
+)
+def test_a_shorter_time_waits_for_a_host_from_its_level_on(
+    log, level: int, meanwhile_s: int
+) -> None:
+    store = Store(Shop(log), level)
+    store.change("deploy", "h", 0, {**CODE, "keep_runs_s": 50}, 1)
+    store.join("h-1")
+    store.change("deploy", "h", 1, {**CODE, "keep_runs_s": 10}, 1)
+    assert keep_s(store) == meanwhile_s
+    store.join("h-2")
+    assert keep_s(store) == 10
+
+
+def test_an_override_outlasts_an_earlier_deployment_and_a_refused_one(store: Store) -> None:
+    store.change("deploy", "h", 1, {**CODE, "keep_runs_s": 10}, 1)
+    store.change("set_retention", {"keep_runs_s": 50})
+    store.join("h-2")
+    store.change("deploy", "h", 2, {**CODE, "keep_runs_s": 20}, 1)
+    assert keep_s(store) == 50
+    store.change("remove", "h-3", "no such library")
+    assert keep_s(store) == 50
+
+
+def test_a_held_island_takes_other_times_and_starts_no_host(store: Store) -> None:
+    store.shop.replica.hold()
+    store.change("set_retention", {"keep_runs_s": 50, "keep_idle_actors_s": 50})
+    assert (keep_s(store), store.hosts()) == (50, {})

@@ -2,8 +2,14 @@
 
 from __future__ import annotations
 
+from math import inf
+
 from paxos_ray.machines.actors.methods.base import StoreBase
 from paxos_ray.machines.actors.schema.keys import SLOTS
+from paxos_ray.machines.actors.schema.retention_rows import (
+    DEFAULT_KEEP_S,
+    KEEP_IDLE_ACTORS,
+)
 from paxos_ray.machines.actors.schema.rows import plain
 from paxos_ray.machines.actors.turns.hosts import DEPLOYMENT, SLOT, StoredDeployment
 from paxos_ray.machines.context import Context
@@ -24,6 +30,14 @@ from paxos_ray.machines.values.paged_snapshot import Fields
 _HOSTS = ArgumentKind(
     f"an integer from 1 to {SLOTS}", lambda value: type(value) is int and 0 < value <= SLOTS
 )
+_TIMES = ArgumentKind(
+    "times of retention by name",
+    lambda value: (
+        type(value) is dict
+        and value.keys() <= DEFAULT_KEEP_S.keys()
+        and all(type(each) in (int, float) and each > 0 for each in value.values())
+    ),
+)
 
 
 class HostMethods(StoreBase):
@@ -40,6 +54,19 @@ class HostMethods(StoreBase):
             version = self._hosts.deploy(context, id, replaces, deployment, hosts)
         self._idle.follow_deployment()
         return version
+
+    @since_level(Feature.KEPT_RETENTION)
+    @change(times=_TIMES)
+    def set_retention(self, context: Context, times: dict[str, float]) -> None:
+        """Override these times of retention: see `Retention`."""
+        retention = self._hosts.retention
+        idle_s = times.get(KEEP_IDLE_ACTORS, inf)
+        if idle_s != inf and set(retention.of_deployments(KEEP_IDLE_ACTORS)) != {idle_s}:
+            self._hosts.dismiss_all(context)  # each reports uses for the time that it started with
+        with self._runs.changing_deployment(context):
+            for name, keep_s in times.items():
+                retention.override(name, keep_s)
+        self._idle.follow_deployment()
 
     @query(fields=list_of(TEXT))
     def deployment(self, fields: list[str]) -> dict[str, object]:
@@ -92,8 +119,10 @@ class HostMethods(StoreBase):
     @change(host=TEXT, version=POSITIVE, node=TEXT, pid=NATURAL)
     def join(self, context: Context, host: str, version: int, node: str, pid: int) -> bool:
         """A host is ready for slots."""
-        self._runs.versions.note_upgrade(context)
-        return self._hosts.join(context, host, version, node, pid)
+        with self._runs.changing_deployment(context):
+            is_wanted = self._hosts.join(context, host, version, node, pid)
+        self._idle.follow_deployment()
+        return is_wanted
 
     @change(host=TEXT, slots=list_of(SLOT))
     def claim(self, context: Context, host: str, slots: list[int]) -> list[Fields]:

@@ -12,21 +12,21 @@ from __future__ import annotations
 
 from collections.abc import Iterator
 from contextlib import contextmanager
-from math import inf
 from sys import maxsize
 from typing import Any, Final
 
 from paxos_ray.machines.actors.runs.wall_clock import wall_ms
 from paxos_ray.machines.actors.schema.idle_rows import MAX_KEEP_MS, keep_ms_of, slack_ms
+from paxos_ray.machines.actors.schema.retention_rows import (
+    KEEP_FAILED_RUNS,
+    KEEP_RUNS,
+)
 from paxos_ray.machines.actors.schema.run_rows import FAILED, FINAL, RunKey, RunRecord
 from paxos_ray.machines.actors.tables import Tables
 from paxos_ray.machines.actors.turns.hosts import ActorHosts
 from paxos_ray.machines.context import Context
 from paxos_ray.machines.level import Feature
 from paxos_ray.machines.standard.base import first, natural
-
-KEEP_RUNS_S: Final = 86_400.0
-"""How long a run is kept by default, after it has completed or was cancelled."""
 
 EXPIRED_PER_ENTRY: Final = 100
 SWEPT_PER_ENTRY: Final = 200
@@ -62,6 +62,11 @@ class RunExpiry:
         if expires and name not in self.times:
             self._set(name, context.stamp)
 
+    def count_deletion(self, context: Context, run: RunRecord) -> None:
+        """A run is deleted because its time is over."""
+        name = KEEP_FAILED_RUNS if run.state == FAILED else KEEP_RUNS
+        self._hosts.retention.count_deletion(context, name)
+
     def put_off(self, context: Context, failed: RunKey) -> None:
         """Keep a failed run a little beyond its time."""
         self._set(failed, context.stamp + slack_ms(self._keep_ms(is_failed=True)))
@@ -77,7 +82,7 @@ class RunExpiry:
 
     @contextmanager
     def changing_settings(self, context: Context) -> Iterator[None]:
-        """Within this, another deployment may become the current one."""
+        """Within this, the times of retention may change."""
         former_ms = self._keep_ms(is_failed=False)
         former_failed_ms = self._keep_ms(is_failed=True)
         yield
@@ -142,10 +147,10 @@ class RunExpiry:
         return run.changed_ms + self._keep_ms(is_failed=run.state == FAILED) - wall_ms(context)
 
     def _keep_ms(self, is_failed: bool) -> int:
-        deployment: Any = self._hosts.deployment
+        retention = self._hosts.retention
         if is_failed:
-            return keep_ms_of(deployment.get("keep_failed_runs_s", inf)) or MAX_KEEP_MS
-        return int(min(1000 * deployment.get("keep_runs_s", KEEP_RUNS_S), MAX_KEEP_MS))
+            return keep_ms_of(retention.keep_s(KEEP_FAILED_RUNS)) or MAX_KEEP_MS
+        return int(min(1000 * retention.keep_s(KEEP_RUNS), MAX_KEEP_MS))
 
     def snapshot(self) -> dict[str, Any]:
         """Its part of the head. There is one only during a sweep."""

@@ -14,11 +14,13 @@ memory. So both take part:
 
 from __future__ import annotations
 
-from math import inf
 from typing import Any, Final
 
 from paxos_ray.machines.actors.schema.idle_rows import Watch, keep_ms_of, slack_ms
 from paxos_ray.machines.actors.schema.keys import slot_of
+from paxos_ray.machines.actors.schema.retention_rows import (
+    KEEP_IDLE_ACTORS,
+)
 from paxos_ray.machines.actors.schema.rows import (
     IDLE,
     NO_TIMER,
@@ -74,7 +76,7 @@ class IdleActors:
         self.is_active = False
 
     def follow_deployment(self) -> None:
-        """Another deployment may be the current one. A new time counts from now on."""
+        """The setting may have changed. A new time counts from now on."""
         if (keep_ms := self._setting_ms()) != self._keep_ms:
             self._keep_ms = keep_ms
             self._asked.clear()
@@ -124,6 +126,7 @@ class IdleActors:
                 if not self._has_work(order.key):
                     self._states.store([StateRow(order.slot, order.key, b"", 0, b"")])
                     self._forget(order.key)
+                    self._hosts.retention.count_deletion(context, KEEP_IDLE_ACTORS)
 
     def due(self) -> int | None:
         """The stamp at which there is work for `tick`."""
@@ -211,8 +214,7 @@ class IdleActors:
         self._asked.pop(key, None)
 
     def _setting_ms(self) -> int:
-        deployment: Any = self._hosts.deployment
-        return keep_ms_of(deployment.get("keep_idle_actors_s", inf))
+        return keep_ms_of(self._hosts.retention.keep_s(KEEP_IDLE_ACTORS))
 
     # -- snapshots ----------------------------------------------------------------------------
 

@@ -481,6 +481,7 @@ class ActorRuns:
             if run.state == FAILED and self._may_await_handler(run):
                 self._expiry.put_off(context, name)
             else:
+                self._expiry.count_deletion(context, run)
                 self.delete(context, run)
 
     def _may_await_handler(self, failed: RunRecord) -> bool:

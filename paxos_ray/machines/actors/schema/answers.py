@@ -8,6 +8,9 @@ from __future__ import annotations
 
 from typing import Final, NamedTuple, NotRequired, Self, TypedDict, cast
 
+from paxos_ray.machines.actors.schema.retention_rows import (
+    RetentionSummary,
+)
 from paxos_ray.machines.actors.schema.rows import Mail, StoredReplies, TurnName, named, plain
 from paxos_ray.machines.standard.backlog import BacklogCounts
 from paxos_ray.machines.values.paged_snapshot import Fields
@@ -267,6 +270,7 @@ class Summary(HostsSummary, BacklogCounts, LimitsSummary, VersionsSummary, _Cont
     runs: NotRequired[dict[str, int]]  # by state; likewise
     stuck: NotRequired[list[Fields]]  # the `RunRecord` of the latest paused and failed run
     failures: NotRequired[int]  # how often a run has failed, if ever; from release 0.13 on
+    retention: NotRequired[dict[str, Fields]]  # see `retention_in`; from release 0.14 on
     detached: NotRequired[int]  # the number of attempts at detached steps, if there are any
     without_node: NotRequired[tuple[int, Fields, Fields] | None]  # see `ActorSteps.without_node`
     dying: NotRequired[tuple[int, str, str, Fields] | None]  # see `ActorSteps.dying`
@@ -275,6 +279,12 @@ class Summary(HostsSummary, BacklogCounts, LimitsSummary, VersionsSummary, _Cont
 def group_summary(name: str, backlog: BacklogCounts) -> Summary | None:
     """A report has the whole summary for each store with a `name`, which is a group of actors."""
     return cast(Summary, backlog) if name else None
+
+
+def retention_in(summary: Summary) -> dict[str, RetentionSummary]:
+    """The times of retention by their names; empty if the citizen is of an earlier release."""
+    times = summary.get("retention", {})
+    return {name: RetentionSummary._make(fields) for name, fields in times.items()}
 
 
 def hosts_in(summary: HostsSummary) -> list[HostSummary]:

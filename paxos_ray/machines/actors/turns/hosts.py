@@ -23,6 +23,7 @@ from paxos_ray.machines.actors.schema.keys import SLOTS, slot_of
 from paxos_ray.machines.actors.schema.rows import SlotCommit, TurnName, plain
 from paxos_ray.machines.actors.tables import Tables
 from paxos_ray.machines.actors.turns.kept_deployments import KeptDeployments
+from paxos_ray.machines.actors.turns.retention import Retention
 from paxos_ray.machines.context import Context
 from paxos_ray.machines.errors import AlreadyDeployed
 from paxos_ray.machines.level import Feature
@@ -127,7 +128,7 @@ class ActorHosts:
 
     __slots__ = (
         *("_declared", "_deployments", "_error", "_hosts", "_last_host", "_last_version"),
-        *("_wanted", "dismissed", "group_id", "kept", "slots"),
+        *("_wanted", "dismissed", "group_id", "kept", "retention", "slots"),
     )
 
     def __init__(self, tables: Tables) -> None:
@@ -137,6 +138,7 @@ class ActorHosts:
         self.slots = [Slot() for _ in range(SLOTS)]
         # by version. The last is current; the one before it stays until a new host has joined.
         self._deployments: dict[int, StoredDeployment] = {}
+        self.retention = Retention(self._deployments)
         self._last_version = 0
         self._last_host = 0  # the number of the latest host
         self._wanted = 0  # how many hosts there should be
@@ -187,6 +189,7 @@ class ActorHosts:
     def _retire(self, context: Context, version: int) -> None:
         """A deployment can never be the current one again."""
         deployment = self._deployments.pop(version)
+        self.retention.note_deployments(context)
         if context.level >= Feature.PINNED_RUNS:
             self.kept.add(version, deployment)
 
@@ -206,6 +209,7 @@ class ActorHosts:
         if len(self._deployments) > 1:
             self._retire(context, replaces)  # it has never run
         self._deployments[self._last_version] = deployment
+        self.retention.note_deployments(context)
         self.group_id = self.group_id or id
         self._wanted = hosts
         self._error = None
@@ -223,6 +227,11 @@ class ActorHosts:
         """Have these hosts replaced. Each serves until a successor has joined."""
         self.dismissed += hosts
         self._plan(context)
+
+    def dismiss_all(self, context: Context) -> None:
+        """Have all hosts replaced. A held island has none, and must get none."""
+        if self._hosts:
+            self.dismiss(context, list(self._hosts))
 
     def routes(self) -> list[str]:
         """The owner of each slot; empty for one without."""
@@ -324,6 +333,7 @@ class ActorHosts:
             # A host repeats its request if the answer is lost, and then gets the same answer.
             return (record.node, record.pid) == (node, pid)
         self._hosts[host] = record._replace(node=node, pid=pid)
+        self.retention.note_success(version)
         # This code can start, so no host needs the deployment before it any more.
         for other in [each for each in self._deployments if each != version]:
             self._retire(context, other)
@@ -459,6 +469,7 @@ class ActorHosts:
             "hosts": [(id, *host) for id, host in self._hosts.items()],
             "slots": [slot.plain() for slot in self.slots],
             **self.kept.snapshot(),
+            **self.retention.snapshot(),
         }
         if self.dismissed:  # snapshots of earlier feature levels must not have this key
             snapshot["dismissed"] = self.dismissed.copy()
@@ -470,9 +481,10 @@ class ActorHosts:
         self._last_version, self._last_host = last
         self._error = None if error is None else StartError._make(error)
         self._wanted = natural(wanted)
-        self._deployments = dict(snapshot["deployments"])
+        self._deployments.update(snapshot["deployments"])
         self._hosts = {id: HostRecord(*fields) for id, *fields in snapshot["hosts"]}
         self.dismissed = list(snapshot.get("dismissed", ()))
         self.slots = list(map(Slot.parse, snapshot["slots"]))
         self.kept.load(snapshot)
+        self.retention.load(snapshot)
         assert len(self.slots) == SLOTS and DEPLOYMENT.fits(self.deployment)
