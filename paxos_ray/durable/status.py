@@ -24,6 +24,7 @@ from paxos_ray.machines.actors.schema.answers import (
 from paxos_ray.machines.actors.schema.idle_rows import MAX_KEEP_MS
 from paxos_ray.machines.actors.schema.keys import SLOTS, ActorKey, decode_key
 from paxos_ray.machines.actors.schema.limit_rows import MAX_RUNS, LimitDetails, LimitUse
+from paxos_ray.machines.actors.schema.retention_rows import DEFAULT_KEEP_S
 from paxos_ray.machines.actors.schema.run_rows import FAILED, PAUSED, RunRecord, VersionUse
 from paxos_ray.machines.actors.schema.step_rows import (
     AttemptName,
@@ -79,6 +80,7 @@ class RetentionStatus:
     the runs or actors that have expired, from feature level 18 on."""
 
     keep_s: float | None
+    is_default: bool
     deleted: int
 
 
@@ -161,7 +163,9 @@ def status_of(
         limits=limits_in(summary),
         retention={
             setting: RetentionStatus(
-                each.keep_s if 1000 * each.keep_s < MAX_KEEP_MS else None, each.deleted
+                keep_s=each.keep_s if 1000 * each.keep_s < MAX_KEEP_MS else None,
+                is_default=each.keep_s == DEFAULT_KEEP_S[setting],
+                deleted=each.deleted,
             )
             for setting, each in retention_in(summary).items()
         },

@@ -145,9 +145,9 @@ def test_the_status_shows_the_times_and_counts_their_deletions(island, jobs):
     status = jobs.status()
     assert (status.actors, status.runs, status.version) == (0, {}, 1)
     assert json.loads(json.dumps(status_table.actors_json(status)))["retention"] == {
-        "keep_runs_s": {"keep_s": KEEP_S, "deleted": 1},
-        "keep_failed_runs_s": {"keep_s": None, "deleted": 1},
-        "keep_idle_actors_s": {"keep_s": KEEP_S, "deleted": 2},
+        "keep_runs_s": {"keep_s": KEEP_S, "is_default": False, "deleted": 1},
+        "keep_failed_runs_s": {"keep_s": None, "is_default": True, "deleted": 1},
+        "keep_idle_actors_s": {"keep_s": KEEP_S, "is_default": False, "deleted": 2},
     }
     assert status_table.group_notes(status) == [
         "completed and cancelled runs of jobs: kept for 0:16:40, 1 deleted",

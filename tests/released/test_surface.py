@@ -36,6 +36,9 @@ INTENDED = {
 """Intended differences, with the reason why they are harmless."""
 
 UNSEEN = {
+    r"the default of `.*\.options\((overload|in_parents_place)=…\)` is None,": (
+        "None keeps the method's value, which at first is the former default"
+    ),
     r"(the default of )?`paxos_ray\.(machines\.)?(LEVEL|(decode|Context)\(level=…\))` is \d+,": (
         "each feature level knows all that earlier ones knew"
     ),

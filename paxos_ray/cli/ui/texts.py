@@ -8,26 +8,19 @@ from ast import literal_eval
 from collections.abc import Iterable, Iterator, Mapping, Sequence
 from contextlib import suppress
 from datetime import timedelta
-from math import inf
 from typing import Any
 from uuid import UUID
 
 import paxos_ray
 from paxos_ray.cli.exact import LARGE_BITS
-from paxos_ray.machines.actors.schema.retention_rows import (
-    DEFAULT_KEEP_S,
-    KEEP_FAILED_RUNS,
-    KEEP_IDLE_ACTORS,
-    KEEP_RUNS,
-)
 
 CELL_LENGTH = 2_000
 """The most characters in a cell of a table."""
 
 _RETENTION_SUBJECTS = {
-    KEEP_RUNS: "completed and cancelled runs",
-    KEEP_FAILED_RUNS: "failed runs",
-    KEEP_IDLE_ACTORS: "idle actors",
+    "keep_runs_s": "completed and cancelled runs",
+    "keep_failed_runs_s": "failed runs",
+    "keep_idle_actors_s": "idle actors",
 }
 
 _MAX_DEPTH = 20
@@ -150,7 +143,7 @@ def _arguments(
 def retention_texts(group: paxos_ray.ActorsStatus) -> Iterator[tuple[str, str]]:
     """The subject and the text of each time of retention that was changed, or has deleted data."""
     for name, each in group.retention.items():
-        if each.deleted or (each.keep_s or inf) != DEFAULT_KEEP_S[name]:
+        if each.deleted or not each.is_default:
             time = "ever" if each.keep_s is None else str(timedelta(seconds=each.keep_s))
             kept = time.removesuffix(", 0:00:00")
             yield _RETENTION_SUBJECTS[name], f"kept for {kept}, {each.deleted:,} deleted"
