@@ -343,8 +343,7 @@ def sweeps(shop: Shop) -> None:
     actors(shop)
     store = Store(shop)
     _end_run(store, 2, COMPLETED, "id")
-    deployment = {"class": "Cart", "methods": {"add": ""}, "max_waiting": 1_000}
-    store.change("deploy", "h", 2, {**deployment, "keep_runs_s": 0.1}, 2)
+    store.change("set_retention", {"keep_runs_s": 0.1})
     assert "next swept run" in shop.replica._objects.messages.stores[NAME].snapshot()
 
 
