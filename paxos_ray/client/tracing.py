@@ -1,14 +1,16 @@
 """OpenTelemetry for programs that have tracing switched on: spans of calls, and contexts as text.
 
-Nothing here imports OpenTelemetry, or does anything unless the process has set a tracer provider.
+Nothing here imports OpenTelemetry or does anything, unless the process has set a tracer provider.
 Code that runs for each call first checks `API in sys.modules`, which costs no call of a function.
 """
 
 from __future__ import annotations
 
+import logging
 import sys
 import time
-from collections.abc import Callable
+from collections.abc import Callable, Iterator
+from contextlib import contextmanager
 from contextvars import ContextVar, copy_context
 from functools import partial
 from typing import Any, Final, TypeVar
@@ -19,6 +21,8 @@ from paxos_ray.machines.operations import REGISTRY, unqualified, without_key
 
 T = TypeVar("T")
 
+log = logging.getLogger("paxos_ray")
+
 API: Final = "opentelemetry.trace"
 
 CHECK_INTERVAL_S = 0.1
@@ -28,8 +32,17 @@ CHECK_INTERVAL_S = 0.1
 span_of_run: ContextVar[Any] = ContextVar("paxos_ray span of run", default=None)
 """In the method of a workflow, the `SpanContext` of its run."""
 
-_NOT_SAMPLED: Final = f"00-{'f' * 32}-{'f' * 16}-00"  # no sampler by ratio takes the highest id
+FLUSH_TIMEOUT_S: Final = 5.0
+"""How long a process that is about to end has for its exporters."""
 
+_SILENT_TRACE_ID: Final = (1 << 128) - 1  # no sampler by ratio takes the highest id
+
+SILENT: Final = f"00-{_SILENT_TRACE_ID:x}-{'f' * 16}-00"
+"""The header of a span below which nothing is to be sampled."""
+
+_WARNING_INTERVAL_S: Final = 60.0
+
+_next_warning_at = 0.0
 _next_check_at = 0.0
 
 
@@ -47,7 +60,8 @@ def trace(island: str, operation: Operation, response: Response[Any]) -> Any:
     if name.startswith("actors.") or (object, name) == (REGISTRY, "actors"):
         return None  # the package itself uses the stores of actors, and often polls them
     method = unqualified(name)
-    span = api.get_tracer("paxos_ray").start_span(
+    span = start_span(
+        api,
         f"{method} {object}".rstrip(),
         kind=api.SpanKind.CLIENT,
         attributes={
@@ -57,9 +71,29 @@ def trace(island: str, operation: Operation, response: Response[Any]) -> Any:
             "db.operation.name": method,
         },
     )
-    if span.is_recording():
+    if span is not None and span.is_recording():
         response.when_done(partial(_end, api, span, response))
     return span
+
+
+def start_span(api: Any, name: str, **options: Any) -> Any:
+    """See `Tracer.start_span`. Returns None if the provider raises an error."""
+    span = None
+    with logging_errors():
+        span = api.get_tracer("paxos_ray").start_span(name, **options)
+    return span
+
+
+@contextmanager
+def logging_errors() -> Iterator[None]:
+    """Keep the errors of a sampler or a processor from harming the work that is traced."""
+    global _next_warning_at
+    try:
+        yield
+    except Exception:
+        if time.monotonic() >= _next_warning_at:
+            _next_warning_at = time.monotonic() + _WARNING_INTERVAL_S
+            log.warning("spans are lost: their sampler or a processor has failed", exc_info=True)
 
 
 def active_api() -> Any:
@@ -74,9 +108,10 @@ def active_api() -> Any:
 
 def current_parent(api: Any) -> Any:
     """The `SpanContext` below which new work belongs. A span that a workflow's method has opened
-    in a replay is not sampled, so the span of its run stands in for it."""
+    in a replay is `SILENT`, so the start of its run stands in for it."""
     current = api.get_current_span().get_span_context()
-    return current if current.trace_flags.sampled else span_of_run.get() or current
+    is_real = current.is_valid and current.trace_id != _SILENT_TRACE_ID
+    return current if is_real else span_of_run.get() or current
 
 
 def to_header(context: Any) -> str:
@@ -101,7 +136,9 @@ def from_header(api: Any, header: str) -> Any:
 
 def make_current(api: Any, span: Any) -> None:
     """Make a span the current one, for as long as the present `contextvars.Context` lasts."""
-    api.context_api.attach(api.set_span_in_context(span))
+    from opentelemetry.context import attach
+
+    attach(api.set_span_in_context(span))
 
 
 def continue_trace(header: str) -> None:
@@ -115,7 +152,7 @@ def untraced(function: Callable[..., T], /, *arguments: Any, **options: Any) -> 
     """Call a function below a span that is not sampled. So neither are the spans of Ray's tracing
     for its remote calls, nor those of the tasks that these start."""
     variables = copy_context()
-    variables.run(continue_trace, _NOT_SAMPLED)
+    variables.run(continue_trace, SILENT)
     return variables.run(function, *arguments, **options)
 
 
@@ -124,8 +161,9 @@ def _end(api: Any, span: Any, response: Response[Any]) -> None:
         response.when_done(partial(_end, api, span, response))
         return
     error = response.error
-    if error is not None:
-        span.set_attribute("error.type", type(error).__name__)
-        span.record_exception(error)
-        span.set_status(api.StatusCode.ERROR, str(error))
-    span.end()
+    with logging_errors():
+        if error is not None:
+            span.set_attribute("error.type", type(error).__name__)
+            span.record_exception(error)
+            span.set_status(api.StatusCode.ERROR, str(error))
+        span.end()

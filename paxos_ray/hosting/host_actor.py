@@ -111,9 +111,9 @@ class Host:
 
     async def flush(self) -> None:
         """Export the spans that are left, before the host is killed."""
-        from paxos_ray.durable.runtime.run_traces import flush_spans
+        from paxos_ray.durable.runtime.spans import flush_spans
 
-        await in_thread(flush_spans)
+        await in_thread(lambda: flush_spans(interrupts=True))
 
     async def _start(
         self, island: str, settings: Settings, name: str, id: str

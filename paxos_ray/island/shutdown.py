@@ -15,10 +15,12 @@ import ray
 
 from paxos_ray.client.interfaces import CallFailed, Link, NoAnswer, ProcessEnded
 from paxos_ray.client.progress import display
+from paxos_ray.client.tracing import FLUSH_TIMEOUT_S
 from paxos_ray.core.position import Position
 from paxos_ray.machines.level import Feature
 from paxos_ray.retry import Deadline
-from paxos_ray.transport.killed_actors import await_exit
+from paxos_ray.transport import ray_client
+from paxos_ray.transport.killed_actors import await_exit, has_had_process
 from paxos_ray.transport.lookup import STRANGER, root_at, roots_of
 from paxos_ray.transport.peer import Peer
 from paxos_ray.transport.ray_calls import call_ray, find_named, names
@@ -150,11 +152,17 @@ def kill_actors(
     `RayNotInitialised`."""
     deadline = Deadline(timeout_s)
     killed: set[str] = set()  # by their ids
+    has_exported = False
     while listed := names(island):
         actors = {name: actor for name in listed if (actor := find_named(name, island)) is not None}
         own, unknown = _find_own_actors(island, coordinator, actors, killed)
         if COORDINATOR in own:  # it may be a successor of the one that the caller knows
             coordinator = Peer(actors[COORDINATOR], coordinator.credentials)
+        hosts = [actors[name] for name in own if name.startswith(HOST)]
+        if hosts and not has_exported:
+            has_exported = True
+            _export_spans(hosts, coordinator.credentials, min(timeout_s, FLUSH_TIMEOUT_S))
+            deadline = Deadline(timeout_s)
         if final_flush is not None:
             relays = {COORDINATOR, DEPUTY} & {*own, *unknown}
             if relays:
@@ -177,6 +185,19 @@ def kill_actors(
         # These create other actors, which the next round must find.
         await_exit([actors[name] for name in own if name.startswith((COORDINATOR, STARTER, HOST))])
         time.sleep(_POLL_INTERVAL_S)
+
+
+def _export_spans(hosts: Collection[Any], credentials: Credentials, timeout_s: float) -> None:
+    """Let hosts export their spans before they are killed."""
+    deadline = Deadline(timeout_s)
+    calls = []
+    for host in hosts:
+        with contextlib.suppress(Exception):  # it is gone, or of a release before 0.13
+            if ray_client.is_connected() or has_had_process(host):
+                calls.append(Peer(host, credentials).flush.remote())
+    for call in calls:
+        with contextlib.suppress(CallFailed, NotAdmitted):
+            call.get(deadline.left_s())
 
 
 def _find_own_actors(

@@ -33,17 +33,23 @@ def test_a_trace_survives_a_killed_host_and_a_restart(way: str, tmp_path: Path) 
     assert ran.returncode == 0, ran.stderr
     paths = json.loads((tmp_path / "paths.json").read_text())
     leaves = [path for path in paths if not any(each.startswith(f"{path} > ") for each in paths)]
-    run = "request > run agents.answer"
+    run = "request > start agents.answer"
+    child = f"{run} > step agents.help > help agents > start agents.help"
     in_task = ["in a task", f"{run} > step task"]
     if way == "cluster":
         by_ray = "__main__.task ray.remote > __main__.task ray.remote_worker"
         in_task = [f"{run} > step task > {by_ray} > in a task"]
+        leaves.remove("start late.stay > step stay > before the shutdown")
     assert leaves == sorted(
         [
             *in_task,
-            f"{run} > step die_once! > before the end",
+            "? > before the end",
+            f"{run} > run agents.answer",
+            f"{run} > step die_once!",
             f"{run} > step die_once > before the end",
-            f"{run} > step work > detached",
-            f"{run} > step agents.help > help agents > run agents.help > step work > in a child",
+            f"{run} > start work > detached",
+            f"{run} > start work > step work",
+            f"{child} > run agents.help",
+            f"{child} > step work > in a child",
         ]
     )

@@ -17,6 +17,7 @@ from opentelemetry import trace
 import paxos_ray
 from paxos_ray import context, step, workflow
 from paxos_ray.client.tracing import untraced
+from paxos_ray.durable.runtime.spans import flush_spans
 from tests.support.soon import until
 
 LIMIT_S = 120
@@ -32,7 +33,7 @@ def die_once():
     work("before the end")
     if not os.path.exists("killed"):
         Path("killed").touch()
-        trace.get_tracer_provider().force_flush()
+        flush_spans()
         os.kill(os.getpid(), signal.SIGKILL)
 
 
@@ -62,6 +63,18 @@ class Agent:
         trace.get_tracer_provider().force_flush = force_flush
 
 
+class Latecomer:
+    @workflow
+    async def stay(self):
+        await step(stay)
+
+
+def stay():
+    work("before the shutdown")
+    Path("staying").touch()
+    time.sleep(LIMIT_S)
+
+
 def exported():
     spans = {}
     for file in Path().glob("spans-*.json"):
@@ -74,6 +87,8 @@ def exported():
 def path_of(span, spans):
     name = span["name"] + "!" * (span["status"]["status_code"] == "ERROR")
     parent = span["parent_id"]
+    if parent is not None and parent not in spans:  # its process was killed
+        return f"? > {name}"
     return name if parent is None else f"{path_of(spans[parent], spans)} > {name}"
 
 
@@ -89,6 +104,13 @@ def replace_host(island, agents):
     untraced(agents[0].slow_down_exports)
     untraced(island.actors, "agents", Agent, attempts=3)
     until(Path("flushed").exists)
+
+
+def leave_spans_behind(island):
+    """Only the shutdown can have these spans exported."""
+    late = untraced(island.actors, "late", Latecomer, hosts=1, ray_options=NEVER_BY_ITSELF)
+    late[0].stay.start()
+    until(Path("staying").exists)
 
 
 def main():
@@ -113,6 +135,7 @@ def main():
     await_span("run agents.answer")
     if sys.argv[1] == "cluster":
         replace_host(island, agents)
+        leave_spans_behind(island)
     island.shutdown()
     trace.get_tracer_provider().force_flush()
     spans = exported()

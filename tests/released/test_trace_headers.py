@@ -1,22 +1,35 @@
-"""The header of a trace after pickled arguments, in its format 1."""
+"""The header of a trace after pickled arguments, and the traces in journals."""
 
 from __future__ import annotations
 
 import os
+import pickle
 import subprocess
 import sys
+from unittest.mock import Mock
 
 import pytest
 from opentelemetry import trace
+from opentelemetry.sdk.trace import TracerProvider
+from opentelemetry.sdk.trace.sampling import ALWAYS_OFF, ALWAYS_ON, ParentBased
 
+from paxos_ray import context, step, testing, workflow
 from paxos_ray.client.tracing import from_header
 from paxos_ray.durable.data.trace_headers import header_in, with_header
+from paxos_ray.durable.runtime.activations import Activations
+from paxos_ray.durable.workflows import journal
 from paxos_ray.machines.actors.runs.values import PLACEHOLDER
 from tests.released.installed import unpacked
+from tests.support.soon import SOON_S, until
+from tests.support.spans import export_to_memory, named
 
 CONTEXT = trace.SpanContext(0xAB, 0xCD, True, trace.TraceFlags(1), trace.TraceState([("a", "b")]))
 HEADER = b"\0trace1 00-000000000000000000000000000000ab-00000000000000cd-01 a=b\0"
 ARGUMENTS = b"\x80\x05K\x07\x85}\x86."  # ((7,), {})
+
+SEED = "3-" + "7" * 32
+TRACE_ID = 0x39E515AC5DF925D8E4DB5F6F6CD7C952
+"""Release 0.13.0 has given this trace to a run with that seed and without a caller."""
 
 OLD_HOST = f"""
 import paxos_ray
@@ -71,3 +84,42 @@ def test_an_earlier_release_ignores_it() -> None:
         timeout=120,
     )
     assert ran.stdout.split() == ["0.12.0", "7", "5000002"], ran.stderr
+
+
+def test_the_fields_of_an_entry_stay() -> None:
+    entry = journal.Entry(journal.ERROR, spans=(("", "00-ab-cd-01"),), error_type="KeyError")
+    assert pickle.loads(entry.pack())[26:] == ((("", "00-ab-cd-01"),), "KeyError")
+
+
+class Job:
+    @workflow
+    async def work(self) -> None:
+        for number in range(3):
+            await context().receive(f"part {number}")
+            await step(abs, number)
+
+
+@pytest.mark.parametrize("is_sampled", [True, False])
+def test_an_open_run_without_a_header_keeps_its_trace(
+    monkeypatch: pytest.MonkeyPatch, is_sampled: bool
+) -> None:
+    """Release 0.13.0 has stored nothing for its trace, like a host without a provider."""
+    monkeypatch.setattr(
+        Activations, "_start_entry", lambda _, data: journal.Entry(journal.START, SEED, data)
+    )
+    sampler = Mock(wraps=ALWAYS_ON if is_sampled else ALWAYS_OFF)
+    with testing.island() as island:
+        run = island.actors("jobs", Job, hosts=1)[0].work.start()
+        until(lambda: run.status().state == "waiting")
+        island.kill_hosts()
+        exported = export_to_memory(monkeypatch, TracerProvider(ParentBased(sampler)))
+        run.signal("part 0")
+        run.signal("part 1")
+        until(lambda: [each.state for each in run.steps()] == ["completed"] * 2)
+        island.kill_hosts()
+        run.signal("part 2")
+        run.result(SOON_S)
+    assert sampler.should_sample.call_count == 1
+    assert len(named(exported, "start jobs.work")) == is_sampled
+    ids = {each.context.trace_id for each in exported.get_finished_spans()}
+    assert ids == ({TRACE_ID} if is_sampled else set())

@@ -2,6 +2,9 @@
 
 from __future__ import annotations
 
+import re
+from collections import Counter
+
 import pytest
 from opentelemetry import trace
 from opentelemetry.sdk.trace import ReadableSpan, TracerProvider
@@ -21,6 +24,7 @@ def export_to_memory(
     provider.add_span_processor(SimpleSpanProcessor(exporter))
     monkeypatch.setattr(trace, "_TRACER_PROVIDER", provider)
     monkeypatch.setattr(tracing, "_next_check_at", 0.0)
+    monkeypatch.setattr(tracing, "_next_warning_at", 0.0)
     return exporter
 
 
@@ -34,3 +38,27 @@ def ended(exporter: InMemorySpanExporter, name: str, number: int = 1) -> list[Re
     spans = named(exporter, name)
     assert len(spans) == number
     return spans
+
+
+def paths(exporter: InMemorySpanExporter) -> Counter[str]:
+    """The names from the root down to each span, except for the calls that use the gate."""
+    spans = [each for each in exporter.get_finished_spans() if not each.name.endswith(" gate")]
+    by_id = {each.context.span_id: each for each in spans}
+    assert len(by_id) == len(spans)
+
+    def path(each: ReadableSpan) -> str:
+        if each.parent is None:
+            return each.name
+        parent = by_id.get(each.parent.span_id)
+        assert parent is None or parent.context.trace_id == each.context.trace_id
+        return f"{path(parent) if parent else '?'} > {each.name}"
+
+    return Counter(map(path, spans))
+
+
+def leaves(exporter: InMemorySpanExporter) -> list[str]:
+    """The `paths` that no other continues, without the spans of whole runs."""
+    found = paths(exporter)
+    inner = {path.rpartition(" > ")[0] for path in found}
+    runs = {path for path in found if re.search(r"start (\S+) > run \1$", path)}
+    return sorted(path for path in found.elements() if path not in inner | runs)

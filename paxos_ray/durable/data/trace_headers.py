@@ -18,7 +18,8 @@ _HEADER_START: Final = HEADER_END + b"trace1 "
 
 
 def with_header(payload: bytes, context: Any) -> bytes:
-    """The arguments with the `SpanContext` of their parent, if that is valid."""
+    """The arguments with the `SpanContext` of their parent, if that is valid. It overrides any
+    header that they have."""
     header = to_header(context)
     if not header:
         return payload

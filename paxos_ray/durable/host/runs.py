@@ -210,12 +210,12 @@ class Runs:
         """The outcome of a turn that has started or activated a run is in its batch."""
         actor = turn.actor
         run = turn.run
+        if update.after_commit is not None:
+            actor.after_commits(update.after_commit)
         if run is None:
             self._on_started(turn)
             return
-        if update.after_commit is not None:
-            actor.after_commits(update.after_commit)
-        elif update.state in ENDED and not update.entries:
+        if update.after_commit is None and update.state in ENDED and not update.entries:
             actor.after_commits(partial(self._report_end, actor.key, run.id, update))
         effects = update.effects
         if update.entries or effects.output:

@@ -205,6 +205,8 @@ class StepQueue:
         """Stop the attempts of a run. If it `continues`, a replay begins them again, or adopts
         those that are detached."""
         for attempt in (*run.unrecorded, *run.attempts):
+            if attempt.span is not None:
+                attempt.span.leave(continues)
             if continues and attempt.is_detached:
                 attempt.is_left = True
                 self._remove(attempt)

@@ -15,9 +15,10 @@ from functools import cache, partial
 from queue import SimpleQueue
 from typing import Any, Final
 
-from paxos_ray.client.tracing import continue_trace
+from paxos_ray.client.tracing import API, continue_trace
 from paxos_ray.durable.calling import large_values
 from paxos_ray.durable.calling.large_values import LARGE_BYTES, RunName
+from paxos_ray.durable.code.task_errors import cause_of
 from paxos_ray.durable.data.effects import Outgoing
 from paxos_ray.durable.data.protocol import NO_RESULT, encode_run_id
 from paxos_ray.durable.data.trace_headers import HEADER_END, header_in, with_header
@@ -27,6 +28,7 @@ from paxos_ray.durable.host.slots import STARTS, Outcome, RunDelivery, RunUpdate
 from paxos_ray.durable.runtime.interfaces import WorkflowRunner
 from paxos_ray.durable.runtime.loaded_run import LoadedRun, check_guard, moving_value
 from paxos_ray.durable.runtime.misuse import encode_raised, for_user
+from paxos_ray.durable.runtime.run_traces import RunTrace
 from paxos_ray.durable.runtime.storing import CACHE_SHARE
 from paxos_ray.durable.runtime.trials import (
     after_migration,
@@ -178,6 +180,10 @@ class Activations:
             outcome = outcome._replace(messages=[*outcome.messages, keeping])
         packed = entry.pack({"time_ms": self._runner.now_ms()})
         update = RunUpdate(RUNNING, entries=[packed])
+        if API in sys.modules and self._has_spans and not turn.is_retry:
+            trace = RunTrace.of(self._runner.island.name, self._name_of(turn), turn.method, entry)
+            if trace is not None:
+                update = trace.start(Entry.unpack(packed))
         return outcome._replace(reply=encode_run_id(turn.actor.key, turn.run_id), run=update)
 
     def _name_of(self, turn: Turn) -> RunName:
@@ -457,7 +463,10 @@ class Activations:
                 f"{journal.name_in(key)}, as in `finally` or `except`, so that error stays. To go "
                 f"back to that step, call retry(from_step={key!r})"
             )
-        reply = raised(for_user(error, loaded.instance.object))
+        error = for_user(error, loaded.instance.object)
+        if loaded.trace is not None:
+            loaded.trace.error_type = type(cause_of(error) or error).__name__
+        reply = raised(error)
         text = failure_of(reply)
         return Outcome(NO_RESULT, text, run=RunUpdate(FAILED, text, encode_raised(reply)))
 

@@ -22,8 +22,8 @@ from paxos_ray.durable.runtime.attempt_watch import AttemptWatch, name_of
 from paxos_ray.durable.runtime.callee_waits import await_callees
 from paxos_ray.durable.runtime.log_records import add_attributes
 from paxos_ray.durable.runtime.process_waits import report_waits
-from paxos_ray.durable.runtime.run_traces import flush_spans
 from paxos_ray.durable.runtime.runner import Runner
+from paxos_ray.durable.runtime.spans import flush_spans
 from paxos_ray.durable.runtime.step_processes import StepJob, StepProcesses
 from paxos_ray.durable.runtime.step_runner import StepRunner
 from paxos_ray.durable.workflows.journal import PROGRESS, STARTED, Entry, name_in
@@ -124,7 +124,7 @@ class DetachedSteps:
         if step.tenant:
             deployment = {**deployment, "tenant": step.tenant}
         if attempt.span is not None:
-            deployment = {**deployment, "trace_header": to_header(attempt.span.context)}
+            deployment = {**deployment, "trace_header": to_header(attempt.span.parent)}
         return StepJob(runner.name, deployment, name, step.key, call, run.call_id, fields)
 
 

@@ -1,31 +1,28 @@
 """The spans of a run, and of the attempts at its steps. They follow the entries of its journal, by
-the rules "spans end with commits", "derived ids" and "silent replays"."""
+the rules "stored starts", "spans end with commits" and "silent replays"."""
 
 from __future__ import annotations
 
-import logging
-import threading
 import time
 from collections import Counter
-from collections.abc import Iterable, Sequence
-from concurrent.futures import ThreadPoolExecutor
+from collections.abc import Callable, Iterable, Sequence
 from contextlib import suppress
-from contextvars import Context
-from copy import copy
-from dataclasses import dataclass
 from functools import cache, partial
 from hashlib import blake2b
-from typing import Any, Final, NamedTuple
+from typing import Any, Final
 
 from paxos_ray.client import tracing
 from paxos_ray.client.client import Client
+from paxos_ray.client.event_loop import in_thread
 from paxos_ray.durable.calling.large_values import RunName
 from paxos_ray.durable.calling.port import ask_island
-from paxos_ray.durable.data.trace_headers import header_in
+from paxos_ray.durable.data.trace_headers import header_in, with_header
 from paxos_ray.durable.host.slots import RunUpdate
+from paxos_ray.durable.runtime.spans import Ending, Failure, OpenSpan, export_soon, start_below
 from paxos_ray.durable.workflows import journal
 from paxos_ray.durable.workflows.execution import current_execution
 from paxos_ray.durable.workflows.journal import Entry, name_in
+from paxos_ray.durable.workflows.steps import Attempt
 from paxos_ray.machines.actors.schema.keys import decode_key
 from paxos_ray.machines.actors.schema.run_rows import (
     CANCELLED,
@@ -33,99 +30,17 @@ from paxos_ray.machines.actors.schema.run_rows import (
     CONTINUED,
     ENDED,
     FAILED,
+    RUNNING,
     RunPage,
 )
 from paxos_ray.wire.errors import PaxosError
 
-log = logging.getLogger("paxos_ray")
-
-FLUSH_TIMEOUT_S: Final = 5.0
-"""How long a process that is about to end waits for its exporters."""
-
-MAX_WAITING_EXPORTS: Final = 10_000
-"""While the spans of this many commits wait for a slow exporter, further ones are dropped."""
-
 _LOST: Final = "lost"
-_HOST_LOST: Final = "its host ended, or gave the run up, before the attempt had an outcome"
+_HOST_LOST: Final = Failure(
+    "its host ended, or gave the run up, before the attempt had an outcome", _LOST
+)
+_RUN: Final = ""  # among the keys in `Entry.spans`
 _NS_PER_MS: Final = 1_000_000
-
-_room = threading.Semaphore(MAX_WAITING_EXPORTS)
-
-
-class _Ids(NamedTuple):
-    """An `IdGenerator` that always gives these."""
-
-    trace_id: int
-    span_id: int
-
-    def generate_trace_id(self) -> int:
-        return self.trace_id
-
-    def generate_span_id(self) -> int:
-        return self.span_id
-
-    def is_trace_id_random(self) -> bool:
-        return False
-
-
-@dataclass(slots=True, eq=False)
-class OpenSpan:
-    """A span that has not ended. `context` and `parent` are `SpanContext`s; a root has no parent.
-    OpenTelemetry's `span` is made only when code runs within it in this process, or at its end."""
-
-    api: Any
-    name: str
-    context: Any
-    parent: Any
-    attributes: dict[str, str | int]
-    began_ns: int
-    span: Any = None
-
-    def enter(self) -> None:
-        """The attempt begins in this process: make its span the current one."""
-        self.began_ns = time.time_ns()
-        with suppress(Exception):  # a broken processor must not fail the step. `end` reports it
-            self.span = self._start()
-        tracing.span_of_run.set(None)
-        tracing.make_current(self.api, self.span or self.api.NonRecordingSpan(self.context))
-
-    def end(self, outcome: str, error: str, ended_ns: int) -> None:
-        """End it. `error` is a text or a traceback, or empty."""
-        self.began_ns = min(self.began_ns, ended_ns)  # the clocks of nodes differ
-        span = self.span or self._start()
-        span.set_attribute("paxos_ray.outcome", outcome)
-        if error:
-            summary = _summary_of(error)
-            details = {"exception.message": summary, "exception.stacktrace": error}
-            span.add_event("exception", details, ended_ns)
-            span.set_status(self.api.StatusCode.ERROR, summary)
-        span.end(ended_ns)
-
-    def _start(self) -> Any:
-        api = self.api
-        if not self.context.trace_flags.sampled:
-            return api.NonRecordingSpan(self.context)
-        from opentelemetry.sdk.trace.sampling import ALWAYS_ON
-
-        # The API cannot choose the id of a span, but a tracer of the SDK has these two attributes.
-        tracer = copy(api.get_tracer("paxos_ray"))
-        tracer.id_generator = _Ids(self.context.trace_id, self.context.span_id)
-        tracer.sampler = ALWAYS_ON  # the trace has its decision already
-        parent = api.INVALID_SPAN if self.parent is None else api.NonRecordingSpan(self.parent)
-        return tracer.start_span(
-            self.name,
-            api.set_span_in_context(parent),
-            attributes=self.attributes,
-            start_time=self.began_ns,
-        )
-
-
-class _End(NamedTuple):
-    """The `outcome` of the work of a `span`, and its `error`, if it has one."""
-
-    span: OpenSpan
-    outcome: str
-    error: str = ""
 
 
 class RunTrace:
@@ -141,93 +56,140 @@ class RunTrace:
             "paxos_ray.key": str(decode_key(name.key)),
             "paxos_ray.run": name.id,
         }
-        self._span_name = f"run {name.group}.{method}"
+        self._name = f"{name.group}.{method}"
         self._attempts: dict[str, OpenSpan] = {}  # by the key of their step
-        self._numbers = Counter[str]()  # likewise, that of the last attempt
+        self._detached: set[str] = set()  # the steps that have had a detached attempt
+        self._numbers = Counter[str]()  # by step, the number of its last attempt
         self._retries = 0
+        self._began_ms = start.time_ms  # or the time of the last retry
         self._is_followed = False
-        caller = tracing.from_header(api, header_in(start.payload))
-        self.origin = caller or self._new_root()
-        """The parent of its retries and continuations: its caller's span, or else its first."""
-        self._run = self._run_span(caller, start.time_ms)
+        self._starts = {_RUN: tracing.from_header(api, header_in(start.payload))}
+        """The `SpanContext` of the start of the run, and of each detached step; or None."""
+        self._unstored: dict[str, Any] = {}  # the spans of the starts that no entry has yet
+        self.error_type = ""
+        """The name of the type of the error with which the method has failed."""
 
     @classmethod
     def of(cls, island: str, name: RunName, method: str, start: Entry) -> RunTrace | None:
-        """None unless this process has a provider of OpenTelemetry's SDK."""
+        """None unless this process has a tracer provider."""
         api = tracing.active_api()
-        if api is None or not hasattr(api.get_tracer("paxos_ray"), "id_generator"):
-            return None
-        return cls(api, island, name, method, start)
+        return None if api is None else cls(api, island, name, method, start)
+
+    @property
+    def origin(self) -> Any:
+        """The `SpanContext` below which the run's spans lie, also after it has continued as new."""
+        return self._starts[_RUN] or self._api.INVALID_SPAN_CONTEXT
+
+    def start(self, entry: Entry) -> RunUpdate:
+        """The update that stores the first entry of a new run, with the span of its start."""
+        self._make_start(_RUN, self.origin)
+        packed = entry.pack({"payload": with_header(entry.payload, self.origin)})
+        export = partial(export_soon, self._end_starts(), time.time_ns())
+        return RunUpdate(RUNNING, entries=[packed], after_commit=export)
 
     def follow(self, packed: Iterable[bytes]) -> None:
         """Take the journal so far. Earlier hosts have exported the spans that end in it."""
         self._is_followed = True
-        self._take(packed)
+        entries = list(map(Entry.unpack, packed))
+        for entry in entries:
+            for key, header in entry.spans:
+                self._starts[key] = tracing.from_header(self._api, header)
+        if self._starts[_RUN] is None:  # its first host had no provider, or an earlier release
+            self._make_start(_RUN, self._earlier_root() if len(entries) > 1 else self.origin)
+        self._take(entries)
 
     def enter(self) -> None:
-        """The method is about to be called: make the run's span the current one."""
-        api = self._api
+        """The method is about to be called: make the start of its run the current span."""
         execution = current_execution.get()
         assert execution is not None
-        context = self._run.context
-        unsampled = api.SpanContext(context.trace_id, context.span_id, is_remote=False)
+        origin = self.origin
+        silent = tracing.from_header(self._api, tracing.SILENT)
 
         def present_context() -> Any:
-            return context if self._is_followed and not execution.is_replaying else unsampled
+            return origin if self._is_followed and not execution.is_replaying else silent
 
-        # The method's tasks keep this span beyond the replay, so it is the span that has to change.
-        span = api.NonRecordingSpan(context)
-        span.get_span_context = present_context
-        tracing.span_of_run.set(context)
-        tracing.make_current(api, span)
+        tracing.span_of_run.set(origin)
+        tracing.make_current(self._api, _changing_span_class()(present_context))
 
     def note(self, update: RunUpdate) -> RunUpdate:
         """The update of an activation, with the export of the spans that it ends."""
         if not self._is_followed:
             return update
-        effects = update.effects
-        ends = self._take(effects.entries)
-        for attempt in effects.begin:
+        endings = self._take(map(Entry.unpack, update.effects.entries))
+        for attempt in update.effects.begin:
             attempt.span = self._attempts.get(attempt.step.key)
-            if attempt.span is not None:
-                attempt.span.parent = attempt.step.variables.copy().run(self._parent_of_step)
+            if attempt.span is not None and not attempt.is_adopted:
+                attempt.span.parent = self._parent_of(attempt)
+        if self._unstored and update.entries:
+            first, *others = update.entries
+            spans = tuple((key, tracing.to_header(self._starts[key])) for key in self._unstored)
+            update = update._replace(entries=[Entry.unpack(first).pack({"spans": spans}), *others])
+            endings += self._end_starts()
         if update.state in ENDED or update.state == CONTINUED:
-            ends += self._end_run(update.state, update.note)
-        elif not ends:
+            endings += self._end_run(update.state, update.note)
+        elif not endings:
             return update
-        return update._replace(after_commit=partial(_export_soon, ends, time.time_ns()))
+        return update._replace(after_commit=partial(export_soon, endings, time.time_ns()))
 
     def end(self, state: str, note: str) -> None:
-        """The run has ended without its method, and that is committed."""
-        _export_soon(self._end_run(state, note), time.time_ns())
+        """The run has ended without its method, and that is committed. The attempts that were
+        running in its host have ended their spans by `OpenSpan.leave`."""
+        self._attempts = {
+            key: each for key, each in self._attempts.items() if key in self._detached
+        }
+        export_soon(self._end_run(state, note))
 
-    def _parent_of_step(self) -> Any:
-        """A span of the method's own, unless that belongs to another trace."""
-        parent = tracing.current_parent(self._api)
-        return parent if parent.trace_id == self.origin.trace_id else self._run.context
+    def _parent_of(self, attempt: Attempt) -> Any:
+        """The start of a detached step; else a span of the method's own, within the run's trace."""
+        key = attempt.step.key
+        parent = attempt.step.variables.copy().run(tracing.current_parent, self._api)
+        if parent.trace_id != self.origin.trace_id:
+            parent = self.origin
+        if attempt.is_detached and key not in self._starts:
+            self._make_start(key, parent)
+        return self._starts.get(key) or parent
 
-    def _take(self, packed: Iterable[bytes]) -> list[_End]:
-        """Begin the spans that these entries begin. Returns those that they end."""
-        ends = []
-        for entry in map(Entry.unpack, packed):
+    def _make_start(self, key: str, parent: Any) -> None:
+        """Make the span of the start of the run, or of the detached step with this key."""
+        if key == _RUN:
+            span = start_below(self._api, parent, f"start {self._name}", self._attributes)
+        else:
+            attributes = {**self._attributes, "paxos_ray.step": key}
+            span = start_below(self._api, parent, f"start {name_in(key)}", attributes)
+        context = span.get_span_context()
+        self._starts[key] = context if context.is_valid else self._derived_root(is_sampled=False)
+        self._unstored[key] = span
+
+    def _end_starts(self) -> list[Ending]:
+        endings = [span.end for span in self._unstored.values()]
+        self._unstored.clear()
+        return endings
+
+    def _take(self, entries: Iterable[Entry]) -> list[Ending]:
+        """Begin the spans that these entries begin. Returns the endings of those that they end."""
+        endings = []
+        for entry in entries:
             if entry.kind == journal.RETRY:
                 self._retries += 1
                 self._attempts.clear()
-                self._run = self._run_span(self.origin, entry.time_ms)
+                self._began_ms = entry.time_ms
             elif entry.kind == journal.PUT_BACK:
                 self._take_back([entry.name])
             elif entry.kind == journal.HANDOVER:
                 self._take_back(entry.stopped)
             elif entry.kind == journal.RESULT:
-                ends += self._end_attempts([entry.name], COMPLETED)
+                endings += self._end_attempts([entry.name], COMPLETED)
+            elif entry.is_lost:
+                endings += self._end_attempts([entry.name], _LOST, Failure(entry.error, _LOST))
             elif entry.kind in (journal.ERROR, journal.FAILED_ATTEMPT):
-                outcome = _LOST if entry.is_lost else FAILED
-                ends += self._end_attempts([entry.name], outcome, entry.error)
-            ends += self._end_attempts(entry.stopped, CANCELLED)
-            ends += self._end_attempts(entry.began, _LOST, _HOST_LOST)
+                failure = Failure(entry.error, entry.error_type)
+                endings += self._end_attempts([entry.name], FAILED, failure)
+            endings += self._end_attempts(entry.stopped, CANCELLED)
+            endings += self._end_attempts(entry.began, _LOST, _HOST_LOST)
+            self._detached.update(entry.detached)
             for index, key in enumerate(entry.began):
                 self._begin(key, entry.labels[index] if entry.labels else "", entry.time_ms)
-        return ends
+        return endings
 
     def _begin(self, key: str, label: str, time_ms: int) -> None:
         self._numbers[key] += 1
@@ -238,8 +200,7 @@ class RunTrace:
         self._attempts[key] = OpenSpan(
             self._api,
             name=f"step {name_in(key)}",
-            context=self._context_for(f"{key} {number}"),
-            parent=self._run.context,
+            parent=self._starts.get(key) or self.origin,
             attributes=attributes,
             began_ns=time_ms * _NS_PER_MS,
         )
@@ -250,39 +211,40 @@ class RunTrace:
             if self._attempts.pop(key, None) is not None:
                 self._numbers[key] -= 1
 
-    def _end_attempts(self, keys: Sequence[str], outcome: str, error: str = "") -> list[_End]:
+    def _end_attempts(
+        self, keys: Sequence[str], outcome: str, failure: Failure | None = None
+    ) -> list[Ending]:
         spans = [self._attempts.pop(key) for key in keys if key in self._attempts]
-        return [_End(span, outcome, error) for span in spans]
+        return [partial(span.end, outcome, failure) for span in spans]
 
-    def _end_run(self, state: str, note: str) -> list[_End]:
-        run = _End(self._run, state, note if state == FAILED else "")
-        return [*self._end_attempts(list(self._attempts), CANCELLED), run]
-
-    def _run_span(self, parent: Any, time_ms: int) -> OpenSpan:
-        context = self._context_for(f"run {self._retries}")
+    def _end_run(self, state: str, note: str) -> list[Ending]:
         attributes = {**self._attributes, "paxos_ray.retries": self._retries}
-        began_ns = time_ms * _NS_PER_MS
-        return OpenSpan(self._api, self._span_name, context, parent, attributes, began_ns)
+        began_ns = self._began_ms * _NS_PER_MS
+        run = OpenSpan(self._api, f"run {self._name}", self.origin, attributes, began_ns)
+        failure = Failure(note, self.error_type) if state == FAILED else None
+        attempts = self._end_attempts(list(self._attempts), CANCELLED)
+        return [*self._end_starts(), *attempts, partial(run.end, state, failure)]
 
-    def _new_root(self) -> Any:
-        """The context of the first span of a run whose caller has none."""
+    def _earlier_root(self) -> Any:
+        """The root that release 0.13 gave a run without a caller. That release did not store the
+        sampler's decision, and made spans only with the SDK's provider, which shows its sampler."""
         api = self._api
-        trace_id = self._id_for("trace", size=16)
-        sampler = api.get_tracer("paxos_ray").sampler
+        sampler = getattr(api.get_tracer_provider(), "sampler", None)
+        if sampler is None:
+            return api.INVALID_SPAN_CONTEXT
+        trace_id = self._derived_root(is_sampled=False).trace_id
         no_parent = api.set_span_in_context(api.INVALID_SPAN)
-        result = sampler.should_sample(no_parent, trace_id, self._span_name)
-        flags = api.TraceFlags.SAMPLED if result.decision.is_sampled() else api.TraceFlags.DEFAULT
-        return api.SpanContext(trace_id, self._id_for("run 0"), False, api.TraceFlags(flags))
+        is_sampled = False
+        with tracing.logging_errors():
+            result = sampler.should_sample(no_parent, trace_id, f"run {self._name}")
+            is_sampled = result.decision.is_sampled()
+        return self._derived_root(is_sampled)
 
-    def _context_for(self, work: str) -> Any:
-        origin = self.origin
-        return self._api.SpanContext(
-            origin.trace_id, self._id_for(work), False, origin.trace_flags, origin.trace_state
-        )
-
-    def _id_for(self, work: str, size: int = 8) -> int:
-        name = f"{self._seed} {work}".encode(errors="surrogatepass")
-        return int.from_bytes(blake2b(name, digest_size=size).digest())
+    def _derived_root(self, is_sampled: bool) -> Any:
+        """A `SpanContext` whose ids follow from the seed of the run, as in release 0.13."""
+        trace_id = blake2b(f"{self._seed} trace".encode(), digest_size=16).hexdigest()
+        span_id = blake2b(f"{self._seed} run 0".encode(), digest_size=8).hexdigest()
+        return tracing.from_header(self._api, f"00-{trace_id}-{span_id}-{is_sampled:02x}")
 
 
 async def trace_end(client: Client, name: RunName, state: str, note: str) -> None:
@@ -299,42 +261,22 @@ async def trace_end(client: Client, name: RunName, state: str, note: str) -> Non
         if rows and page.state == state:  # else it was retried meanwhile
             trace = RunTrace.of(client.island, name, page.method, Entry.unpack(rows[0]))
             if trace is not None:
-                trace.follow(rows)
+                await in_thread(trace.follow, rows)  # it may call a sampler
                 trace.end(state, note)
 
 
-def flush_spans() -> None:
-    """Have this process's spans exported, because it is about to end or may be killed."""
-    api = tracing.active_api()
-    if api is None:
-        return
-    with suppress(Exception):  # not every provider can, and a collector may be away
-        _exporting().submit(api.get_tracer_provider().force_flush).result(FLUSH_TIMEOUT_S)
-
-
-def _export_soon(ends: list[_End], ended_ns: int) -> None:
-    def export() -> None:
-        try:
-            for span, outcome, error in ends:
-                span.end(outcome, error, ended_ns)
-        except Exception:  # a processor of spans may raise anything
-            log.exception("the spans of a run cannot be exported")
-        finally:
-            _room.release()
-
-    if _room.acquire(blocking=False):
-        with suppress(RuntimeError):  # the program ends
-            _exporting().submit(Context().run, export)
-
-
 @cache
-def _exporting() -> ThreadPoolExecutor:
-    """The thread that ends spans. Their exporter may block, which a host's event loop must not."""
-    return ThreadPoolExecutor(1, "paxos_ray spans")
+def _changing_span_class() -> Callable[[Callable[[], Any]], Any]:
+    from opentelemetry.trace import NonRecordingSpan, SpanContext
 
+    class ChangingSpan(NonRecordingSpan):
+        """A method's tasks keep their span beyond a replay, so the span itself has to change."""
 
-def _summary_of(error: str) -> str:
-    """The line of a traceback that has the type and the message of its last exception."""
-    _, has_frames, end = error.rpartition('\n  File "')
-    lines = end.splitlines()[1:] if has_frames else error.splitlines()
-    return next((line for line in lines if line and not line.startswith(" ")), error)
+        def __init__(self, present_context: Callable[[], SpanContext]) -> None:
+            super().__init__(present_context())
+            self._present_context = present_context
+
+        def get_span_context(self) -> SpanContext:
+            return self._present_context()
+
+    return ChangingSpan

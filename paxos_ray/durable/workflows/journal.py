@@ -113,6 +113,9 @@ class Entry(NamedTuple):
     - `process`: in a note, that of a detached attempt. Otherwise the host that has added this entry
       and the following ones. Hosts of earlier releases do not name themselves, so in the journals
       that they can run, it holds only for this entry, and each entry that begins steps has it.
+    - `spans`: the keys of detached steps, each with the header of the span of its start. The empty
+      key stands for a run whose arguments have no such header.
+    - `error_type`: the name of the type of the `error`, if the process has a tracer provider.
     """
 
     kind: str
@@ -141,6 +144,8 @@ class Entry(NamedTuple):
     started: tuple[str, ...] = ()
     callees: tuple[tuple[str, ...], ...] = ()
     process: PackedProcess | None = None
+    spans: tuple[tuple[str, str], ...] = ()
+    error_type: str = ""
 
     def plain(self) -> tuple[object, ...]:
         """Its fields as a tuple, without the empty ones at its end from `labels` on."""

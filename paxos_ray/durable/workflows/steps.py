@@ -14,6 +14,7 @@ from math import inf
 from typing import Any, Final, NamedTuple, SupportsIndex
 from zlib import crc32
 
+from paxos_ray.client.tracing import active_api
 from paxos_ray.durable.workflows.first_arguments import FirstArguments
 from paxos_ray.durable.workflows.history import Unfinished
 from paxos_ray.durable.workflows.journal import ERROR, FAILED_ATTEMPT, LATE, RESULT, Entry, Version
@@ -273,11 +274,12 @@ def error_entry(step: Step, error: BaseException, text: str = "", is_final: bool
     """The entry for an attempt that has failed. If `retry_on` still has to decide about another
     attempt, it has a payload: see `decided`."""
     text = text or format_error(error)
+    error_type = type(error).__name__ if active_api() else ""
     used_attempts = step.failures - step.restarts + 1
     if is_final or used_attempts >= step.options.attempts:
-        return Entry(ERROR, step.key, pack_raised(error), error=text)
+        return Entry(ERROR, step.key, pack_raised(error), error=text, error_type=error_type)
     payload = b"" if step.options.retry_on is None else pack_raised(error)
-    return Entry(FAILED_ATTEMPT, step.key, payload, error=text)
+    return Entry(FAILED_ATTEMPT, step.key, payload, error=text, error_type=error_type)
 
 
 def decided(step: Step, entry: Entry, error: BaseException | None = None) -> Entry:

@@ -13,6 +13,7 @@ from functools import partial
 from typing import Any, Self
 
 from paxos_ray.client.client import Client
+from paxos_ray.client.tracing import active_api
 from paxos_ray.core.government import Government
 from paxos_ray.durable.island_actors import HostIsland, IslandActors
 from paxos_ray.durable.workflows.step_identity import target_of
@@ -177,6 +178,10 @@ class LocalIsland(IslandActors):
         for client in self._server.clients:
             client.close(shut_down_error(self.name))
         self._server.end_watches()
+        if active_api() is not None:
+            from paxos_ray.durable.runtime.spans import flush_spans
+
+            flush_spans()
 
 
 def _step_names(steps: StepName | Iterable[StepName]) -> frozenset[str]:

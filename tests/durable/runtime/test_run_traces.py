@@ -5,26 +5,33 @@ from __future__ import annotations
 import asyncio
 import pickle
 import threading
-from collections import Counter
 from collections.abc import Iterator
 from typing import Any
+from unittest.mock import Mock
 
 import pytest
 from opentelemetry import trace
-from opentelemetry.sdk.trace import ReadableSpan, TracerProvider
+from opentelemetry.sdk.trace import ReadableSpan, SpanProcessor, TracerProvider
+from opentelemetry.sdk.trace.export import BatchSpanProcessor
 from opentelemetry.sdk.trace.export.in_memory_span_exporter import InMemorySpanExporter
-from opentelemetry.sdk.trace.sampling import ALWAYS_OFF, ParentBased
+from opentelemetry.sdk.trace.sampling import (
+    ALWAYS_OFF,
+    ALWAYS_ON,
+    ParentBased,
+    Sampler,
+    TraceIdRatioBased,
+)
 
 import paxos_ray
 from paxos_ray import context, step, testing, workflow
 from paxos_ray.durable.data.trace_headers import header_in
 from paxos_ray.durable.data.values import MESSAGE_BYTES
-from paxos_ray.durable.runtime import run_traces
+from paxos_ray.durable.runtime import spans as host_spans
 from paxos_ray.durable.workflows.journal import Entry
 from paxos_ray.machines.actors.schema.keys import encode_key
 from paxos_ray.machines.actors.schema.run_rows import RunPage
 from tests.support.soon import until
-from tests.support.spans import ended, export_to_memory, named
+from tests.support.spans import ended, export_to_memory, leaves, named
 
 LIMIT_S = 30.0
 
@@ -53,6 +60,29 @@ def work_until_open(name: str) -> None:
 def fail_until_open() -> None:
     if not context().island.counter("gate").value():
         raise ValueError("the card\nwas declined")
+
+
+def fail_in_group() -> None:
+    raise ExceptionGroup("both", [KeyError(1), OSError(2)])
+
+
+class Picky(Sampler):
+    """Drops the spans whose names begin with `prefix`, or raises for them."""
+
+    def __init__(self, prefix: str, raises: bool = False) -> None:
+        self.prefix = prefix
+        self.raises = raises
+        self.asked: list[str] = []
+
+    def should_sample(self, parent: Any, trace_id: int, name: str, *_: Any, **__: Any) -> Any:
+        self.asked.append(name)
+        if name.startswith(self.prefix) and self.raises:
+            raise OSError("it is broken")
+        sampler = ALWAYS_OFF if name.startswith(self.prefix) else ParentBased(ALWAYS_ON)
+        return sampler.should_sample(parent, trace_id, name)
+
+    def get_description(self) -> str:
+        return "picky"
 
 
 class Mailer:
@@ -118,6 +148,16 @@ class Order:
     async def large(self) -> bytes:
         return await step(bytes, MESSAGE_BYTES + 1)
 
+    @workflow
+    async def grouped(self, is_detached: bool) -> None:
+        await step.options(detached=is_detached)(fail_in_group)
+
+    @workflow
+    async def count(self) -> int:
+        await step(context().island.counter("count").increment)
+        await context().receive("go")
+        return await step.options(detached=True)(abs, -7)
+
     def later(self) -> None:
         context().after(1_000, self.rounds, 1)
 
@@ -145,28 +185,6 @@ def orders(island: Any) -> Any:
     return island.actors("orders", Order, hosts=1, limits={"one": paxos_ray.Limit(at_once=1)})
 
 
-def paths(exporter: InMemorySpanExporter) -> Counter[str]:
-    """The names from the root down to each span, except for the calls that use the gate."""
-    spans = [each for each in exporter.get_finished_spans() if not each.name.endswith(" gate")]
-    by_id = {each.context.span_id: each for each in spans}
-    assert len(by_id) == len(spans)
-
-    def path(each: ReadableSpan) -> str:
-        if each.parent is None:
-            return each.name
-        parent = by_id.get(each.parent.span_id)
-        assert parent is None or parent.context.trace_id == each.context.trace_id
-        return f"{path(parent) if parent else '?'} > {each.name}"
-
-    return Counter(map(path, spans))
-
-
-def leaves(exporter: InMemorySpanExporter) -> list[str]:
-    found = paths(exporter)
-    inner = {path.rpartition(" > ")[0] for path in found}
-    return sorted(path for path in found.elements() if path not in inner)
-
-
 def outcomes(spans: list[ReadableSpan]) -> list[tuple[Any, bool]]:
     return [(dict(each.attributes or {})["paxos_ray.outcome"], each.status.is_ok) for each in spans]
 
@@ -187,14 +205,15 @@ def test_a_run_is_one_trace_with_its_steps_and_children(
     run.result(LIMIT_S)
     ended(exported, "run mailers.mail", 3)
     (own,) = ended(exported, "run orders.everything")
-    top = "request > run orders.everything"
+    top = "request > start orders.everything"
     assert leaves(exported) == [
-        f"{top} > run mailers.mail > step work > sent child",
-        f"{top} > run mailers.mail > step work > started child",
-        f"{top} > step mailers.mail > mail mailers > run mailers.mail > step work > called child",
+        f"{top} > start mailers.mail > step work > sent child",
+        f"{top} > start mailers.mail > step work > started child",
+        f"{top} > start work > detached",
+        f"{top} > start work > step work",
+        f"{top} > step mailers.mail > mail mailers > start mailers.mail > step work > called child",
         f"{top} > step mailers.note > note mailers > plain method",
         f"{top} > step result",
-        f"{top} > step work > detached",
         f"{top} > step work > sync",
         f"{top} > step work_async > async",
     ]
@@ -228,7 +247,7 @@ def test_each_way_to_begin_a_run_keeps_the_trace(
     island.advance(1)
     ended(exported, "run orders.simple")
     caller = "request > simple orders" if "call" in way else "request"
-    assert f"{caller} > run orders.simple > step work > simple" in leaves(exported)
+    assert f"{caller} > start orders.simple > step work > simple" in leaves(exported)
     assert len({each.context.trace_id for each in exported.get_finished_spans()}) == 1
 
 
@@ -246,7 +265,7 @@ def test_large_results_begin_no_traces(orders: Any, exported: Any) -> None:
     exported.clear()
     orders[0].large.start().result(LIMIT_S)
     ended(exported, "run orders.large")
-    assert leaves(exported) == ["run orders.large > step bytes"]
+    assert leaves(exported) == ["start orders.large > step bytes"]
 
 
 def test_a_replicated_method_passes_no_trace_on(island: Any, orders: Any, exported: Any) -> None:
@@ -254,7 +273,7 @@ def test_a_replicated_method_passes_no_trace_on(island: Any, orders: Any, export
     desk = island.deploy("desk", Desk)
     with span("request"):
         desk.pass_on(orders[0])
-    (run,) = ended(exported, "run orders.simple")
+    (run,) = ended(exported, "start orders.simple")
     assert run.parent is None
 
 
@@ -269,8 +288,8 @@ def test_the_run_of_a_timer_begins_a_trace_that_its_continuation_keeps(
     assert outcomes(runs) == [("continued", True), ("completed", True)]
     assert leaves(exported) == [
         "request > later orders",
-        "run orders.rounds > run orders.rounds > step work > round 0",
-        "run orders.rounds > step work > round 1",
+        "start orders.rounds > step work > round 0",
+        "start orders.rounds > step work > round 1",
     ]
 
 
@@ -285,19 +304,17 @@ def test_a_replay_repeats_no_span(island: Any, orders: Any, exported: Any) -> No
     ended(exported, "run orders.phases")
     ended(exported, "run orders.simple")
     ended(exported, "waiting phase")  # when the killed host has dropped the run
-    top = "request > run orders.phases"
+    top = "request > start orders.phases"
     assert leaves(exported) == [
         f"{top} > first phase > step work > first",
         f"{top} > last phase > step work > third",
-        f"{top} > run orders.simple > step work > simple",
+        f"{top} > start orders.simple > step work > simple",
         f"{top} > step work > second",
         f"{top} > waiting phase",
     ]
 
 
-def test_the_next_host_ends_the_span_of_a_lost_attempt(
-    island: Any, orders: Any, exported: Any
-) -> None:
+def test_the_next_host_reports_a_lost_attempt(island: Any, orders: Any, exported: Any) -> None:
     exported.clear()
     orders[0].gated.start()
     ended(exported, "gated")
@@ -305,10 +322,12 @@ def test_the_next_host_ends_the_span_of_a_lost_attempt(
     ended(exported, "gated", 2)
     island.counter("gate").increment()
     ended(exported, "run orders.gated")
-    assert leaves(exported) == ["run orders.gated > step work_until_open > gated"] * 2
+    path = "start orders.gated > step work_until_open > gated"
+    assert leaves(exported) == [path] * 2
     attempts = named(exported, "step work_until_open")
-    assert outcomes(attempts) == [("lost", False), ("completed", True)]
-    assert [each.attributes["paxos_ray.attempt"] for each in attempts] == [1, 2]
+    assert outcomes(attempts) == [("interrupted", True), ("lost", False), ("completed", True)]
+    assert [each.attributes["paxos_ray.attempt"] for each in attempts] == [1, 1, 2]
+    assert attempts[1].attributes["error.type"] == "lost"
 
 
 def test_a_detached_attempt_has_one_span_whoever_dies(
@@ -322,7 +341,9 @@ def test_a_detached_attempt_has_one_span_whoever_dies(
     island.kill_hosts()
     island.counter("gate").increment()
     ended(exported, "run orders.gated")
-    assert leaves(exported) == ["run orders.gated > step work_until_open > gated"] * 2
+    top = "start orders.gated > start work_until_open"
+    assert leaves(exported) == [f"{top} > gated"] * 2 + [f"{top} > step work_until_open"] * 2
+    assert len(named(exported, "start work_until_open")) == 1
     attempts = named(exported, "step work_until_open")
     assert outcomes(attempts) == [("lost", False), ("completed", True)]
 
@@ -345,8 +366,8 @@ def test_errors_are_marked_and_a_retry_keeps_the_trace(
         assert failed.status.description == "ValueError: the card"
         assert "in fail_until_open" in failed.events[0].attributes["exception.stacktrace"]
     assert leaves(exported) == [
-        "request > run orders.declined > before > step work > reserve",
-        *["request > run orders.declined > step fail_until_open"] * 3,
+        "request > start orders.declined > before > step work > reserve",
+        *["request > start orders.declined > step fail_until_open"] * 3,
     ]
 
 
@@ -355,6 +376,7 @@ def test_a_timeout_is_an_error(orders: Any, exported: Any) -> None:
     (attempt,) = ended(exported, "step sleep")
     assert attempt.status.description.startswith("TimedOut: the step sleep was cancelled")
     assert attempt.attributes["paxos_ray.label"] == "nap"
+    assert attempt.attributes["error.type"] == "TimedOut"
 
 
 @pytest.mark.parametrize("force", [False, True])
@@ -365,7 +387,7 @@ def test_a_cancellation_is_no_error(orders: Any, exported: Any, force: bool) -> 
     run.cancel(force=force)
     spans = ended(exported, "run orders.gated") + named(exported, "step work_until_open")
     assert outcomes(spans) == [("cancelled", True)] * 2
-    assert leaves(exported) == ["run orders.gated > step work_until_open > gated"]
+    assert leaves(exported) == ["start orders.gated > step work_until_open > gated"]
 
 
 def test_waiting_for_a_limit_is_no_attempt(orders: Any, exported: Any) -> None:
@@ -384,7 +406,7 @@ def test_a_caller_that_is_not_sampled_has_no_spans(island: Any, orders: Any, exp
     until(lambda: len(list(mailers.runs("completed"))) == 3)
     orders[1].simple.start()
     ended(exported, "run orders.simple")
-    assert leaves(exported) == ["run orders.simple > step work > simple"]
+    assert leaves(exported) == ["start orders.simple > step work > simple"]
 
 
 def test_the_sampler_of_a_host_decides_only_without_a_caller(
@@ -397,7 +419,7 @@ def test_the_sampler_of_a_host_decides_only_without_a_caller(
     with trace.use_span(trace.NonRecordingSpan(caller)):
         orders[0].simple.start()
     (run,) = ended(exported, "run orders.simple")
-    assert leaves(exported) == ["? > run orders.simple > step work > simple"]
+    assert leaves(exported) == ["? > start orders.simple > step work > simple"]
     assert run.context.trace_state == state
 
 
@@ -421,8 +443,8 @@ def test_tracing_can_begin_during_a_run(
     exported = export_to_memory(monkeypatch)
     island.kill_hosts()
     run.signal("go")
-    ended(exported, "run orders.phases")
-    assert "run orders.phases > step work > second" in leaves(exported)
+    assert outcomes(ended(exported, "run orders.phases")) == [("completed", True)]
+    assert "? > start orders.phases > step work > second" in leaves(exported)
     assert not named(exported, "first phase")
 
 
@@ -433,26 +455,91 @@ def test_arguments_cannot_pass_for_a_header() -> None:
 def test_spans_do_not_pile_up_behind_an_exporter_that_hangs(
     monkeypatch: pytest.MonkeyPatch, orders: Any, exported: Any
 ) -> None:
-    monkeypatch.setattr(run_traces, "_room", threading.Semaphore(2))
+    monkeypatch.setattr(host_spans, "_room", threading.Semaphore(2))
     is_back = threading.Event()
-    run_traces._exporting().submit(is_back.wait, LIMIT_S)
+    host_spans._exporting().submit(is_back.wait, LIMIT_S)
     for _ in range(5):
         orders[0].simple()
     is_back.set()
-    run_traces.flush_spans()
+    host_spans.flush_spans()
     assert len(named(exported, "run orders.simple")) <= 2
     exported.clear()
     orders[0].simple()
     ended(exported, "run orders.simple")
 
 
-def test_a_broken_processor_does_no_harm(
-    orders: Any, exported: Any, monkeypatch: pytest.MonkeyPatch, caplog: pytest.LogCaptureFixture
+@pytest.mark.parametrize("part", ["sampler", "on_start", "on_end"])
+def test_a_broken_sampler_or_processor_does_no_harm(
+    orders: Any, monkeypatch: pytest.MonkeyPatch, caplog: pytest.LogCaptureFixture, part: str
 ) -> None:
-    def on_start(started: Any, parent_context: Any = None) -> None:
-        if started.name.startswith(("run ", "step ")):
-            raise OSError("it is broken")
+    provider = TracerProvider(Picky("", raises=True) if part == "sampler" else None)
+    processor = SpanProcessor()
+    setattr(processor, part, Mock(side_effect=OSError("it is broken")))
+    provider.add_span_processor(processor)
+    export_to_memory(monkeypatch, provider)
+    run = orders[0].count.start()
+    run.signal("go")
+    until(lambda: run.status().state in ("completed", "paused", "failed"))
+    assert run.status().state == "completed"
+    assert caplog.text.count("OSError: it is broken") == 1
 
-    monkeypatch.setattr(trace.get_tracer_provider()._active_span_processor, "on_start", on_start)
+
+def test_a_sampler_is_asked_once_for_each_span(
+    island: Any, orders: Any, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    sampler = Picky("step count")
+    exported = export_to_memory(monkeypatch, TracerProvider(sampler))
+    run = orders[0].count.start()
+    until(lambda: run.status().state == "waiting")
+    island.kill_hosts()
+    assert not paxos_ray.check_runs(orders, Order).problems
+    run.signal("go")
+    ended(exported, "run orders.count")
+    assert sampler.asked == [
+        "start orders.count",
+        "step count.increment",
+        "increment count",
+        "start abs",
+        "step abs",
+        "run orders.count",
+    ]
+    assert leaves(exported) == ["start orders.count > start abs > step abs"]
+
+
+def test_steps_below_a_dropped_span_are_dropped(
+    orders: Any, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    exported = export_to_memory(monkeypatch, TracerProvider(Picky("before")))
+    with pytest.raises(ValueError, match="declined"):
+        orders[0].declined()
+    ended(exported, "run orders.declined")
+    assert not named(exported, "step work")
+
+
+def test_a_sampler_by_ratio_repeats_no_span(orders: Any, monkeypatch: pytest.MonkeyPatch) -> None:
+    exported = export_to_memory(monkeypatch, TracerProvider(TraceIdRatioBased(1 - 1e-12)))
+    orders[0].phases.start().signal("go")
+    ended(exported, "run orders.phases")
+    assert len(named(exported, "first phase")) == 1
+
+
+@pytest.mark.parametrize("is_detached", [False, True])
+def test_failures_have_the_type_of_their_error(
+    orders: Any, exported: Any, is_detached: bool
+) -> None:
+    with pytest.raises(ExceptionGroup):
+        orders[0].grouped(is_detached)
+    for failed in ended(exported, "run orders.grouped") + ended(exported, "step fail_in_group"):
+        assert failed.attributes["error.type"] == "ExceptionGroup"
+        assert failed.status.description == "ExceptionGroup: both (2 sub-exceptions)"
+
+
+def test_a_shutdown_exports_the_spans(island: Any, orders: Any, exported: Any) -> None:
+    batched = InMemorySpanExporter()
+    provider: Any = trace.get_tracer_provider()
+    provider.add_span_processor(BatchSpanProcessor(batched, schedule_delay_millis=3_600_000))
     orders[0].simple()
-    until(lambda: "it is broken" in caplog.text)
+    ended(exported, "run orders.simple")
+    island.shutdown()
+    assert named(batched, "run orders.simple")
+    provider.shutdown()
