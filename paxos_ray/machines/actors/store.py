@@ -143,6 +143,13 @@ class ActorStore(
             return True
         return RUNNING in self._runs.counts()
 
+    @property
+    def has_work_left(self) -> bool:
+        """Whether the next entry cancels children, or wakes runs or steps that wait for a limit."""
+        tables = self._tables
+        is_admitting = bool(tables.fronts_per_limit and tables.ready_limits)
+        return is_admitting or self._runs.families.is_sweeping
+
     def due(self) -> int | None:
         """See `Alarmed.due`."""
         timer_due = self._mail.due(self._wall_offset_ms)

@@ -86,11 +86,8 @@ class LocalServer:
             return answer
 
     def _has_work_left(self) -> bool:
-        """Whether a group has children to cancel, or waiting runs or steps to wake."""
         router = self._replica._objects.messages  # noqa: SLF001 - it has no copies
-        return not router.is_held and any(
-            store.is_sweeping or store.is_admitting for store in router.stores.values()
-        )
+        return not router.is_held and any(store.has_work_left for store in router.stores.values())
 
     def _watch_quota(self) -> None:
         """Measure the state at once, so that a test always finds it full at the same call."""

@@ -197,11 +197,6 @@ class LimitMethods(StoreBase):
         """Let the runs of these actors begin beyond `max_runs`: rule "awaited runs pass"."""
         self._runs.admit(context, keys)
 
-    @property
-    def is_admitting(self) -> bool:
-        """Whether a limit has room for a waiting run or step, which the next entry wakes."""
-        return bool(self._tables.ready_limits)
-
     def note_clock_jump(self, jump_ms: int, stamp: int) -> None:
         """See `RateClock.after_jump`."""
         self._permits.clock = self._permits.clock.after_jump(jump_ms, stamp)
