@@ -234,8 +234,9 @@ class ActorMethod(ObjectMethod):
                 holder = context.step_holder_on(client.island) or holder
         elif self._run_id is None and task_origin.get():
             warn_of_repeat(client, self._callee().name, option="run_id")
-        loan = None
+        loan = sharing = None
         if len(payload) > MESSAGE_BYTES:
+            sharing = RunName(self._object, self._actor, id).sharing(client, payload)
             loan = await waiter.lend(self._method, payload)
             payload = placeholder(loan.content, is_call=True)
         size = len(payload)  # a replay must count the same, with or without tracing
@@ -279,6 +280,8 @@ class ActorMethod(ObjectMethod):
             call = Call(self._actor, self._method, b"", response, operation=start)
             ActorCaller.of(client, self._object).add(call)
             await waiter.result(response, limit_s=None)
+            if sharing is not None:
+                await waiter.write(sharing)
         return Run(client, self._object, decode_key(self._actor), id)
 
     @property

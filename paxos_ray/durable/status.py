@@ -304,6 +304,8 @@ def _run_alarms(island: str, name: str, summary: Summary) -> Iterator[Alarm]:
             remedy = "use `runs retry` or `runs delete`"
         key = decode_key(run.key)
         count = summary["runs"][run.state]
+        if run.state == FAILED:
+            count -= summary.get("delivered", 0)
         latest = f"It is the latest of {count:,} {run.state} runs. " if count > 1 else ""
         line = (
             f"the run {run.id!r} of {name}[{key!r}].{run.method} {state}: {_cause_of(run)}. "

@@ -1,13 +1,16 @@
 """Lists, cancels, retries or deletes all runs that match a filter, for the commands.
 
 To be changed, the runs are listed first, and only those are touched. The store refuses each change
-if its run has changed since, so the user may take any time to confirm the list.
+if its run has changed since, so the user may take any time to confirm the list. It also leaves a
+run on which others depend: see `machines.actors.runs.dependencies`.
 """
 
 from __future__ import annotations
 
 import asyncio
-from collections.abc import Awaitable, Callable, Iterator, Sequence
+import time
+from collections import Counter
+from collections.abc import Awaitable, Callable, Iterator, Mapping, Sequence
 from dataclasses import dataclass, field
 from functools import partial
 from sys import maxsize
@@ -21,18 +24,30 @@ from paxos_ray.durable.workflows.reports import RunStatus
 from paxos_ray.durable.workflows.run import Run
 from paxos_ray.durable.workflows.run_requests import RunRequests
 from paxos_ray.durable.workflows.search import level_for, read_page
+from paxos_ray.machines.actors.schema.dependency_rows import PARENT_FIRST, RETAINED, RunDependencies
 from paxos_ray.machines.actors.schema.keys import decode_key
-from paxos_ray.machines.actors.schema.run_rows import QUEUED, RunRecord, RunsWithOutput
+from paxos_ray.machines.actors.schema.run_rows import (
+    ENDED,
+    FAILED,
+    QUEUED,
+    RunRecord,
+    RunsWithOutput,
+)
 from paxos_ray.machines.actors.schema.search_rows import Found, RunFilter, stage_of
 from paxos_ray.machines.errors import UnknownMethod, UnknownRun, WrongRunState
 from paxos_ray.machines.level import Feature
 from paxos_ray.machines.operations import Operation
 from paxos_ray.machines.standard.page_limit import PAGE_ENTRIES
 from paxos_ray.machines.values.paged_snapshot import Fields
+from paxos_ray.retry import Backoff, Deadline
 from paxos_ray.wire.errors import InvalidArgument, TimedOut
 
 RUNS_AT_ONCE: Final = 100
 
+_POLL_BACKOFF_S: Final = 0.02, 1.0
+_STALLED_SHARE: Final = (
+    0.9  # with less of the timeout left, other runs stop waiting for a slow parent
+)
 _PAGE_RUNS: Final = 200  # a longer page has less room for the latest output of each run
 
 
@@ -50,16 +65,14 @@ def list_runs(
 
 
 class Listed(NamedTuple):
-    """A run, and its `stage_of` when it was listed, or the beginning of that."""
+    """A run with its `state` when it was listed, and its `stage_of` then, or the beginning of
+    that."""
 
     key: str
     id: str
+    number: int
+    state: str
     stage: Fields
-
-    @property
-    def is_queued(self) -> bool:
-        """Whether it had not begun when it was listed."""
-        return QUEUED in self.stage
 
     def in_any_state(self) -> Listed:
         """The same run, whatever it has done since."""
@@ -68,11 +81,13 @@ class Listed(NamedTuple):
 
 @dataclass(slots=True)
 class Tally:
-    """The runs that were `done`; those left alone because they had `changed` or were gone; and
-    those that the island has `refused`, each with the error."""
+    """The runs that were `done`; those left alone because they had `changed` or were gone; those
+    `left` because of each of the `OBSTACLES`; and those that the island has `refused`, each with
+    the error."""
 
     done: int = 0
     changed: int = 0
+    left: Counter[str] = field(default_factory=Counter)
     refused: list[tuple[Run[Any], Exception]] = field(default_factory=list)
 
 
@@ -80,25 +95,34 @@ class _Changed(Exception):
     """A run is not as it was listed."""
 
 
-class ListedRequests(RunRequests):
-    """Requests whose changes have no effect unless the run is still at its `stage`."""
+class _Left(Exception):
+    """The store has left a run alone. The message is the name of the obstacle."""
 
-    __slots__ = ("_stage",)
+
+class ListedRequests(RunRequests):
+    """Requests whose changes have no effect unless the run is still as it was `listed`."""
+
+    __slots__ = ("listed",)
 
     def __init__(self, waiter: Waiter, run: Run[Any], listed: Listed) -> None:
         super().__init__(waiter, RunName(run.group, listed.key, listed.id), run)
-        self._stage = listed.stage
+        self.listed = listed
 
-    async def begin_retry(self, from_step: str | None, new_keys: bool | None) -> None:
+    async def begin_retry(
+        self, from_step: str | None, new_keys: bool | None, keep_version: bool
+    ) -> None:
         """As `retry`, without waiting to learn which code a pinned run takes."""
-        await self._retry(from_step, new_keys)
+        await self._retry(from_step, new_keys, keep_version)
 
     async def _write(self, operation: Operation) -> Any:
         group, method, arguments = operation
         if method == "actors.free_keys":  # the run is gone by then
             return await super()._write(operation)
-        guarded = self._name.key, self._name.id, self._stage, method, arguments
-        results = await super()._write((group, "actors.if_unchanged", guarded))
+        guarded = self._name.key, self._name.id, self.listed.stage, method, arguments
+        guard = "change_listed" if self._client.level >= Feature.DEPENDENT_RUNS else "if_unchanged"
+        results = await super()._write((group, f"actors.{guard}", guarded))
+        if isinstance(results, str):
+            raise _Left(results)
         if not results:
             raise _Changed
         return results[0]
@@ -110,13 +134,17 @@ Change = Callable[[ListedRequests], Awaitable[object]]
 
 class Bulk:
     """For one group. The island has `timeout_s` for each query, and for each batch of changes.
-    A terminal shows the progress."""
+    A terminal shows the progress. The changes take runs as `find` returns them, and count them in
+    `tally`. They raise `TimedOut`, and other errors that concern the whole island."""
 
     def __init__(self, actors: Actors[Any], timeout_s: float) -> None:
         self.tally = Tally()
         self._actors = actors
         self._timeout_s = timeout_s
         self._client = actors._client  # noqa: SLF001 - it stands beside the handle
+        has_level = Blocking(self._client).has_level(Feature.DEPENDENT_RUNS, timeout_s)
+        self.knows_dependencies = finish(has_level)
+        """Whether the island is new enough to spare the runs on which others depend."""
 
     def find(self, wanted: RunFilter) -> list[Listed]:
         """All matching runs, the latest first. Raises `TimedOut`, `UpgradeNeeded`."""
@@ -129,21 +157,129 @@ class Bulk:
             while before:
                 found = Found._make(finish(ask(wanted.plain(), before, PAGE_ENTRIES, False)))
                 runs = map(RunRecord._make, RunsWithOutput(*found.runs).records)
-                listed += (Listed(run.key, run.id, stage_of(run)) for run in runs)
+                listed += (
+                    Listed(run.key, run.id, run.number, run.state, stage_of(run)) for run in runs
+                )
                 before = found.before
                 show(f"{len(listed):,} found")
         return listed
 
-    def apply(self, change: Change, runs: Sequence[Listed], task: str) -> None:
-        """Change the runs in this order, and count them in `tally`. Raises `TimedOut`, and other
-        errors that concern the whole island."""
+    def find_open(self, wanted: RunFilter) -> list[Listed]:
+        """As `find`, together with the failed runs that are about to be retried."""
+        runs = self.find(wanted._replace(states=(*wanted.states, FAILED)))
+        failed = self._dependencies_of([run for run in runs if run.state == FAILED])
+        return [run for run in runs if run.state != FAILED or failed[run.number].may_go_on]
+
+    def retry(
+        self,
+        runs: Sequence[Listed],
+        from_step: str | None = None,
+        new_keys: bool | None = None,
+        keep_version: bool = False,
+    ) -> None:
+        """Retry the runs, the oldest first. See `Run.retry`."""
+        options = from_step, new_keys, keep_version
+        self.apply(lambda run: run.begin_retry(*options), runs[::-1], "Retried")
+
+    def delete(self, runs: Sequence[Listed]) -> None:
+        """Delete the runs. A failed parent retains its children until it is deleted itself."""
+        pending = runs[::-1]
+        while pending:
+            retained = self.apply(ListedRequests.delete, pending, "Deleted", postpones=RETAINED)
+            if len(retained) == len(pending):
+                self.tally.left[RETAINED] += len(retained)
+                return
+            pending = retained
+
+    def cancel(
+        self,
+        runs: Sequence[Listed],
+        force: bool = False,
+        children: bool = False,
+        in_any_state: bool = True,
+        find_again: Callable[[], list[Listed]] = list,
+    ) -> None:
+        """Cancel the runs, each after its ancestors; see `Run.cancel`. A run that has gone on since
+        it was listed is cancelled only `in_any_state`. Among the runs that `find_again` returns
+        afterwards, it also cancels their descendants."""
+        cancelled: set[int] = set()
+        seen: set[int] = set()
+
+        async def change(run: ListedRequests) -> bool:
+            was_open = await run.cancel(force, children)
+            cancelled.add(run.listed.number)
+            return was_open or children or run.listed.state == FAILED
+
+        ancestors = self._ancestors_of(runs)
+        while runs:
+            seen.update(run.number for run in runs)
+            if in_any_state:
+                runs = [run.in_any_state() for run in runs]
+            if waiting := self._cancel_in_order(change, runs, ancestors):
+                self.tally.left[PARENT_FIRST] += len(waiting)
+                return
+            new = [run for run in find_again() if run.number not in seen]
+            ancestors = self._ancestors_of(new)
+            runs = [run for run in new if not cancelled.isdisjoint(ancestors[run.number])]
+
+    def _cancel_in_order(
+        self, change: Change, runs: Sequence[Listed], ancestors: Mapping[int, Sequence[int]]
+    ) -> list[Listed]:
+        """Returns the runs whose ancestors have not got their cancellations in time. Runs that have
+        begun go as late as they can, or queued ones would take their places under `max_runs`."""
+        parents = {number for run in runs for number in ancestors[run.number]}
+        pending = {run.number: run for run in sorted(runs, key=_has_place)}
+        patience = Deadline(self._timeout_s)
+        backoff = Backoff(*_POLL_BACKOFF_S)
+        is_stalled = False
+        while pending and not patience.expired:
+            ready = [run for n, run in pending.items() if pending.keys().isdisjoint(ancestors[n])]
+            early = [run for run in ready if run.number in parents or not _has_place(run)]
+            tried = early if early and not is_stalled else ready
+            waiting = set(self.apply(change, tried, "Cancelled", postpones=PARENT_FIRST))
+            for run in set(tried) - waiting:
+                del pending[run.number]
+            if len(waiting) < len(tried):
+                patience = Deadline(self._timeout_s)
+                backoff = Backoff(*_POLL_BACKOFF_S)
+            else:
+                time.sleep(backoff.next_s())
+                is_stalled = patience.left_s() < self._timeout_s * _STALLED_SHARE
+        return list(pending.values())
+
+    def _ancestors_of(self, runs: Sequence[Listed]) -> dict[int, tuple[int, ...]]:
+        return {number: each.ancestors for number, each in self._dependencies_of(runs).items()}
+
+    def _dependencies_of(self, runs: Sequence[Listed]) -> dict[int, RunDependencies]:
+        """The dependencies of the runs, by their numbers."""
+        if not self.knows_dependencies:
+            return {run.number: RunDependencies() for run in runs}
+        ask = partial(Blocking(self._client).ask, self._actors.name, timeout_s=self._timeout_s)
+        found: list[Fields] = []
+        for start in range(0, len(runs), _PAGE_RUNS):
+            names = [(run.key, run.id) for run in runs[start : start + _PAGE_RUNS]]
+            found += finish(ask("run_dependencies", names))
+        return {run.number: RunDependencies(*each) for run, each in zip(runs, found, strict=True)}
+
+    def apply(
+        self, change: Change, runs: Sequence[Listed], task: str, postpones: str = ""
+    ) -> list[Listed]:
+        """Change the runs in this order. Those with the obstacle that it `postpones` are returned
+        instead of being counted."""
+        postponed = []
         with display(task, None) as show:
             for start in range(0, len(runs), RUNS_AT_ONCE):
                 batch = runs[start : start + RUNS_AT_ONCE]
-                asyncio.run(self._apply_batch(change, batch))
+                obstacles = asyncio.run(self._apply_batch(change, batch))
+                for run, obstacle in zip(batch, obstacles, strict=True):
+                    if obstacle == postpones:
+                        postponed.append(run)
+                    elif obstacle is not None:
+                        self.tally.left[obstacle] += 1
                 show(f"{start + len(batch):,} of {len(runs):,}")
+        return postponed
 
-    async def _apply_batch(self, change: Change, batch: Sequence[Listed]) -> None:
+    async def _apply_batch(self, change: Change, batch: Sequence[Listed]) -> list[str | None]:
         tasks = [asyncio.create_task(self._apply(change, listed)) for listed in batch]
         for task in tasks:  # after an interruption, asyncio would print each error
             task.add_done_callback(lambda each: each.cancelled() or each.exception())
@@ -153,17 +289,27 @@ class Bulk:
             raise errors[0]
         if pending:
             raise TimedOut(f"the island has not answered within {self._timeout_s:g} s")
+        return [task.result() for task in tasks]
 
-    async def _apply(self, change: Change, listed: Listed) -> None:
+    async def _apply(self, change: Change, listed: Listed) -> str | None:
+        """Change and count one run, or else return its obstacle."""
         run = self._actors.run(decode_key(listed.key), listed.id)
         try:
             result = await change(ListedRequests(Waiter(self._client), run, listed))
+        except _Left as left:
+            return str(left)
         except (_Changed, UnknownRun):
             result = False
         except (WrongRunState, UnknownMethod, InvalidArgument) as error:
             self.tally.refused.append((run, error))
-            return
+            return None
         if result is False:
             self.tally.changed += 1
         else:
             self.tally.done += 1
+        return None
+
+
+def _has_place(run: Listed) -> bool:
+    """Whether a run counted towards `max_runs` when it was listed."""
+    return run.state != QUEUED and run.state not in ENDED

@@ -34,9 +34,7 @@ def migration_before_the_fit(patch: pytest.MonkeyPatch) -> None:
 @mutant(OLD_STATE, run=pinned)
 def old_code_gets_a_new_state(patch: pytest.MonkeyPatch) -> None:
     """Old code reads old states: a retry keeps its code, although newer code has had its actor."""
-    plant(
-        patch, Activations, "_activate_pinned", "turn.actor.version > runner.code.generation", "0"
-    )
+    plant(patch, Activations, "_pinned_runner", "turn.actor.version > runner.code.generation", "0")
 
 
 @mutant(HANDOVER, run=pinned)

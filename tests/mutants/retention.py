@@ -5,6 +5,7 @@ from __future__ import annotations
 import pytest
 
 from paxos_ray.durable.host.idle_watch import IdleWatch
+from paxos_ray.machines.actors.runs.dependencies import Dependencies
 from paxos_ray.machines.actors.runs.idle_actors import IdleActors
 from paxos_ray.machines.actors.runs.records import ActorRuns
 from paxos_ray.simulation.workloads.actor_ledger import QUERIES, STATE
@@ -52,7 +53,7 @@ def failed_run_loses_its_actor(patch: pytest.MonkeyPatch) -> None:
 @mutant(FAILED_KEPT, run=retention)
 def run_expires_before_its_handler(patch: pytest.MonkeyPatch) -> None:
     """A failed run is deleted while the message for its handler waits."""
-    patch.setattr(ActorRuns, "_may_await_handler", lambda *_: False)
+    patch.setattr(Dependencies, "awaits_handler", lambda *_: False)
 
 
 @mutant(REPORTED, run=retention)

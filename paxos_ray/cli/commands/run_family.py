@@ -27,9 +27,10 @@ def family_of(run: Run[Any], is_whole: bool) -> Family:
 
 
 def family_lines(family: Family) -> Iterator[str]:
-    """A line for the parent and for each child, and one that counts the other children."""
+    """A line for the parent, each remark and each child, and one that counts the others."""
     if family.parent is not None:
         yield f"parent: {_text(family.parent)}"
+    yield from family.remarks
     for child in family.children:
         yield f"child: {_text(child)}"
     if (others := family.total - len(family.children)) > 0:

@@ -2,7 +2,9 @@
 
 from __future__ import annotations
 
+from collections.abc import Callable
 from enum import StrEnum
+from functools import partial
 from typing import TYPE_CHECKING, Annotated, NamedTuple
 
 import typer
@@ -16,7 +18,7 @@ from paxos_ray.cli.prompts import can_ask, confirm
 from paxos_ray.cli.ui import texts
 
 if TYPE_CHECKING:
-    from paxos_ray.island.bulk import Change, Tally
+    from paxos_ray.island.bulk import Bulk, Listed, Tally
     from paxos_ray.island.viewer import RunFilter
 
 
@@ -134,16 +136,18 @@ def _only(option: str, values: list[str] | None) -> str | None:
 
 
 class Action(NamedTuple):
-    """A `change` of runs in these `states`, with its `verb` and `participle`. It takes the oldest
-    run first, unless it `stops` runs: then the queued go first, or they would take freed places.
-    It takes the `further_states` only if the user names them."""
+    """A `change` of runs in these `states`, with its `verb` and `participle`. The change gets the
+    runs, and the function that has found them. It takes the `further_states` only if the user names
+    them. One that `stops` runs also takes those that are about to be retried. The user sees its
+    `caution` before anything changes."""
 
     verb: str
     participle: str
     states: tuple[State, ...]
-    change: Change
+    change: Callable[[Bulk, list[Listed], Callable[[], list[Listed]]], None]
     stops: bool = False
     further_states: tuple[State, ...] = ()
+    caution: str = ""
 
 
 class Target(NamedTuple):
@@ -173,18 +177,21 @@ def change_all(
     with cluster.running(target.address):
         actors = find_actors(target.island, target.group, target.timeout, filters.actor(key_type))
         bulk = Bulk(actors, target.timeout)
-        runs = bulk.find(wanted)
+        is_any_open_run = action.stops and not filters.states
+        find = partial(bulk.find_open if is_any_open_run else bulk.find, wanted)
+        runs = find()
         say(f"{texts.count(len(runs), 'run')} {'matches' if len(runs) == 1 else 'match'}.")
+        if is_any_open_run and State.PAUSED not in action.states:
+            if paused := bulk.find(wanted._replace(states=(State.PAUSED.value,))):
+                say(f"With --force, {texts.count(len(paused), 'paused run')} would match, too.")
+        if runs and not bulk.knows_dependencies:
+            say("Until you renew the island, this does not spare runs on which others depend.")
+        if runs and action.caution:
+            say(action.caution)
         if runs and not yes:
             _confirm(action, target, len(runs))
-        if action.stops:
-            runs.sort(key=lambda run: not run.is_queued)
-            if not filters.states:  # it still matches if it has begun, or has begun to wait
-                runs = [run.in_any_state() for run in runs]
-        else:
-            runs.reverse()
         try:
-            bulk.apply(action.change, runs, action.participle.capitalize())
+            action.change(bulk, runs, find)
         except BaseException:
             say(f"Stopped after at least {bulk.tally.done:,} of them were {action.participle}.")
             raise
@@ -200,18 +207,37 @@ def _confirm(action: Action, target: Target, count: int) -> None:
 
 
 def _report(action: Action, target: Target, matched: int, tally: Tally, as_json: bool) -> None:
+    import paxos_ray.machines.actors.schema.dependency_rows as obstacles  # slow to import
+
+    by_name = "To retry it all the same, pass its KEY and ID"
+    advice = {
+        obstacles.ERROR_DELIVERED: f"A retried parent retries it if it needs it. {by_name}",
+        obstacles.FAILED_BEFORE_UPGRADE: f"A retried parent retries it if it needs it. {by_name}",
+        obstacles.WAS_CANCELLED: by_name,
+        obstacles.RETAINED: "Repeat this when its parent has completed, or was deleted",
+        obstacles.HANDLER_PENDING: "Repeat this later, or pass its KEY and ID",
+        obstacles.CLEANING_UP: "To cancel it all the same, pass its KEY and ID, or --force",
+        obstacles.PARENT_FIRST: "Look for an alarm about the parent's host, and repeat this",
+    }
     if as_json:
         refused = [
             {**key_json(run.key), "id": run.id, "error": str(error)} for run, error in tally.refused
         ]
         counts = {"matched": matched, "done": tally.done, "changed": tally.changed}
-        print_json({"island": target.island, "group": target.group, **counts, "refused": refused})
+        names = {"island": target.island, "group": target.group}
+        print_json({**names, **counts, "left": dict(tally.left), "refused": refused})
     elif matched:
         for run, error in tally.refused:
             print_row(texts.key_text(run.key), run.id, error)
         say(f"{action.participle.capitalize()} {texts.count(tally.done, 'run')}.")
         if tally.changed:
             say(f"Left {texts.count(tally.changed, 'run')} that had changed since the search.")
+        for obstacle, count in tally.left.items():
+            each = ":" if count == 1 else ", each because"
+            reason = f"{obstacles.OBSTACLES[obstacle]}. {advice[obstacle]}"
+            say(f"Left {texts.count(count, 'run')}{each} {reason}.")
+    if late := tally.left[obstacles.PARENT_FIRST]:
+        raise CommandError(f"{texts.count(late, 'run')} could not be cancelled yet", Exit.TIMEOUT)
     if tally.refused:
         runs = texts.count(len(tally.refused), "run")
         raise CommandError(f"{runs} could not be {action.participle}", Exit.REFUSED)

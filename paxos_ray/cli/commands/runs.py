@@ -3,7 +3,7 @@
 from __future__ import annotations
 
 import sys
-from collections.abc import Iterator
+from collections.abc import Callable, Iterator
 from contextlib import contextmanager, suppress
 from functools import partial
 from typing import TYPE_CHECKING, Annotated, Any
@@ -86,9 +86,13 @@ from paxos_ray.cli.signals import until_pipe_closes
 
 if TYPE_CHECKING:
     from paxos_ray import HostStatus, Run, RunStatus
-    from paxos_ray.island.bulk import ListedRequests
+    from paxos_ray.island.bulk import Bulk, Listed
 
 _ANSWER_TIMEOUT_S = 30.0
+_MAY_MOVE = (
+    "Pinned runs, and the pinned children that they retry, may move to the current code, with the "
+    "results that their old code has recorded. --keep-version prevents that."
+)
 
 app = registration.new_app("runs", "Use the runs of workflows.", exit_codes())
 
@@ -317,7 +321,8 @@ def cancel(
 
     Its method may still take steps to clean up. The command does not wait for that.
 
-    With filters in place of KEY and ID, it counts the open runs that match, asks, and cancels them.
+    With filters in place of KEY and ID, it counts the open runs that match, asks, and cancels them,
+    parents first. Failed runs match if they are about to be retried, and then stay failed.
     Paused runs match only with --force. To reach the children of runs that have ended, pass
     --children and their --state.
     """
@@ -328,8 +333,8 @@ def cancel(
         possible = State.QUEUED, State.RUNNING, State.WAITING, *([State.PAUSED] if force else ())
         ended = (State.COMPLETED, State.FAILED, State.CANCELLED) if children else ()
 
-        async def change(run: ListedRequests) -> bool:
-            return await run.cancel(force, children) or children
+        def change(bulk: Bulk, runs: list[Listed], find: Callable[[], list[Listed]]) -> None:
+            bulk.cancel(runs, force, children, in_any_state=not states, find_again=find)
 
         action = Action("cancel", "cancelled", possible, change, stops=True, further_states=ended)
         change_all(action, Target(name, group, address, timeout), filters, key_type, yes, as_json)
@@ -360,6 +365,9 @@ def retry(
             "method has undone them. By default they are not, and a warning lists them.",
         ),
     ] = None,
+    keep_version: Annotated[
+        bool, typer.Option("--keep-version", help="Let pinned runs keep their own code.")
+    ] = False,
     states: States = None,
     tenant: Tenant = None,
     tags: Tags = None,
@@ -375,10 +383,10 @@ def retry(
     """Let a failed or paused run go on, with the current code.
 
     Steps that have completed do not run again, unless --from-step goes back before them. A pinned
-    run keeps its own code if the current one does not fit.
+    run keeps its own code with --keep-version, or if the current one does not fit.
 
     With filters in place of KEY and ID, it counts the failed and paused runs that match, asks, and
-    retries them, the oldest first.
+    retries them, the oldest first. It leaves each child whose parent has got its error.
     """
     filters = Filters(
         states, tenant, tags, key, method, since, until, run_id, ended_since, ended_until
@@ -387,13 +395,22 @@ def retry(
         if new_keys and from_step is None:
             raise typer.BadParameter("--new-keys needs --from-step.")
         possible = State.FAILED, State.PAUSED
+
+        def change(bulk: Bulk, runs: list[Listed], _find: object) -> None:
+            bulk.retry(runs, from_step, new_keys, keep_version)
+
         action = Action(
-            "retry", "retried", possible, lambda run: run.begin_retry(from_step, new_keys)
+            "retry", "retried", possible, change, caution="" if keep_version else _MAY_MOVE
         )
         change_all(action, Target(name, group, address, timeout), filters, key_type, yes, as_json)
         return
     with _found(name, group, *one, key_type, address, timeout) as run:
-        version = within(timeout, partial(run.retry, from_step=from_step, new_keys=new_keys))
+        if not keep_version and within(timeout, partial(_may_move, run)):
+            say(_MAY_MOVE)
+        retry = partial(
+            run.retry, from_step=from_step, new_keys=new_keys, keep_version=keep_version
+        )
+        version = within(timeout, retry)
     if as_json:
         print_json({**_run_json(name, run), "version": version})
     else:
@@ -452,22 +469,27 @@ def delete(
     ended_since: EndedSince = None,
     ended_until: EndedUntil = None,
     yes: Yes = False,
+    force: Annotated[
+        bool, typer.Option("--force", help="Delete one run although its parent can ask for it.")
+    ] = False,
 ) -> None:
     """Delete a run that has ended, with its journal and its output.
 
     With filters in place of KEY and ID, it counts the ended runs that match, asks, and deletes
-    them.
+    them. It leaves each run that its parent can still ask for, or whose handler has not finished.
     """
     filters = Filters(
         states, tenant, tags, key, method, since, until, run_id, ended_since, ended_until
     )
     if (one := filters.one_run(actor, id)) is None:
+        if force:
+            raise typer.BadParameter("--force needs the KEY and the ID of one run.")
         possible = State.COMPLETED, State.FAILED, State.CANCELLED
-        action = Action("delete", "deleted", possible, lambda run: run.delete())
+        action = Action("delete", "deleted", possible, lambda bulk, runs, _: bulk.delete(runs))
         change_all(action, Target(name, group, address, timeout), filters, key_type, yes, as_json)
         return
     with _found(name, group, *one, key_type, address, timeout) as run:
-        within(timeout, run.delete)
+        within(timeout, partial(run.delete, force=force))
     if as_json:
         print_json(_run_json(name, run))
 
@@ -486,6 +508,14 @@ def _found(
     key = parse_key(actor, key_type)
     with cluster.running(address):
         yield find_actors(name, group, timeout, key).run(key, id)
+
+
+def _may_move(run: Run[Any]) -> bool:
+    """Whether a retry might give a pinned run other code: this run, or one of its children."""
+    status = run.status()
+    if status.state not in (State.FAILED, State.PAUSED):
+        return False
+    return status.is_pinned or family_of(run, is_whole=False).total > 0
 
 
 def _host_of(name: str, run: Run[Any], timeout: float) -> HostStatus | None:

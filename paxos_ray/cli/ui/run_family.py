@@ -29,7 +29,8 @@ def family_tables(family: Family, tones: dict[str, str]) -> list[Table]:
 
     tables = []
     if family.parent is not None:
-        tables.append(Table("Parent", _COLUMNS, [row(family.parent)], ""))
+        remarks = " ".join(f"{remark.capitalize()}." for remark in family.remarks)
+        tables.append(Table("Parent", _COLUMNS, [row(family.parent)], "", remarks))
     if family.total:
         rows = list(map(row, family.children))
         note = ""

@@ -68,6 +68,8 @@ class FailureEvents:
         title = f"The actors {name!r} have had {counted(new, 'failure')} of runs"
         title += "." if new == total else f" since the last such event, and {total:,} in all."
         detail = "None of these runs is still failed."
+        if "delivered" in summary:
+            detail = "All runs that are still failed have passed their errors to their parents."
         if latest := describe_latest_failure(name, summary):
             command = shlex.join(["paxos-ray", "runs", "ls", self._island, name])
             detail = f"The newest failed run is {latest}. `{command} --state failed` lists all."

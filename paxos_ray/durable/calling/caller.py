@@ -20,8 +20,8 @@ from paxos_ray.client.session import deliver, value_for
 from paxos_ray.client.steps import current_step, task_of_step, waiting_writes
 from paxos_ray.durable.calling.large_values import RunName, content_of, expand
 from paxos_ray.durable.calling.pending_calls import Call, PendingCalls
-from paxos_ray.durable.calling.port import ClientPort, ask_island
-from paxos_ray.durable.calling.run_waiting import ended_run, reply_in
+from paxos_ray.durable.calling.port import ClientPort
+from paxos_ray.durable.calling.run_waiting import ended_run, reply_in, taken_run
 from paxos_ray.durable.data.deployment_fields import About
 from paxos_ray.durable.data.protocol import (
     NO_RESULT,
@@ -188,17 +188,13 @@ class ActorCaller:
 
     async def _ended_run(self, response: Response[Any], name: RunName) -> RunRecord:
         """A step may have its failed child retried: rule "retried children"."""
-        while True:
-            run = await ended_run(self._client, *name)
-            if run.state != FAILED or response.step is None:
-                return run
-            children = response.step.failed_children_on(self._client.island)
-            if children is None:
-                return run
-            is_under_way = await ask_island(self._client, children.retrying(name))
-            if not is_under_way:
+        if response.step is None:
+            return await ended_run(self._client, *name)
+        run = await taken_run(self._client, name, response.step)
+        if run.state == FAILED:
+            if (children := response.step.failed_children_on(self._client.island)) is not None:
                 children.note(name, response)
-                return run
+        return run
 
     def _read_large(self, response: Response[Any], reply: bytes) -> Any:
         with AtHome(self._client):

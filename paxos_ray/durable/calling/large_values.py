@@ -27,7 +27,12 @@ from paxos_ray.client.steps import current_step, is_in_step
 from paxos_ray.client.tracing import untraced
 from paxos_ray.durable.data.values import MESSAGE_BYTES, too_large
 from paxos_ray.handles.large_map import PATIENCE_S
-from paxos_ray.machines.actors.runs.values import PLACEHOLDER, REFERENCES_MAP, key_of_value
+from paxos_ray.machines.actors.runs.values import (
+    PLACEHOLDER,
+    REFERENCES_MAP,
+    key_of_value,
+    stored_keys,
+)
 from paxos_ray.machines.context import current_context
 from paxos_ray.machines.errors import TooLarge
 from paxos_ray.machines.level import Feature
@@ -56,6 +61,12 @@ class RunName(NamedTuple):
         _, method, arguments = change or ("", "", ())
         value = self.key, self.id, content.id, content.reference
         return self.group, "actors.keep_value", (*value, method, arguments)
+
+    def sharing(self, client: Client, pickled: bytes) -> Operation | None:
+        """The operation that lets the run keep each `Stored` in a large pickle, which the store
+        cannot see. None if there is nothing to do."""
+        keys = stored_keys(pickled) if client.level >= Feature.DEPENDENT_RUNS else []
+        return (self.group, "actors.share_values", (self.key, self.id, keys)) if keys else None
 
 
 def placeholder(content: Content, is_call: bool = False) -> bytes:
@@ -107,7 +118,10 @@ def read(client: Client, content: Content, limit_s: float | None = None) -> byte
 
 def keep(client: Client, run: RunName, pickled: bytes, subject: str) -> Content:
     """Store a pickle for a run. It waits while the island is away. Raises as `Loan`."""
-    return Loan(client, pickled, subject, run).content
+    content = Loan(client, pickled, subject, run).content
+    if (sharing := run.sharing(client, pickled)) is not None:
+        with_patience(lambda: client.write(sharing).result())
+    return content
 
 
 def lend_arguments(client: Client, method: str, pickled: bytes) -> Loan:

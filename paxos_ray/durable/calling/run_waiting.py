@@ -20,6 +20,7 @@ from paxos_ray.machines.actors.schema.run_rows import (
     BLOCKED_NOTE,
     CANCELLED,
     ENDED,
+    FAILED,
     PAUSED,
     QUEUED,
     RUN_ENDED,
@@ -28,7 +29,9 @@ from paxos_ray.machines.actors.schema.run_rows import (
     RunRecord,
     topic,
 )
+from paxos_ray.machines.actors.schema.search_rows import stage_of
 from paxos_ray.machines.errors import OperationFailed, RunCancelled, UnknownMethod
+from paxos_ray.machines.level import Feature
 from paxos_ray.machines.values.reprs import escaped, last_exception
 from paxos_ray.retry import Backoff, spawn
 from paxos_ray.wire.errors import TimedOut
@@ -195,9 +198,23 @@ async def output_of(
     return page
 
 
-async def reply_of(client: Client, group: str, key: str, id: str) -> bytes:
-    """The encoded reply of a run, when it has ended."""
-    return reply_in(await ended_run(client, group, key, id))
+async def reply_of(client: Client, name: RunName, is_for_step: bool, step: Any) -> bytes:
+    """The encoded reply of a run, when it has ended. For the last arguments, see `taken_run`."""
+    run = await (taken_run(client, name, step) if is_for_step else ended_run(client, *name))
+    return reply_in(run)
+
+
+async def taken_run(client: Client, name: RunName, step: Any = None) -> RunRecord:
+    """As `ended_run`, for a step or its Ray task. The store learns of an error before the step gets
+    it: rule "delivered errors". With the context of the `step`, it may retry the run instead."""
+    reported = None
+    while (run := await ended_run(client, *name)).state == FAILED and stage_of(run) != reported:
+        reported = stage_of(run)  # a handler may retry the run before the store has the report
+        if (children := step and step.failed_children_on(client.island)) is not None:
+            await ask_island(client, children.retrying(name))
+        elif client.level >= Feature.DEPENDENT_RUNS:
+            await ask_island(client, (name.group, "actors.take_error", (name.key, name.id, None)))
+    return run
 
 
 async def ended_run(client: Client, group: str, key: str, id: str) -> RunRecord:

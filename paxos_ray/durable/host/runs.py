@@ -42,6 +42,7 @@ from paxos_ray.durable.workflows import journal
 from paxos_ray.durable.workflows.effects import Effects
 from paxos_ray.durable.workflows.journal import Entry
 from paxos_ray.durable.workflows.steps import Attempt, error_entry
+from paxos_ray.machines.actors.schema.failure_messages import HANDLER_PREFIX
 from paxos_ray.machines.actors.schema.item_rows import ITEM_BYTES
 from paxos_ray.machines.actors.schema.limit_rows import PermitRow
 from paxos_ray.machines.actors.schema.run_rows import (
@@ -304,7 +305,8 @@ class Runs:
         if not turn.is_retry:
             self.steps.stopped.disown(actor, turn.run_id)
         actor.run.mail.append(Turn.resumption(actor))
-        actor.has_failed_run = False
+        if not turn.run_id.startswith(HANDLER_PREFIX):  # a handler may leave its run failed
+            actor.has_failed_run = False
         actor.has_concurrent = True  # no query waits for a run
         self._turns.cache.set_instance(actor, None)  # the method begins with the stored state
 

@@ -23,7 +23,7 @@ from paxos_ray.durable.data.effects import Outgoing
 from paxos_ray.durable.data.protocol import NO_RESULT, encode_run_id
 from paxos_ray.durable.data.trace_headers import HEADER_END, header_in, with_header
 from paxos_ray.durable.data.values import MESSAGE_BYTES
-from paxos_ray.durable.host.runs import paused, with_misfit
+from paxos_ray.durable.host.runs import not_a_workflow, paused, with_misfit
 from paxos_ray.durable.host.slots import STARTS, Outcome, RunDelivery, RunUpdate, Turn, TurnKind
 from paxos_ray.durable.runtime.interfaces import WorkflowRunner
 from paxos_ray.durable.runtime.loaded_run import LoadedRun, check_guard, moving_value
@@ -44,7 +44,7 @@ from paxos_ray.durable.workflows.history import History
 from paxos_ray.durable.workflows.journal import Entry
 from paxos_ray.durable.workflows.replay import Replay
 from paxos_ray.durable.workflows.run import noting_runs
-from paxos_ray.machines.actors.runs.values import PLACEHOLDER
+from paxos_ray.machines.actors.runs.values import PLACEHOLDER, digest_in, stored_keys
 from paxos_ray.machines.actors.schema.failure_messages import PINNED_MARK, pinned_version
 from paxos_ray.machines.actors.schema.run_rows import (
     CANCELLED,
@@ -144,11 +144,7 @@ class Activations:
         version = pinned_version(self._runner.id, turn.message_id)
         if version not in (0, self._runner.version):
             with suppress(Misfit, PaxosError):  # its code goes with the run, which may be deleted
-                runner = self._runner_for(turn, version)
-                if guard := runner.code.import_guard():
-                    check_guard(guard, reads_files=True)
-                if turn.actor.version <= runner.code.generation:
-                    return self._run_with(runner, turn)
+                return self._run_with(self._pinned_runner(turn, version), turn)
         return self._runner.run(turn)
 
     def _run_with(self, runner: WorkflowRunner, turn: Turn) -> Outcome:
@@ -208,7 +204,10 @@ class Activations:
         runner = self._runner
         known = NO_VERSION if turn.journal is None else turn.journal.version
         if known.is_pinned and not known.is_moving:
-            return self._activate_pinned(turn, known.version)
+            if not self._has_lost_code(turn):
+                return self._activate_pinned(turn, known.version)
+            if turn.method not in runner.code.workflows:
+                return Outcome(NO_RESULT, run=RunUpdate(FAILED, not_a_workflow(turn.method)))
         migration = self._migrate(turn, runner) if runner.needs_migration(turn.actor) else None
         is_new_code = known.version not in (0, runner.version)
         # The run can go back to its code only until the actor is migrated: rule "fit comes first".
@@ -224,7 +223,20 @@ class Activations:
             return _with_version(outcome, RunVersion(runner.version, is_pinned))
         return with_misfit(turn, outcome) if known.is_moving else outcome
 
-    def _activate_pinned(self, turn: Turn, version: int) -> Outcome:
+    def _has_lost_code(self, turn: Turn) -> bool:
+        """Whether a pinned run has not begun, and its code cannot have the actor. That happens to
+        the run of a handler, which then takes the current code, as a plain handler does."""
+        assert turn.journal is not None
+        if turn.journal.total > 1:
+            return False
+        try:
+            self._pinned_runner(turn, turn.journal.version.version)
+        except Misfit:
+            return True
+        return False
+
+    def _pinned_runner(self, turn: Turn, version: int) -> WorkflowRunner:
+        """The runner of a version. Raises `Misfit` if that cannot have the turn's actor."""
         runner = self._runner_for(turn, version)
         if guard := runner.code.import_guard():
             check_guard(guard, reads_files=True)
@@ -233,6 +245,10 @@ class Activations:
                 f"it is pinned to version {version}, but newer code has changed its actor. Deploy "
                 "code that fits its journal, and retry it"
             )
+        return runner
+
+    def _activate_pinned(self, turn: Turn, version: int) -> Outcome:
+        runner = self._pinned_runner(turn, version)
         if runner.needs_migration(turn.actor):
             return self._migrate(turn, runner)
         return self._activate(turn, runner)
@@ -527,6 +543,9 @@ def _with_effects(outcome: Outcome, effects: Effects) -> Outcome:
     assert outcome.run is not None
     entries = outcome.run.entries or effects.entries  # a continuation has a new journal
     update = outcome.run._replace(entries=entries, effects=effects)
+    if update.state == CONTINUED and effects.messages:  # they arrive after its values are dropped
+        sent = stored_keys(pickle.dumps([each.operation for each in effects.messages], 5))
+        update = update._replace(children=[*update.children, *map(digest_in, sent)])
     return outcome._replace(messages=effects.messages, run=update)
 
 

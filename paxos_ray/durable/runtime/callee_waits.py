@@ -10,8 +10,9 @@ from paxos_ray.client.client import Client
 from paxos_ray.client.flow_control import CALL_BYTES
 from paxos_ray.client.response import Response
 from paxos_ray.durable.calling.caller import ActorCaller
+from paxos_ray.durable.calling.large_values import RunName
 from paxos_ray.durable.calling.pending_calls import Call
-from paxos_ray.durable.calling.run_waiting import ended_run
+from paxos_ray.durable.calling.run_waiting import taken_run
 from paxos_ray.durable.data.protocol import BARRIER
 from paxos_ray.durable.workflows.steps import Attempt, Callee
 from paxos_ray.machines.errors import UnknownMethod, UnknownObject, UnknownRun
@@ -47,7 +48,7 @@ async def _end_of(client: Client, wait: object, callee: Callee) -> Exception | N
         return None
     try:
         if callee.run_id:
-            await ended_run(client, *callee)
+            await taken_run(client, RunName(*callee))
         else:  # an earlier host has made the call, so wait behind it in the actor's queue
             client.flow_control.force(CALL_BYTES)
             response = Response[None](CALL_BYTES)

@@ -7,7 +7,9 @@ from sys import maxsize
 from typing import Final, NamedTuple
 
 from paxos_ray.durable.workflows.reports import Ask, RunStatus, status_of
+from paxos_ray.machines.actors.schema.dependency_rows import OBSTACLES, RunDependencies
 from paxos_ray.machines.actors.schema.family_rows import FamilyPage
+from paxos_ray.machines.errors import UnknownMethod
 from paxos_ray.machines.standard.page_limit import PAGE_ENTRIES
 from paxos_ray.machines.values.paged_snapshot import Fields
 
@@ -20,12 +22,14 @@ class Relative(NamedTuple):
 
 
 class Family(NamedTuple):
-    """See `FamilyPage`. It has a `cursor` if further children were left out."""
+    """See `FamilyPage`. It has a `cursor` if further children were left out. The
+    `remarks` say which commands leave the run alone, and why."""
 
     parent: Relative | None
     children: list[Relative]
     total: int
     cursor: tuple[str, int] | None
+    remarks: tuple[str, ...] = ()
 
 
 NO_FAMILY: Final = Family(parent=None, children=[], total=0, cursor=None)
@@ -41,7 +45,20 @@ async def read_family(ask: Ask, key: str, id: str, most: int = maxsize) -> Famil
         cursor = page.cursor
         most -= PAGE_ENTRIES
     parent = None if page.parent is None else _relative(*page.parent)
-    return Family(parent, children, page.total, page.cursor)
+    return Family(parent, children, page.total, page.cursor, await _read_remarks(ask, key, id))
+
+
+async def _read_remarks(ask: Ask, key: str, id: str) -> tuple[str, ...]:
+    try:
+        (fields,) = await ask("run_dependencies", [(key, id)])
+    except UnknownMethod:  # from a citizen of release 0.13 or earlier
+        return ()
+    found = RunDependencies(*fields)
+    obstacles = {
+        "no handler or filter retries this run": found.retry_obstacle,
+        "this run is kept": found.deletion_obstacle,
+    }
+    return tuple(f"{effect}: {OBSTACLES[each]}" for effect, each in obstacles.items() if each)
 
 
 def _relative(group: str, record: Fields) -> Relative:

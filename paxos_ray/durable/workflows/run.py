@@ -19,6 +19,7 @@ from paxos_ray.client.home import AtHome
 from paxos_ray.client.live_iterator import ANSWER_S, limit_of
 from paxos_ray.client.program_end import result_of, result_of_async
 from paxos_ray.client.response import Response
+from paxos_ray.client.steps import is_in_step
 from paxos_ray.durable.calling.context_base import CallingContext
 from paxos_ray.durable.calling.large_values import RunName, content_of, expand
 from paxos_ray.durable.calling.run_waiting import describe_wait, output_of, reply_of
@@ -257,8 +258,8 @@ class Run(Identified, Generic[R]):
         With `children`, the island then cancels its children in the same way, and theirs, also
         if this run or one below it has ended. A child whose start is still on its way is cancelled
         when it arrives, and may have begun its first steps by then. Without `force`, it spares the
-        children that a method has started after its own cancellation, and a paused child gets its
-        cancellation when it continues. With `force`, no run of the tree cleans up.
+        children that a method has started after its own cancellation or in an undo, and a paused
+        child gets its cancellation when it continues. With `force`, no run of the tree cleans up.
 
         A deleted or expired run, or a retired group, does not lead to its children any more, nor
         to those that arrive late. A run that is retried, or that catches its cancellation and
@@ -273,20 +274,29 @@ class Run(Identified, Generic[R]):
         """Async version of `cancel`."""
         return await self._awaiting.cancel(force, children)
 
-    def retry(self, *, from_step: str | None = None, new_keys: bool | None = None) -> int | None:
-        """Let a failed or paused run go on, with the current code. Steps whose errors were the last
-        that happened run again, and no others that have an outcome. Raises `WrongRunState`.
+    def retry(
+        self,
+        *,
+        from_step: str | None = None,
+        new_keys: bool | None = None,
+        keep_version: bool | None = None,
+    ) -> int | None:
+        """Let a failed or paused run go on. Steps whose errors were the last that happened run
+        again, and no others that have an outcome. Raises `WrongRunState`.
 
-        It returns the version of the code that the run takes. A pinned run keeps its own if the
-        current one does not fit, and then this logs why. But it fails again if newer code has
-        changed its actor meanwhile. The version is None if such a run has to wait, as for another
-        run of its actor, or for more than 10 s, and if a paused run is not pinned. The status has
-        it later. It is also None below feature level 17.
+        A run that is not pinned takes the current code. With `keep_version=True`, a pinned run
+        keeps its own, and so do the pinned children that it retries. That is the default in a
+        method or a step. Otherwise they take the current code if that fits, and this logs why not.
+        A run that keeps its code fails again if newer code has changed its actor meanwhile.
+
+        It returns the version of the code that the run takes. That is None if a run that may move
+        has to wait, as for another run of its actor, or for more than 10 s, and if a paused run is
+        not pinned. The status has it later. It is also None below feature level 17.
 
         In an `on_failure` handler of the run's actor, the retry is a message that leaves with the
-        commit. It returns None, and has no effect unless the run is still failed. Nor has it if a
-        `cancel` has found the run failed. A handler that is a workflow needs a step to pass
-        `from_step`, and that is an ordinary retry.
+        commit, and always keeps the version. It returns None, and has no effect unless the run is
+        still failed. Nor has it if a `cancel` has found the run failed, or if its parent has got
+        its error. A handler that is a workflow needs a step to pass `from_step`.
 
         The replay begins with the actor as it is now. If an attribute has changed from which a
         completed step got its arguments, the run fails again, unless that step has a `key`.
@@ -319,17 +329,21 @@ class Run(Identified, Generic[R]):
 
         New keys do not replace a child that was started before the step, or with a `run_id`. If it
         has failed after doing some work, True raises `WrongRunState`, and None lists that work in a
-        warning. Retry that child first, or delete it if the run will not wait for it again.
+        warning. Retry that child first, or delete it by force if the run will not wait for it.
 
         A retry that goes back past a completed step with `undo=True` always warns of the steps and
         the starts of runs that it keeps."""
-        return finish(self._blocking.retry(from_step, new_keys))
+        return finish(self._blocking.retry(from_step, new_keys, keep_version))
 
     async def retry_async(
-        self, *, from_step: str | None = None, new_keys: bool | None = None
+        self,
+        *,
+        from_step: str | None = None,
+        new_keys: bool | None = None,
+        keep_version: bool | None = None,
     ) -> int | None:
         """Async version of `retry`."""
-        return await self._awaiting.retry(from_step, new_keys)
+        return await self._awaiting.retry(from_step, new_keys, keep_version)
 
     def pin(self) -> int:
         """Let the run finish on the code that it last ran with, as if its workflow were `pinned`,
@@ -361,15 +375,21 @@ class Run(Identified, Generic[R]):
         """Async version of `restart_step`."""
         return await self._awaiting.restart_step(name, timeout_s)
 
-    def delete(self) -> None:
+    def delete(self, *, force: bool = False) -> None:
         """Delete a run that has ended, so that its id is free. It also frees the idempotency keys
-        of each failed step that had only one attempt. Raises `WrongRunState`. In an `on_failure`
-        handler, it is a message, as `retry` is."""
-        finish(self._blocking.delete())
+        of each failed step that had only one attempt.
 
-    async def delete_async(self) -> None:
+        Raises `WrongRunState` if the run has not ended, or if a run that has started it can still
+        ask for it. A step of that parent may delete it, and so does `force`. The parent then fails
+        if it waits for the run, and a step that runs again starts it anew.
+
+        In an `on_failure` handler, it is a message, as `retry` is. The run then goes when its
+        parent cannot ask for it any more, even with `force`."""
+        finish(self._blocking.delete(force))
+
+    async def delete_async(self, *, force: bool = False) -> None:
         """Async version of `delete`."""
-        await self._awaiting.delete()
+        await self._awaiting.delete(force)
 
     @property
     def _identity(self) -> tuple[str, ...]:
@@ -396,7 +416,8 @@ class Run(Identified, Generic[R]):
         if is_needed:
             target = ActorName(self.group, self._actor)
             current_step.get().note_call(self._client.island, target, wait_of_step)
-        reply = _submit(self, reply_of(self._client, self.group, self._actor, self.id))
+        name = RunName(self.group, self._actor, self.id)
+        reply = _submit(self, reply_of(self._client, name, is_in_step(), current_step.get()))
         wait_of_step.when_done(reply.cancel)
         reply.add_done_callback(lambda _: wait_of_step.set_result(None))
         return reply

@@ -13,7 +13,7 @@ from paxos_ray.client.flow_control import CALL_BYTES
 from paxos_ray.client.live_iterator import limit_of
 from paxos_ray.client.repeats import warn_of_repeat
 from paxos_ray.client.response import Response
-from paxos_ray.client.steps import task_origin
+from paxos_ray.client.steps import is_in_step, task_origin
 from paxos_ray.durable.calling.caller import ActorCaller
 from paxos_ray.durable.calling.large_values import RunName, placeholder
 from paxos_ray.durable.calling.pending_calls import Call
@@ -51,6 +51,7 @@ from paxos_ray.machines.errors import WrongRunState
 from paxos_ray.machines.level import Feature
 from paxos_ray.machines.operations import Operation
 from paxos_ray.machines.values.checks import Duration, flag, text
+from paxos_ray.machines.values.paged_snapshot import Fields
 from paxos_ray.machines.values.reprs import escaped
 from paxos_ray.retry import Deadline
 from paxos_ray.wire.errors import (
@@ -73,7 +74,7 @@ _KEYS_PER_WRITE: Final = 1_000
 _RESTART_DELAY_S: Final = 0.1
 _CHILD_ADVICE: Final = (
     "Before the parent, retry each such child: with from_step and new_keys=True if its work was "
-    "undone. Delete a child for which the parent will not wait again"
+    "undone. Delete, by force, a child for which the parent will not wait again"
 )
 
 
@@ -91,14 +92,33 @@ class RunRequests:
         self._ask = partial(waiter.ask, name.group)
 
     async def status(self, timeout_s: Duration) -> RunStatus:
-        """See `Run.status`."""
+        """See `Run.status`. A parent can learn of an error so, too: rule "delivered errors"."""
+        status = await self._read_status(timeout_s)
+        reported = None
+        while status.state == FAILED and status.changed != reported and self._asking is not None:
+            with suppress(OutcomeUnknown):
+                await self._write(self._operation("take_error", self._asking))
+                reported = status.changed
+            status = await self._read_status(timeout_s)
+        return status
+
+    @property
+    def _asking(self) -> Fields | None:
+        """The plain `Parent` for the run whose step is calling, if the store can take that."""
+        step = current_step.get()
+        if step is None or self._client.level < Feature.DEPENDENT_RUNS:
+            return None
+        parent = step.parent_on(self._client.island)
+        return None if parent is None else tuple(parent)
+
+    async def _read_status(self, timeout_s: Duration) -> RunStatus:
         ask = partial(self._ask, timeout_s=timeout_s)
         return await read_status(ask, self._name.key, self._name.id)
 
     async def is_under_way(self, timeout_s: Duration) -> bool:
         """For a step that is about to wait for the run: rule "retried children"."""
         current_step.get()._note_callee(self._client.island, Callee(*self._name))  # noqa: SLF001
-        status = await self.status(timeout_s)
+        status = await self._read_status(timeout_s)
         if status.state != FAILED:
             return not status.has_ended
         children = current_step.get().failed_children_on(self._client.island)
@@ -146,6 +166,8 @@ class RunRequests:
             await self._notify(SIGNAL_RUN, payload, key, name, value, content=loan.content)
         finally:
             loan.end()
+        if (sharing := self._name.sharing(self._client, packed_value)) is not None:
+            await self._write(sharing)
 
     async def cancel(self, force: bool, children: bool) -> bool:
         """See `Run.cancel`."""
@@ -162,9 +184,11 @@ class RunRequests:
             return True
         return bool(await self._write(self._operation("cancel_tree", force, False)))
 
-    async def retry(self, from_step: str | None, new_keys: bool | None) -> int | None:
+    async def retry(
+        self, from_step: str | None, new_keys: bool | None, keep_version: bool | None
+    ) -> int | None:
         """See `Run.retry`."""
-        version = await self._retry(from_step, new_keys)
+        version = await self._retry(from_step, new_keys, keep_version)
         if version != 0:
             return version
         return None if self._is_in_own_actor() else await self._chosen_version()
@@ -174,11 +198,15 @@ class RunRequests:
         is_of = getattr(current_context.get(), "is_of", None)
         return is_of is not None and is_of(self._client.island, self._name[:2])
 
+    def _is_in_handler(self) -> bool:
+        """Whether the caller is a failure handler of the run's actor."""
+        handles = getattr(current_context.get(), "_handles_failures_of", None)
+        return handles is not None and handles(self._client.island, self._name[:2])
+
     def _send_from_handler(self, method: str, *arguments: bytes) -> bool:
         """In a failure handler of the run's actor, add a change to the turn, and return True. If it
         took effect at once, a handler that runs again would find its own work in the way."""
-        handles = getattr(current_context.get(), "_handles_failures_of", None)
-        if handles is None or not handles(self._client.island, self._name[:2]):
+        if not self._is_in_handler():
             return False
         operation = self._operation(method, *arguments)
         return self._send_with_turn(operation, size=0, call=(method, *arguments))
@@ -213,14 +241,33 @@ class RunRequests:
         (actor,) = await self._ask("fetch", [("state", queued.key)])
         return bool(queued.note) or LoadedActor(*actor or ()).run not in ("", queued.id)
 
-    async def _retry(self, from_step: str | None, new_keys: bool | None) -> int | None:
+    async def _send_retry(self, options: bytes | None, keep_version: bool | None) -> int | None:
+        if keep_version is False and self._is_in_handler():
+            raise InvalidArgument("a handler's retry always keeps the version: remove keep_version")
+        if self._send_from_handler("retry_if_failed", options or _NO_OPTIONS):
+            return None
+        if keep_version is None:
+            is_automatic = current_context.get() is not None or is_in_step()
+            keep_version = is_automatic and await self._waiter.has_level(Feature.DEPENDENT_RUNS)
+        if keep_version or self._asking is not None:
+            await self._waiter.require(Feature.DEPENDENT_RUNS)
+            operation = self._operation("retry_for", options, not keep_version, self._asking)
+        elif options is None:
+            operation = self._operation("retry_run")
+        else:
+            operation = self._operation("retry_run_with", options)
+        return cast("int | None", await self._write(operation))
+
+    async def _retry(
+        self, from_step: str | None, new_keys: bool | None, keep_version: bool | None
+    ) -> int | None:
+        if keep_version is not None:
+            keep_version = flag("keep_version", keep_version)
         has_new_keys = new_keys is not None and flag("new_keys", new_keys)
         if from_step is None:
             if has_new_keys:
                 raise InvalidArgument("new_keys needs a from_step: name the step to go back to")
-            if self._send_from_handler("retry_if_failed", _NO_OPTIONS):
-                return None
-            return cast("int | None", await self._write(self._operation("retry_run")))
+            return await self._send_retry(None, keep_version)
         name = text("from_step", from_step)
         await self._waiter.require(Feature.NEW_KEYS if has_new_keys else Feature.JOURNALS_2)
         history = await self.history()
@@ -239,9 +286,7 @@ class RunRequests:
         # A host of release 0.12 or earlier reads only `from_step`, and would keep the keys.
         option = "new_keys_from" if has_new_keys else "from_step"
         options = pickle.dumps(((), {option: ids[0]}), 5)
-        version: int | None = None
-        if not self._send_from_handler("retry_if_failed", options):
-            version = await self._write(self._operation("retry_run_with", options))
+        version = await self._send_retry(options, keep_version)
         if new_keys is None and kept.calls:
             log.warning(
                 "%r is being retried, but these calls count as made, and will not be made again: "
@@ -291,15 +336,19 @@ class RunRequests:
             )
         return count == 1
 
-    async def delete(self) -> None:
+    async def delete(self, force: bool = False) -> None:
         """See `Run.delete`."""
+        force = flag("force", force)
         if self._send_from_handler("delete_if_ended"):
             return
         group, actor, id = self._name
         await self._waiter.require(Feature.WORKFLOWS)
         record = RunRecord._make(await self._ask("run", actor, id, False))
         keys = await read_kept_keys(self._ask, record)
-        deleted = await self._write(self._operation("delete_run"))
+        operation = self._operation("delete_run")
+        if (force or self._asking) and await self._waiter.has_level(Feature.DEPENDENT_RUNS):
+            operation = self._operation("delete_for", force, self._asking)
+        deleted = await self._write(operation)
         if deleted != (record.number, record.entries):
             return  # it may have been retried meanwhile, and that attempt may still need the keys
         for start in range(0, len(keys), _KEYS_PER_WRITE):  # only now, when there can be no retry

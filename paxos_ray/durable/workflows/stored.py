@@ -10,7 +10,7 @@ from paxos_ray.client.live_iterator import limit_of
 from paxos_ray.durable.calling import large_values
 from paxos_ray.durable.workflows.run import note_pickled
 from paxos_ray.handles.identified import Identified
-from paxos_ray.machines.actors.runs.values import REFERENCES_MAP
+from paxos_ray.machines.actors.runs.values import REFERENCES_MAP, digest_in, shared_prefix
 from paxos_ray.machines.pickling.changed_classes import unpack_result
 from paxos_ray.machines.values.checks import Duration
 from paxos_ray.retry import Deadline
@@ -27,10 +27,11 @@ class Stored(Identified, Generic[T_co]):
     argument, such as a list, it is not: call `get` there. It counts by its `digest`, both for `==`
     and when a replay recognizes a step.
 
-    The value lives as long as the run whose step has made it. `continue_as_new` keeps it only if
+    The value lives as long as the run whose step has made it, and as any run that has got this
+    object in its arguments, a signal or the result of a step. `continue_as_new` keeps it only if
     this object is in the arguments, or in the actor's attributes outside of its collections. You
-    can pass this object to any process or run, and keep it in a state, but that does not keep the
-    value. To keep it for longer, put it into a `large_map`."""
+    can pass this object to any process, send it in a message, and keep it in a state, but that does
+    not keep the value. To keep it for longer, put it into a `large_map`."""
 
     __slots__ = ("_client", "_key", "size")
 
@@ -58,8 +59,7 @@ class Stored(Identified, Generic[T_co]):
     @property
     def digest(self) -> str:
         """That of the value's bytes, in hex."""
-        _, _, digest = self._key.rpartition("/")
-        return digest
+        return digest_in(self._key)
 
     def get(self, *, timeout_s: Duration | None = None) -> T_co:
         """A new copy of the value. It blocks, so a coroutine needs `asyncio.to_thread`, and a
@@ -75,6 +75,10 @@ class Stored(Identified, Generic[T_co]):
         deadline = Deadline(limit_s)
         query = REFERENCES_MAP, "map.get", (self._key,)
         reference = self._client.read(query, limit_s).result(limit_s)
+        if reference is None:
+            shared = REFERENCES_MAP, "map.prefix", (shared_prefix(self.digest), 1)
+            rows, _ = self._client.read(shared, limit_s).result(limit_s)
+            reference = next((value for _, value, _ in rows), None)
         if reference is None:
             raise ValueLost(
                 f"{self!r} has no value any more: its run was deleted, has expired (see "

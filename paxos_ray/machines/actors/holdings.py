@@ -30,6 +30,9 @@ class Holdings:
     def __len__(self) -> int:
         return len(self._rows)
 
+    def __contains__(self, holding: Holding) -> bool:
+        return holding in self._rows
+
     def add(self, holding: Holding) -> None:
         """Add a holding, even one that was released."""
         self._rows[holding] = (0,)

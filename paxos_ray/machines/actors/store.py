@@ -18,6 +18,7 @@ from paxos_ray.machines.actors.methods.host_methods import HostMethods
 from paxos_ray.machines.actors.methods.inspection_methods import InspectionMethods
 from paxos_ray.machines.actors.methods.limit_methods import LimitMethods, without_refused
 from paxos_ray.machines.actors.methods.message_methods import MessageMethods
+from paxos_ray.machines.actors.methods.retry_methods import RetryMethods
 from paxos_ray.machines.actors.methods.run_methods import RunMethods
 from paxos_ray.machines.actors.methods.step_methods import StepMethods
 from paxos_ray.machines.actors.methods.version_methods import VersionMethods
@@ -85,6 +86,7 @@ _WHILE_HELD: Final = frozenset(
     (
         *MessageMethods.changes,
         *RunMethods.changes,
+        *RetryMethods.changes,
         *FamilyMethods.changes,
         *VersionMethods.changes,
         "set_retention",
@@ -105,6 +107,7 @@ class ActorStore(
     InspectionMethods,
     LimitMethods,
     MessageMethods,
+    RetryMethods,
     RunMethods,
     StepMethods,
     VersionMethods,
@@ -119,6 +122,7 @@ class ActorStore(
         """Become a part of a replica."""
         self.island = island
         self._runs.island = island
+        self._runs.dependencies.island = island
         self._runs.group = name
         self.name = name
 
@@ -392,7 +396,7 @@ class ActorStore(
                 )
                 answer: Fields = entries[:PAGE_FIELDS]
                 if request[0] != "journal":
-                    version = self._runs.versions.of(run) if run.entries else NO_VERSION
+                    version = self._runs.versions.if_any(run)
                     if version == (slot.version, False, False, ""):
                         version = NO_VERSION
                     if tenant := self._runs.attributes.of((key, id)).tenant:
@@ -445,6 +449,9 @@ class ActorStore(
         latest_paused = self.runs([PAUSED], before=maxsize, most=1)
         latest_failed = self.runs([FAILED], before=maxsize, most=1)
         has_served = any(slot.version for slot in self._hosts.slots)
+        if delivered := self.dependencies.delivered_count:
+            alarming = self.dependencies.alarming_failure()
+            latest_failed = [] if alarming is None else [self._for_programs(alarming, b"")]
         summary: Summary = {
             **self._hosts.summary(),
             **self.backlog(),
@@ -459,6 +466,7 @@ class ActorStore(
             "runs": self._runs.counts(),
             "stuck": [*latest_paused, *latest_failed],
             "failures": self._runs.failures.count,
+            "delivered": delivered,
             "detached": self._runs.steps.attempt_count,
             "without_node": self._runs.steps.without_node(),
             "dying": self._runs.steps.dying(),
@@ -469,6 +477,8 @@ class ActorStore(
             del summary["detached"], summary["without_node"]
         if not summary["failures"]:
             del summary["failures"]
+        if not delivered:
+            del summary["delivered"]
         if summary["dying"] is None:
             del summary["dying"]
         return summary

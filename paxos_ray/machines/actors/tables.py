@@ -17,6 +17,7 @@ from typing import Any, Final
 from paxos_ray.machines.actors.holdings import Holdings
 from paxos_ray.machines.actors.schema.attribute_rows import RunAttributes, Tags
 from paxos_ray.machines.actors.schema.cron_rows import StoredCron, TimerName
+from paxos_ray.machines.actors.schema.dependency_rows import RunFacts
 from paxos_ray.machines.actors.schema.family_rows import Link, Order, PlaceOwner, Retries, Sweep
 from paxos_ray.machines.actors.schema.holders import tag_of_run
 from paxos_ray.machines.actors.schema.idle_rows import IdleCheck
@@ -387,6 +388,21 @@ class Tables:
             Retries, row_bytes=ITEM_BYTES, place=self._at("retries")
         )
 
+        self.run_facts: Table[RunKey, RunFacts] = Table(
+            RunFacts, row_bytes=2 * ITEM_BYTES, place=self._at("run facts")
+        )
+        self.undelivered_failures = self.run_facts.index(
+            lambda _, failed_number: failed_number,
+            where=lambda _, failed_number, is_delivered: failed_number and not is_delivered,
+            name="undelivered",
+            is_unique=True,
+        )
+        self.failed_per_delivery = self.run_facts.counts(
+            lambda _, is_delivered: int(is_delivered),
+            where=lambda _, failed_number: failed_number,
+            name="per delivery",
+        )
+
         # by guest
         self.shared_places: Table[RunKey, PlaceOwner] = Table(
             PlaceOwner, row_bytes=2 * ITEM_BYTES, place=self._at("shared places")
@@ -394,6 +410,11 @@ class Tables:
         self.guests_by_owner = self.shared_places.index(
             lambda guest, number: (number, *guest), name="by owner"
         )
+
+    def is_handler(self, run: RunRecord) -> bool:
+        """Whether a run handles the failure of another one, whose admission and version it has."""
+        facts = self.run_facts.get((run.key, run.id))
+        return facts is not None and facts.is_handler
 
     def lane_of(self, limit: str, run: RunKey) -> Lane:
         """That in which a run, or its step, waits for a limit."""

@@ -224,6 +224,8 @@ def test_an_interrupted_batch_leaves_no_error_unheard(refunds, caplog):
         raise errors.pop(0)
 
     with pytest.raises(SystemExit):
-        bulk.Bulk(refunds, 30).apply(interrupt, [bulk.Listed("sann", "r", ())] * 2, "Cancelled")
+        bulk.Bulk(refunds, 30).apply(
+            interrupt, [bulk.Listed("sann", "r", 1, "queued", ())] * 2, "Cancelled"
+        )
     gc.collect()
     assert "never retrieved" not in caplog.text

@@ -377,3 +377,63 @@ def test_a_replay_says_that_a_value_is_lost(island, start, stores, monkeypatch):
     stores._pieces.clear()
     run.signal("go")
     assert "ValueLost" in reaches(run, "failed").error  # the test island pauses only for new code
+
+
+@pytest.mark.parametrize(
+    ("child", "parent"),
+    [
+        ("return made", "got = await step(child)"),
+        (f"return made, bytes({SIZE})", "got, _ = await step(child)"),
+        ("return me.signal('value', [made])", "child.send(); (got,) = await receive('value')"),
+        (
+            "me.signal('value', made); context().continue_as_new('end')",
+            "child.send(); got = await receive('value')",
+        ),
+        ("return made", "got = x or context().continue_as_new(await step(child))"),
+    ],
+)
+def test_a_run_keeps_the_values_that_it_has_got(island, deploy, keys, child, parent):
+    body = f"""
+        me = context().actors.run("a", "r")
+        child, receive = context().actors["b"].place, context().receive
+        if x == "end":
+            return
+        if context().key == "b":
+            made = await step.options(by_reference=True)(bytes, 9)
+            {child}
+        {parent}
+        await receive("go")
+        return await step(len, got), got
+    """
+    orders = deploy(body)
+    run = orders["a"].place.options(run_id="r").start()
+    island.advance(TWO_DAYS)
+    assert [each.key for each in orders.runs()] == ["a"]
+    run.signal("go")
+    size, stored = run.result(SOON_S)
+    assert (size, stored.get()) == (9, bytes(9))
+    run.delete()
+    assert keys() == 0
+
+
+@pytest.mark.parametrize("end", ["continue", "retire"])
+def test_a_queued_run_keeps_a_value_among_its_arguments(island, deploy, keys, end):
+    body = """
+        if x == "make":
+            return await step.options(by_reference=True)(bytes, 9)
+        if x is not None:
+            await step(note, x)
+        await context().receive("go")
+        context().continue_as_new()
+    """
+    orders = deploy(body)
+    maker = orders["a"].place.start("make")
+    ahead = orders["b"].place.start()
+    queued = orders["b"].place.start(maker.result(SOON_S))
+    maker.delete()
+    ahead.cancel()
+    island.advance(0)
+    assert outside.notes == [bytes(9)]
+    island.retire("orders") if end == "retire" else queued.signal("go")
+    island.advance(0)
+    assert keys() == 0

@@ -283,7 +283,7 @@ def test_the_child_of_a_parent_that_waits_can_be_deleted_or_retired(island, shop
         await step(lambda: (note({SHOP}.pay.start().id), {SHOP}.pay(), hold("work")))
     """)
     outside.wait("work")
-    shops.run("s", outside.notes[0]).delete()
+    shops.run("s", outside.notes[0]).delete(force=True)
     restore(island)
     island.retire("shops")
     outside.release("work")
@@ -338,7 +338,7 @@ def test_a_timer_removes_no_other_failed_run(island, pollers):
     pollers["a"].begin("one", "other")
     latest, *_ = failed_after(island, pollers, 1)
     pollers.run("a", latest).retry()
-    assert len(failed_after(island, pollers, 4)) == 1 + 3 + 1 + 2 * 2
+    assert len(failed_after(island, pollers, 4)) == 1 + 3 + 2 * 2
 
 
 def test_the_failed_runs_of_all_timers_have_a_limit(island, pollers, monkeypatch):

@@ -159,9 +159,9 @@ def test_a_host_of_an_earlier_release_does_not_go_back_with_the_same_keys(
 ):
     retry = ActorRuns.retry
 
-    def as_read_by_such_a_host(runs, context, run, options):
+    def as_read_by_such_a_host(runs, context, run, may_move, options):
         known = {"from_step": pickle.loads(options)[1].get("from_step", "")}
-        retry(runs, context, run, pickle.dumps(((), known)))
+        retry(runs, context, run, may_move, pickle.dumps(((), known)))
 
     run = fail(start, ORDER.format(options=""))
     monkeypatch.setattr(ActorRuns, "retry", as_read_by_such_a_host)

@@ -25,7 +25,7 @@ class RunLimit:
 
     def may_begin(self, run: RunRecord) -> bool:
         """Whether a new run need not wait."""
-        return self._queue.may_pass(self._lane_of(run), None)
+        return self._queue.may_pass(self._lane_of(run), None) or self._tables.is_handler(run)
 
     def note_state(self, old: RunRecord | None, new: RunRecord, context: Context) -> None:
         """A record was stored with another state, unless both states are among the `BEGUN`."""
@@ -35,7 +35,7 @@ class RunLimit:
         if old is not None:
             self._remove(old, is_admitted=new.state in BEGUN)
         self._add(new)
-        if new.state in BEGUN:
+        if new.state in BEGUN and not tables.is_handler(new):
             self._permits.count_start(self._lane_of(new), context)
 
     @contextmanager

@@ -32,7 +32,7 @@ from paxos_ray.machines.actors.turns.items import ActorItems
 from paxos_ray.machines.actors.turns.mail import ActorMail
 from paxos_ray.machines.actors.turns.states import ActorStates
 from paxos_ray.machines.context import Context
-from paxos_ray.machines.errors import UnknownRun, WrongRunState
+from paxos_ray.machines.errors import UnknownMethod, UnknownRun, WrongRunState
 from paxos_ray.machines.level import Feature
 from paxos_ray.machines.standard.backlog import OVER_QUOTA, Backlog
 from paxos_ray.machines.standard.base import Standard, check_quota, first
@@ -109,7 +109,9 @@ class StoreBase(Standard):
             elif order != SIGNAL_RUN:
                 self._runs.note_late_cancellation(context, key, id)
             return False
-        self._runs.send(context, key, id, order, payload)
+        number = self._runs.send(context, key, id, order, payload)
+        if order != SIGNAL_RUN:
+            self._runs.dependencies.note(context, (key, id), cancellation=number)
         return True
 
     def _for_programs(self, run: RunRecord, payload: bytes) -> Fields:
@@ -153,6 +155,12 @@ class StoreBase(Standard):
                 "deleted, or has expired (see keep_runs_s of island.actors)"
             )
         return _as_known_to_programs(run)
+
+    def _check_workflow(self, method: str) -> None:
+        deployment: Any = self._hosts.deployment
+        if method not in deployment.get("workflows", ()):
+            name = f"{deployment['class']}.{method}"
+            raise UnknownMethod(f"{name} is not marked with @paxos_ray.workflow")
 
     def _check_room(self, context: Context) -> None:
         """Raises `TooManyMessages`, `IslandFull`."""

@@ -7,7 +7,14 @@ from typing import Any, Final
 
 from paxos_ray.machines.actors.methods.base import StoreBase
 from paxos_ray.machines.actors.schema.attribute_rows import NO_ATTRIBUTES
-from paxos_ray.machines.actors.schema.family_rows import FamilyPage, Link, Parent, ParentId
+from paxos_ray.machines.actors.schema.family_rows import (
+    MAX_ANCESTORS,
+    PARENT,
+    FamilyPage,
+    Link,
+    Parent,
+    ParentId,
+)
 from paxos_ray.machines.actors.schema.keys import slot_of
 from paxos_ray.machines.actors.schema.rows import FAILED, AttemptRow, SentRow
 from paxos_ray.machines.actors.schema.run_rows import (
@@ -25,7 +32,7 @@ from paxos_ray.machines.actors.schema.run_rows import (
 from paxos_ray.machines.actors.schema.run_rows import FAILED as RUN_FAILED
 from paxos_ray.machines.actors.turns.mail import FiredMessage
 from paxos_ray.machines.context import Context
-from paxos_ray.machines.level import Feature
+from paxos_ray.machines.level import LEVEL, Feature
 from paxos_ray.machines.standard.base import first
 from paxos_ray.machines.standard.method_spec import change, query, since
 from paxos_ray.machines.standard.page_limit import PAGE_ENTRIES
@@ -35,18 +42,14 @@ from paxos_ray.machines.values.argument_kinds import (
     POSITIVE,
     TEXT,
     ArgumentKind,
-    rows_of,
 )
 from paxos_ray.machines.values.paged_snapshot import Fields
 
 _MESSAGES: Final = "actors.post", "actors.deliver"
 _NEVER: Final = 1 << 62
-_PARENTS: Final = rows_of(Parent)
-_PARENT: Final = ArgumentKind("a run", lambda value: _PARENTS.fits([value]))
 _CHANGE: Final = ArgumentKind("a start or a message", lambda value: value in STARTS + _MESSAGES)
 _START: Final = ArgumentKind("a start", lambda value: value in STARTS)
 _ARGUMENTS: Final = ArgumentKind("a tuple", lambda value: type(value) is tuple)
-_MAX_ANCESTORS: Final = 100  # that are searched for an owner; part of `Feature.SHARED_PLACES`
 _for_families = since(Feature.FAMILIES)
 
 
@@ -56,7 +59,7 @@ class FamilyMethods(StoreBase):
     __slots__ = ()
 
     @_for_families
-    @change(parent=_PARENT, method=_CHANGE, arguments=_ARGUMENTS)
+    @change(parent=PARENT, method=_CHANGE, arguments=_ARGUMENTS)
     def for_parent(self, context: Context, parent: Fields, method: str, arguments: Fields) -> int:
         """Start a run, or accept a message, with the change `method`, and return its result. The
         run that this creates, now or later, is a child of `parent`."""
@@ -75,7 +78,7 @@ class FamilyMethods(StoreBase):
         return number
 
     @since(Feature.SHARED_PLACES)
-    @change(parent=_PARENT, method=_START, arguments=_ARGUMENTS)
+    @change(parent=PARENT, method=_START, arguments=_ARGUMENTS)
     def in_parents_place(
         self, context: Context, parent: Fields, method: str, arguments: Fields
     ) -> int:
@@ -90,7 +93,7 @@ class FamilyMethods(StoreBase):
         return number
 
     @_for_families
-    @change(parent=_PARENT, key=TEXT, id=TEXT)
+    @change(parent=PARENT, key=TEXT, id=TEXT)
     def adopt_run(self, context: Context, parent: Fields, key: str, id: str) -> None:
         """A call from `parent` has created a run. Its host sends this with the same commit."""
         if self._runs.get(key, id) is not None:
@@ -131,48 +134,64 @@ class FamilyMethods(StoreBase):
         return tuple(FamilyPage(self._parent_of((key, id)), children, total, cursor))
 
     @since(Feature.RETRIED_CHILDREN)
-    @change(parent=_PARENT, key=TEXT, id=TEXT)
+    @change(parent=PARENT, key=TEXT, id=TEXT)
     def retry_child(self, context: Context, parent: Fields, key: str, id: str) -> bool:
         """A step of `parent` waits for a run. Retry that if it is a failed child, and its retry is
-        due. Returns whether the run is under way now."""
+        due. Returns whether the run is under way now. If not, the step gets its outcome."""
         run = self._known(key, id)
-        if not self.is_failed_child(parent, key, id):
-            return run.state not in ENDED
-        group, parent_key, parent_id, _ = Parent._make(parent)
-        made = self._stores[group].count_retries((parent_key, parent_id))
-        if made < self._runs.families.retries_of((key, id)).due:
-            return False
-        self._runs.retry(context, run)
-        return True
+        asking = Parent._make(parent)
+        dependencies = self._runs.dependencies
+        if self._is_retry_due(context, asking, run):
+            self._runs.retry(context, run, dependencies.may_move_with_parent(run))
+            dependencies.note(context, (key, id), is_delivered=False)
+            return True
+        if (asking.group, asking.key) != (self.name, key):  # its handler may read its error
+            dependencies.note_delivery(context, run)
+        return run.state not in ENDED
 
     @since(Feature.RETRIED_CHILDREN)
-    @change(parent=_PARENT, key=TEXT, id=TEXT, is_wanted=FLAG)
+    @change(parent=PARENT, key=TEXT, id=TEXT, is_wanted=FLAG)
     def plan_retry(
         self, context: Context, parent: Fields, key: str, id: str, is_wanted: bool
     ) -> None:
         """Make the retry of a failed child due at once; or never, unless it `is_wanted`. No other
         step can take back a "never": the work that has replaced the child stays done."""
         families = self._runs.families
-        if self.is_failed_child(parent, key, id) and families.retries_of((key, id)).due != _NEVER:
+        if not self._is_failed_child(context.level, Parent._make(parent), (key, id)):
+            return
+        if families.retries_of((key, id)).due != _NEVER:
             families.plan_retry((key, id), due=0 if is_wanted else _NEVER)
+        # A host of release 0.13 may have taken the error without `retry_child`.
+        self._runs.dependencies.note_delivery(context, self._known(key, id))
 
     @since(Feature.RETRIED_CHILDREN)
-    @query(parent=_PARENT, key=TEXT, id=TEXT)
+    @query(parent=PARENT, key=TEXT, id=TEXT)
     def is_failed_child(self, parent: Fields, key: str, id: str) -> bool:
         """Whether a run has failed, and is one that `parent` may retry. A parent that cleans up
         retries only the children that it has started for that."""
-        asking = Parent._make(parent)
-        run = self._runs.get(key, id)
-        link = self._runs.families.link_of((key, id))
+        return self._is_failed_child(LEVEL, Parent._make(parent), (key, id))
+
+    def _is_failed_child(self, level: int, asking: Parent, name: RunKey) -> bool:
+        run = self._runs.get(*name)
+        link = self._runs.families.link_of(name)
         if run is None or run.state != RUN_FAILED or link is None:
             return False
-        if (link.group, link.key, link.id) != (asking.group, asking.key, asking.id):
+        if not self._runs.dependencies.is_parent(asking, run):
             return False
         deployment: Any = self._hosts.deployment
-        order = self._runs.families.order_of((key, id))
+        order = self._runs.families.order_of(name)
         is_given_up = order is not None or (asking.is_cleanup and not link.is_cleanup)
-        is_workflow = run.method in deployment.get("workflows", ())
-        return is_workflow and not is_given_up and self._parent_of((key, id)) is not None
+        has_code = run.method in deployment.get("workflows", ())
+        if level >= Feature.DEPENDENT_RUNS:
+            is_given_up |= self._runs.families.retries_of(name).is_cancelled
+            has_code |= self._runs.versions.of(run).is_pinned
+        return has_code and not is_given_up and self._parent_of(name) is not None
+
+    def _is_retry_due(self, context: Context, asking: Parent, run: RunRecord) -> bool:
+        if not self._is_failed_child(context.level, asking, (run.key, run.id)):
+            return False
+        made = self._stores[asking.group].count_retries((asking.key, asking.id))
+        return made >= self._runs.families.retries_of((run.key, run.id)).due
 
     # -- for the other stores and the replica ---------------------------------------------------
 
@@ -263,7 +282,7 @@ class FamilyMethods(StoreBase):
         """This run if it is of this group, or else its nearest ancestor that is."""
         group = parent.group
         name = parent.key, parent.id
-        for _ in range(_MAX_ANCESTORS):
+        for _ in range(MAX_ANCESTORS):
             store = self._stores.get(group)
             if store is self:
                 return self._runs.get(*name)

@@ -3,7 +3,6 @@
 from __future__ import annotations
 
 from collections.abc import Sequence
-from contextlib import suppress
 from itertools import chain
 from typing import Any, Final
 
@@ -29,10 +28,7 @@ from paxos_ray.machines.actors.schema.run_rows import (
     CONTINUED,
     END_RUN,
     ENDED,
-    FAILED,
     PAGE_FIELDS,
-    PAUSED,
-    RESUME_RUN,
     SIGNAL_RUN,
     STARTS,
     OutputPage,
@@ -40,9 +36,9 @@ from paxos_ray.machines.actors.schema.run_rows import (
     RunRow,
     RunsWithOutput,
 )
-from paxos_ray.machines.actors.schema.search_rows import FILTER, Found, RunFilter, stage_of
+from paxos_ray.machines.actors.schema.search_rows import FILTER, Found, RunFilter
 from paxos_ray.machines.context import Context
-from paxos_ray.machines.errors import IdempotencyConflict, UnknownMethod, WrongRunState
+from paxos_ray.machines.errors import IdempotencyConflict, WrongRunState
 from paxos_ray.machines.level import Feature
 from paxos_ray.machines.operations import is_same_call
 from paxos_ray.machines.standard.base import first
@@ -69,16 +65,6 @@ _START: Final = ArgumentKind("a start", lambda value: value in _ALL_STARTS)
 _WITH_VALUE: Final = ArgumentKind(
     "a change that can bring a large value",
     lambda value: value in ("", *_ALL_STARTS, "actors.notify_run", WITH_ATTRIBUTES),
-)
-_OF_LISTED_RUN: Final = ArgumentKind(
-    "a cancellation, a retry or a deletion",
-    lambda value: (
-        value
-        in (
-            *("actors.notify_run", "actors.cancel_tree"),
-            *("actors.retry_run", "actors.retry_run_with", "actors.delete_run"),
-        )
-    ),
 )
 _MAX_LISTED_KEYS: Final = 10_000
 _ARGUMENTS: Final = ArgumentKind("a tuple", lambda value: type(value) is tuple)
@@ -165,77 +151,6 @@ class RunMethods(StoreBase):
         """Signal or cancel a run. Returns whether it has not ended yet."""
         return self._notify_run(context, key, id, order, payload, is_committed)
 
-    @_for_runs
-    @change(key=TEXT, id=TEXT)
-    def retry_run(self, context: Context, key: str, id: str) -> int | None:
-        """Have a failed or paused run replayed. Returns as `_version_after_retry`."""
-        run = self._known(key, id)
-        if run.state == FAILED:
-            self._check_retry(run)
-            self._runs.retry(context, run)
-        elif run.state == PAUSED:
-            if (row := self._runs.versions.of(run)).is_pinned:
-                self._runs.versions.change(context, run, row._replace(is_moving=True, misfit=""))
-            self._runs.send(context, key, id, RESUME_RUN)
-        else:
-            raise WrongRunState(f"the run {id!r} cannot be retried: it is {run.state}, not failed")
-        return self._version_after_retry(context, run)
-
-    @since(Feature.JOURNALS_2)
-    @change(key=TEXT, id=TEXT, options=BYTES)
-    def retry_run_with(self, context: Context, key: str, id: str, options: bytes) -> int | None:
-        """As `retry_run`, for a failed run. Its host reads the `options`."""
-        run = self._known(key, id)
-        if run.state != FAILED:
-            raise WrongRunState(f"the run {id!r} cannot go back: it is {run.state}, not failed")
-        self._check_retry(run)
-        self._runs.retry(context, run, options)
-        return self._version_after_retry(context, run)
-
-    @_for_runs
-    @change(key=TEXT, id=TEXT)
-    def delete_run(self, context: Context, key: str, id: str) -> tuple[int, int] | None:
-        """Remove a run that has ended. Returns its number, and the length of its journal."""
-        run = self._known(key, id)
-        if run.state not in ENDED:
-            raise WrongRunState(f"the run {id!r} is {run.state}: cancel it before you delete it")
-        self._runs.delete(context, run)
-        if context.level < Feature.CHECKED_DELETIONS:
-            return None
-        return run.number, run.entries
-
-    @since(Feature.FAILURE_HANDLERS)
-    @change(key=TEXT, id=TEXT, options=BYTES)
-    def retry_if_failed(self, context: Context, key: str, id: str, options: bytes) -> None:
-        """As `retry_run_with`, for a handler's message. It has no effect in place of an error, nor
-        on a run that was cancelled meanwhile."""
-        run = self._runs.get(key, id)
-        is_cancelled = self._runs.families.retries_of((key, id)).is_cancelled
-        if run is not None and run.state == FAILED and not is_cancelled:
-            with suppress(UnknownMethod):
-                self._check_retry(run)
-                self._runs.retry(context, run, options)
-
-    @since(Feature.FAILURE_HANDLERS)
-    @change(key=TEXT, id=TEXT)
-    def delete_if_ended(self, context: Context, key: str, id: str) -> None:
-        """As `delete_run`, for a handler's message. It has no effect in place of an error. A parent
-        may not have read the run's error yet."""
-        run = self._runs.get(key, id)
-        if run is not None and run.state in ENDED:
-            self._runs.delete_when_freed(context, run)
-
-    @since(Feature.RUN_SEARCH)
-    @change(key=TEXT, id=TEXT, stage=_ARGUMENTS, method=_OF_LISTED_RUN, arguments=_ARGUMENTS)
-    def if_unchanged(
-        self, context: Context, key: str, id: str, stage: Fields, method: str, arguments: Fields
-    ) -> list[Any]:
-        """Make the change `method` if the run's `stage_of` still begins with `stage`. Returns a
-        list with its result, or else an empty one."""
-        if stage_of(self._known(key, id))[: len(stage)] != stage:
-            return []
-        return [self.apply(method, arguments, context)]
-
     @since(Feature.RUN_VALUES)
     @change(
         key=TEXT, id=TEXT, digest=TEXT, reference=PLAIN, method=_WITH_VALUE, arguments=_ARGUMENTS
@@ -256,6 +171,13 @@ class RunMethods(StoreBase):
         if self._runs.get(key, id) is not None:
             self.island.values.keep(context, self._runs.holder(key, id), digest, reference)
         return result
+
+    @since(Feature.DEPENDENT_RUNS)
+    @change(key=TEXT, id=TEXT, keys=list_of(TEXT))
+    def share_values(self, context: Context, key: str, id: str, keys: list[str]) -> None:
+        """Let a run keep the values with these `keys`, which a large value of its own names."""
+        if self._runs.get(key, id) is not None:
+            self.island.values.share(context, self._runs.holder(key, id), keys)
 
     @_for_runs
     @change(keys=list_of(_KEY))
@@ -409,27 +331,6 @@ class RunMethods(StoreBase):
     def _retain_run(self, holder: str, key: str, id: str) -> None:
         if self.island.is_open(holder) and self._runs.get(key, id) is not None:
             self._runs.retained.add(holder, key, id)
-
-    def _check_workflow(self, method: str) -> None:
-        deployment: Any = self._hosts.deployment
-        if method not in deployment.get("workflows", ()):
-            name = f"{deployment['class']}.{method}"
-            raise UnknownMethod(f"{name} is not marked with @paxos_ray.workflow")
-
-    def _check_retry(self, run: RunRecord) -> None:
-        if not self._runs.versions.of(run).is_pinned:
-            self._check_workflow(run.method)
-
-    def _version_after_retry(self, context: Context, run: RunRecord) -> int | None:
-        """0 if its host has yet to choose between two. None below `Feature.PINNED_RUNS`, and for a
-        run that is not pinned and may pause again."""
-        if context.level < Feature.PINNED_RUNS:
-            return None
-        row = self._runs.versions.of(run)
-        current = self._hosts.version
-        if row.version in (0, current):
-            return current
-        return 0 if row.is_pinned else None if run.state == PAUSED else current
 
     def _with_versions(self, records: list[Fields]) -> Fields:
         runs = list(map(RunRecord._make, records))

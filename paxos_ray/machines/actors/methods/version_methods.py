@@ -3,16 +3,15 @@
 from __future__ import annotations
 
 from collections.abc import Sequence
-from typing import Final
 
 from paxos_ray.machines.actors.methods.base import StoreBase
 from paxos_ray.machines.actors.schema.answers import VersionsSummary
-from paxos_ray.machines.actors.schema.item_rows import are_pairs
 from paxos_ray.machines.actors.schema.run_rows import (
     BEGUN,
     MOVE,
     PAUSED,
     RESUME_RUN,
+    RUN_KEYS,
     RunKey,
     RunRecord,
 )
@@ -20,10 +19,9 @@ from paxos_ray.machines.context import Context
 from paxos_ray.machines.errors import UnknownObject, WrongRunState
 from paxos_ray.machines.level import Feature
 from paxos_ray.machines.standard.method_spec import change, query, since
-from paxos_ray.machines.values.argument_kinds import POSITIVE, TEXT, ArgumentKind, list_of
+from paxos_ray.machines.values.argument_kinds import POSITIVE, TEXT
 from paxos_ray.machines.values.paged_snapshot import Fields
 
-_RUNS: Final = list_of(ArgumentKind("a key and an id", lambda value: are_pairs([value])))
 _for_pinned_runs = since(Feature.PINNED_RUNS)
 
 
@@ -47,7 +45,7 @@ class VersionMethods(StoreBase):
         return row.version
 
     @_for_pinned_runs
-    @change(runs=_RUNS)
+    @change(runs=RUN_KEYS)
     def move_runs(self, context: Context, runs: Sequence[RunKey]) -> None:
         """Have the current code tried on those of the runs that have begun with other code, and
         have not ended."""
@@ -62,7 +60,7 @@ class VersionMethods(StoreBase):
                 self._runs.send(context, key, id, RESUME_RUN, MOVE)
 
     @_for_pinned_runs
-    @query(runs=_RUNS)
+    @query(runs=RUN_KEYS)
     def run_versions(self, runs: Sequence[RunKey]) -> list[tuple[Fields, Fields] | None]:
         """The `RunRecord` and the `RunVersion` of each of the runs; None for one that is gone."""
         found = (self._runs.get(key, id) for key, id in runs)

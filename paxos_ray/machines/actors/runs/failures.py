@@ -15,11 +15,13 @@ from paxos_ray.machines.standard.base import natural
 
 
 class Handler(NamedTuple):
-    """The `method` that gets a failure. The id of its message has the `mark`."""
+    """The `method` that gets a failure. The id of its message has the `mark`. If it is a
+    workflow in the code of a pinned run, this has that `version`, and else 0."""
 
     method: str
     is_workflow: bool
     mark: str = ""
+    version: int = 0
 
 
 class Failures:
@@ -44,7 +46,8 @@ class Failures:
             own: Any = hosts.deployment_of(version.version)
             if method := handler_in(own, run.method):
                 if method in own["workflows"] or method in workflows:
-                    return Handler(method, method in workflows)  # a new run has the host's code
+                    pinned = version.version if method in own["workflows"] else 0
+                    return Handler(method, method in workflows, version=pinned)
                 return Handler(method, is_workflow=False, mark=f"{PINNED_MARK}{version.version}")
         method = handler_in(hosted, run.method)
         return Handler(method, method in workflows) if method else None

@@ -19,6 +19,7 @@ from paxos_ray.machines.actors.limits.permits import ActorPermits
 from paxos_ray.machines.actors.limits.requests import StepRequests
 from paxos_ray.machines.actors.limits.run_limit import RunLimit
 from paxos_ray.machines.actors.runs.attributes import Attributes
+from paxos_ray.machines.actors.runs.dependencies import Dependencies
 from paxos_ray.machines.actors.runs.expiry import RunExpiry
 from paxos_ray.machines.actors.runs.failures import Failures
 from paxos_ray.machines.actors.runs.families import Families
@@ -29,10 +30,11 @@ from paxos_ray.machines.actors.runs.search import RunSearch
 from paxos_ray.machines.actors.runs.shared_places import SharedPlaces
 from paxos_ray.machines.actors.runs.steps import ActorSteps
 from paxos_ray.machines.actors.runs.timer_runs import TimerRuns
+from paxos_ray.machines.actors.runs.values import STORED, stored_keys
 from paxos_ray.machines.actors.runs.versions import RunVersions
 from paxos_ray.machines.actors.runs.wall_clock import wall_ms
 from paxos_ray.machines.actors.schema.attribute_rows import NO_ATTRIBUTES, RunAttributes
-from paxos_ray.machines.actors.schema.failure_messages import arguments_for
+from paxos_ray.machines.actors.schema.failure_messages import HANDLER_PREFIX, arguments_for
 from paxos_ray.machines.actors.schema.family_rows import ParentId, PlaceOwner
 from paxos_ray.machines.actors.schema.holders import (
     RUN_HOLDER_LENGTH,
@@ -65,6 +67,7 @@ from paxos_ray.machines.actors.schema.run_rows import (
     FAILED,
     FINAL,
     FOR_RUNS,
+    NO_OPTIONS,
     NOTE,
     OFFER,
     PAUSED,
@@ -98,7 +101,6 @@ MAX_LATE_SIGNALS: Final = 1_000
 
 _TIMER_ID: Final = 1  # those that hosts choose are far higher
 _WOKEN_PER_ENTRY: Final = 200
-_NO_ARGUMENTS: Final = b"\x80\x05)}\x86."  # the pickle of ((), {})
 _DROPPED: Final = "it was cancelled or dropped before it began, or its method is no workflow now"
 
 
@@ -109,6 +111,7 @@ class ActorRuns:
         *("_expiry", "_hosts", "_last", "_mail", "_of_timers", "_places", "_runs", "_tables"),
         *("families", "island", "journals", "requests", "retained", "steps", "versions"),
         *("_limit", "_permits", "admission", "attributes", "failures", "group", "search"),
+        "dependencies",
     )
 
     island: IslandServices
@@ -140,6 +143,7 @@ class ActorRuns:
         self.steps = ActorSteps(tables, permits)
         self.versions = RunVersions(tables, hosts)
         self.failures = Failures(hosts, self.versions)
+        self.dependencies = Dependencies(tables, hosts, mail, self.families, self.failures)
         self._permits = permits
         self._limit = RunLimit(tables, permits, self.admission)
 
@@ -227,6 +231,8 @@ class ActorRuns:
         """Create a run. Returns the number of its message."""
         run = self._new(context, key, id, call.method, digest)
         self._replace(context, None, run._replace(payload=call.payload))
+        if STORED in call.payload:
+            self._share_values(context, (key, id), call.payload)
         return self._mail.add_for_run(context, key, id, call)
 
     def set_attributes(self, context: Context, name: RunKey, attributes: RunAttributes) -> None:
@@ -237,9 +243,16 @@ class ActorRuns:
         with self._limit.changing_attributes(name):
             self.attributes.put(name, attributes)
 
-    def retry(self, context: Context, run: RunRecord, options: bytes = _NO_ARGUMENTS) -> None:
-        """Queue a failed run again. Its host gets the `options` in place of arguments."""
-        self._of_timers.remove(run)
+    def retry(
+        self, context: Context, run: RunRecord, may_move: bool, options: bytes = NO_OPTIONS
+    ) -> None:
+        """Queue a failed run again. If it is pinned, it keeps its version unless it `may_move`. Its
+        host gets the `options` in place of arguments."""
+        if context.level >= Feature.DEPENDENT_RUNS:
+            self._of_timers.note_retry(run)
+        else:
+            self._of_timers.remove(run)
+        self.dependencies.note_retry(context, run, may_move)
         self._expiry.times.pop((run.key, run.id))
         self.families.lift((run.key, run.id))
         if context.level >= Feature.RETRIED_CHILDREN:
@@ -250,6 +263,9 @@ class ActorRuns:
         if context.level >= Feature.JOURNALS_2:  # see `_was_retried`
             queued = queued._replace(changed_ms=max(wall_ms(context), run.created_ms + 1))
         self._replace(context, run, queued)
+        if not may_move and context.level >= Feature.DEPENDENT_RUNS:
+            staying = self.versions.of(queued)._replace(is_moving=False)
+            self.versions.change(context, queued, staying)
         signals = [*run.signals, *self._take_back_signals(context, run)]
         self.send(context, run.key, run.id, run.method, payload)
         for signal in signals:
@@ -268,10 +284,16 @@ class ActorRuns:
             self._mail.finish(context, AttemptRow(slot, number, HANDLED))
         return [payload for _, payload in waiting]
 
-    def send(self, context: Context, key: str, id: str, method: str, payload: bytes = b"") -> None:
-        """Add a message for a run."""
+    def send(self, context: Context, key: str, id: str, method: str, payload: bytes = b"") -> int:
+        """Add a message for a run, and return its number."""
+        if STORED in payload:
+            self._share_values(context, (key, id), payload)
         call = Delivery(NO_TIMER, method, len(payload), payload)
-        self._mail.add_for_run(context, key, id, call)
+        return self._mail.add_for_run(context, key, id, call)
+
+    def _share_values(self, context: Context, name: RunKey, payload: bytes) -> None:
+        """Let a run keep the value of each `Stored` in a payload that it has got."""
+        self.island.values.share(context, self.holder(*name), stored_keys(payload))
 
     def apply(self, context: Context, row: RunRow) -> None:
         """Apply the row of a commit. A call, a timer or a plain message creates its run so."""
@@ -301,6 +323,9 @@ class ActorRuns:
         if row.unread != UNCHANGED:
             self._set_unread(run, row.unread)
         self.journals.append(run, row.entries, row.output)
+        for entry in row.entries:
+            if STORED in entry:
+                self._share_values(context, (run.key, run.id), entry)
         new = run.after(row, wall_ms(context))
         if is_continued and context.level >= Feature.DROPPED_OUTPUT:
             self.journals.old_output.note_continuation(new)
@@ -438,6 +463,7 @@ class ActorRuns:
         self.retained.remove(run.key, run.id)
         self.versions.remove(run)
         self.families.remove((run.key, run.id))
+        self._tables.run_facts.pop((run.key, run.id))
         self.island.values.drop(context, self.holder(run.key, run.id))
         self._runs.pop((run.key, run.id))
         if self._tables.run_attributes:
@@ -478,23 +504,11 @@ class ActorRuns:
             if self.retained.is_retained(*name):
                 continue
             run = self._runs[name]
-            if run.state == FAILED and self._may_await_handler(run):
+            if self.dependencies.awaits_handler(run):
                 self._expiry.put_off(context, name)
             else:
                 self._expiry.count_deletion(context, run)
                 self.delete(context, run)
-
-    def _may_await_handler(self, failed: RunRecord) -> bool:
-        """Whether the handler of a run may yet retry it. Looking through its actor's messages would
-        take too long, so any may be for that handler, unless the first is a later start."""
-        mail = next(self._mail.for_actor(failed.key), None)
-        queued = None if mail is None else self.get(failed.key, mail.id)
-        has_mail = mail is not None and (queued is None or queued.created_ms <= failed.changed_ms)
-        active = self.get(failed.key, self.active(failed.key))
-        handler = self.failures.handler_of(failed) if has_mail or active else None
-        if handler is None:
-            return False
-        return has_mail or (active is not None and active.method == handler.method)
 
     @contextmanager
     def changing_deployment(self, context: Context) -> Iterator[None]:
@@ -509,6 +523,7 @@ class ActorRuns:
         if run is None:
             return
         if run.state == FAILED:
+            self._share_values(context, (key, id), payload)
             self._replace(context, run, run._replace(signals=(*run.signals, payload)))
         elif run.state == QUEUED and _was_retried(context, run):
             self.send(context, key, id, SIGNAL_RUN, payload)
@@ -549,22 +564,44 @@ class ActorRuns:
     def _report_failure(self, context: Context, failed: RunRecord) -> None:
         """Count a failure, and tell its handler, whatever the limits and the quota."""
         self.failures.count += 1
+        name = failed.key, failed.id
+        self.dependencies.note(context, name, failed_number=failed.number)
         if (handler := self.failures.handler_of(failed)) is None:
             return
         payload = arguments_for(self.group, failed)
         call = Delivery(NO_TIMER, handler.method, len(payload), payload)
-        if not handler.is_workflow:
-            self._mail.add_marked(context, failed.key, call, handler.mark)
-            return
-        id = f"failure-{self._hosts.group_id}-{self._last + 1}"
+        version = handler.version if context.level >= Feature.DEPENDENT_RUNS else 0
+        if handler.is_workflow or version:
+            self._start_handler(context, failed, call, version)
+        else:
+            number = self._mail.add_marked(context, failed.key, call, handler.mark)
+            self.dependencies.note(context, name, handler_message=number)
+
+    def _start_handler(
+        self, context: Context, failed: RunRecord, call: Delivery, version: int
+    ) -> None:
+        """Start the run of a handler, which is pinned if it has a `version`."""
+        id = f"{HANDLER_PREFIX}{self._hosts.group_id}-{self._last + 1}"
         self.start(context, failed.key, id, call, digest=b"")
+        if context.level >= Feature.DEPENDENT_RUNS:
+            handler = self._runs[failed.key, id]
+            self.dependencies.note(context, (failed.key, failed.id), handler_run=id)
+            self.dependencies.note(context, (failed.key, id), is_handler=True)
+            self._of_timers.add_handler(handler, failed)
+            if version:
+                self.versions.pin_handler(handler, version)
         inherited = self.attributes.of((failed.key, failed.id))._replace(tags=())
         if inherited != NO_ATTRIBUTES:
             self.set_attributes(context, (failed.key, id), inherited)
 
     def _limit_failures(self, context: Context, failed: RunRecord) -> None:
         if (id := self._of_timers.note_failure(failed)) is not None:
-            self.delete(context, self._runs[failed.key, id])
+            oldest = self._runs[failed.key, id]
+            if context.level >= Feature.DEPENDENT_RUNS:
+                self._of_timers.remove(oldest)
+                self.delete_when_freed(context, oldest)
+            else:
+                self.delete(context, oldest)
 
     def _set_unread(self, run: RunRecord, count: int) -> None:
         if count > 0:
@@ -574,6 +611,7 @@ class ActorRuns:
 
     def _add_notes(self, context: Context, run: RunRecord, notes: tuple[bytes, ...]) -> None:
         self.journals.append(run, notes, output=())
+        self._share_values(context, (run.key, run.id), b"".join(notes))
         self._replace(context, run, run._replace(entries=run.entries + len(notes)))
 
     def _new(self, context: Context, key: str, id: str, method: str, digest: bytes) -> RunRecord:

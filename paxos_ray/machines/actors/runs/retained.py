@@ -2,7 +2,7 @@
 
 from __future__ import annotations
 
-from collections.abc import Sequence
+from collections.abc import Iterator, Sequence
 
 from paxos_ray.machines.actors.schema.holders import RUN_HOLDER_LENGTH
 from paxos_ray.machines.actors.schema.rows import PRESENT
@@ -35,6 +35,11 @@ class RetainedRuns:
     def holders(self, key: str, id: str) -> list[str]:
         """Those of a run."""
         return [holder for (_, _, holder), _ in self._by_run.items(*span(key, id))]
+
+    def present_holders(self, key: str, id: str) -> Iterator[str]:
+        """The holders of a run, without those that have let go and wait for `take_freed`."""
+        holders = (holder for (_, _, holder), _ in self._by_run.items(*span(key, id)))
+        return (holder for holder in holders if (holder, id, key) in self._holdings)
 
     def add(self, holder: str, key: str, id: str) -> None:
         """Give a run a holder."""

@@ -20,7 +20,7 @@ MAX_FAILED_OF_GROUP: Final = 10_000
 
 
 class TimerRuns:
-    """Those runs of periodic timers that have not ended, or have failed and were never retried."""
+    """The runs of periodic timers, and of their handlers, that have not ended or have failed."""
 
     __slots__ = ("_failed", "_tables", "_timers")
 
@@ -32,6 +32,16 @@ class TimerRuns:
     def add(self, run: RunRecord, timer: str) -> None:
         """The timer of this name has started a run."""
         self._timers.put((run.key, run.id), (timer,))
+
+    def add_handler(self, handler: RunRecord, failed: RunRecord) -> None:
+        """Bound the failed handlers of a timer's runs, as if they had a timer of their own."""
+        if (timer := self._timers.get((failed.key, failed.id))) is not None:
+            self.add(handler, f"{timer.value}\0handler")
+
+    def note_retry(self, run: RunRecord) -> None:
+        """Any run is retried. If it fails again, it still counts for its timer."""
+        if (timer := self._timers.get((run.key, run.id))) is not None:
+            self._failed.pop((run.key, timer.value, run.number))
 
     def remove(self, run: RunRecord) -> None:
         """Forget a run, if it is one of these."""
@@ -46,5 +56,5 @@ class TimerRuns:
         most = 1 if len(self._failed) > MAX_FAILED_OF_GROUP else MAX_FAILED_OF_TIMER
         if self._tables.failed_per_timer[run.key, timer.value] <= most:
             return None
-        _, oldest = next(self._failed.items(*span(run.key, timer.value)))
-        return oldest.value
+        ids = (id for _, (id,) in self._failed.items(*span(run.key, timer.value)))
+        return next(id for id in ids if id != run.id)  # a retried run may be the oldest

@@ -8,6 +8,7 @@ from __future__ import annotations
 
 from typing import Any
 
+from paxos_ray.machines.actors.schema.failure_messages import HANDLER_PREFIX
 from paxos_ray.machines.actors.schema.run_rows import (
     BEGUN,
     FAILED,
@@ -46,6 +47,11 @@ class RunVersions:
             return NO_VERSION
         return RunVersion(self._at_upgrade or self._hosts.oldest_version)
 
+    def if_any(self, run: RunRecord) -> RunVersion:
+        """As `of`, but it reads nothing for a new run. Only a handler has a version that early."""
+        is_new = run.state == QUEUED and not run.entries
+        return NO_VERSION if is_new and not run.id.startswith(HANDLER_PREFIX) else self.of(run)
+
     def uses(self) -> dict[int, VersionUse]:
         """The runs of each version that has any."""
         uses = self._hosts.kept.uses
@@ -65,7 +71,7 @@ class RunVersions:
             return
         if not self._at_upgrade:
             self.note_upgrade(context)
-        before = after = NO_VERSION if old is None or _is_new(old) else self.of(old)
+        before = after = NO_VERSION if old is None else self.if_any(old)
         if before.is_pinned:
             if new.state == QUEUED:  # it is retried
                 after = before._replace(is_moving=True, misfit="")
@@ -76,6 +82,12 @@ class RunVersions:
         self._count(after, new, 1)
         if old is not None:
             self._count(before, old, -1)
+
+    def pin_handler(self, handler: RunRecord, version: int) -> None:
+        """Give the new run of a handler the version of the run that has failed."""
+        row = RunVersion(version, is_pinned=True)
+        self._rows.put((handler.key, handler.id), row)
+        self._count(row, handler, 1)
 
     def report(self, context: Context, run: RunRecord, reported: RunVersion) -> None:
         """A host has given a run its own code; or without a version, has found a `misfit`."""
@@ -121,7 +133,3 @@ class RunVersions:
     def load(self, head: Any) -> None:
         """See `Standard.load`."""
         self._at_upgrade = natural(head.get("version at upgrade", 0))
-
-
-def _is_new(run: RunRecord) -> bool:
-    return run.state == QUEUED and not run.entries

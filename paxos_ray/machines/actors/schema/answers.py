@@ -271,6 +271,7 @@ class Summary(HostsSummary, BacklogCounts, LimitsSummary, VersionsSummary, _Cont
     stuck: NotRequired[list[Fields]]  # the `RunRecord` of the latest paused and failed run
     failures: NotRequired[int]  # how often a run has failed, if ever; from release 0.13 on
     retention: NotRequired[dict[str, Fields]]  # see `retention_in`; from release 0.14 on
+    delivered: NotRequired[int]  # the failed runs whose errors steps have got; from release 0.14 on
     detached: NotRequired[int]  # the number of attempts at detached steps, if there are any
     without_node: NotRequired[tuple[int, Fields, Fields] | None]  # see `ActorSteps.without_node`
     dying: NotRequired[tuple[int, str, str, Fields] | None]  # see `ActorSteps.dying`

@@ -20,6 +20,9 @@ MAX_ERROR_LENGTH: Final = 8_192
 PINNED_MARK: Final = "-pin"
 """In the id of a message that earlier code is to handle. The version of that code follows."""
 
+HANDLER_PREFIX: Final = "failure-"
+"""The beginning of the id of a handler's run."""
+
 _MARK_IN_ID: Final = re.compile(rf"[0-9a-f]*{PINNED_MARK}([0-9]{{1,14}})-[0-9]+-[0-9]+")
 _RUN: Final = b"cpaxos_ray.durable.workflows.run\nRun\n"
 _THIS_ISLAND: Final = b"cpaxos_ray.client.home\nhome_client\n)R"

@@ -5,11 +5,14 @@ from __future__ import annotations
 from typing import Final, NamedTuple
 
 from paxos_ray.machines.operations import Operation
+from paxos_ray.machines.values.argument_kinds import ArgumentKind, rows_of
 from paxos_ray.machines.values.paged_snapshot import Fields
 
 FOR_PARENT: Final = "actors.for_parent"
 IN_PARENTS_PLACE: Final = "actors.in_parents_place"
 
+MAX_ANCESTORS: Final = 100
+"""The most ancestors of a run that the store looks at. It is part of `Feature.SHARED_PLACES`."""
 
 ParentId = tuple[str, int]
 """The id of a group, and the number of one of its runs. Unlike names, these are never reused."""
@@ -49,6 +52,11 @@ class Retries(NamedTuple):
     due: int = 1
     is_cancelled: bool = False
 
+    @property
+    def is_due_at_once(self) -> bool:
+        """Whether the next attempt at its parent's step is to retry the run."""
+        return self.due == 0
+
 
 class Sweep(NamedTuple):
     """The children up to the place `last` are to be cancelled, and those up to `done` have been."""
@@ -67,12 +75,17 @@ class PlaceOwner(NamedTuple):
 
 class Parent(NamedTuple):
     """The run `id` of the actor `key` in a `group`, which starts another. That `is_cleanup` if its
-    method had got a cancellation before it asked for the start, or for the step that makes it."""
+    method had got a cancellation before it asked for the start, or for the step that makes it; or
+    if that step is an undo."""
 
     group: str
     key: str
     id: str
     is_cleanup: bool
+
+
+_PARENTS = rows_of(Parent)
+PARENT: Final = ArgumentKind("a run", lambda value: _PARENTS.fits([value]))
 
 
 def for_parent(

@@ -8,7 +8,7 @@ from typing import Any, Final, Literal, NamedTuple, get_args
 from paxos_ray.machines.actors.schema.item_rows import are_pairs
 from paxos_ray.machines.actors.schema.rows import named
 from paxos_ray.machines.actors.schema.step_rows import ACTIONS, StepOrder
-from paxos_ray.machines.values.argument_kinds import ArgumentKind, rows_of
+from paxos_ray.machines.values.argument_kinds import ArgumentKind, list_of, rows_of
 from paxos_ray.machines.values.paged_snapshot import Fields
 
 RunState = Literal["queued", "running", "waiting", "paused", "completed", "failed", "cancelled"]
@@ -42,6 +42,11 @@ UNCHANGED: Final = -1
 
 RunKey = tuple[str, str]
 """The key of an actor, and the id of one of its runs."""
+
+RUN_KEYS: Final = list_of(ArgumentKind("a key and an id", lambda value: are_pairs([value])))
+
+NO_OPTIONS: Final = b"\x80\x05)}\x86."
+"""The options of a plain retry: the pickle of `((), {})`."""
 
 MAX_RUN_BYTES: Final = 256 << 20
 """The limit for the journal and the output of a run together. It is part of

@@ -104,10 +104,10 @@ class ActorMail:
         self._backlog.add(call.size)
         return self._append(context, key, call, id=id)
 
-    def add_marked(self, context: Context, key: str, call: Delivery, mark: str) -> None:
+    def add_marked(self, context: Context, key: str, call: Delivery, mark: str) -> int:
         """As `add`, for a message of the store's own, with this `mark` in its id."""
         self._backlog.add(call.size)
-        self._append(context, key, call, mark=mark)
+        return self._append(context, key, call, mark=mark)
 
     def get(self, slot: int, number: int) -> Mail | None:
         """A message that waits."""

@@ -1,0 +1,232 @@
+"""The methods of the store of durable actors that retry and delete runs, and change those that a
+filter has found. `dependencies` has the rules."""
+
+from __future__ import annotations
+
+from collections.abc import Sequence
+from contextlib import suppress
+from typing import Any, Final
+
+from paxos_ray.machines.actors.methods.base import StoreBase
+from paxos_ray.machines.actors.runs.dependencies import Dependencies
+from paxos_ray.machines.actors.schema.dependency_rows import OBSTACLES, RETAINED, RunDependencies
+from paxos_ray.machines.actors.schema.family_rows import PARENT, Parent
+from paxos_ray.machines.actors.schema.run_rows import (
+    END_RUN,
+    ENDED,
+    FAILED,
+    NO_OPTIONS,
+    PAUSED,
+    RESUME_RUN,
+    RUN_KEYS,
+    RunKey,
+    RunRecord,
+)
+from paxos_ray.machines.actors.schema.search_rows import stage_of
+from paxos_ray.machines.context import Context
+from paxos_ray.machines.errors import UnknownMethod, WrongRunState
+from paxos_ray.machines.level import Feature
+from paxos_ray.machines.standard.method_spec import change, query, since
+from paxos_ray.machines.values.argument_kinds import BYTES, FLAG, TEXT, ArgumentKind, maybe
+from paxos_ray.machines.values.paged_snapshot import Fields
+
+_RETRIES: Final = "actors.retry_run", "actors.retry_run_with", "actors.retry_for"
+_CHANGES: Final = *_RETRIES, "actors.delete_run", "actors.notify_run", "actors.cancel_tree"
+_OF_LISTED_RUN: Final = ArgumentKind(
+    "a cancellation, a retry or a deletion", lambda value: value in _CHANGES
+)
+_ARGUMENTS: Final = ArgumentKind("a tuple", lambda value: type(value) is tuple)
+_for_dependencies = since(Feature.DEPENDENT_RUNS)
+
+
+class RetryMethods(StoreBase):
+    """A base of `ActorStore`. An argument `asking` is the plain `Parent` for the run whose step
+    makes the call, if there is one."""
+
+    __slots__ = ()
+
+    @property
+    def dependencies(self) -> Dependencies:
+        """The dependencies of its runs, for the other stores."""
+        return self._runs.dependencies
+
+    # -- retries ------------------------------------------------------------------------------
+
+    @since(Feature.WORKFLOWS)
+    @change(key=TEXT, id=TEXT)
+    def retry_run(self, context: Context, key: str, id: str) -> int | None:
+        """Have a failed or paused run replayed. Returns as `_version_after_retry`."""
+        return self._retry(context, self._known(key, id), options=None, may_move=True)
+
+    @since(Feature.JOURNALS_2)
+    @change(key=TEXT, id=TEXT, options=BYTES)
+    def retry_run_with(self, context: Context, key: str, id: str, options: bytes) -> int | None:
+        """As `retry_run`, for a failed run. Its host reads the `options`."""
+        return self._retry(context, self._known(key, id), options, may_move=True)
+
+    @_for_dependencies
+    @change(key=TEXT, id=TEXT, options=maybe(BYTES), may_move=FLAG, asking=maybe(PARENT))
+    def retry_for(
+        self,
+        context: Context,
+        key: str,
+        id: str,
+        options: bytes | None,
+        may_move: bool,
+        asking: Fields | None,
+    ) -> int | None:
+        """As `retry_run_with`. A pinned run keeps its version unless it `may_move`. For the step of
+        a handler, an obstacle is no error."""
+        run = self._known(key, id)
+        caller = _named(asking)
+        dependencies = self.dependencies
+        if caller is not None and (caller.group, caller.key) == (self.name, key):
+            is_handler = dependencies.facts_of((key, caller.id)).is_handler
+            if is_handler and (run.state != FAILED or dependencies.retry_obstacle(run)):
+                return None
+        version = self._retry(context, run, options, may_move)
+        if dependencies.is_parent(caller, run):
+            dependencies.note(context, (key, id), is_delivered=False)
+        return version
+
+    @since(Feature.FAILURE_HANDLERS)
+    @change(key=TEXT, id=TEXT, options=BYTES)
+    def retry_if_failed(self, context: Context, key: str, id: str, options: bytes) -> None:
+        """As `retry_run_with`, for a handler's message. It has no effect in place of an error."""
+        run = self._runs.get(key, id)
+        if run is None or run.state != FAILED:
+            return
+        if context.level >= Feature.DEPENDENT_RUNS:
+            is_refused = bool(self.dependencies.retry_obstacle(run))
+        else:
+            is_refused = self._runs.families.retries_of((key, id)).is_cancelled
+        if not is_refused:
+            with suppress(UnknownMethod):
+                self._retry(context, run, options, may_move=False)
+
+    @_for_dependencies
+    @change(key=TEXT, id=TEXT, asking=maybe(PARENT))
+    def take_error(self, context: Context, key: str, id: str, asking: Fields | None) -> None:
+        """A step is about to learn that a run has failed. With `asking`, that counts only for the
+        run's parent."""
+        run = self._known(key, id)
+        if asking is None or self.dependencies.is_parent(_named(asking), run):
+            self.dependencies.note_delivery(context, run)
+
+    def _retry(
+        self, context: Context, run: RunRecord, options: bytes | None, may_move: bool
+    ) -> int | None:
+        row = self._runs.versions.of(run)
+        if run.state == FAILED:
+            if not row.is_pinned:
+                self._check_workflow(run.method)
+            self._runs.retry(context, run, may_move, NO_OPTIONS if options is None else options)
+        elif run.state == PAUSED and options is None:
+            if row.is_pinned:
+                moving = row._replace(is_moving=may_move, misfit="")
+                self._runs.versions.change(context, run, moving)
+            self._runs.send(context, run.key, run.id, RESUME_RUN)
+        else:
+            action = "be retried" if options is None else "go back"
+            raise WrongRunState(
+                f"the run {run.id!r} cannot {action}: it is {run.state}, not failed"
+            )
+        return self._version_after_retry(context, run, may_move)
+
+    def _version_after_retry(self, context: Context, run: RunRecord, may_move: bool) -> int | None:
+        """0 if its host has yet to choose between two. None below `Feature.PINNED_RUNS`, and for a
+        run that is not pinned and may pause again."""
+        if context.level < Feature.PINNED_RUNS:
+            return None
+        row = self._runs.versions.of(run)
+        current = self._hosts.version
+        if row.version in (0, current):
+            return current
+        if row.is_pinned:
+            return 0 if may_move else row.version
+        return None if run.state == PAUSED else current
+
+    # -- deletions ----------------------------------------------------------------------------
+
+    @since(Feature.WORKFLOWS)
+    @change(key=TEXT, id=TEXT)
+    def delete_run(self, context: Context, key: str, id: str) -> tuple[int, int] | None:
+        """Remove a run that has ended. Returns its number, and the length of its journal."""
+        force = context.level < Feature.DEPENDENT_RUNS
+        deleted = self.delete_for(context, key, id, force, asking=None)
+        return deleted if context.level >= Feature.CHECKED_DELETIONS else None
+
+    @_for_dependencies
+    @change(key=TEXT, id=TEXT, force=FLAG, asking=maybe(PARENT))
+    def delete_for(
+        self, context: Context, key: str, id: str, force: bool, asking: Fields | None
+    ) -> tuple[int, int]:
+        """As `delete_run`. Only `force` removes a run that another one needs."""
+        run = self._known(key, id)
+        if run.state not in ENDED:
+            raise WrongRunState(f"the run {id!r} is {run.state}: cancel it before you delete it")
+        if not force and self.dependencies.is_needed(run, _named(asking)):
+            raise WrongRunState(
+                f"the run {id!r} was not deleted: {OBSTACLES[RETAINED]}, and would fail or start "
+                "it again. Wait until its parent has completed, delete that first, or use force"
+            )
+        self._runs.delete(context, run)
+        return run.number, run.entries
+
+    @since(Feature.FAILURE_HANDLERS)
+    @change(key=TEXT, id=TEXT)
+    def delete_if_ended(self, context: Context, key: str, id: str) -> None:
+        """As `delete_run`, for a handler's message. It has no effect in place of an error. A parent
+        may not have read the run's error yet."""
+        run = self._runs.get(key, id)
+        if run is not None and run.state in ENDED:
+            self._runs.delete_when_freed(context, run)
+
+    # -- the runs that a filter has found -----------------------------------------------------
+
+    @_for_dependencies
+    @change(key=TEXT, id=TEXT, stage=_ARGUMENTS, method=_OF_LISTED_RUN, arguments=_ARGUMENTS)
+    def change_listed(
+        self, context: Context, key: str, id: str, stage: Fields, method: str, arguments: Fields
+    ) -> list[Any] | str:
+        """Make the change `method` if the run's `stage_of` still begins with `stage`. Returns a
+        list with its result, or else an empty one; or the obstacle to that change."""
+        run = self._known(key, id)
+        if stage_of(run)[: len(stage)] != stage:
+            return []
+        if context.level >= Feature.DEPENDENT_RUNS:
+            if obstacle := self._obstacle_to(run, method, arguments):
+                return obstacle
+        return [self.apply(method, arguments, context)]
+
+    @since(Feature.RUN_SEARCH)
+    @change(key=TEXT, id=TEXT, stage=_ARGUMENTS, method=_OF_LISTED_RUN, arguments=_ARGUMENTS)
+    def if_unchanged(
+        self, context: Context, key: str, id: str, stage: Fields, method: str, arguments: Fields
+    ) -> list[Any]:
+        """As `change_listed`, for clients of release 0.13, to which an obstacle is an error."""
+        result = self.change_listed(context, key, id, stage, method, arguments)
+        if isinstance(result, str):
+            raise WrongRunState(f"the run {id!r} was left as it is: {OBSTACLES[result]}")
+        return result
+
+    @_for_dependencies
+    @query(runs=RUN_KEYS)
+    def run_dependencies(self, runs: Sequence[RunKey]) -> list[Fields]:
+        """The `RunDependencies` of each of the runs. A run that is gone has none."""
+        found = (self._runs.get(key, id) for key, id in runs)
+        describe = self.dependencies.describe
+        return [tuple(RunDependencies() if run is None else describe(run)) for run in found]
+
+    def _obstacle_to(self, run: RunRecord, method: str, arguments: Fields) -> str:
+        if method in _RETRIES:
+            return self.dependencies.retry_obstacle(run)
+        if method == "actors.delete_run":
+            return self.dependencies.deletion_obstacle(run)
+        self._changes[method].check(arguments)
+        _, _, order_or_force, *_ = arguments
+        return self.dependencies.cancellation_obstacle(run, order_or_force in (END_RUN, True))
+
+
+def _named(asking: Fields | None) -> Parent | None:
+    return None if asking is None else Parent._make(asking)

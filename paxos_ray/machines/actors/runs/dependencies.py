@@ -1,0 +1,258 @@
+"""Decides who may retry, delete or cancel a run, and with which code: a part of `ActorRuns`.
+
+Handlers, parents, commands, the page and expiry all ask here. A method that looks for an *obstacle*
+returns one of `OBSTACLES`, or an empty string.
+
+1. A step records that it takes a child's error before it gets that error. From then on, neither a
+   handler nor a filter retries the child, and the child raises no alarm.
+2. A child that its parent retries keeps its version, unless the parent's own retry has allowed the
+   current code. A further attempt at a step always keeps it.
+3. A run stays while another one retains it. A filter and expiry also wait for its handler.
+4. A filter cancels a run only when no cancellation is on its way to an ancestor. Without force, it
+   spares the runs that clean up.
+
+Nothing is recorded below `Feature.DEPENDENT_RUNS`.
+"""
+
+from __future__ import annotations
+
+from collections.abc import Iterator
+from typing import Any, Final, NamedTuple
+
+from paxos_ray.machines.actors.runs.failures import Failures
+from paxos_ray.machines.actors.runs.families import Families
+from paxos_ray.machines.actors.runs.island_services import IslandServices
+from paxos_ray.machines.actors.runs.retained import RetainedRuns
+from paxos_ray.machines.actors.schema.dependency_rows import (
+    CLEANING_UP,
+    ERROR_DELIVERED,
+    FAILED_BEFORE_UPGRADE,
+    HANDLER_PENDING,
+    NO_FACTS,
+    PARENT_FIRST,
+    RETAINED,
+    WAS_CANCELLED,
+    RunDependencies,
+    RunFacts,
+)
+from paxos_ray.machines.actors.schema.family_rows import MAX_ANCESTORS, Link, Parent
+from paxos_ray.machines.actors.schema.holders import holder_of_run
+from paxos_ray.machines.actors.schema.keys import slot_of
+from paxos_ray.machines.actors.schema.run_rows import ENDED, FAILED, PAUSED, RunKey, RunRecord
+from paxos_ray.machines.actors.tables import Tables
+from paxos_ray.machines.actors.turns.hosts import ActorHosts
+from paxos_ray.machines.actors.turns.mail import ActorMail
+from paxos_ray.machines.context import Context
+from paxos_ray.machines.level import Feature
+from paxos_ray.machines.standard.base import first
+from paxos_ray.machines.standard.table import span
+
+_SEARCHED_FAILURES: Final = 1_000
+
+
+class _Ancestor(NamedTuple):
+    """A `run`, the dependencies of its `group`, and the `link` that leads up to it."""
+
+    run: RunRecord
+    group: Dependencies
+    link: Link
+
+
+class Dependencies:
+    """The dependencies of one group's runs. The store sets the `island`."""
+
+    __slots__ = (
+        *("_facts", "_failures", "_families", "_hosts", "_mail", "_retained", "_tables"),
+        "island",
+    )
+
+    island: IslandServices
+
+    def __init__(
+        self,
+        tables: Tables,
+        hosts: ActorHosts,
+        mail: ActorMail,
+        families: Families,
+        failures: Failures,
+    ) -> None:
+        self._tables = tables
+        self._facts = tables.run_facts
+        self._hosts = hosts
+        self._mail = mail
+        self._families = families
+        self._failures = failures
+        self._retained = RetainedRuns(tables)
+
+    # -- facts --------------------------------------------------------------------------------
+
+    def facts_of(self, name: RunKey) -> RunFacts:
+        """The facts about any run."""
+        return self._facts.get(name) or NO_FACTS
+
+    def note(self, context: Context, name: RunKey, **facts: Any) -> None:
+        """Change these fields of a run's `RunFacts`."""
+        if context.level < Feature.DEPENDENT_RUNS:
+            return
+        if (changed := self.facts_of(name)._replace(**facts)) == NO_FACTS:
+            self._facts.pop(name)
+        else:
+            self._facts.put(name, changed)
+
+    def note_retry(self, context: Context, run: RunRecord, may_move: bool) -> None:
+        """A failed run is retried."""
+        no_failure = {"failed_number": 0, "handler_message": 0, "handler_run": ""}
+        self.note(context, (run.key, run.id), may_move=may_move, **no_failure)
+
+    def note_delivery(self, context: Context, run: RunRecord) -> None:
+        """A step is about to get the outcome of a run. Only the error of a child is recorded."""
+        name = run.key, run.id
+        if run.state == FAILED and self._families.link_of(name) is not None:
+            self.note(context, name, failed_number=run.number, is_delivered=True)
+
+    def is_parent(self, asking: Parent | None, run: RunRecord) -> bool:
+        """Whether the run that is `asking` is the parent of another."""
+        link = self._families.link_of((run.key, run.id))
+        if asking is None or link is None:
+            return False
+        return (link.group, link.key, link.id) == (asking.group, asking.key, asking.id)
+
+    # -- retries ------------------------------------------------------------------------------
+
+    def retry_obstacle(self, run: RunRecord) -> str:
+        """Why neither a handler nor a filter may retry a run."""
+        if run.state != FAILED:
+            return ""
+        name = run.key, run.id
+        facts = self.facts_of(name)
+        if facts.is_delivered:
+            return ERROR_DELIVERED
+        if self._families.retries_of(name).is_cancelled:
+            return WAS_CANCELLED
+        if not facts.failed_number and self._families.link_of(name) is not None:
+            return FAILED_BEFORE_UPGRADE
+        return ""
+
+    def may_move_with_parent(self, child: RunRecord) -> bool:
+        """Whether a failed child may take the current code when its parent retries it now."""
+        if self._families.retries_of((child.key, child.id)).is_due_at_once:
+            return False
+        parent, group, _ = next(self._ancestors(child))
+        return group.facts_of((parent.key, parent.id)).may_move
+
+    @property
+    def delivered_count(self) -> int:
+        """The number of failed runs that raise no alarm, since steps have got their errors."""
+        return self._tables.failed_per_delivery.get(1, 0)
+
+    def alarming_failure(self) -> RunRecord | None:
+        """The latest of the other failed runs, or else one that has failed before the upgrade."""
+        tables = self._tables
+        if tables.runs_per_state.get(FAILED, 0) == self.delivered_count:
+            return None
+        for _, name in tables.undelivered_failures.items(None, None, reverse=True):
+            return tables.runs[name]
+        # Runs that have failed before the upgrade are older than nearly all others.
+        for _, name in first(tables.runs_by_state.items(*span(FAILED)), _SEARCHED_FAILURES):
+            if not self.facts_of(name).is_delivered:
+                break
+        return tables.runs[name]
+
+    # -- deletions ----------------------------------------------------------------------------
+
+    def is_needed(self, run: RunRecord, asking: Parent | None = None) -> bool:
+        """Whether any run can still ask for this one, besides the run that is `asking`."""
+        own: tuple[str, ...] = ()
+        if asking is not None and (group := self._of_group(asking.group)) is not None:
+            own = (holder_of_run(group.group_id, asking.key, asking.id),)
+        holders = self._retained.present_holders(run.key, run.id)
+        return any(not holder.startswith(own) for holder in holders)
+
+    def deletion_obstacle(self, run: RunRecord) -> str:
+        """Why neither a filter nor expiry may delete a run."""
+        if self.is_needed(run):
+            return RETAINED
+        return HANDLER_PENDING if self.awaits_handler(run) else ""
+
+    def awaits_handler(self, run: RunRecord) -> bool:
+        """Whether a run has failed, and its handler has not finished."""
+        if run.state != FAILED:
+            return False
+        facts = self.facts_of((run.key, run.id))
+        if not facts.failed_number:
+            return self._may_await_handler(run)
+        if facts.handler_run:
+            handler = self._tables.runs.get((run.key, facts.handler_run))
+            return handler is not None and handler.state not in ENDED
+        return self._is_in_mail(run, facts.handler_message)
+
+    def _may_await_handler(self, failed: RunRecord) -> bool:
+        """For a failure before the upgrade. Looking through its actor's messages would take too
+        long, so any may be for the handler, unless the first is a later start."""
+        runs = self._tables.runs
+        mail = next(self._mail.for_actor(failed.key), None)
+        queued = None if mail is None else runs.get((failed.key, mail.id))
+        has_mail = mail is not None and (queued is None or queued.created_ms <= failed.changed_ms)
+        active = self._tables.active_runs.get(failed.key)
+        handler = self._failures.handler_of(failed) if has_mail or active else None
+        if handler is None:
+            return False
+        return has_mail or (active is not None and runs[active].method == handler.method)
+
+    # -- cancellations ------------------------------------------------------------------------
+
+    def cancellation_obstacle(self, run: RunRecord, force: bool) -> str:
+        """Why a filter may not cancel a run, or not yet."""
+        ancestors = list(self._ancestors(run))
+        if not force and any(each.link.is_cleanup for each in ancestors):
+            return CLEANING_UP
+        if self.island.is_held:  # the first host gets each cancellation before any step has run
+            return ""
+        is_early = any(each.group.awaits_cancellation(each.run) for each in ancestors)
+        return PARENT_FIRST if is_early else ""
+
+    def awaits_cancellation(self, run: RunRecord) -> bool:
+        """Whether a cancellation is on its way to a run that can get it."""
+        if run.state in ENDED or run.state == PAUSED:
+            return False
+        return self._is_in_mail(run, self.facts_of((run.key, run.id)).cancellation)
+
+    # -- all of them --------------------------------------------------------------------------
+
+    @property
+    def group_id(self) -> str:
+        """The id of the group."""
+        return self._hosts.group_id
+
+    def describe(self, run: RunRecord) -> RunDependencies:
+        """The dependencies of a run, for commands and the page."""
+        ancestors = tuple(each.run.number for each in self._ancestors(run) if each.group is self)
+        if run.state not in ENDED:
+            return RunDependencies(may_go_on=True, ancestors=ancestors)
+        obstacle = self.retry_obstacle(run)
+        retries = self._families.retries_of((run.key, run.id))
+        by_parent = retries.is_due_at_once and not retries.is_cancelled
+        by_handler = not obstacle and self.awaits_handler(run)
+        may_go_on = by_parent or by_handler
+        return RunDependencies(obstacle, self.deletion_obstacle(run), may_go_on, ancestors)
+
+    def _ancestors(self, run: RunRecord) -> Iterator[_Ancestor]:
+        """The nearest ancestors of a run, from its parent up to the first that is gone."""
+        tables = self._tables
+        for _ in range(MAX_ANCESTORS):
+            link = tables.links.get((run.key, run.id))
+            if link is None or (group := self._of_group(link.group)) is None:
+                return
+            tables = group._tables  # noqa: SLF001 - of the same class
+            parent = tables.runs.get((link.key, link.id))
+            if parent is None or (group.group_id, parent.number) != (link.group_id, link.number):
+                return
+            yield _Ancestor(parent, group, link)
+            run = parent
+
+    def _of_group(self, name: str) -> Dependencies | None:
+        store = self.island.stores.get(name)
+        return None if store is None else store.dependencies
+
+    def _is_in_mail(self, run: RunRecord, number: int) -> bool:
+        return number > 0 and self._mail.get(slot_of(run.key), number) is not None
