@@ -20,6 +20,12 @@ from tests.support.soon import until
 FILE = HERE / "run-values-1" / "jobs.pickle.xz"
 
 
+def save_with_values(island, name):
+    values = referenced_values(island._client)
+    references = {key: content.reference for content in values for key in values[content]}
+    return save(island, name), references, island._client.link.value_stores._pieces
+
+
 def main() -> None:
     """Write the file, unless it exists."""
     if FILE.exists():
@@ -32,9 +38,7 @@ def main() -> None:
         run.signal("data", bytes(7 << 20))
         until(lambda: "'go'" in (run.status().waits_for or ""))
         island.advance(0)
-        values = referenced_values(island._client)
-        references = {key: content.reference for content in values for key in values[content]}
-        stored = save(island, "jobs"), references, island._client.link.value_stores._pieces
+        stored = save_with_values(island, "jobs")
     FILE.write_bytes(lzma.compress(pickle.dumps(stored)))
 
 
