@@ -5,8 +5,9 @@ still between two activations, so any change in that time is a step's."""
 
 from __future__ import annotations
 
+import sys
 import time
-from collections import Counter
+from collections import Counter, defaultdict
 from collections.abc import Callable, Container, Iterator
 from contextlib import suppress
 from dataclasses import is_dataclass
@@ -19,6 +20,7 @@ from typing_extensions import override
 
 from paxos_ray.durable.host.slots import Outcome, Turn
 from paxos_ray.durable.runtime.activations import Activations
+from paxos_ray.durable.runtime.effect_watch import EffectWatch
 from paxos_ray.durable.runtime.interfaces import WorkflowRunner
 from paxos_ray.durable.runtime.loaded_run import LoadedRun
 from paxos_ray.durable.runtime.runner import Runner
@@ -35,7 +37,7 @@ Contents = dict[tuple[str, str], str]
 
 
 class WatchedActivations(Activations):
-    """Warns of such changes in the first steps of each workflow."""
+    """Warns of such changes in the first steps of each workflow, and of effects in its method."""
 
     _runner: Runner
 
@@ -44,6 +46,7 @@ class WatchedActivations(Activations):
     ) -> None:
         super().__init__(runner, runner_of, cache_bytes)
         self._samples = Counter[str]()
+        self._effect_watches = defaultdict[str, EffectWatch](EffectWatch)
 
     @override
     def _activate(self, turn: Turn, runner: WorkflowRunner) -> Outcome:
@@ -53,7 +56,18 @@ class WatchedActivations(Activations):
                 text = "is not deterministic: {}"
                 self._runner.report_mistake(turn.actor.key, turn.run_id, text, change)
             loaded.contents = {}
-        outcome = super()._activate(turn, runner)
+        watch = self._effect_watches[turn.method]
+        run = turn.actor.key, turn.run_id
+        is_watched = watch.events_left > 0 and (watch.runs_left > 0 or run in watch.runs)
+        if is_watched and sys.getprofile() is None:  # a thread can have only one profiler
+            with watch.watching(run, self._runner.package) as findings:
+                outcome = super()._activate(turn, runner)
+            for finding in findings:
+                # The method is part of the text, so that no other workflow's warning hides this.
+                text = f"has an effect outside the steps of {turn.method}: {{}}"
+                self._runner.report_mistake(*run, text, finding)
+        else:
+            outcome = super()._activate(turn, runner)
         if self._samples[turn.method] < _SAMPLES and turn.instance is not None:
             loaded = turn.instance.loaded
             if loaded.execution.attempts.under_way:

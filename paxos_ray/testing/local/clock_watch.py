@@ -1,5 +1,6 @@
 """Finds the calls with which a workflow's method reads the clock or draws random numbers. A replay
-alone would not: a moment later, `datetime.now().hour < 12` has the same value."""
+alone would not: a moment later, `datetime.now().hour < 12` has the same value. It also notes
+the calls that `effect_watch` finds."""
 
 from __future__ import annotations
 
@@ -15,6 +16,7 @@ from traceback import walk_stack
 from types import FrameType
 from typing import Any, Final
 
+from paxos_ray.durable.runtime.effect_watch import effect_of, module_of, place_of
 from paxos_ray.machines.classes.running_method import workflow_threads
 from paxos_ray.machines.pickling.user_modules import is_user_module
 
@@ -50,31 +52,28 @@ class ClockWatch:
             sys.setprofile(outer if callable(outer) else None)
 
     def _on_event(self, frame: FrameType, event: str, function: Any) -> None:
-        if event == "c_call":
+        if effect := effect_of(frame, event, function, self._package):
+            self.findings[effect.description] = None
+        elif event == "c_call":
             if advice := _instead_of_builtin(function, frame):
                 self._note(frame, function.__name__, advice)
         elif event == "call" and (advice := _instead_of_function(frame)) and frame.f_back:
             self._note(frame.f_back, frame.f_code.co_qualname, advice)
 
     def _note(self, caller: FrameType, name: str, advice: str) -> None:
-        module, code = _module_of(caller), caller.f_code
+        module, code = module_of(caller), caller.f_code
         package = module.partition(".")[0]
         if get_ident() not in workflow_threads or package == "paxos_ray":
             return
-        if any(_module_of(frame) in _EXEMPT for frame, _ in walk_stack(caller)):
+        if any(module_of(frame) in _EXEMPT for frame, _ in walk_stack(caller)):
             return
         if package == self._package or is_user_module(module):
             if code.co_qualname.startswith("__create_fn__") and caller.f_back:  # of a dataclass
                 caller = caller.f_back
-                code = caller.f_code
-            place = f"{code.co_qualname} ({code.co_filename}, line {caller.f_lineno})"
+            place = place_of(caller)
             self.findings[f"{place} calls {name}(). Use {advice}, or make it a step"] = None
         elif package not in sys.stdlib_module_names:
             self.has_library_calls = True
-
-
-def _module_of(frame: FrameType) -> str:
-    return str(frame.f_globals.get("__name__"))
 
 
 def _instead_of_builtin(function: Any, caller: FrameType) -> str | None:
@@ -89,7 +88,7 @@ def _instead_of_builtin(function: Any, caller: FrameType) -> str | None:
 
 
 def _instead_of_function(frame: FrameType) -> str | None:
-    module, name = _module_of(frame), frame.f_code.co_name
+    module, name = module_of(frame), frame.f_code.co_name
     if module == "uuid" and name in ("uuid1", "uuid4", "uuid6", "uuid7"):
         return "context().uuid()"
     if module == "random":

@@ -225,8 +225,12 @@ def island(
     After a reload or a kill, a run is itself a replay, so the check can miss a difference in its
     output or result. Test each workflow without these, too.
 
-    Logging may read the clock, and so may code under `if not context().is_replaying`. If an
-    installed library makes its own timestamps or ids in the method, the check compares only the
+    Logging, imports and code under `if not context().is_replaying` may read the clock and use the
+    network. Tracing, debuggers and metrics by UDP may use the network, too. The check sees only
+    Python's own sockets in the method's thread, so it misses drivers that are written in C, such as
+    those of gRPC and PostgreSQL. Its replay repeats a call that it then reports.
+
+    If a library makes its own timestamps or ids in the method, the check compares only the
     steps, the recipients of messages, and how the run ends. The replay happens in the same process,
     so it cannot notice that a method depends on files, the environment or the order of a set."""
     session_ms = milliseconds("session_ms", session_ms, least=1)
