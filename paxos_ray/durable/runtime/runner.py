@@ -9,6 +9,7 @@ from __future__ import annotations
 import asyncio
 import inspect
 import pickle
+import time
 import weakref
 from collections.abc import Callable, Mapping
 from contextlib import suppress
@@ -36,7 +37,15 @@ from paxos_ray.durable.runtime.misuse import (
     refuse_generator,
 )
 from paxos_ray.durable.runtime.notices import Notices
-from paxos_ray.durable.runtime.storing import Instance, StateWriter
+from paxos_ray.durable.runtime.pending_migrations import (
+    Migrated,
+    PendingMigrations,
+    TrialContext,
+    item_digest,
+    page_digest,
+)
+from paxos_ray.durable.runtime.storing import CACHE_SHARE, Instance, StateWriter
+from paxos_ray.durable.runtime.trials import with_changes
 from paxos_ray.durable.states.actor_class import ActorClass
 from paxos_ray.durable.states.state_pickling import attributes_of, reduce_slotted
 from paxos_ray.durable.states.writers import Writers
@@ -74,6 +83,11 @@ _OBJECT_REF_WARNING = (
     "a method has returned an ObjectRef. Ray cannot count the references in a stored reply, so the "
     "object is not freed while this host lives, and is lost with it. Return the value, or put it "
     "into a large_map and return its key"
+)
+_MIGRATION_WARNING = (
+    "gives two results for one state. A query could not store its result, as happens beside a run, "
+    "so the actor may later get other values than queries have seen. Derive new values from the "
+    "state and context().key, for example with uuid.uuid5"
 )
 _TASK_WARNING = (
     "has returned before one of its asyncio tasks, which stops running. Await the task, or do the "
@@ -113,6 +127,7 @@ class Runner:
         runs_durable_actors[:] = [True]
         self.states = StateWriter(client, self.code, deployment, full, self.warn)
         self._loops = Loops()
+        self._pending = PendingMigrations(deployment["cache_bytes"] // CACHE_SHARE)
         # the loops that actors keep between their turns
         self._kept: dict[asyncio.AbstractEventLoop, weakref.finalize[Any, Any]] = {}
         self.name = name
@@ -311,16 +326,31 @@ class Runner:
             instance.is_stored = False
         return not instance.is_stored
 
-    def _unpickle(self, turn: Turn, stored: bytes, instance: Instance) -> bool:
-        """Load the object from its stored state. Returns whether it was migrated."""
+    def _unpickle(
+        self, turn: Turn, stored: bytes, instance: Instance, is_trial: bool = False
+    ) -> bool:
+        """Load the object from its stored state. Returns whether it has a migration to store."""
         code = self.code
         actor = turn.actor
         state, writers = Writers.split(stored, actor.version)
         migrations = writers.due(self.deployment)
         instance.suffix = writers.suffix(self.deployment)
+        if migrations and not is_trial:
+            read = partial(self.read_items, turn)
+            pending = self._pending.find(actor, read)
+            is_query = turn.kind is not TurnKind.ACTIVATION and turn.method in code.queries
+            if is_query and self.states.cannot_store(turn):
+                pending = pending or self._add_pending(turn, stored, migrations)
+                self._load_pending(turn, instance, pending)
+                turn.instance = None  # it passes for stored, so no other turn may get it
+                return False
+            if pending and not pending.have_effects:
+                self._load_pending(turn, instance, pending)
+                return True
+        is_copy = actor.is_copy or is_trial
         migrate = partial(self._migrate, turn, instance, migrations) if migrations else None
         try:
-            instance.object = code.load(state, actor.version, migrate, is_copy=actor.is_copy)
+            instance.object = code.load(state, actor.version, migrate, is_copy=is_copy)
         except (MigrationFailed, TurnCancelled):
             raise
         except BaseException as error:  # noqa: BLE001 - unpickling can raise anything
@@ -335,6 +365,60 @@ class Runner:
         if not migrations:  # else `_migrate` has noted those that it had before
             instance.note_collections(instance.object)
         return bool(migrations)
+
+    def _load_pending(self, turn: Turn, instance: Instance, pending: Migrated) -> None:
+        def read(request: PageRequest) -> ItemsPage:
+            return with_changes(self.read_items(turn, request), request.collection, pending.outcome)
+
+        instance.collections.reader = read
+        instance.state = pending.state
+        instance.version = self.code.generation
+        instance.object = self.code.load(
+            pending.state, instance.version, is_copy=turn.actor.is_copy
+        )
+        instance.note_collections(instance.object)
+
+    def _add_pending(self, query: Turn, stored: bytes, migrations: list[Migration]) -> Migrated:
+        migrated = self._try_migrations(query, stored)
+        if self._pending.comparisons_left > 0 and not query.is_cancelled:
+            self._pending.comparisons_left -= 1
+            query.timed_from = time.monotonic()  # the comparison must not use up the query's time
+            second = self._try_migrations(query, stored, is_second=True)
+            token = current_collections.set(self.states.new_collections())
+            if second.differs_from(migrated, self.code):
+                names = " or ".join(each.name for each in migrations)
+                self.warn(f"the migration {names} {_MIGRATION_WARNING}")
+            current_collections.reset(token)
+        return self._pending.add(query.actor.key, migrated)
+
+    def _try_migrations(self, query: Turn, stored: bytes, is_second: bool = False) -> Migrated:
+        """Migrate a copy of a query's actor, with its own context and collections."""
+        pages: dict[PageRequest, bytes] = {}
+
+        def read(request: PageRequest) -> ItemsPage:
+            page = self.read_items(query, request)
+            pages[request] = page_digest(page)
+            return page
+
+        copy = Instance(self.states.new_collections())
+        copy.collections.reader = read
+        context = self.running[query] = TrialContext(self, query)
+        context.is_second = is_second
+        context_token = current_context.set(context)
+        collections_token = current_collections.set(copy.collections)
+        try:
+            self._unpickle(query, stored, copy, is_trial=True)
+            outcome, items = self.states.trial_outcome(copy)
+        finally:
+            context._close()  # noqa: SLF001 - not for users
+            current_collections.reset(collections_token)
+            current_context.reset(context_token)
+            self.running[query] = current_context.get()
+            if copy.loop is not None:
+                discard(copy.loop)
+        have_effects = context.has_effects or bool(outcome.items)
+        source = stored, query.actor.version
+        return Migrated(source, pages, outcome, have_effects, item_digest(outcome, items))
 
     def _migrate(
         self, turn: Turn, instance: Instance, migrations: list[Migration], actor: Any

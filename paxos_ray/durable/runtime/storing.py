@@ -113,8 +113,9 @@ class StateWriter:
                         "actor; that was undone"
                     )
                 # A new state is stored if there is room, or it could differ next time.
-                if instance.is_stored or OVER_QUOTA in self._full() or self._awaits_retry(turn):
-                    turn.instance = instance if instance.is_stored else None
+                if instance.is_stored or self.cannot_store(turn):
+                    if not instance.is_stored:
+                        turn.instance = None
                     self._settle(instance, state, changes)
                     return Outcome(reply, is_query=True)
                 changes = instance.collections.changes()  # without the doubts of a query
@@ -132,9 +133,20 @@ class StateWriter:
             instance.collections.rewrite(number)
         return self.outcome(turn, instance, context, reply, before=None)
 
-    def _awaits_retry(self, query: Turn) -> bool:
-        """Whether a pinned run that has failed may need the actor without its migration."""
+    def trial_outcome(self, instance: Instance) -> tuple[Outcome, list[Any]]:
+        """The outcome for an actor that will not be stored, and the items that were used. Raises
+        `CannotSnapshot`, `TooLarge`."""
+        with instance.collections:
+            state, changes = self._pack(instance, is_query=False)
+            outcome = Outcome(b"", state=state, version=self._class.generation, items=changes)
+            return outcome, instance.collections.touched()
+
+    def cannot_store(self, query: Turn) -> bool:
+        """Whether a query has to leave its actor as it is, even if that is new or migrated."""
         actor = query.actor
+        if actor.is_copy or OVER_QUOTA in self._full():
+            return True
+        # A pinned run that has failed may need the actor without its migration.
         return actor.has_failed_run and bool(actor.state) and actor.version < self._class.generation
 
     def undo_if_unchanged(self, instance: Instance) -> bool:
