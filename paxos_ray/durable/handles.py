@@ -34,7 +34,6 @@ from paxos_ray.durable.data.deployment_fields import About
 from paxos_ray.durable.data.protocol import STOPPING, ActorName, Keyed
 from paxos_ray.durable.data.trace_headers import with_current_header, with_header
 from paxos_ray.durable.data.values import MESSAGE_BYTES, pack_arguments, too_large
-from paxos_ray.durable.workflows import steps
 from paxos_ray.durable.workflows.run import Run, checked_id
 from paxos_ray.handles.idempotency import IdempotencyKey, current_step
 from paxos_ray.handles.messages import TIMEOUT_S
@@ -42,6 +41,7 @@ from paxos_ray.handles.methods import Callee
 from paxos_ray.handles.objects import ClassHandle, ObjectMethod
 from paxos_ray.handles.recipients import Recipient, check_message_async
 from paxos_ray.handles.sending import Message, send_with_turn
+from paxos_ray.machines.actors.schema import step_rows
 from paxos_ray.machines.actors.schema.answers import hosts_in
 from paxos_ray.machines.actors.schema.attribute_rows import (
     NOT_GIVEN,
@@ -473,7 +473,7 @@ class ActorMethod(ObjectMethod):
         if current_step.get() and caller.about and caller.about["methods"].get(self._method):
             current_step.get()._note_query(call.response)  # noqa: SLF001 - not for users
         elif (step := current_step.get()) is not None and target is not None:
-            step._note_callee(client.island, steps.Callee(*target), call.response)  # noqa: SLF001
+            step._note_callee(client.island, step_rows.Callee(*target), call.response)  # noqa: SLF001
         call.origin = context.note_call(client.island, target, call.response)
 
     @property

@@ -44,7 +44,7 @@ from paxos_ray.durable.workflows.journal import (
 from paxos_ray.durable.workflows.run import noting_runs
 from paxos_ray.durable.workflows.step_identity import Seen, digest_of
 from paxos_ray.durable.workflows.step_output import WaitingOutput
-from paxos_ray.durable.workflows.steps import Attempt, Callee
+from paxos_ray.durable.workflows.steps import Attempt
 from paxos_ray.handles.idempotency import DEFAULT_TTL_MS, IdempotencyKey
 from paxos_ray.handles.sending import Call, Message
 from paxos_ray.machines.actors.schema.attribute_rows import without_attributes
@@ -52,7 +52,7 @@ from paxos_ray.machines.actors.schema.family_rows import Parent, without_parent
 from paxos_ray.machines.actors.schema.holders import holder_of_run, with_holder
 from paxos_ray.machines.actors.schema.item_rows import ITEM_BYTES
 from paxos_ray.machines.actors.schema.run_rows import MAX_RUN_BYTES
-from paxos_ray.machines.actors.schema.step_rows import AttemptView, with_digest
+from paxos_ray.machines.actors.schema.step_rows import AttemptView, Callee, with_digest
 from paxos_ray.machines.classes.call_digest import call_digest, content_digest
 from paxos_ray.machines.errors import (
     CircularCall,
@@ -688,7 +688,13 @@ class StepContext(_ContextOfRun):
             callees[callee if call is None else call] = callee
             if call is not None:
                 call.when_done(partial(callees.pop, call, None))
+            if self._attempt.on_callee is not None:
+                self._attempt.on_callee(callee)
         self._attempt.has_had_callees = True
+
+    def _note_ended(self, callee: Callee) -> None:
+        """A run that the attempt has waited for has completed."""
+        self._attempt.callees.pop(callee, None)
 
     def _note_query(self, response: Response[Any]) -> None:
         """Before `note_call`: the call is a query, which never waits for a run."""

@@ -233,6 +233,8 @@ class Feature:
     without one, and the store counts their deletions."""
     WALL_CLOCK_RATES: Final = 18
     """Rates follow the wall clock, and take a few dozen rows for a period."""
+    DETACHED_CALLEES: Final = 18
+    """The store knows the runs and actors for which detached steps wait."""
     SEARCH_BY_END: Final = 18
     """The store finds runs by the time of their end, and by their id."""
 

@@ -242,6 +242,13 @@ def deaths(shop: Shop) -> None:
     store.change("note_drain", (KEY, "id", "c", 1), "c")
 
 
+def callees(shop: Shop) -> None:
+    """Let a detached attempt that was stopped wait for an actor and a run."""
+    steps(shop)
+    awaited = [("hotels", KEY, ""), ("hotels", KEY, "child")]
+    Store(shop).change("note_callees", (KEY, "id", "b", 1), "b", awaited, [])
+
+
 def schedules(shop: Shop) -> None:
     """Set a timer that follows a cron expression, and is due within `LATER_MS`."""
     actors(shop)
@@ -463,6 +470,7 @@ def main() -> None:
         *fills,
         steps,
         deaths,
+        callees,
         run_values,
         limits,
         places,

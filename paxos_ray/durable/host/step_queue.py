@@ -75,6 +75,8 @@ class StepQueue:
         """The actors whose runs have results that they were not told of: see `MANY_STEPS`."""
         self.behind_callees: dict[Attempt, float] = {}
         """The undos that may have an `awaited_callee`, and since when."""
+        self.reading_callees: dict[Attempt, None] = {}
+        """The undos that are reading their `detached_callees`, or are waiting for them."""
         self.threads = StepThreads()
         self.times = StepTimes()
         # These need a thread only for a moment, or have their place already: see `_note_start`.
@@ -92,6 +94,7 @@ class StepQueue:
         for attempt in attempts:
             if attempt.awaited and not attempt.is_over:
                 self.behind_callees.setdefault(attempt, self.now)
+                self.reading_callees.pop(attempt, None)
             if attempt.refusal is not None:
                 if not attempt.is_over:
                     self.report(attempt, attempt.refusal)
@@ -284,6 +287,11 @@ class StepQueue:
             return False
         if self.stopped.hold(attempt):
             return False
+        if attempt.detached_callees and not (attempt.is_detached or attempt.reads_callees):
+            attempt.reads_callees = True  # only now can the earlier processes note no further one
+            self.reading_callees[attempt] = None
+            self._await_processes(attempt)
+            return False
         if self.threads.is_overdrawn and attempt in self.threads.taken:
             error = TurnCancelled(
                 f"the step {attempt.method} was not run: {len(self.threads.taken) - 1:,} steps "
@@ -321,6 +329,7 @@ class StepQueue:
         attempt.is_over = True
         if attempt.awaited:
             self.behind_callees.pop(attempt, None)
+            self.reading_callees.pop(attempt, None)
         actor = attempt.actor
         if attempt in self.threads.taken and attempt in self.running:
             self.abandoned.add(attempt)  # nothing can end its thread, so that leaves the limit

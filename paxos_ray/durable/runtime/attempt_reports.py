@@ -5,16 +5,26 @@ from __future__ import annotations
 
 from collections import deque
 from collections.abc import Callable
+from typing import Final
 
 from paxos_ray.durable.data.protocol import BATCH_BYTES
 from paxos_ray.durable.runtime.attempt_watch import name_of, pack_outcome
 from paxos_ray.durable.workflows.journal import CHECKPOINT, OUTPUT, STARTED, Entry, OutputRow
 from paxos_ray.durable.workflows.steps import Attempt
 from paxos_ray.machines.actors.schema.item_rows import ITEM_BYTES
-from paxos_ray.machines.actors.schema.step_rows import CLAIMED, AttemptName, AttemptView, digest_in
+from paxos_ray.machines.actors.schema.rows import plain
+from paxos_ray.machines.actors.schema.step_rows import (
+    CLAIMED,
+    AttemptName,
+    AttemptView,
+    Callee,
+    digest_in,
+)
 from paxos_ray.machines.level import Feature
 from paxos_ray.machines.operations import Operation
 from paxos_ray.machines.values.paged_snapshot import Fields
+
+_CALLEES_PER_NOTE: Final = 200
 
 
 def claim(group: str, name: AttemptName, claimant: str, node: str, pid: int) -> Operation:
@@ -46,6 +56,8 @@ class AttemptReports:
         self._has_progress = False  # the report that is under way has a changed one
         self._is_drain_noted = False
         self._has_room_elsewhere = False
+        self._ready_entries = 0  # the store knows the callees from before this many entries
+        self.noted_callees: set[Callee] = set()
         self.entries: deque[Entry] = deque()
         """The output, the checkpoints and the outcome that are still to be reported. An entry of
         the kind `STARTED` only causes a report, which tells the store that the function runs."""
@@ -60,6 +72,15 @@ class AttemptReports:
         self._has_room_elsewhere = has_room_elsewhere
         self._attempt.drain_ms = deadline_ms
 
+    def notes_callees(self, level: int) -> bool:
+        """Whether the store has to know what the attempt waits for: rule "undo waits"."""
+        return level >= Feature.DETACHED_CALLEES and not self._attempt.step.options.undo
+
+    def has_new_callees(self, level: int) -> bool:
+        """Whether the attempt waits for a run or an actor that is yet to be noted."""
+        callees = self._attempt.callees.copy().values()
+        return self.notes_callees(level) and not self.noted_callees.issuperset(callees)
+
     def next(self, level: int) -> tuple[Operation, bool]:
         """The next report to an island of this feature `level`, or a query if there is nothing to
         report; and whether it is a query."""
@@ -68,14 +89,17 @@ class AttemptReports:
         if is_drain_new and level >= Feature.DRAINED_STEPS:
             self._is_drain_noted = True
             return (self._group, "actors.note_drain", (self._name, self._claimant)), False
-        if not self.entries:
+        if not self._ready_entries and (note := self._next_note(level)) is not None:
+            return note, False
+        if not self._ready_entries:
             return (self._group, "actors.attempt", (self._name,)), True
         output: list[bytes] = []
         checkpoint = b""
         outcome = b""
         size = 0
-        while self.entries and size < BATCH_BYTES and not (checkpoint or outcome):
+        while self._ready_entries and size < BATCH_BYTES and not (checkpoint or outcome):
             entry = self.entries.popleft()
+            self._ready_entries -= 1
             size += len(entry.payload)
             if entry.kind == OUTPUT:
                 output.append(OutputRow(self._attempt.step.key, entry.payload).pack())
@@ -120,10 +144,33 @@ class AttemptReports:
         elif has_checkpoint:
             attempt.note_saved()
 
+    def _next_note(self, level: int) -> Operation | None:
+        """The changes of the callees, if any. They precede the present entries, because the store
+        takes nothing after the outcome."""
+        entries = len(self.entries)  # first, since the function may be adding both
+        callees = set(self._attempt.callees.copy().values() if self.notes_callees(level) else ())
+        added = sorted(callees - self.noted_callees)
+        ended = sorted(self.noted_callees - callees)
+        is_complete = max(len(added), len(ended)) <= _CALLEES_PER_NOTE
+        # Only the outcome waits for all notes, so that many calls cannot hold up a checkpoint.
+        if is_complete or not self._has_outcome:
+            self._ready_entries = entries
+        if not (added or ended):
+            return None
+        del added[_CALLEES_PER_NOTE:], ended[_CALLEES_PER_NOTE:]
+        self.noted_callees.update(added)
+        self.noted_callees.difference_update(ended)
+        arguments = self._name, self._claimant, plain(added), plain(ended)
+        return self._group, "actors.note_callees", arguments
+
+    @property
+    def _has_outcome(self) -> bool:
+        return any(entry.kind not in (OUTPUT, CHECKPOINT, STARTED) for entry in self.entries.copy())
+
     def _must_move(self, now_ms: int) -> bool:
         deadline_ms = self._attempt.drain_ms
         if deadline_ms is None or not self._is_drain_noted:  # its end would count as a death
             return False
-        if any(entry.kind not in (OUTPUT, CHECKPOINT, STARTED) for entry in self.entries.copy()):
+        if self._has_outcome:
             return False  # its outcome would be lost
         return deadline_ms <= now_ms or (self._has_progress and self._has_room_elsewhere)

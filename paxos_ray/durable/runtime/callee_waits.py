@@ -12,13 +12,34 @@ from paxos_ray.client.response import Response
 from paxos_ray.durable.calling.caller import ActorCaller
 from paxos_ray.durable.calling.large_values import RunName
 from paxos_ray.durable.calling.pending_calls import Call
+from paxos_ray.durable.calling.port import ask_island
 from paxos_ray.durable.calling.run_waiting import taken_run
 from paxos_ray.durable.data.protocol import BARRIER
-from paxos_ray.durable.workflows.steps import Attempt, Callee
+from paxos_ray.durable.workflows.steps import Attempt
+from paxos_ray.machines.actors.schema.step_rows import Callee, StepCallee
 from paxos_ray.machines.errors import UnknownMethod, UnknownObject, UnknownRun
+from paxos_ray.machines.values.paged_snapshot import Fields
 from paxos_ray.retry import spawn
 
 _CHECK_INTERVAL_S: Final = 0.5  # no event says that the undo was stopped, or was let go
+
+
+async def read_detached_callees(client: Client, group: str, undo: Attempt) -> None:
+    """Add the callees that detached attempts have given up to the `awaited` ones of an undo."""
+    callees = undo.detached_callees
+    assert callees is not None
+    after: list[Fields] = []
+    while True:
+        query = group, "actors.step_callees", (undo.actor.key, undo.run_id, after)
+        page = await ask_island(client, query, is_query=True)
+        if not page:
+            return
+        for fields, is_given_up in page:
+            row = StepCallee._make(fields)
+            if is_given_up and row not in callees.seen:
+                callees.seen.add(row)
+                callees.open[row] = Callee(row.callee_group, row.callee_key, row.callee_run_id)
+            after = [fields]
 
 
 async def await_callees(client: Client, undo: Attempt) -> None:

@@ -19,7 +19,7 @@ from paxos_ray.durable.code.import_guard import import_guard
 from paxos_ray.durable.host.permits import START_S
 from paxos_ray.durable.runtime.attempt_reports import AttemptReports, claim, is_claimed_by
 from paxos_ray.durable.runtime.attempt_watch import AttemptWatch, name_of
-from paxos_ray.durable.runtime.callee_waits import await_callees
+from paxos_ray.durable.runtime.callee_waits import await_callees, read_detached_callees
 from paxos_ray.durable.runtime.log_records import add_attributes
 from paxos_ray.durable.runtime.process_waits import report_waits
 from paxos_ray.durable.runtime.runner import Runner
@@ -29,7 +29,7 @@ from paxos_ray.durable.runtime.step_runner import StepRunner
 from paxos_ray.durable.workflows.journal import PROGRESS, STARTED, Entry, name_in
 from paxos_ray.durable.workflows.processes import Process
 from paxos_ray.durable.workflows.steps import Attempt, Step, StepOptions, Target, error_entry
-from paxos_ray.machines.actors.schema.step_rows import AttemptRecord, AttemptView
+from paxos_ray.machines.actors.schema.step_rows import AttemptRecord, AttemptView, Callee
 from paxos_ray.machines.context import current_context
 from paxos_ray.machines.errors import InvalidArguments, NoContext, format_error
 from paxos_ray.machines.standard.backlog import OVER_QUOTA
@@ -77,9 +77,15 @@ class DetachedSteps:
                 self._runner.name, attempt, ask, self._processes, job, observe, on_claim
             )
             try:
+                if attempt.is_detached and attempt.detached_callees:
+                    await watch.await_processes()
+                    attempt.reads_callees = True
+                if attempt.reads_callees:
+                    await read_detached_callees(self._client, self._runner.name, attempt)
                 await await_callees(self._client, attempt)
                 if not attempt.is_detached:
-                    await watch.await_processes()
+                    if not attempt.reads_callees:
+                        await watch.await_processes()
                     self._add(attempt)
                     return
                 entry = await watch.outcome()
@@ -162,6 +168,7 @@ class AttemptProcess:
         self._steps: StepRunner | None = None
         self._attempt = _attempt_for(job)
         self._reports = AttemptReports(job.group, self._attempt, self._claimant, self._interrupt)
+        self._attempt.on_callee = self._on_callee
         client.is_in_host = True
 
     def run(self, owns_process: bool = False) -> None:
@@ -224,13 +231,19 @@ class AttemptProcess:
         self._reports.entries.append(entry)
         self._loop.call_soon_threadsafe(self._has_entries.set)
 
+    def _on_callee(self, callee: Callee) -> None:
+        if callee not in self._reports.noted_callees and self._reports.notes_callees(
+            self._client.level
+        ):
+            self._loop.call_soon_threadsafe(self._has_entries.set)
+
     async def _send_reports(self) -> None:
         reports = self._reports
         waits = spawn(report_waits(self._client, self._job.group, self._attempt))
         try:
             while not reports.must_end:
                 self._has_entries.clear()
-                if not reports.entries:
+                if not (reports.entries or reports.has_new_callees(self._client.level)):
                     with suppress(TimeoutError):
                         await asyncio.wait_for(self._has_entries.wait(), self._poll_s)
                 answer = await ask_island(self._client, *reports.next(self._client.level))

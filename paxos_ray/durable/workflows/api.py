@@ -317,8 +317,9 @@ class StepCaller:
           waits for the attempts that were cancelled or have timed out, even beyond their `grace_s`.
           And it waits for the runs and actors of this island that they were waiting for. If one of
           those hangs, an alarm says so, and `Run.restart_step` lets the undo begin. The wait does
-          not count towards its `timeout_s`. It can miss a call in a function that was detached, or
-          whose host has died, so call a child directly: `step(hotel.book)`.
+          not count towards its `timeout_s`. It can miss a call in a function whose host has died,
+          or one that a detached step makes just as its process is killed. So prefer to call a
+          child directly: `step(hotel.book)`.
         - `grace_s`: how long a cancelled attempt is waited for, by default 30 s. Then it is
           abandoned, and a Ray task or the process of a detached step is killed.
         - `by_reference`: the method gets a `Stored` in place of the result, to pass to other steps.

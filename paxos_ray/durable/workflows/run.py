@@ -39,6 +39,7 @@ from paxos_ray.handles.identified import Identified
 from paxos_ray.handles.messages import TIMEOUT_S
 from paxos_ray.machines.actors.schema.keys import ActorKey, encode_key
 from paxos_ray.machines.actors.schema.run_rows import ENDED, OutputPage, RunRecord
+from paxos_ray.machines.actors.schema.step_rows import Callee
 from paxos_ray.machines.classes.results import value_of
 from paxos_ray.machines.classes.running_method import refuse_nested_call
 from paxos_ray.machines.context import current_context
@@ -431,6 +432,8 @@ class Run(Identified, Generic[R]):
             if current_step.get() is not None:
                 self._blocking.note_error(error)
             raise
+        if (step := current_step.get()) is not None:
+            step._note_ended(Callee(self.group, self._actor, self.id))  # noqa: SLF001
         return value
 
     async def _check_ended(self, requests: RunRequests, limit_s: float | None) -> None:

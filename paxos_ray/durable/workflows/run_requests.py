@@ -30,7 +30,6 @@ from paxos_ray.durable.workflows.reports import (
     read_kept_keys,
     read_status,
 )
-from paxos_ray.durable.workflows.steps import Callee
 from paxos_ray.handles.idempotency import IdempotencyKey, current_step
 from paxos_ray.handles.sending import Message, send_with_turn, sending_context
 from paxos_ray.machines.actors.schema.answers import LoadedActor
@@ -46,6 +45,7 @@ from paxos_ray.machines.actors.schema.run_rows import (
     RunVersion,
     topic,
 )
+from paxos_ray.machines.actors.schema.step_rows import Callee
 from paxos_ray.machines.context import current_context
 from paxos_ray.machines.errors import WrongRunState
 from paxos_ray.machines.level import Feature

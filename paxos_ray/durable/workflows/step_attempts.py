@@ -7,7 +7,7 @@ from paxos_ray.durable.workflows.effects import Effects
 from paxos_ray.durable.workflows.history import History
 from paxos_ray.durable.workflows.journal import OutputRow
 from paxos_ray.durable.workflows.step_orders import order_to_begin, order_to_end
-from paxos_ray.durable.workflows.steps import Attempt, Step
+from paxos_ray.durable.workflows.steps import Attempt, DetachedCallees, Step
 from paxos_ray.durable.workflows.undo_steps import UndoSteps
 from paxos_ray.machines.actors.schema.holders import STEP
 from paxos_ray.machines.actors.schema.item_rows import ITEM_BYTES
@@ -20,6 +20,7 @@ class StepAttempts:
 
     def __init__(self, undos: UndoSteps) -> None:
         self._undos = undos
+        self._detached_callees: DetachedCallees | None = None
         self.level = FIRST
         """The island's feature level."""
         self.under_way = 0
@@ -52,7 +53,7 @@ class StepAttempts:
         elif (
             step.key in self._ever_detached
             or (step.options.undo and self._may_have_processes)
-            or attempt.awaited
+            or any(attempt.awaited)
         ):
             attempt.follows_process = True
         return attempt
@@ -106,6 +107,10 @@ class StepAttempts:
         step.attempt = Attempt(step, step.begun)
         if step.options.undo:
             step.attempt.awaited = self._undos.awaited()
+            if self._ever_detached and self.level >= Feature.DETACHED_CALLEES:
+                self._detached_callees = self._detached_callees or DetachedCallees()
+                step.attempt.detached_callees = self._detached_callees
+                step.attempt.awaited.append(self._detached_callees.open)
         effects.begin.append(step.attempt)
         self.under_way += 1
         return step.attempt

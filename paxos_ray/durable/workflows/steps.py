@@ -21,7 +21,7 @@ from paxos_ray.durable.workflows.journal import ERROR, FAILED_ATTEMPT, LATE, RES
 from paxos_ray.durable.workflows.retry_on import refusal_of
 from paxos_ray.handles.idempotency import StepKeys
 from paxos_ray.machines.actors.schema.holders import tag_of
-from paxos_ray.machines.actors.schema.keys import decode_key
+from paxos_ray.machines.actors.schema.step_rows import Callee
 from paxos_ray.machines.errors import HostCrashed, format_error
 from paxos_ray.machines.pickling.exceptions import pack_raised, raised_here
 
@@ -44,20 +44,17 @@ class Target(NamedTuple):
     actor: str = ""
 
 
-class Callee(NamedTuple):
-    """A run that a step has waited for; or without a `run_id`, an actor that it has called."""
-
-    group: str
-    key: str
-    run_id: str = ""
-
-    def __str__(self) -> str:
-        work = f"the run {self.run_id!r}" if self.run_id else "a call"
-        return f"{work} of {self.group}[{decode_key(self.key)!r}]"
-
-
 Callees = dict[object, Callee]
 """Each has the response of its call as its key, if this host has that, and else itself."""
+
+
+@dataclass(slots=True)
+class DetachedCallees:
+    """The callees that a run's detached attempts have given up. Its undos read them from the store,
+    and wait for the `open` ones. A row that was `seen` before is not waited for again."""
+
+    open: Callees = field(default_factory=dict)
+    seen: set[tuple[Any, ...]] = field(default_factory=set)
 
 
 class StepOptions(NamedTuple):
@@ -215,6 +212,9 @@ class Attempt:
     keys: StepKeys = field(default_factory=StepKeys)
     callees: Callees = field(default_factory=dict)  # their work goes on if it is stopped
     has_had_callees: bool = False
+    on_callee: Callable[[Callee], None] | None = None  # in the process of a detached one
+    detached_callees: DetachedCallees | None = None  # for an undo that follows detached steps
+    reads_callees: bool = False  # for such an undo: the earlier processes have ended
     awaited: Sequence[Callees] = ()  # for an undo: those of earlier attempts
 
     @property

@@ -11,8 +11,9 @@ from itertools import starmap, takewhile
 from typing import Any
 
 from paxos_ray.durable.workflows.run import Run
-from paxos_ray.durable.workflows.steps import Attempt, Callee, Callees, Step
+from paxos_ray.durable.workflows.steps import Attempt, Callees, Step
 from paxos_ray.machines.actors.schema.keys import encode_key
+from paxos_ray.machines.actors.schema.step_rows import Callee
 from paxos_ray.wire.errors import PaxosError
 
 

@@ -353,6 +353,11 @@ class Tables:
             where=lambda _, state, shortage: state == ASKED and shortage == MISSING,
         )
 
+        # by plain `StepCallee`
+        self.step_callees: Table[tuple[Any, ...], Number] = Table(
+            Number, row_bytes=3 * ITEM_BYTES, place=self._at("step callees")
+        )
+
         # both by actor, run and tag
         self.progress: Table[tuple[str, ...], StepProgress] = Table(
             StepProgress,

@@ -84,7 +84,8 @@ class LocalService(HostService):
             is_postponed = steps.postponed or self.host.turns.runs.growing.postponed
             will_begin = steps.startable or (is_postponed and OVER_QUOTA not in self.full())
             is_idle = seen and self.host.idle and not (will_begin or self._is_killed)
-            return [*steps.running, *steps.stopped.awaited()] if is_idle else None
+            under_way = [*steps.running, *steps.reading_callees, *steps.stopped.awaited()]
+            return under_way if is_idle else None
 
     def awaits_hint(self, name: ActorName, depth: int) -> bool:
         """Whether it has this actor, and has yet to hurry it at this depth."""

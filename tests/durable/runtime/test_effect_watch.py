@@ -9,6 +9,7 @@ from http.server import BaseHTTPRequestHandler, ThreadingHTTPServer
 from types import SimpleNamespace
 
 import pytest
+import ray
 import requests
 from opentelemetry.sdk.trace import TracerProvider
 from opentelemetry.sdk.trace.export import SimpleSpanProcessor, SpanExporter
@@ -92,7 +93,7 @@ def bank(monkeypatch, tmp_path):
         provider.add_span_processor(SimpleSpanProcessor(exporter))
         bank.tracer = provider.get_tracer("bank")
         monkeypatch.setitem(sys.modules, "bank", bank)
-        yield
+        yield bank
         server.shutdown()
     sys.modules.pop("large", None)
 
@@ -163,3 +164,13 @@ def test_a_host_leaves_the_profiler_of_a_user_alone(request, start):
     request.addfinalizer(lambda: threading.setprofile(None))
     threading.setprofile(slice)  # it takes any three arguments
     assert start("import sys; return sys.getprofile() is slice").result(SOON_S)
+
+
+@pytest.mark.slow
+@pytest.mark.parametrize("work", ["task", "cls", "actor.run"])
+def test_work_on_ray_is_an_effect(cluster, start, bank, work):
+    bank.task = ray.remote(num_cpus=0)(lambda: None)
+    bank.cls = ray.remote(num_cpus=0)(type("Worker", (), {"run": lambda _: None}))
+    bank.actor = bank.cls.remote()
+    with pytest.raises(NotDeterministic, match="starts work on Ray"):
+        start(f"import bank; bank.{work}.remote()").result(SOON_S)

@@ -50,7 +50,7 @@ def steps_of(local):
 
 def tables_of_steps(local):
     tables = steps_of(local)._tables
-    return tables.attempts, tables.progress, tables.step_deaths
+    return tables.attempts, tables.progress, tables.step_deaths, tables.step_callees
 
 
 def size_of_steps(local):

@@ -9,6 +9,7 @@ from itertools import product
 import pytest
 
 import paxos_ray
+from paxos_ray.machines.actors.store import ActorStore
 from tests.durable import outside
 from tests.durable.bookings import PRELUDE
 from tests.durable.runs import attempts, reaches
@@ -328,3 +329,109 @@ def test_a_thread_that_outlasts_a_cancelled_child_causes_a_warning(island, start
     reaches(run, "failed")
     outside.release("hotel")
     assert f"its parent {run.id!r}" in until(lambda: warnings_in(caplog))[0]
+
+
+DETACHED_WAITS = {"call": "x.book()", "result": "x.book.start().result()"}
+
+
+def noted_callees(island):
+    return len(island._server._replica.standard("orders", ActorStore)._tables.step_callees)
+
+
+@pytest.fixture
+def leave_detached_child(island, start):
+    """Start a saga, and let it give up a detached step that waits for a child. Returns both runs
+    when the step's process has ended."""
+
+    def leave(way, options="undo=True", then="raise", is_killed_first=False):
+        hotels = island.actors("hotels", Hotel)
+        booking = f"await asyncio.wait_for(booking(lambda: {DETACHED_WAITS[way]}), 1)"
+        run = start(source(booking, options, detached=True, then=then), hotels["h"])
+        (child,) = until(lambda: hotels.runs("waiting"))
+        if is_killed_first:
+            island.kill_hosts()
+        island.advance(60_000, hanging=["book", "note"])
+        until(lambda: not island._hosts.processes.clients)
+        return run, hotels.run(child.key, child.id)
+
+    return leave
+
+
+@pytest.mark.parametrize("options", ["undo=True", "undo=True, detached=True"])
+@pytest.mark.parametrize("kill", ["never", "before", "after"])
+@pytest.mark.parametrize("way", DETACHED_WAITS)
+def test_an_undo_waits_for_the_child_of_a_detached_step(
+    island, leave_detached_child, way, kill, options
+):
+    run, child = leave_detached_child(way, options, is_killed_first=kill == "before")
+    if kill == "after":
+        island.kill_hosts()
+    assert nothing_happens()
+    child.signal("go")
+    reaches(run, "failed")
+    assert outside.notes == ["hotel", "unbook"]
+    run.delete()
+    assert noted_callees(island) == 0
+
+
+def test_an_undo_waits_for_the_calls_that_a_failed_process_has_left(island, start, monkeypatch):
+    monkeypatch.setattr("paxos_ray.durable.runtime.attempt_reports._CALLEES_PER_NOTE", 2)
+    monkeypatch.setattr("paxos_ray.machines.actors.methods.step_methods.PAGE_ENTRIES", 2)
+    hotels = island.actors("hotels", Hotel)
+    booking = "await booking(lambda: ([x[key].book.remote() for key in range(5)], 1 / 0))"
+    run = start(source(booking, "undo=True, grace_s=0.01", detached=True), hotels)
+    services = island._hosts._services.values()
+    until(lambda: len(hotels.runs("waiting")) == 5 and len(run.steps()) == 2)
+    for child in sorted(run.children(), key=lambda each: each.key):
+        assert "unbook" not in outside.notes
+        waits_for = f"hotels[{child.key}]"
+        until(lambda text=waits_for: any(text in str(each.activity()) for each in services))
+        child.signal("go")
+    reaches(run, "failed")
+    assert outside.notes == [*5 * ["hotel"], "unbook"]
+
+
+def test_undos_behind_the_child_of_a_process_are_let_go_together(island, leave_detached_child):
+    then = "await step.options(undo=True)(note, 'refund')"
+    run, child = leave_detached_child("result", "undo=True, grace_s=0.01", then)
+    services = island._hosts._services.values()
+    text = f"waits for the run {child.id!r} of hotels['h']"
+    until(lambda: any(text in str(each.activity()) for each in services))
+    assert run.restart_step("note")
+    reaches(run, "completed")
+    assert outside.notes == ["unbook", "refund"]
+
+
+@pytest.mark.parametrize("way", DETACHED_WAITS)
+def test_an_undo_ignores_the_waits_of_a_process_that_have_ended(island, start, way):
+    hotels = island.actors("hotels", Hotel)
+    booking = f"await booking(lambda: ({DETACHED_WAITS[way]}, x.book.start(), 1 / 0))"
+    run = start(source(booking, detached=True), hotels["h"])
+    (child,) = until(run.children)
+    until(lambda: noted_callees(island))
+    child.signal("go")
+    reaches(run, "failed")
+    assert noted_callees(island) == 0
+
+
+def test_an_undo_ignores_the_child_of_a_later_detached_step(island, start):
+    body = """
+        undo, later = step.options(undo=True), step.options(detached=True)
+        await asyncio.gather(step(hold, "first"), undo(note, "undo"), later(lambda: x.book()))
+    """
+    start(body, island.actors("hotels", Hotel)["h"])
+    until(lambda: noted_callees(island))
+    outside.release("first")
+    until(lambda: outside.notes == ["undo"])
+
+
+def test_a_process_that_outlasts_its_run_leaves_no_rows(island, start):
+    hotels = island.actors("hotels", Hotel)
+    body = "await step.options(detached=True)(lambda: (hold('late'), x.book.remote(), 1 / 0))"
+    run = start(body, hotels["h"])
+    outside.wait("late")
+    run.cancel(force=True)
+    reaches(run, "cancelled")
+    outside.release("late")
+    until(lambda: hotels.runs() and not island._hosts.processes.clients)
+    assert noted_callees(island) == 0

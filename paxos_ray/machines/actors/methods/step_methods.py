@@ -8,11 +8,20 @@ from typing import Final
 from paxos_ray.machines.actors.methods.base import StoreBase
 from paxos_ray.machines.actors.runs.wall_clock import wall_ms
 from paxos_ray.machines.actors.schema.limit_rows import PROCESSES
-from paxos_ray.machines.actors.schema.step_rows import CLAIMED, AttemptName, AttemptView
+from paxos_ray.machines.actors.schema.run_rows import FINAL
+from paxos_ray.machines.actors.schema.step_rows import (
+    CLAIMED,
+    AttemptName,
+    AttemptView,
+    Callee,
+    StepCallee,
+)
 from paxos_ray.machines.context import Context
 from paxos_ray.machines.level import Feature
 from paxos_ray.machines.standard.backlog import OVER_QUOTA
+from paxos_ray.machines.standard.base import first
 from paxos_ray.machines.standard.method_spec import change, query, since
+from paxos_ray.machines.standard.page_limit import PAGE_ENTRIES
 from paxos_ray.machines.values.argument_kinds import (
     BYTES,
     NATURAL,
@@ -98,6 +107,29 @@ class StepMethods(StoreBase):
             self._runs.add_output(context, attempt.key, attempt.id, tuple(output))
         view = AttemptView.parse(self.attempt(name))
         return view and view._replace(record=view.record._replace(outcome=b"")).plain()
+
+    @since(Feature.DETACHED_CALLEES)
+    @change(name=_NAME, claimant=TEXT, added=rows_of(Callee), ended=rows_of(Callee))
+    def note_callees(
+        self,
+        context: Context,
+        name: Fields,
+        claimant: str,
+        added: list[Fields],
+        ended: list[Fields],
+    ) -> Fields | None:
+        """See `ActorSteps.note_callees`."""
+        attempt = AttemptName._make(name)
+        run = self._runs.get(attempt.key, attempt.id)
+        if run is not None and run.state not in FINAL:  # or nothing would remove the rows
+            self._runs.steps.note_callees(attempt, claimant, added, ended)
+        return self.attempt(name)
+
+    @since(Feature.DETACHED_CALLEES)
+    @query(key=TEXT, id=TEXT, after=rows_of(StepCallee))
+    def step_callees(self, key: str, id: str, after: list[Fields]) -> list[tuple[Fields, bool]]:
+        """A page of `ActorSteps.callees`. `after` is empty, or has the former page's last row."""
+        return list(first(self._runs.steps.callees(key, id, max(after, default=())), PAGE_ENTRIES))
 
     @since(Feature.DRAINED_STEPS)
     @change(name=_NAME, claimant=TEXT)

@@ -11,6 +11,7 @@ from typing import Any
 
 from paxos_ray.machines.actors.limits.permits import ActorPermits
 from paxos_ray.machines.actors.schema.limit_rows import PROCESSES
+from paxos_ray.machines.actors.schema.rows import Number
 from paxos_ray.machines.actors.schema.step_rows import (
     ASK,
     ASKED,
@@ -41,13 +42,14 @@ class ActorSteps:
     """Those of one group. A step is named by its actor's key, its run's id and its tag. A
     detached attempt keeps its permit for as long as its function may run."""
 
-    __slots__ = ("_attempts", "_deaths", "_permits", "_progress", "_tables")
+    __slots__ = ("_attempts", "_callees", "_deaths", "_permits", "_progress", "_tables")
 
     def __init__(self, tables: Tables, permits: ActorPermits) -> None:
         self._tables = tables
         self._permits = permits
         self._attempts = tables.attempts
         self._progress = tables.progress
+        self._callees = tables.step_callees
         self._deaths = tables.step_deaths
 
     @property
@@ -95,6 +97,15 @@ class ActorSteps:
         (key, id, _), deaths = max(found, key=lambda each: each[1].losses)
         return len(found), key, id, tuple(deaths)
 
+    def callees(self, key: str, id: str, after: Fields) -> Iterator[tuple[Fields, bool]]:
+        """The keys of a run's rows in `step_callees` that follow `after`, each with whether its
+        attempt was given up."""
+        start, end = span(key, id)
+        for row, _ in self._callees.items(after or start, end):
+            if row != after:
+                record = self._attempts.get(row[: len(AttemptName._fields)])
+                yield row, record is None or record.stop_ms != 0
+
     # -- for hosts ------------------------------------------------------------------------------
 
     def apply(self, key: str, id: str, order: StepOrder, now_ms: int) -> tuple[bytes, ...]:
@@ -112,6 +123,7 @@ class ActorSteps:
             self._set_progress(name, StepProgress(order.payload))
         elif order.action == CLEAR:
             self._set_progress(name, StepProgress())
+            self._callees.clear(*span(key, id, order.tag))
             self._deaths.pop(name[:3])
         elif order.action == END:
             self._deaths.pop(name[:3])
@@ -152,7 +164,9 @@ class ActorSteps:
             self._put(name, record._replace(shortage=shortage, resources=resources))
 
     def end_run(self, key: str, id: str, now_ms: int, keeps_checkpoints: bool) -> None:
-        """Stop all attempts of a run. One that can be retried keeps its checkpoints."""
+        """Stop all attempts of a run. One that can be retried keeps checkpoints and callees."""
+        if self._callees and not keeps_checkpoints:
+            self._callees.clear(*span(key, id))
         if not (self._attempts or self._progress or self._deaths):
             return
         for name, record in list(self.attempts(key, id)):
@@ -176,6 +190,17 @@ class ActorSteps:
         record = self.get(name)
         if record is not None and (record.state, record.claimant) == (CLAIMED, claimant):
             self._put(name, record._replace(shortage=DRAINED))
+
+    def note_callees(
+        self, name: AttemptName, claimant: str, added: list[Fields], ended: list[Fields]
+    ) -> None:
+        """Record what the attempt's own process waits for, even if the attempt was stopped."""
+        record = self.get(name)
+        if record is not None and (record.state, record.claimant) == (CLAIMED, claimant):
+            for callee in added:
+                self._callees.put((*name, *callee), Number(0))
+            for callee in ended:
+                self._callees.pop((*name, *callee))
 
     def report(
         self,

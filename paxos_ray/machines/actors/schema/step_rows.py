@@ -5,6 +5,8 @@ from __future__ import annotations
 from hashlib import blake2b
 from typing import Final, NamedTuple
 
+from paxos_ray.machines.actors.schema.keys import decode_key
+
 ASK: Final = "ask"
 STOP: Final = "stop"
 REPLACE: Final = "replace"
@@ -68,6 +70,30 @@ class AttemptName(NamedTuple):
     def process(self) -> str:
         """The name of its process within the island. The tag is unique, even among runs."""
         return f"{self.tag}-{self.number}"
+
+
+class Callee(NamedTuple):
+    """A run that a step has waited for; or without a `run_id`, an actor that it has called."""
+
+    group: str
+    key: str
+    run_id: str = ""
+
+    def __str__(self) -> str:
+        work = f"the run {self.run_id!r}" if self.run_id else "a call"
+        return f"{work} of {self.group}[{decode_key(self.key)!r}]"
+
+
+class StepCallee(NamedTuple):
+    """The key of a row that says what a detached attempt waits for: its name, and a `Callee`."""
+
+    key: str
+    id: str
+    tag: str
+    number: int
+    callee_group: str
+    callee_key: str
+    callee_run_id: str
 
 
 class AttemptRecord(NamedTuple):
