@@ -573,7 +573,8 @@ class StepContext(_ContextOfRun):
 
     @property
     def _is_cleanup(self) -> bool:
-        return self._attempt.step.is_cleanup
+        step = self._attempt.step
+        return step.is_cleanup or step.options.undo
 
     def _check_wanted(self) -> None:
         if self.is_cancelled:
@@ -622,6 +623,8 @@ class StepContext(_ContextOfRun):
         with self._lock:
             if attempt.failed_children is None:
                 ids = self._ids
+                # Only a cancellation gives up the earlier children. An undo may retry them.
+                parent = parent._replace(is_cleanup=attempt.step.is_cleanup)
                 attempt.failed_children = FailedChildren(parent, lambda: sum(ids.copy().values()))
         children: FailedChildren = attempt.failed_children
         return children

@@ -210,10 +210,12 @@ def _report(action: Action, target: Target, matched: int, tally: Tally, as_json:
     import paxos_ray.machines.actors.schema.dependency_rows as obstacles  # slow to import
 
     by_name = "To retry it all the same, pass its KEY and ID"
+    by_parent = f"A retried parent retries it if it needs it. {by_name}"
     advice = {
-        obstacles.ERROR_DELIVERED: f"A retried parent retries it if it needs it. {by_name}",
-        obstacles.FAILED_BEFORE_UPGRADE: f"A retried parent retries it if it needs it. {by_name}",
+        obstacles.ERROR_DELIVERED: by_parent,
+        obstacles.FAILED_BEFORE_UPGRADE: by_parent,
         obstacles.WAS_CANCELLED: by_name,
+        obstacles.GIVEN_UP: by_parent,
         obstacles.RETAINED: "Repeat this when its parent has completed, or was deleted",
         obstacles.HANDLER_PENDING: "Repeat this later, or pass its KEY and ID",
         obstacles.CLEANING_UP: "To cancel it all the same, pass its KEY and ID, or --force",

@@ -246,7 +246,7 @@ class Execution:
         step.seed = self.seed
         step.tenant = self.tenant
         step.holds = self.version >= Version.HOLDERS
-        step.is_cleanup = self.is_cancelled or options.undo
+        step.is_cleanup = self.is_cancelled
         step.checksums = checksums
         contents = with_contents and self.arguments.add_step(key, target.name, with_contents)
         if self._begun:

@@ -80,7 +80,7 @@ class Run(Identified, Generic[R]):
     children and the idempotency keys of its unfinished steps. But a periodic timer keeps only its
     latest 100 failed runs, or fewer once the group's timers have 10,000 of them."""
 
-    __slots__ = ("_actor", "_client", "group", "id", "key")
+    __slots__ = ("_actor", "_client", "_owner", "group", "id", "key")
 
     def __init__(self, client: Client, group: str, key: ActorKey, id: str) -> None:
         self._client = client
@@ -88,6 +88,10 @@ class Run(Identified, Generic[R]):
         self.group = group
         self.key = key
         self.id = checked_id(id)
+        # A step may use the handle in a thread that lacks its context: rule "delivered errors".
+        context = current_context.get()
+        is_in_actor = isinstance(context, CallingContext)
+        self._owner = context.parent_on(client.island) if is_in_actor else None
 
     def __repr__(self) -> str:
         return f"Run({self.id!r} of {self.group}[{self.key!r}])"
@@ -398,11 +402,13 @@ class Run(Identified, Generic[R]):
 
     @property
     def _blocking(self) -> RunRequests:
-        return RunRequests(Blocking(self._client), RunName(self.group, self._actor, self.id), self)
+        name = RunName(self.group, self._actor, self.id)
+        return RunRequests(Blocking(self._client), name, self, self._owner)
 
     @property
     def _awaiting(self) -> RunRequests:
-        return RunRequests(awaiting(self._client), RunName(self.group, self._actor, self.id), self)
+        name = RunName(self.group, self._actor, self.id)
+        return RunRequests(awaiting(self._client), name, self, self._owner)
 
     def _family(self, most: int = maxsize) -> Family:
         return finish(self._blocking.family(most))
@@ -418,7 +424,8 @@ class Run(Identified, Generic[R]):
             target = ActorName(self.group, self._actor)
             current_step.get().note_call(self._client.island, target, wait_of_step)
         name = RunName(self.group, self._actor, self.id)
-        reply = _submit(self, reply_of(self._client, name, is_in_step(), current_step.get()))
+        is_for_step = self._owner is not None or is_in_step()
+        reply = _submit(self, reply_of(self._client, name, is_for_step, current_step.get()))
         wait_of_step.when_done(reply.cancel)
         reply.add_done_callback(lambda _: wait_of_step.set_result(None))
         return reply

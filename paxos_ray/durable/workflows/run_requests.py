@@ -33,6 +33,7 @@ from paxos_ray.durable.workflows.reports import (
 from paxos_ray.handles.idempotency import IdempotencyKey, current_step
 from paxos_ray.handles.sending import Message, send_with_turn, sending_context
 from paxos_ray.machines.actors.schema.answers import LoadedActor
+from paxos_ray.machines.actors.schema.family_rows import Parent
 from paxos_ray.machines.actors.schema.run_rows import (
     CANCEL_RUN,
     END_RUN,
@@ -80,27 +81,40 @@ _CHILD_ADVICE: Final = (
 
 class RunRequests:
     """For the run with this `name`. Its `handle` stands for it in errors, and in the digests of
-    messages. The methods are described in `Run`."""
+    messages. The `owner` is the run whose code has made or loaded that handle. The methods are
+    described in `Run`."""
 
-    __slots__ = ("_ask", "_client", "_handle", "_name", "_waiter")
+    __slots__ = ("_ask", "_client", "_handle", "_name", "_owner", "_waiter")
 
-    def __init__(self, waiter: Waiter, name: RunName, handle: object) -> None:
+    def __init__(
+        self, waiter: Waiter, name: RunName, handle: object, owner: Parent | None = None
+    ) -> None:
         self._waiter = waiter
         self._client = waiter.client
         self._name = name
         self._handle = handle
+        self._owner = owner
         self._ask = partial(waiter.ask, name.group)
 
     async def status(self, timeout_s: Duration) -> RunStatus:
         """See `Run.status`. A parent can learn of an error so, too: rule "delivered errors"."""
         status = await self._read_status(timeout_s)
         reported = None
-        while status.state == FAILED and status.changed != reported and self._asking is not None:
-            with suppress(OutcomeUnknown):
-                await self._write(self._operation("take_error", self._asking))
-                reported = status.changed
+        while status.changed != reported and await self._take_error(status):
+            reported = status.changed
             status = await self._read_status(timeout_s)
         return status
+
+    async def _take_error(self, status: RunStatus) -> bool:
+        """Tell the store if a step is about to learn of a failure. Returns whether it has."""
+        if status.state != FAILED or self._client.level < Feature.DEPENDENT_RUNS:
+            return False
+        asking = self._asking or self._owner
+        while asking is not None:
+            with suppress(OutcomeUnknown):
+                await self._write(self._operation("take_error", tuple(asking)))
+                return True
+        return False
 
     @property
     def _asking(self) -> Fields | None:
@@ -134,8 +148,14 @@ class RunRequests:
             children.note(self._name, Response.failed(error))
 
     async def history(self) -> RunHistory:
-        """See `Run.history`."""
-        return await read_history(self._ask, self._name.key, self._name.id)
+        """See `Run.history`. It delivers an error as `status` does."""
+        read = partial(read_history, self._ask, self._name.key, self._name.id)
+        history = await read()
+        reported = None
+        while history.status.changed != reported and await self._take_error(history.status):
+            reported = history.status.changed
+            history = await read()
+        return history
 
     async def family(self, most: int = maxsize) -> Family:
         """See `read_family`."""

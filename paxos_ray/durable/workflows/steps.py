@@ -111,7 +111,7 @@ class Step:
     tenant: str = ""  # of its run
     holds: bool = False  # whether its run holds keys and children
     checksums: bytes = b""  # see `Entry.checksums`
-    is_cleanup: bool = False  # it is an undo, or the method asked for it after a cancellation
+    is_cleanup: bool = False  # the method asked for it after it had got a cancellation
     task: Any = None  # the `RunTask` that waits for it
     is_before_undo: bool = False  # an undo waits for it, or for one of its attempts
 

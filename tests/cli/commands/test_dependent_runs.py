@@ -56,6 +56,15 @@ def poll(run):
     if status.error:
         raise ValueError(status.error)
 
+def in_pool(function, *args):
+    from concurrent.futures import ThreadPoolExecutor
+    with ThreadPoolExecutor() as pool:
+        pool.submit(function, *args).result()
+
+def read_history(run):
+    list(run.follow())
+    raise ValueError(run.history().status.error)
+
 def go():
     return context().receive("go")
 
@@ -80,6 +89,17 @@ class Shop:
     @workflow
     async def wait(self):
         await go()
+
+    @workflow
+    async def check_out(self):
+        payment = context().actors["card"].pay.start()
+        await asyncio.sleep(1)
+        await step(note, "declined")
+        await step(payment.result)
+
+    @workflow
+    async def deleting(self, run, error):
+        await step(run.delete)
 
     def at_once(self, run, error):
         from tests.durable import outside
@@ -113,6 +133,9 @@ WAITS = [
     "step(other.pay.start(1).result)",
     "step.options(detached=True)(other.pay.start().result)",
     "step(poll, other.pay.start())",
+    "step(read_history, other.pay.start())",
+    "step(in_pool, other.pay.start().result)",
+    "step(in_pool, poll, await step(other.pay.start))",
 ]
 
 
@@ -196,6 +219,45 @@ def test_no_handler_lets_a_payment_follow_its_undo(shop, deploy, handler, wait):
     shop.advance(MINUTE)
     assert outside.notes == ["undo"]
     assert (handler, "completed") in states(orders)
+
+
+def test_no_grandchild_pays_after_the_invoice(shop, deploy, command):
+    deploy(invoicing("step(other.check_out)"), "later")["a"].order.start()
+    shop.advance(1_000)
+    outside.faults.clear()
+    shop.advance(MINUTE)
+    result = command("retry", "--state", "failed", "--yes")
+    shop.advance(0)
+    assert outside.notes == ["invoice"]
+    assert "Left 1 run: the work that it is part of was given up" in result.err
+
+
+def test_a_retried_order_retries_its_grandchild(shop, deploy, command):
+    run = deploy("await step(other.check_out)")["a"].order.start()
+    shop.advance(1_000)
+    outside.faults.clear()
+    command("retry", "--state", "failed", "--yes")
+    run.result(SOON_S)
+    assert outside.notes.count(50) == 1
+
+
+def test_a_filter_does_not_pay_for_a_cancelled_order(shop, deploy, command):
+    run = deploy("other.pay.start()\nawait go()")["a"].order.options(tenant="acme").start()
+    shop.advance(0)
+    command("cancel", "--tenant", "acme", "--yes")
+    reaches(run, "cancelled")
+    result = json.loads(command("retry", "--state", "failed", "--yes", "--json").out)
+    assert (result["done"], result["left"]) == (0, {"given_up": 1})
+
+
+@pytest.mark.parametrize("detached", [False, True])
+def test_the_attempts_of_an_undo_retry_a_child_of_the_method(shop, deploy, detached):
+    undo = f"step.options(undo=True, attempts=3, pause_s=10, detached={detached})"
+    run = deploy(f"await {undo}(other.pay.start().result)")["a"].order.start()
+    shop.advance(0)
+    outside.faults.clear()
+    shop.advance(MINUTE)
+    run.result(SOON_S)
 
 
 def test_a_filter_leaves_the_children_that_failed_before_the_upgrade(
@@ -354,6 +416,16 @@ def test_a_parent_can_delete_its_own_child(deploy):
     orders = deploy("child = other.pay.start()\nawait step(child.result)\nawait step(child.delete)")
     orders["a"].order()
     assert states(orders) == [("order", "completed")]
+
+
+def test_the_step_of_a_handler_deletes_a_child_once_it_is_free(shop, deploy):
+    orders = deploy("other.pay.start()\nawait go()", "deleting")
+    run = orders["a"].order.start()
+    shop.advance(0)
+    assert states(orders) == [("deleting", "completed"), ("order", "waiting"), ("pay", "failed")]
+    run.signal("go")
+    shop.advance(1_000)
+    assert orders.runs("failed") == []
 
 
 def test_a_filter_leaves_a_run_to_its_handler(shop, deploy, command):

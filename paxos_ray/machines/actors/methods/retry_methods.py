@@ -80,9 +80,8 @@ class RetryMethods(StoreBase):
         run = self._known(key, id)
         caller = _named(asking)
         dependencies = self.dependencies
-        if caller is not None and (caller.group, caller.key) == (self.name, key):
-            is_handler = dependencies.facts_of((key, caller.id)).is_handler
-            if is_handler and (run.state != FAILED or dependencies.retry_obstacle(run)):
+        if self._is_handler_at(key, caller):
+            if run.state != FAILED or dependencies.retry_obstacle(run):
                 return None
         version = self._retry(context, run, options, may_move)
         if dependencies.is_parent(caller, run):
@@ -112,6 +111,12 @@ class RetryMethods(StoreBase):
         run = self._known(key, id)
         if asking is None or self.dependencies.is_parent(_named(asking), run):
             self.dependencies.note_delivery(context, run)
+
+    def _is_handler_at(self, key: str, caller: Parent | None) -> bool:
+        """Whether the caller is the run of a failure handler of the actor `key`."""
+        if caller is None or (caller.group, caller.key) != (self.name, key):
+            return False
+        return self.dependencies.facts_of((key, caller.id)).is_handler
 
     def _retry(
         self, context: Context, run: RunRecord, options: bytes | None, may_move: bool
@@ -160,12 +165,16 @@ class RetryMethods(StoreBase):
     @change(key=TEXT, id=TEXT, force=FLAG, asking=maybe(PARENT))
     def delete_for(
         self, context: Context, key: str, id: str, force: bool, asking: Fields | None
-    ) -> tuple[int, int]:
-        """As `delete_run`. Only `force` removes a run that another one needs."""
+    ) -> tuple[int, int] | None:
+        """As `delete_run`. Only `force` removes a run that another one needs. For the step of a
+        handler, such a run goes when it is free, and this returns None."""
         run = self._known(key, id)
         if run.state not in ENDED:
             raise WrongRunState(f"the run {id!r} is {run.state}: cancel it before you delete it")
         if not force and self.dependencies.is_needed(run, _named(asking)):
+            if self._is_handler_at(key, _named(asking)):
+                self._runs.delete_when_freed(context, run)
+                return None
             raise WrongRunState(
                 f"the run {id!r} was not deleted: {OBSTACLES[RETAINED]}, and would fail or start "
                 "it again. Wait until its parent has completed, delete that first, or use force"

@@ -4,7 +4,8 @@ Handlers, parents, commands, the page and expiry all ask here. A method that loo
 returns one of `OBSTACLES`, or an empty string.
 
 1. A step records that it takes a child's error before it gets that error. From then on, neither a
-   handler nor a filter retries the child, and the child raises no alarm.
+   handler nor a filter retries the child, and the child raises no alarm. Nor do they retry the
+   descendants of such a child, or those of a cancelled run.
 2. A child that its parent retries keeps its version, unless the parent's own retry has allowed the
    current code. A further attempt at a step always keeps it.
 3. A run stays while another one retains it. A filter and expiry also wait for its handler.
@@ -27,6 +28,7 @@ from paxos_ray.machines.actors.schema.dependency_rows import (
     CLEANING_UP,
     ERROR_DELIVERED,
     FAILED_BEFORE_UPGRADE,
+    GIVEN_UP,
     HANDLER_PENDING,
     NO_FACTS,
     PARENT_FIRST,
@@ -38,7 +40,14 @@ from paxos_ray.machines.actors.schema.dependency_rows import (
 from paxos_ray.machines.actors.schema.family_rows import MAX_ANCESTORS, Link, Parent
 from paxos_ray.machines.actors.schema.holders import holder_of_run
 from paxos_ray.machines.actors.schema.keys import slot_of
-from paxos_ray.machines.actors.schema.run_rows import ENDED, FAILED, PAUSED, RunKey, RunRecord
+from paxos_ray.machines.actors.schema.run_rows import (
+    CANCELLED,
+    ENDED,
+    FAILED,
+    PAUSED,
+    RunKey,
+    RunRecord,
+)
 from paxos_ray.machines.actors.tables import Tables
 from paxos_ray.machines.actors.turns.hosts import ActorHosts
 from paxos_ray.machines.actors.turns.mail import ActorMail
@@ -131,7 +140,15 @@ class Dependencies:
             return WAS_CANCELLED
         if not facts.failed_number and self._families.link_of(name) is not None:
             return FAILED_BEFORE_UPGRADE
-        return ""
+        is_given_up = any(each.group.is_given_up(each.run) for each in self._ancestors(run))
+        return GIVEN_UP if is_given_up else ""
+
+    def is_given_up(self, run: RunRecord) -> bool:
+        """Whether a run was cancelled, or has failed with an error that a step has got."""
+        if run.state != FAILED:
+            return run.state == CANCELLED
+        name = run.key, run.id
+        return self.facts_of(name).is_delivered or self._families.retries_of(name).is_cancelled
 
     def may_move_with_parent(self, child: RunRecord) -> bool:
         """Whether a failed child may take the current code when its parent retries it now."""

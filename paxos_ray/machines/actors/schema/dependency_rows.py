@@ -7,6 +7,7 @@ from typing import Final, NamedTuple
 ERROR_DELIVERED: Final = "error_delivered"
 FAILED_BEFORE_UPGRADE: Final = "failed_before_upgrade"
 WAS_CANCELLED: Final = "cancelled"
+GIVEN_UP: Final = "given_up"
 RETAINED: Final = "retained"
 HANDLER_PENDING: Final = "handler_pending"
 CLEANING_UP: Final = "cleaning_up"
@@ -16,6 +17,7 @@ OBSTACLES: Final = {
     ERROR_DELIVERED: "its parent has got its error, and may have done other work instead",
     FAILED_BEFORE_UPGRADE: "it failed before release 0.14, so its parent may have got its error",
     WAS_CANCELLED: "it was cancelled after its failure",
+    GIVEN_UP: "the work that it is part of was given up: an ancestor was cancelled, or has failed",
     RETAINED: "another run can still ask for it",
     HANDLER_PENDING: "its handler has not finished",
     CLEANING_UP: "it cleans up for its parent",
