@@ -287,7 +287,7 @@ class RunContext(_ContextOfRun):
         digest = digest_of(message.call, execution.version, seen)
         recipient = f"{target}.{unqualified(method)}:{digest}"
         execution.send(recipient, outgoing)
-        if seen.by_type and message.call and execution.version >= Version.CONTENTS:
+        if seen.by_type and message.call and execution.reads_contents:
             execution.arguments.add_message(recipient, message.call)
 
     def id_for(self, call: Call) -> str:

@@ -237,6 +237,8 @@ class Feature:
     """The store knows the runs and actors for which detached steps wait."""
     SEARCH_BY_END: Final = 18
     """The store finds runs by the time of their end, and by their id."""
+    JOURNALS_4: Final = 18
+    """New runs have journals of version 4."""
 
 
 # Earlier releases have these names here.

@@ -1,4 +1,4 @@
-"""Writes groups with open runs to `tests/released/journal-3`. See README.md.
+"""Writes groups with open runs to `tests/released/journal-3` and `journal-4`. See README.md.
 
 python -m tests.released.contents
 """
@@ -17,6 +17,7 @@ from tests.support.soon import until
 
 FILE = HERE / "journal-3" / "orders.pickle"
 TRIPS = FILE.with_stem("trips")
+NOTICES = HERE / "journal-4" / "notices.pickle"
 
 
 def module_with(old: str = "", new: str = "", file: Path = FILE) -> ModuleType:
@@ -44,9 +45,16 @@ def trips(island: testing.LocalIsland) -> None:
     until(lambda: "the undo" in run.status().waits_for)
 
 
+def notices(island: testing.LocalIsland) -> None:
+    """A run whose steps have two functions of one name."""
+    group = island.actors("notices", module_with(file=NOTICES).Notice, hosts=1)
+    run = group["a"].notify.options(run_id="first").start()
+    until(lambda: run.status().waits_for == "the signal 'go'")
+
+
 def main() -> None:
     """Write the files that do not exist: what was released stays as it is."""
-    for file, fill in ((FILE, orders), (TRIPS, trips)):
+    for file, fill in ((FILE, orders), (TRIPS, trips), (NOTICES, notices)):
         if not file.exists():
             with testing.island(replay=False) as island:
                 fill(island)

@@ -23,6 +23,7 @@ PINNED = [
     (1, HERE / "0.9.0", HERE / "0.9.0" / "jobs.json"),
     (2, HERE / "0.9.0", HERE / "journal-2" / "jobs.json"),
     (3, HERE / "0.9.0", HERE / "journal-2" / "jobs.json"),
+    (4, HERE / "0.9.0", HERE / "journal-2" / "jobs.json"),
 ]
 """A version of journals, the release with the workflows, and the ids of their steps."""
 

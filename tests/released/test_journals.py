@@ -68,6 +68,21 @@ def test_runs_of_version_3_have_the_contents_that_they_had(monkeypatch, old, new
         assert run.result(SOON_S) == 11
 
 
+@pytest.mark.parametrize(
+    ("old", "new", "fits"),
+    [("Mail", "Letter", True), ("SMS to", "text to", True), ("Sms, Mail", "Mail, Sms", False)],
+)
+def test_runs_of_version_4_have_the_functions_that_they_had(monkeypatch, old, new, fits):
+    monkeypatch.setitem(sys.modules, "notices", None)
+    with testing.island() as island:
+        notices = adopt(island, "notices", pickle.loads(contents.NOTICES.read_bytes()))
+        changed = contents.module_with(old, new, contents.NOTICES).Notice
+        assert check_runs(notices, changed).has_passed == fits
+        run = notices.run("a", "first")
+        run.signal("go", None)
+        assert run.result(SOON_S) == ["mail to ann", "SMS to ann", "mail to ann"]
+
+
 def test_an_undo_of_version_3_goes_on_waiting_for_its_child():
     with testing.island(replay=False) as island:
         trips = adopt(island, "trips", pickle.loads(contents.TRIPS.read_bytes()))

@@ -26,6 +26,7 @@ from ray.exceptions import ActorDiedError, TaskUnschedulableError
 import paxos_ray
 from paxos_ray import Counter
 from paxos_ray.coordinator.membership.nodes import living_nodes
+from paxos_ray.durable.code.code_reader import remote_actor_class, remote_function
 from paxos_ray.transport.peer import Peer
 from paxos_ray.transport.ray_internals import actor_id
 from paxos_ray.transport.rpc import signed_methods
@@ -102,6 +103,21 @@ def test_asynchronous_constructors_are_awaited_and_an_actor_s_death_has_its_id()
     with pytest.raises(ActorDiedError) as died:
         ray.get(actor.die.remote(), timeout=LIMIT_S)
     assert died.value.actor_id == actor_id(actor)
+
+
+@pytest.mark.slow
+@pytest.mark.usefixtures("cluster")
+def test_a_remote_method_knows_its_class_and_a_task_its_function() -> None:
+    actor = ray.remote(Awaited).options(num_cpus=0).remote()
+    for method in actor.die, actor.die.options(name="a"), ray.get(ray.put(actor)).die:
+        assert remote_actor_class(method.remote) == "Awaited"
+
+    def work() -> None:
+        pass
+
+    task = ray.remote(num_cpus=0)(work)
+    ray.get(task.remote(), timeout=LIMIT_S)  # Ray may wrap the function at its first call
+    assert remote_function(task.remote) is work
 
 
 @pytest.mark.slow

@@ -127,7 +127,7 @@ def _print_result(result: RunCheck) -> None:
             texts.key_text(run.key), run.id, run.method, fate, last_exception(run.error or "")
         )
     for call in result.calls:
-        name = call.timer or "message"
+        name = call.timer or ("message" if call.signal is None else "signal")
         print_row(texts.key_text(call.key), name, call.method, _FATES["failed"], call.error)
     counts = Counter(fate for _, fate in rows)
     found = ", ".join(f"{count:,} {fate}" for fate, count in counts.items())

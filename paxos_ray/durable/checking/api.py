@@ -48,12 +48,14 @@ _KEEPS_CHANGING: Final = "it continues as new faster than it can be read. Check 
 @dataclass(frozen=True, slots=True)
 class CallProblem:
     """A stored call of this `method` of the actor `key` would fail with this `error`. It is a
-    message, unless it has the name of a `timer` or a schedule."""
+    message, unless it has the name of a `timer` or a schedule, or that of a `signal` for a run of
+    the method."""
 
     key: ActorKey
     method: str
     timer: str | None
     error: str
+    signal: str | None = None
 
 
 @dataclass(slots=True)
@@ -76,7 +78,8 @@ class RunCheck:
     """The runs that could not be checked, each with the reason as its `error`."""
 
     calls: list[CallProblem] = field(default_factory=list)
-    """The timers, schedules and messages whose method is gone, or does not take their arguments."""
+    """The timers, schedules and messages whose method is gone, or does not take their arguments;
+    and the waiting signals whose fields do not fit."""
 
     @property
     def has_passed(self) -> bool:
@@ -152,6 +155,7 @@ class _Checker:
         self._stored = StoredRuns(self._ask)
         self._result = RunCheck()
         self._failing: dict[tuple[str, str], CallProblem] = {}  # messages, by key and id
+        self._signals: dict[tuple[str, str], list[CallProblem]] = {}  # by key and run
 
     def check_all(self, progress: bool | None) -> RunCheck:
         result = self._result
@@ -181,7 +185,10 @@ class _Checker:
                 if self._is_withdrawn(call):
                     continue
             problem = CallProblem(decode_key(call.key), call.method, call.timer or None, error)
-            if call.id:
+            if call.signal is not None:
+                problem = replace(problem, signal=call.signal)
+                self._signals.setdefault((call.key, call.id), []).append(problem)
+            elif call.id:
                 self._failing[call.key, call.id] = problem
             else:
                 self._result.calls.append(problem)
@@ -201,6 +208,9 @@ class _Checker:
         result = self._result
         status = run.status
         start = self._failing.pop((run.key, status.id), None)
+        if not status.is_pinned:
+            signals = self._signals.get((run.key, status.id), ())
+            result.calls += (replace(each, method=status.method) for each in signals)
         for _ in range(MAX_READS):
             if run.has_ended:  # since it was listed
                 return

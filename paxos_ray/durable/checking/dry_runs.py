@@ -127,11 +127,13 @@ class DryRuns:
         """What would become of a run, unless it could go on. Raises `TimedOut`, and the errors of
         `read_items`."""
         self._items = _Items(read_items)
-        return self._activate(run, _actor_of(run.key, run.actor))
+        return self._activate(run, _actor_of(run.key, run.actor), run.status.version or 0)
 
     def error_of(self, call: StoredCall) -> str:
         """Why the method could not be called with these arguments; empty if it could."""
         code = self._runner.code
+        if call.signal is not None:
+            return code.mismatch_in(call.payload)
         if call.method not in code.functions:
             return f"{code.name} has no method {call.method} any more"
         try:
@@ -154,20 +156,19 @@ class DryRuns:
         outcome = self._take_turn(turn, "the migration")
         return outcome.state == b"" or any(order.name == call.timer for order in outcome.timers)
 
-    def _activate(self, run: StoredRun, actor: Actor) -> RunUpdate | None:
+    def _activate(self, run: StoredRun, actor: Actor, version: int) -> RunUpdate | None:
         turn = Turn.resumption(actor)
         turn.make_activation(ActiveRun(run.status.id))
         turn.method = run.journal.method
-        turn.journal = run.journal
-        if run.status.is_pinned and run.status.version:
-            turn.journal = run.journal._replace(version=RunVersion(run.status.version, True))
+        is_pinned = run.status.is_pinned and version > 0
+        turn.journal = run.journal._replace(version=RunVersion(version, is_pinned))
         outcome = self._take_turn(turn, f"the replay of the run {run.status.id!r}")
         assert outcome.run is not None
         if outcome.run.is_put_off:  # it was only migrated
             actor.state = outcome.state
             actor.version = outcome.version
             self._items.migration = outcome
-            return self._activate(run, actor)
+            return self._activate(run, actor, version if is_pinned else self._runner.version)
         was_deleted = outcome.run.state == CANCELLED and outcome.state == b""  # by a migration
         return outcome.run if was_deleted or outcome.run.state in (PAUSED, FAILED) else None
 

@@ -1,32 +1,39 @@
 """Reads the calls that wait in the store of a group: timers, and messages, of which some start
-runs."""
+or signal runs."""
 
 from __future__ import annotations
 
+import pickle
 from collections.abc import Callable, Iterator
 from typing import Any, NamedTuple
 
 from paxos_ray.machines.actors.schema.answers import MailPage, TimerCall
 from paxos_ray.machines.actors.schema.keys import SLOTS
-from paxos_ray.machines.actors.schema.run_rows import FOR_RUNS
+from paxos_ray.machines.actors.schema.run_rows import FOR_RUNS, SIGNAL_RUN
 
 
 class StoredCall(NamedTuple):
     """A call of the actor with this encoded `key`. It has the name of its `timer`, if any, and the
-    `id` of its message or its run, unless it is not due yet."""
+    `id` of its message or its run, unless it is not due yet. A `signal` has a name, and no
+    method."""
 
     key: str
     method: str
     payload: bytes
     timer: str
     id: str = ""
+    signal: str | None = None
 
 
 def stored_calls(ask: Callable[..., Any], with_timers: bool) -> Iterator[StoredCall]:
     """`ask` sends a query to the store. A timer becomes a message, so the timers come first."""
     for calls in (_timers(ask) if with_timers else (), _messages(ask)):
-        # The others are the store's own, and call no method.
-        yield from (call for call in calls if call.method and call.method not in FOR_RUNS)
+        for call in calls:
+            if call.method == SIGNAL_RUN:
+                name, payload = pickle.loads(call.payload)
+                yield call._replace(method="", payload=payload, signal=name)
+            elif call.method and call.method not in FOR_RUNS:  # the others are the store's own
+                yield call
 
 
 def _timers(ask: Callable[..., Any]) -> Iterator[StoredCall]:

@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import inspect
 import random
 from collections.abc import Mapping
 from typing import Any, Final
@@ -42,6 +43,25 @@ def remote_name(function: Any) -> str:
     module = getattr(function, "__globals__", {}).get("__name__", "")
     if module not in ("ray.remote_function", "ray.actor"):
         return ""
+    attributes = _remote_attributes(function)
+    name = attributes.get("_method_name") or attributes.get("_function_name", "")
+    return str(name).rpartition(".")[2]
+
+
+def remote_function(function: Any) -> Any:
+    """The user's function, for the `remote` of a Ray task."""
+    return inspect.unwrap(_remote_attributes(function)["_function"])
+
+
+def remote_actor_class(function: Any) -> str:
+    """The name of the actor's class, for the `remote` of a Ray actor's method; else empty."""
+    handle = _remote_attributes(function).get("_actor")
+    descriptor = getattr(handle, "__dict__", {}).get("_ray_actor_creation_function_descriptor")
+    return str(getattr(descriptor, "class_name", "")).rpartition(".")[2]
+
+
+def _remote_attributes(function: Any) -> Mapping[str, Any]:
+    """The attributes of Ray's object for the task or the method that has this `remote`."""
     owner = getattr(function, "__self__", None)  # with `options`, it only wraps the real one
     wrapped = (
         *getattr(owner, "__dict__", {}).values(),
@@ -49,10 +69,9 @@ def remote_name(function: Any) -> str:
     )
     for candidate in (owner, *wrapped):
         attributes = getattr(candidate, "__dict__", {})
-        name = attributes.get("_method_name") or attributes.get("_function_name")
-        if name:
-            return str(name).rpartition(".")[2]
-    return ""
+        if attributes.get("_method_name") or attributes.get("_function_name"):
+            return attributes
+    return {}
 
 
 def digest_of(value: Any, deep_classes: bool = True) -> str:

@@ -11,7 +11,7 @@ import time
 import weakref
 from collections.abc import Callable, Sequence
 from contextlib import suppress
-from functools import cache, partial
+from functools import cache
 from queue import SimpleQueue
 from typing import Any, Final
 
@@ -25,24 +25,18 @@ from paxos_ray.durable.data.trace_headers import HEADER_END, header_in, with_hea
 from paxos_ray.durable.data.values import MESSAGE_BYTES
 from paxos_ray.durable.host.runs import not_a_workflow, paused, with_misfit
 from paxos_ray.durable.host.slots import STARTS, Outcome, RunDelivery, RunUpdate, Turn, TurnKind
+from paxos_ray.durable.runtime.checked_replay import CheckedReplay
 from paxos_ray.durable.runtime.interfaces import WorkflowRunner
 from paxos_ray.durable.runtime.loaded_run import LoadedRun, check_guard, moving_value
 from paxos_ray.durable.runtime.misuse import encode_raised, for_user
 from paxos_ray.durable.runtime.run_traces import RunTrace
 from paxos_ray.durable.runtime.storing import CACHE_SHARE
-from paxos_ray.durable.runtime.trials import (
-    after_migration,
-    check_detached,
-    check_waiting_values,
-    strictly,
-)
+from paxos_ray.durable.runtime.trials import after_migration, check_detached
 from paxos_ray.durable.workflows import journal
-from paxos_ray.durable.workflows.argument_check import ArgumentCheck
 from paxos_ray.durable.workflows.effects import Effects
 from paxos_ray.durable.workflows.execution import POLLING, ContinueAsNew, Execution, Misfit
 from paxos_ray.durable.workflows.history import History
 from paxos_ray.durable.workflows.journal import Entry
-from paxos_ray.durable.workflows.replay import Replay
 from paxos_ray.durable.workflows.run import noting_runs
 from paxos_ray.machines.actors.runs.values import PLACEHOLDER, digest_in, stored_keys
 from paxos_ray.machines.actors.schema.failure_messages import PINNED_MARK, pinned_version
@@ -259,8 +253,6 @@ class Activations:
         assert turn.journal is not None
         runner = self._runner
         known = turn.journal.version
-        if known.is_pinned or known.is_moving or turn.method in runner.code.pinned:
-            runner = strictly(runner)
         if migration is not None:
             if migration.run is None or not migration.run.is_put_off:
                 return migration.run
@@ -274,7 +266,6 @@ class Activations:
                     if loaded.execution.main is None:
                         loaded.workflow.call(history.entries[0]).close()
                     if known.is_pinned:
-                        check_waiting_values(turn, history, loaded)
                         check_detached(
                             history, lambda: self._runner_for(turn, known.version).code, loaded
                         )
@@ -319,7 +310,8 @@ class Activations:
         with loaded.active(turn):
             loaded.execution.attempts.level = self._runner.level()
             messages: Sequence[Turn] = turn, *turn.delivery.signals
-            if unreadable := loaded.is_pinned and _unreadable(loaded, messages):
+            has_mail = turn.delivery.entry is not None or len(messages) > 1
+            if unreadable := has_mail and _unreadable(loaded, messages):
                 messages = [each for each in messages if each not in unreadable]
             mail = [each.delivery.entry for each in messages if each.delivery.entry is not None]
             if loaded.guard:  # the results of running steps are recorded first
@@ -367,22 +359,7 @@ class Activations:
 
     def _complete(self, turn: Turn, history: History, loaded: LoadedRun) -> None:
         loaded.execution.attempts.level = self._runner.level()
-        again = partial(self._rehearse, turn, history, loaded)
-        Replay(loaded.execution, history).complete(self._runner.now_ms(), again)
-
-    def _rehearse(self, turn: Turn, history: History, first: LoadedRun) -> ArgumentCheck:
-        """Replay a copy of a run, which has no effects: rule "same content"."""
-        turn.timed_from = time.monotonic()  # a run that fitted the time limit must still do so
-        copy = LoadedRun(first.runner, turn, history.entries[0])
-        copy.execution.attempts.level = self._runner.level()
-        if first.execution.arguments.is_unsure:
-            copy.note_given()
-        with copy.active(turn):
-            try:
-                Replay(copy.execution, history).rehearse()
-            finally:
-                copy.execution.unwind()
-        return copy.execution.arguments
+        CheckedReplay(turn, history, loaded, self._runner_of).complete(self._runner.now_ms())
 
     def _load(self, turn: Turn, history: History, runner: WorkflowRunner) -> LoadedRun:
         return LoadedRun(runner, turn, history.entries[0])
@@ -508,22 +485,29 @@ def _error_of(main: asyncio.Task[Any] | None) -> BaseException | None:
 
 
 def _unreadable(loaded: LoadedRun, messages: Sequence[Turn]) -> dict[Turn, str]:
-    """The signals that the code of a pinned run cannot load, with their errors."""
+    """The signals that the code of a run cannot load, with their errors."""
     errors = {}
-    for message in messages:
+    for message in messages if loaded.execution.attempts.level >= Feature.PINNED_RUNS else ():
         entry = message.delivery.entry
-        try:
-            if entry is not None and entry.kind == journal.SIGNAL:
-                loaded.runner.code.strictly().arguments(entry.payload)
-        except InvalidArguments as error:
-            errors[message] = format_error(
-                InvalidArguments(
-                    f"the run {message.message_id!r} is pinned to version {loaded.runner.version}, "
-                    f"and has not got this signal: {error}. Send a value that its code knows, or "
-                    "move the run and revive this message"
-                )
-            )
+        if entry is not None and entry.kind == journal.SIGNAL and (why := _refusal(loaded, entry)):
+            error = InvalidArguments(f"the run {message.message_id!r} {why}")
+            errors[message] = format_error(error)
     return errors
+
+
+def _refusal(loaded: LoadedRun, signal: Entry) -> str:
+    """Says why a run does not get a signal; empty if it does."""
+    if not loaded.is_pinned:
+        why = loaded.workflow.mismatch_in(signal)
+        return why and f"has not got this signal: {why}. Send it again with the present class"
+    try:
+        loaded.runner.code.strictly().arguments(signal.payload)
+    except InvalidArguments as error:
+        return (
+            f"is pinned to version {loaded.runner.version}, and has not got this signal: {error}. "
+            "Send a value that its code knows, or move the run and revive this message"
+        )
+    return ""
 
 
 def _with_version(outcome: Outcome, version: RunVersion) -> Outcome:

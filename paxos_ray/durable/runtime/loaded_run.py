@@ -23,7 +23,9 @@ from paxos_ray.durable.workflow_contexts import RunContext
 from paxos_ray.durable.workflows import journal
 from paxos_ray.durable.workflows.argument_check import ArgumentCheck
 from paxos_ray.durable.workflows.execution import Execution, Misfit
+from paxos_ray.durable.workflows.function_check import FunctionCheck
 from paxos_ray.durable.workflows.journal import Entry
+from paxos_ray.machines.actors.runs.values import PLACEHOLDER
 from paxos_ray.machines.context import current_context
 
 RUN_BYTES: Final = 12_000
@@ -66,6 +68,17 @@ class _UserWorkflow:
             return self._class.load_error(entry.payload, entry.error)
         return self._read(self._class.load_value, entry.payload, entry.version)
 
+    def refuse_renames(self) -> None:
+        """From now on, load values `strictly`."""
+        self._class = self._class.strictly()
+
+    def mismatch_in(self, signal: Entry) -> str:
+        """See `ActorClass.mismatch_in`."""
+        if self.turn is None or not signal.payload.startswith(PLACEHOLDER):
+            return self._class.mismatch_in(signal.payload)
+        with moving_value(self.turn):
+            return self._class.mismatch_in(signal.payload)
+
     def _read(self, load: Callable[..., Any], payload: bytes, *arguments: Any) -> Any:
         content = large_values.content_of(payload)
         if content is None or self.turn is None:
@@ -83,7 +96,15 @@ class _Active:
     """Within this, a turn can read these collections, and run the method of a `run` if it has one.
     Unlike `contextmanager`, a class needs no generator for each activation."""
 
-    __slots__ = ("_collections", "_collections_token", "_context_token", "_reader", "_run", "_turn")
+    __slots__ = (
+        "_collections",
+        "_collections_token",
+        "_context_token",
+        "_guard_token",
+        "_reader",
+        "_run",
+        "_turn",
+    )
 
     def __init__(
         self,
@@ -103,7 +124,7 @@ class _Active:
         if self._run is not None:
             self._run.workflow.turn = self._turn
             self._context_token = current_context.set(self._run.context)
-            import_guard.set(self._run.guard)
+            self._guard_token = import_guard.set(self._run.guard)
 
     def __exit__(self, *_: object) -> None:
         self._collections.reader = None
@@ -111,7 +132,7 @@ class _Active:
         if self._run is not None:
             self._run.workflow.turn = None
             current_context.reset(self._context_token)
-            import_guard.set(None)
+            import_guard.reset(self._guard_token)
 
 
 class LoadedRun:
@@ -130,7 +151,8 @@ class LoadedRun:
         warn = partial(runner.report_mistake, turn.actor.key, turn.run_id)
         self.workflow = _UserWorkflow(runner.code, turn.method, self.instance.object, warn)
         arguments = ArgumentCheck(self.instance.object, runner.code.version, warn)
-        self.execution = Execution(self.workflow, start, arguments)
+        functions = FunctionCheck(type(self.instance.object))
+        self.execution = Execution(self.workflow, start, arguments, functions)
         self.execution.tenant = turn.actor.tenant
         invocation = DetachedInvocation(
             turn.actor.key,

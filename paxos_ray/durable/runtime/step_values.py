@@ -98,7 +98,7 @@ class StepValues:
         hosts = self._client.link.hosts
         if is_for_ray and (reference := hosts.begin_task(_read_value, argument)) is not None:
             return reference
-        (value,), _ = _code_of(attempt).arguments(argument._read())  # noqa: SLF001 - not for users
+        (value,), _ = _code_of(attempt).call_arguments(argument._read())  # noqa: SLF001 - not for users
         return value
 
     def _keeper(self, attempt: Attempt) -> _Keeper:

@@ -7,6 +7,7 @@ from collections.abc import Callable, Iterator, Sequence
 from copy import copy
 from dataclasses import replace
 from functools import partial
+from itertools import chain
 from typing import Any
 
 from paxos_ray.durable.host.slots import Actor, Outcome, Turn
@@ -18,15 +19,21 @@ from paxos_ray.durable.workflows.execution import Misfit
 from paxos_ray.durable.workflows.history import History
 from paxos_ray.machines.actors.schema.item_rows import ItemsPage, PageRequest, StoredItem
 from paxos_ray.machines.errors import format_error
+from paxos_ray.machines.pickling.changed_classes import Mismatch
+
+_Waiting = tuple[str, Callable[[], object]]  # the name of a value, and a function that loads it
 
 
-def check_waiting_values(turn: Turn, history: History, loaded: LoadedRun) -> None:
-    """Raises `Misfit` unless a run that was replayed can load what its method has yet to get."""
-    for subject, load in _waiting_values(turn, history, loaded):
+def check_waiting_values(turn: Turn, history: History, loaded: LoadedRun, can_stay: bool) -> None:
+    """Raises `Misfit` unless a run that was replayed can load what its method has yet to get.
+    Unless it `can_stay` with its earlier code, only changed fields count."""
+    signals = _waiting_signals(turn, loaded) if can_stay else ()
+    for subject, load in chain(signals, _waiting_values(turn, history, loaded)):
         try:
             load()
         except Exception as error:  # noqa: BLE001 - unpickling can raise anything
-            raise Misfit(f"{subject} cannot be loaded: {format_error(error)}") from None
+            if can_stay or isinstance(error, Mismatch):
+                raise Misfit(f"{subject} cannot be loaded: {format_error(error)}") from None
 
 
 def check_detached(history: History, earlier: Callable[[], WorkflowClass], new: LoadedRun) -> None:
@@ -47,15 +54,15 @@ def check_detached(history: History, earlier: Callable[[], WorkflowClass], new: 
             )
 
 
-def _waiting_values(
-    turn: Turn, history: History, loaded: LoadedRun
-) -> Iterator[tuple[str, Callable[[], object]]]:
-    """The name of each, and a function that loads it."""
-    load = loaded.workflow.load
+def _waiting_signals(turn: Turn, loaded: LoadedRun) -> Iterator[_Waiting]:
     mail = [each.delivery.entry for each in (turn, *turn.delivery.signals)]
     for entry in (*loaded.execution.inbox.unread(), *mail):
         if entry is not None and entry.kind == journal.SIGNAL:
-            yield f"its unread signal {entry.name!r}", partial(load, entry)
+            yield f"its unread signal {entry.name!r}", partial(loaded.workflow.load, entry)
+
+
+def _waiting_values(turn: Turn, history: History, loaded: LoadedRun) -> Iterator[_Waiting]:
+    load = loaded.workflow.load
     for step in loaded.execution.open_steps:
         name = step.target.name
         if step.key in history.late:
@@ -64,15 +71,8 @@ def _waiting_values(
             with moving_value(turn):
                 stored = loaded.runner.read_checkpoint(turn, step.tag)
             if stored is not None:
-                load_value = loaded.runner.code.load_value
+                load_value = loaded.runner.code.strictly().load_value
                 yield f"the checkpoint of the step {name}", partial(load_value, *stored)
-
-
-def strictly(runner: WorkflowRunner) -> WorkflowRunner:
-    """A copy of a runner to which a renamed field in a journal does not fit."""
-    strict: Any = copy(runner)
-    strict.code = runner.code.strictly()
-    return strict  # type: ignore[no-any-return]
 
 
 def after_migration(runner: WorkflowRunner, migration: Outcome) -> WorkflowRunner:

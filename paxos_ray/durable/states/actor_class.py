@@ -12,7 +12,7 @@ from collections.abc import Callable, Mapping
 from contextlib import suppress
 from copy import copy
 from functools import partial
-from typing import Any, Self, TypeVar
+from typing import Any, TypeVar
 from weakref import WeakValueDictionary
 
 from paxos_ray.client.client import Client
@@ -105,7 +105,8 @@ class ActorClass:
         self._refuses_renames = False
         self.name = deployment["class"]
         self.generation = deployment["generation"]
-        self.version = f"{deployment['fingerprint']} {self.generation}"
+        self.fingerprint = deployment["fingerprint"]
+        self.version = f"{self.fingerprint} {self.generation}"
         """It changes with the code, and with each new migration."""
         if deployment["python"] != PYTHON:
             raise InvalidClass(
@@ -150,8 +151,10 @@ class ActorClass:
         self.reducer = StateReducer(self.cls, self._table, self._ids, self.catalogue, warn)
         self._named_functions = named_functions(survey.functions)
         self._has_finalizers = any(map(has_finalizer, self._table.classes.values()))
-        self.call_arguments = (self.strictly() if self.pinned else self).arguments
-        """As `arguments`, for a call that has just arrived. It may come from a pinned run."""
+        self._strict = copy(self)
+        self._strict._refuses_renames = True  # noqa: SLF001 - of this class
+        self.call_arguments = self._strict.arguments
+        """As `arguments`, but `strictly`: a call may be older than this code."""
 
     def _load_other_classes(self) -> dict[Key, type]:
         """Add the deployment's classes to the table. Returns those that states refer to by name."""
@@ -175,12 +178,10 @@ class ActorClass:
         """One for a run that is pinned to this code; None if it imports no file of the user."""
         return ImportGuard(self._deployment) if self._table.imports else None
 
-    def strictly(self) -> Self:
+    def strictly(self) -> ActorClass:
         """A copy that refuses arguments, results and errors in which a field may have been renamed.
         Unlike states, these have no migration that could save the value."""
-        strict = copy(self)
-        strict._refuses_renames = True  # noqa: SLF001 - of this class
-        return strict
+        return self if self._refuses_renames else self._strict
 
     def lend_names(self) -> None:
         """Let the standard pickle find this code. Only for a process that has no other."""
@@ -193,13 +194,28 @@ class ActorClass:
                 payload = expand(self._client, payload)
             if not needs_loader(payload):
                 return pickle.loads(payload)  # type: ignore[no-any-return]
-            loader = StateLoader(self.catalogue, {})
-            loader.refuses_renames = self._refuses_renames
-            with AtHome(self._client):
-                args, kwargs = loader.load_complete(payload)
+            args, kwargs = self._load_call(payload)
         except BaseException as error:  # noqa: BLE001 - unpickling can raise anything
             raise InvalidArguments(f"the arguments cannot be read: {format_error(error)}") from None
         return args, kwargs
+
+    def mismatch_in(self, payload: bytes) -> str:
+        """Says which field or member in the arguments of a call does not fit its present class;
+        empty if they fit, or cannot be loaded for another reason."""
+        try:
+            if payload.startswith(PLACEHOLDER):
+                payload = expand(self._client, payload)
+            if needs_loader(payload):
+                self.strictly()._load_call(payload)  # noqa: SLF001 - of this class
+        except Exception as error:  # noqa: BLE001 - unpickling can raise anything
+            return str(error) if isinstance(error, Mismatch) else ""
+        return ""
+
+    def _load_call(self, pickled: bytes) -> Any:
+        loader = StateLoader(self.catalogue, {})
+        loader.refuses_renames = self._refuses_renames
+        with AtHome(self._client):
+            return loader.load_complete(pickled)
 
     def create(self, complete: Callable[[Any], Any]) -> Any:
         """A new actor. `complete` waits for a coroutine."""

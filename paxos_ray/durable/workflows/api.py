@@ -136,10 +136,17 @@ class StepCaller:
     other content, or if two steps have changed places. A class can gain or lose a field. A field,
     or an item of a small dict or tuple in it, is not compared if it differs in each replay, is
     changed by a step, or is declared with `compare=False` or `exclude=True`. Other content only
-    causes a warning if the code is the same, or if it may be a clock or a client: about the present
-    date or time, or an object without `==`, that is not from the run's arguments, results or
-    signals. Other objects of installed libraries are not compared, and neither is any such content
-    in runs that were begun before feature level 17.
+    causes a warning if the run's earlier code now passes the same, as it does with a clock. That
+    code is not there for the retry of a run that is not pinned, or if it cannot be loaded. An
+    object without `==` may be a client, so it also causes only a warning, unless it is from the
+    run's arguments, results or signals. Other objects of installed libraries are not compared.
+
+    The run also pauses if a step calls or passes another function of the same name. A function is
+    the same if it has either its module and qualified name, or its code and constants. A bound
+    method counts by the class of its object, and that of a Ray actor by the name of that class.
+
+    Journals lack the functions before feature level 18, and the content before level 17. New code
+    is then compared with a replay by the run's earlier code, if that is there.
 
     A named tuple, or a frozen dataclass or model, counts by the name of its class and by the fields
     that differ from their defaults. So it can gain a field with a default, but changing a default
@@ -250,8 +257,13 @@ class StepCaller:
         if execution.version >= Version.CONTENTS and not options.key:
             if len(args) + len(kwargs) > 1:  # an error can name a single one without them
                 checksums = checksums_of(call, execution.version, seen)
-            if seen.by_type and execution.arguments.can_read(seen.by_type):
-                with_contents = call
+        if seen.by_type and execution.reads_contents and execution.arguments.can_read(seen.by_type):
+            with_contents = call
+        callables = []
+        if not (options.key or target.is_repeatable):  # a handle counts by its full name
+            for _, each in seen.values():
+                if each is function or (callable(each) and not isinstance(each, type)):
+                    callables.append(each)
         identity = f"{name}:{digest}"
         if name != target.name:
             target = target._replace(name=name)
@@ -260,7 +272,7 @@ class StepCaller:
         if Stored in map(type, (*args, *kwargs.values())) and not remote_name(function):
             target = target._replace(blocks=True)  # its thread reads their values first
         bound = partial(function, *args, **kwargs)
-        return execution.step(identity, bound, target, options, checksums, with_contents)
+        return execution.step(identity, bound, target, options, checksums, with_contents, callables)
 
     def options(
         self,

@@ -116,23 +116,25 @@ class ArgumentCheck:
             for place, _ in sorted(before.digests.items() ^ after.digests.items()):
                 self._ignore(place.field)
 
-    def misfit(self, second: ArgumentCheck) -> str:
+    def misfit(self, second: ArgumentCheck, earlier: ArgumentCheck | None) -> str:
         """Says why the run cannot go on, given a `second` replay; empty if it can. Whatever differs
-        between the two replays, such as a new id, says nothing about the code."""
+        between the two replays, such as a new id, says nothing about the code. Neither does a
+        difference that the run's `earlier` code has as well, such as today's date."""
         lasting = {each: it for each, it in second.differences.items() if each in self.differences}
         moved = self._moved(lasting, second)
         for each, (field, description) in lasting.items():
-            is_new_code = not self._recorded[each.key].startswith(self._code)
+            if earlier is None:
+                is_by_new_code = not self._recorded[each.key].startswith(self._code)
+            else:
+                is_by_new_code = each not in earlier.differences
             if each.key in moved:
                 return description + ", and is that of another step"
-            if is_new_code and not field.is_unsure:
+            if is_by_new_code and not field.is_unsure:
                 return description + ("" if field.name == ARRAYS else _REMEDY)
-        for each, (field, description) in lasting.items():
+        for field, description in lasting.values():
             # Few warnings with the same text are logged, so each field has its own.
             name = re.split(r"[^\w.]", field.name)[0] or "that value"
             self._warn(_GOES_ON % name, description)
-            if not field.is_unsure:  # or it would pause the run at the next deployment
-                self._ignore(each.place.field)
         return ""
 
     def _moved(self, lasting: Iterable[Difference], second: ArgumentCheck) -> set[str]:

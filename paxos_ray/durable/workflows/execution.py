@@ -16,6 +16,7 @@ from paxos_ray.durable.data.values import MESSAGE_BYTES
 from paxos_ray.durable.workflows import journal
 from paxos_ray.durable.workflows.argument_check import ArgumentCheck
 from paxos_ray.durable.workflows.effects import Effects, size_of
+from paxos_ray.durable.workflows.function_check import FunctionCheck
 from paxos_ray.durable.workflows.identity_hints import (
     new_fields_hint,
     other_arguments_hint,
@@ -96,9 +97,12 @@ class Execution:
     `activate` for each activation, and `unwind` in the end. The method runs in a copy of the
     caller's context."""
 
-    def __init__(self, workflow: Workflow, start: Entry, arguments: ArgumentCheck) -> None:
+    def __init__(
+        self, workflow: Workflow, start: Entry, arguments: ArgumentCheck, functions: FunctionCheck
+    ) -> None:
         self._workflow = workflow
         self.arguments = arguments
+        self.functions = functions
         self._start = start
         self.seed = start.name
         self.tenant = ""
@@ -107,6 +111,10 @@ class Execution:
             raise Misfit("it was begun by a later release of paxos_ray than that of its host")
         self.version = version
         """That of its journal: see `Version`."""
+        self.reads_contents = version >= Version.CONTENTS
+        self.reads_functions = version >= Version.FUNCTIONS
+        """Whether those two checks see its steps. With an older journal, only a replay may ask for
+        that, to compare two versions of the code."""
         self.loop = RunLoop(int(random_hex[:12], 16), self._report, version)
         self.continuations = start.number
         """How often the run has continued as new."""
@@ -230,9 +238,10 @@ class Execution:
         options: StepOptions,
         checksums: bytes = b"",
         with_contents: Call | None = None,
+        callables: list[Any] | None = None,
     ) -> Any:
         """Wait for the outcome of a step. `with_contents` is its call if `arguments` can read that.
-        Raises `TooLarge`."""
+        `callables` are for `functions`. Raises `TooLarge`."""
         self.check_loop()
         if len(self._steps) >= MAX_OPEN_STEPS:
             raise TooLarge(f"a run can wait for {MAX_OPEN_STEPS:,} steps at once: use a semaphore")
@@ -248,6 +257,8 @@ class Execution:
         step.holds = self.version >= Version.HOLDERS
         step.is_cleanup = self.is_cancelled
         step.checksums = checksums
+        if callables and self.reads_functions:
+            self.functions.add_step(key, target.name, callables)
         contents = with_contents and self.arguments.add_step(key, target.name, with_contents)
         if self._begun:
             step.begun = self._begun.pop(key, 0)
@@ -469,7 +480,9 @@ class Execution:
             fields["patches"] = _take_all(self._new_patches)
         if self.inbox.total:
             fields["taken"] = self.inbox.newly_taken()
-        if self.arguments.unrecorded:
+        if self.functions.unrecorded:
+            fields["functions"] = _take_all(self.functions.unrecorded)
+        if self.arguments.unrecorded and self.reads_contents:
             fields["contents"] = _take_all(self.arguments.unrecorded)
         if self._started:
             fields["started"] = _take_all(self._started)

@@ -8,15 +8,13 @@ dict or tuple in a field count as fields, too.
 
 from __future__ import annotations
 
-import re
-import time
 import weakref
 from collections import ChainMap, UserDict, UserList, UserString, defaultdict, deque
 from collections.abc import Iterable
 from contextlib import suppress
 from dataclasses import dataclass
-from datetime import date, datetime
-from functools import lru_cache, partial
+from datetime import date
+from functools import partial
 from hashlib import blake2b
 from operator import is_
 from types import SimpleNamespace
@@ -40,14 +38,11 @@ _PART_BYTES: Final = 1_000  # so many of a text count as a part
 _MAX_KEPT: Final = 8  # large values that allow no weak reference, such as lists
 _MAX_ITEMS: Final = 64  # so many items within a field can have digests of their own
 _WRAPPERS: Final = ChainMap, UserDict, UserList, UserString
-_DAY_S: Final = 86_400
-_DATES: Final = "%Y-%m-%d", "%Y%m%d", "%Y/%m/%d", "%d/%m/%Y", "%m/%d/%Y", "%d.%m.%Y"
-_EXACT_TIME: Final = re.compile(r"[-\d]{10}[T ][:\d]{8}\.\d{3}(?!000)\d{3}[-+:Z\d]*")
 
 
 class Unsure(str):
-    """The digest of content that can change without harm, though two replays agree on it. It may
-    have the reading of a coarse clock, or be in an object without `==`, such as a client."""
+    """The digest of content that new code can change without harm, since it is in an object without
+    `==`, such as a client."""
 
     __slots__ = ()
 
@@ -89,8 +84,6 @@ class FieldReader:
         self._parts_read = 0
         self._given: dict[int, Any] = {}
         self._is_noting = False
-        self._began = time.monotonic()
-        self._now = 0.0
         self._is_after_step = False
 
     def can_read(self, value: Any) -> bool:
@@ -101,7 +94,7 @@ class FieldReader:
         return False
 
     def note_given(self, value: Any) -> None:
-        """The method gets this from its journal, so no part of it is a clock or a client."""
+        """The method gets this from its journal, so no part of it is a client."""
         self._is_noting = True
         self.read(value, is_after_step=True)
         self._is_noting = False
@@ -109,7 +102,6 @@ class FieldReader:
     def read(self, argument: Any, is_after_step: bool = False) -> Digests:
         """The digests of one argument; none if it cannot be read. A replay does not read after a
         step, so that must have no effect on later digests."""
-        self._now = time.time()
         self._is_after_step = is_after_step
         try:
             if not (is_after_step or self._has_any(argument)):
@@ -164,8 +156,7 @@ class FieldReader:
         return part
 
     def _leaf(self, value: Any) -> _Part:
-        digest = digest_of(value, _VERSION)
-        return _Part(Unsure(digest) if self._may_be_clock(value) else digest, {})
+        return _Part(digest_of(value, _VERSION), {})
 
     def _member(self, value: Any) -> _Part:
         self._parts_read += _size(value)
@@ -174,19 +165,15 @@ class FieldReader:
     def _sequence(self, values: Iterable[Any]) -> _Part:
         items = []
         nested = []
-        is_unsure = False
         for value in values:
             self._parts_read += _size(value)
             if type(value) in _ATOMS:
                 items.append(value)
-                is_unsure |= self._may_be_clock(value)
             else:
                 part = self._part(value)
-                items.append((str(part.digest),))
+                items.append((part.digest,))
                 nested.append(part.fields)
-                is_unsure |= type(part.digest) is Unsure
-        digest = digest_of(items, _VERSION)
-        return _Part(Unsure(digest) if is_unsure else digest, _merged(nested))
+        return _Part(digest_of(items, _VERSION), _merged(nested))
 
     def _items(self, items: dict[Any, Any]) -> _Part:
         found = [_named(f"[{key!r}]", self._member(value)) for key, value in items.items()]
@@ -257,36 +244,6 @@ class FieldReader:
         if self._is_noting:
             self._given[id(value)] = value
         return id(value) in self._given
-
-    def _may_be_clock(self, value: Any) -> bool:
-        return self._is_about_now(value) and not self._is_given(value)
-
-    def _is_about_now(self, value: Any) -> bool:
-        """Times finer than a millisecond do not count: such a clock differs in each replay."""
-        if type(value) is str:
-            has_clock = _clock_texts(self._now // 60).search(value, 0, _PART_BYTES) is not None
-            return has_clock and not _EXACT_TIME.fullmatch(value)
-        if isinstance(value, date):
-            is_coarse = not isinstance(value, datetime) or value.microsecond % 1000 == 0
-            days = value.toordinal() - date.fromtimestamp(self._now).toordinal()
-            return is_coarse and abs(days) <= 1
-        if type(value) is not int and (type(value) is not float or round(value, 3) != value):
-            return False
-        earliest = self._now - _DAY_S
-        latest = self._now + _DAY_S
-        is_epoch = earliest < value < latest or 1000 * earliest < value < 1000 * latest
-        return is_epoch or self._began - 1 < value < time.monotonic() + 1
-
-
-@lru_cache(maxsize=1)
-def _clock_texts(minute: float) -> re.Pattern[str]:
-    """Finds the usual forms of the present date in any time zone, and of the time of day."""
-    now = 60 * minute
-    days = (time.gmtime(now + shift) for shift in (-_DAY_S, 0, _DAY_S))
-    texts = [time.strftime(form, day) for day in days for form in _DATES]
-    for zone in (time.gmtime, time.localtime):
-        texts += (time.strftime("%H:%M", zone(now + shift)) for shift in (-60, 0))
-    return re.compile("|".join(map(re.escape, texts)))
 
 
 def _array_content(value: Any) -> list[Any] | None:

@@ -8,6 +8,7 @@ from collections.abc import Iterable
 from typing import NamedTuple
 
 from paxos_ray.durable.workflows import journal
+from paxos_ray.durable.workflows.function_check import Origins
 from paxos_ray.durable.workflows.journal import ERROR, FAILED_ATTEMPT, RESULT, Entry, Version
 
 
@@ -56,6 +57,8 @@ class History:
         """See `Entry.contents`."""
         self.changing = b""
         """All that those have under the key `CHANGING`."""
+        self.functions: dict[str, Origins] = {}
+        """See `Entry.functions`."""
         self.callees: dict[str, list[list[str]]] = {}
         """See `Entry.callees`, by step; only of those that have no result."""
         self.host: journal.PackedProcess | None = None
@@ -74,6 +77,14 @@ class History:
     def ends_with_error(self) -> bool:
         """Whether a retry would drop the error of a step."""
         return bool(self._last_errors)
+
+    def binding_keys(self) -> set[str]:
+        """The steps that have an outcome or are under way, and the messages that were sent. New
+        code must mean the same by each of these keys."""
+        keys = {entry.name for entry in self.entries if entry.kind in (RESULT, ERROR)}
+        keys.update(self.late, self.unfinished)
+        keys.update(f"{to}:{n + 1}" for to, count in self.sent.items() for n in range(count))
+        return keys
 
     def _add_note(self, note: Entry) -> None:
         key = note.name
@@ -106,6 +117,8 @@ class History:
             self.queued[entry.name] = put_back if entry.name in self._after_loss else None
         elif entry.kind == journal.HANDOVER:
             self.taken_back.update(key for key in entry.stopped if key in self.unfinished)
+            for key in entry.stopped:
+                self.contents.pop(key, None)
         elif entry.kind == journal.OUTPUT:
             self.with_output.add(entry.name)
         elif entry.kind == journal.CHECKPOINT:
@@ -118,9 +131,8 @@ class History:
             if entry.name:
                 self._note_resumed(has_new_keys=entry.is_restart)
             self._drop_contents()
-        elif entry.kind == journal.HANDOVER:
-            for key in entry.stopped:
-                self.contents.pop(key, None)
+        if entry.functions:
+            self.functions.update(entry.functions)
         for key, contents in entry.contents:
             if key == journal.CHANGING:
                 self.changing += contents
@@ -174,9 +186,7 @@ class History:
 
     def _drop_contents(self) -> None:
         """Mended code may give other content to all that a retry does again."""
-        kept = {entry.name for entry in self.entries if entry.kind in (RESULT, ERROR)}
-        kept.update(self.late)
-        kept.update(f"{to}:{n + 1}" for to, count in self.sent.items() for n in range(count))
+        kept = self.binding_keys()
         self.contents = {key: each for key, each in self.contents.items() if key in kept}
 
     def _go_back(self, key: str) -> None:

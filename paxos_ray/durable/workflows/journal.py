@@ -6,6 +6,7 @@ import pickle
 from collections.abc import Mapping, Sequence
 from typing import Final, NamedTuple, Self
 
+from paxos_ray.durable.code.function_origins import PackedOrigin
 from paxos_ray.machines.actors.schema.step_rows import name_in as name_in
 from paxos_ray.machines.level import Feature
 
@@ -31,8 +32,11 @@ class Version:
     FUTILE_CANCELLATIONS: Final = 3  # see `FUTILE_CANCELLATION_COST`
     CARRIED_HOSTS: Final = 3  # see `Entry.process`
 
+    FUNCTIONS: Final = 4  # see `Entry.functions`
+    NO_RENAMES: Final = 4  # the method has never got a value in which a field was renamed
 
-VERSION: Final = 3
+
+VERSION: Final = 4
 """That of new journals. Whatever changes the digest of a step, or the order in which a method sees
 things, needs another version: a run keeps the rules with which it began."""
 
@@ -116,6 +120,7 @@ class Entry(NamedTuple):
     - `spans`: the keys of detached steps, each with the header of the span of its start. The empty
       key stands for a run whose arguments have no such header.
     - `error_type`: the name of the type of the `error`, if the process has a tracer provider.
+    - `functions`: names or keys of steps, with the origins that `FunctionCheck` has read.
     """
 
     kind: str
@@ -146,6 +151,7 @@ class Entry(NamedTuple):
     process: PackedProcess | None = None
     spans: tuple[tuple[str, str], ...] = ()
     error_type: str = ""
+    functions: tuple[tuple[str, tuple[PackedOrigin, ...]], ...] = ()
 
     def plain(self) -> tuple[object, ...]:
         """Its fields as a tuple, without the empty ones at its end from `labels` on."""
@@ -194,7 +200,9 @@ def version_at(level: int) -> int:
     """That of a new journal, on an island of this feature level."""
     if level < Feature.JOURNALS_2:
         return Version.FIRST
-    return VERSION if level >= Feature.JOURNALS_3 else 2
+    if level < Feature.JOURNALS_3:
+        return 2
+    return VERSION if level >= Feature.JOURNALS_4 else 3
 
 
 def seed_for(version: int, random_hex: str) -> str:

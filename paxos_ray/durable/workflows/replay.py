@@ -9,7 +9,6 @@ from collections.abc import Callable, Container
 from contextlib import suppress
 
 from paxos_ray.durable.workflows import journal
-from paxos_ray.durable.workflows.argument_check import ArgumentCheck
 from paxos_ray.durable.workflows.execution import POLLING, Execution
 from paxos_ray.durable.workflows.history import History
 from paxos_ray.durable.workflows.journal import EMITTED, Entry, Version, name_in
@@ -37,6 +36,9 @@ class Replay:
         run.undone_starts = history.undone_starts
         run._entries = history.entries
         run.arguments.begin_replay(history.contents, history.changing)
+        run.functions.recorded = history.functions
+        run.reads_contents |= bool(history.contents)
+        run.reads_functions |= bool(history.functions)
         run.is_replaying = True
         if len(history.entries) == 1:  # the run has only been started
             run._apply(history.entries[0])
@@ -44,18 +46,24 @@ class Replay:
             self._replay_entries()
         run._undos.restore(history.callees)
 
-    def complete(self, now_ms: int, again: Callable[[], ArgumentCheck] | None = None) -> None:
+    def complete(self, now_ms: int, content_misfit: Callable[[], str] | None = None) -> None:
         """Bring the method to the end of its journal. If the content of an argument differs,
-        `again` has to `rehearse` a copy of the run. Raises `Misfit`."""
+        `content_misfit` has to return `ArgumentCheck.misfit`. Raises `Misfit`."""
         run = self._run
         history = self._history
         self.rehearse()
-        if again and run.arguments.differences and (why := run.arguments.misfit(again())):
+        if run.functions.replaced and (why := run.functions.misfit(history.binding_keys())):
+            raise run._misfit(why)
+        if content_misfit and run.arguments.differences and (why := content_misfit()):
             raise run._misfit(why)
         self._check_unfinished_steps()
         self._check_new_steps()
         run._entries = ()
         run.arguments.end_replay()
+        run.reads_contents = run.version >= Version.CONTENTS
+        if run.version < Version.FUNCTIONS:
+            run.reads_functions = False
+            run.functions.unrecorded.clear()
         run.is_replaying = False
         if run.main is None:
             return

@@ -68,6 +68,7 @@ class _Class:
     """The `WorkflowClass` of a `SimulatedActor`. Each argument and signal is a number."""
 
     name = SimulatedActor.__name__
+    fingerprint = ""
     version = ""
     workflows = frozenset([WORKFLOW])
     transients = ()
@@ -86,6 +87,9 @@ class _Class:
 
     def arguments(self, payload: bytes) -> tuple[tuple[Any, ...], dict[str, Any]]:
         return (int(payload),), {}
+
+    def mismatch_in(self, payload: bytes) -> str:
+        return ""
 
     def load_value(self, packed: bytes, version: int) -> Any:
         return pickle.loads(packed)

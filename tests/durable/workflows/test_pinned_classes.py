@@ -380,19 +380,6 @@ def test_a_child_does_not_start_with_a_renamed_field(prices, deploy):
         finish(run)
 
 
-def test_a_replay_of_a_pinned_run_takes_what_the_run_has_taken(island, program, deploy):
-    """A class without pinned workflows takes arguments with other fields than its own."""
-
-    def code(field):
-        return program(PRICES.format(head=HEADS["dataclass"], field=field, pinned=False))
-
-    price = code("euros").quote()
-    run = begin(deploy(code("dollars")), "ann", "argument", price)
-    run.pin()
-    deploy(code("cents"))
-    assert finish(run) == 0
-
-
 # -- tracebacks and warnings ----------------------------------------------------------------------
 
 FAILING = """

@@ -11,6 +11,7 @@ import pytest
 import paxos_ray
 from paxos_ray import testing
 from paxos_ray.durable.workflows import field_digests, journal
+from paxos_ray.durable.workflows.history import History
 from tests.durable import outside
 from tests.durable.runs import reaches
 from tests.support.soon import SOON_S, until
@@ -120,35 +121,45 @@ def test_a_field_can_differ_in_each_replay(code, begin, caplog, more):
     assert "other arguments" not in caplog.text
 
 
-@pytest.mark.parametrize(
-    "clock",
-    [
-        "int(time.time()) + {}",
-        "int(time.monotonic()) - 100 * {}",
-        "datetime.date.today() - datetime.timedelta({})",
-        "{{'on': datetime.date.today() - datetime.timedelta({})}}",
-    ],
-)
-def test_a_field_can_hold_a_clock_that_stands_still_for_two_replays(code, begin, clock):
-    body = f"await step(charge, 5, Cart(1, {clock}))"
-    run = begin(body.format(1))
-    code(body.format(0))
-    assert goes_on(run)
+EXPORT = "await step(charge, 5, Cart('{}/{}.csv'))"
+TODAY = time.strftime("%F")
+CLOCK = "await step(charge, 5, Cart(f'{}/day {{len(outside.faults)}}'))"  # a fault is a day
 
 
-@pytest.mark.parametrize(
-    "text",
-    [
-        "f'{{datetime.date.today()}} 0{}:00:00'",
-        "dict(name=time.strftime('report-%Y%m%d-{}'))",
-        "time.ctime() + '{}'",
-    ],
-)
-def test_a_text_can_hold_such_a_clock(code, begin, text):
-    body = f"await step(charge, 5, Cart(1, {text}))"
-    run = begin(body.format(1))
-    code(body.format(2))
-    assert goes_on(run)
+@pytest.mark.parametrize("version", [2, 3, journal.VERSION], ids=["0.12", "0.13", "present"])
+def test_a_text_with_the_date_counts_like_any_other(island, code, begin, monkeypatch, version):
+    monkeypatch.setattr(journal, "VERSION", version)
+    run = begin(EXPORT.format("sales", TODAY))
+    orders = code(EXPORT.format("refunds", TODAY))
+    (problem,) = paxos_ray.check_runs(orders, sys.modules["orders"].Order).problems
+    assert "Cart.id in the argument `cart` differs" in problem.error == error_of(run)
+
+
+def test_a_text_with_the_date_counts_in_a_retry(island, code):
+    run = code(EXPORT.format("sales", TODAY) + "; 1 / 0")["a"].place.start()
+    reaches(run, "failed")
+    code(EXPORT.format("refunds", TODAY))
+    run.retry()
+    island.advance(0)
+    assert "Cart.id in the argument `cart` differs" in (run.status().error or "")
+
+
+@pytest.mark.parametrize("version", [2, journal.VERSION], ids=["0.12", "present"])
+def test_a_clock_neither_pauses_a_run_nor_hides_a_change(island, code, begin, monkeypatch, version):
+    def wakes_on(day):
+        outside.faults.add(day)
+        run.signal("wake")
+        island.advance(0)
+        return run.status().state == "waiting"
+
+    monkeypatch.setattr(journal, "VERSION", version)
+    run = begin(CLOCK.format("sales"))
+    code(CLOCK.format("sales") + "; 'new'.upper()")
+    assert wakes_on("monday")
+    island.kill_hosts()  # the first code is gone now
+    assert wakes_on("tuesday")
+    code(CLOCK.format("refunds"))
+    assert "Cart.id" in error_of(run)
 
 
 def test_ids_with_the_date_cannot_change_places(code, begin):
@@ -158,31 +169,11 @@ def test_ids_with_the_date_cannot_change_places(code, begin):
     assert "Cart.id" in error_of(run)
 
 
-@pytest.mark.parametrize(
-    ("cart", "ids"),
-    [
-        (DATACLASS, "datetime.date.today() + datetime.timedelta(n)"),
-        (DATACLASS, "int(time.time()) + n"),
-        (DATACLASS, "time.strftime(f'%F-{n}')"),
-        (PLAIN, "n"),
-    ],
-    ids=["date", "number", "text", "plain"],
-)
-def test_what_the_run_was_given_is_neither_a_clock_nor_a_client(code, begin, cart, ids):
-    body = f"def load(): return [Cart({ids}) for n in (0, 1)]\n"
-    body += "await step(charge, 5, (await step(load))[NUMBER])"
-    run = begin(body.replace("NUMBER", "0"), cart)
-    code(body.replace("NUMBER", "1"), cart)
+def test_what_the_run_was_given_is_no_client(code, begin):
+    body = "def load(): return [Cart(0), Cart(1)]\nawait step(charge, 5, (await step(load))[{}])"
+    run = begin(body.format(0), PLAIN)
+    code(body.format(1), PLAIN)
     assert "Cart.id in the argument `cart` differs" in error_of(run)
-
-
-@pytest.mark.parametrize("form", ["{}", "datetime.datetime.fromtimestamp({}).isoformat()"])
-def test_an_exact_time_that_two_replays_share_is_no_clock(code, begin, form):
-    exact = form.format(f"{int(time.time())}.123456 + {{}}")
-    body = f"await step(charge, 5, Cart({exact}))"
-    run = begin(body.format(0))
-    code(body.format(1))
-    assert "key=" in error_of(run)
 
 
 @pytest.mark.parametrize(
@@ -202,10 +193,10 @@ def test_content_of_another_step_proves_that_they_have_changed_places(code, begi
 
 
 def test_a_clock_can_reach_the_value_that_a_later_step_had(code, begin):
-    body = "for n in ({}, 0): await step(charge, 5, Cart(today - datetime.timedelta(n)))"
-    body = "today = datetime.date.today()\n" + body
-    run = begin(body.format(1))
-    code(body.format(0))
+    body = "for day in (len(outside.faults), 1): await step(charge, 5, Cart(day))"
+    run = begin(body)
+    outside.faults.add("a day")
+    code(body + "; 'new'.upper()")
     assert goes_on(run)
 
 
@@ -298,10 +289,10 @@ def test_a_client_can_get_other_settings(code, begin, caplog):
 
 
 def test_the_warnings_about_one_field_do_not_hide_another(code, begin, caplog):
-    body = "for n in range(20): await step(charge, n, Cart(0, int(time.time()) - {0}))\n"
+    body = "for n in range(20): await step(charge, n, Cart({0}))\n"
     body += "await step(charge, 5, ValueError({0}))"
-    run = begin(body.format(100))
-    code(body.format(0))
+    run = begin(body.format(100), PLAIN)
+    code(body.format(0), PLAIN)
     assert goes_on(run)
     assert "ValueError.args[0] in the argument `cart` differs" in caplog.text
 
@@ -324,12 +315,10 @@ def test_a_retry_can_pass_mended_content(code):
     assert goes_on(run)
 
 
-def test_a_run_of_an_earlier_release_compares_no_content(code, begin, monkeypatch):
-    monkeypatch.setattr(journal, "VERSION", 2)
-    run = begin("await step(charge, 5, Cart(1))")
-    monkeypatch.setattr(journal, "VERSION", 3)
-    code("await step(charge, 5, Cart(2))")
-    assert goes_on(run)
+def test_a_step_that_a_handover_has_kept_from_beginning_can_get_other_content():
+    began = journal.Entry(journal.BEGIN, began=("a:1",), contents=(("a:1", b"digests"),))
+    handover = journal.Entry(journal.HANDOVER, stopped=("a:1",))
+    assert History([began.pack(), handover.pack()]).contents == {}
 
 
 @dataclasses.dataclass(slots=True)
