@@ -328,6 +328,21 @@ def test_a_person_chooses_the_version_also_for_the_children(deploy, command, kee
     assert ("--keep-version" in result.err) != keeps
 
 
+def test_a_retry_does_not_move_a_child_to_a_later_release(shop, deploy):
+    order = "child = other.pay.start()\nawait step(note, 'declined')\n"
+    order += "await go()\nawait step(child.result)"
+    run = deploy(order)["a"].order.start()
+    shop.advance(0)
+    outside.faults.clear()
+    run.retry()
+    shop.advance(0)
+    deploy(order, unit=100)
+    restore(shop)
+    run.signal("go")
+    run.result(SOON_S)
+    assert outside.notes[-1] == 50
+
+
 def test_a_handler_takes_the_current_code_if_that_has_changed_its_actor(shop, deploy):
     deploy(handler="later")["a"].pay.start(1)
     shop.advance(0)

@@ -7,7 +7,7 @@ returns one of `OBSTACLES`, or an empty string.
    handler nor a filter retries the child, and the child raises no alarm. Nor do they retry the
    descendants of such a child, or those of a cancelled run.
 2. A child that its parent retries keeps its version, unless the parent's own retry has allowed the
-   current code. A further attempt at a step always keeps it.
+   current code, and nothing was deployed since. A further attempt at a step always keeps it.
 3. A run stays while another one retains it. A filter and expiry also wait for its handler.
 4. A filter cancels a run only when no cancellation is on its way to an ancestor. Without force, it
    spares the runs that clean up.
@@ -111,7 +111,8 @@ class Dependencies:
     def note_retry(self, context: Context, run: RunRecord, may_move: bool) -> None:
         """A failed run is retried."""
         no_failure = {"failed_number": 0, "handler_message": 0, "handler_run": ""}
-        self.note(context, (run.key, run.id), may_move=may_move, **no_failure)
+        allowed_code = self._current_code() if may_move else 0
+        self.note(context, (run.key, run.id), allowed_code=allowed_code, **no_failure)
 
     def note_delivery(self, context: Context, run: RunRecord) -> None:
         """A step is about to get the outcome of a run. Only the error of a child is recorded."""
@@ -155,7 +156,11 @@ class Dependencies:
         if self._families.retries_of((child.key, child.id)).is_due_at_once:
             return False
         parent, group, _ = next(self._ancestors(child))
-        return group.facts_of((parent.key, parent.id)).may_move
+        return group.facts_of((parent.key, parent.id)).allowed_code == self._current_code()
+
+    def _current_code(self) -> int:
+        """A number that changes with each deployment. A child may be in any group."""
+        return sum(store.dependencies.version for store in self.island.stores.values())
 
     @property
     def delivered_count(self) -> int:
@@ -240,6 +245,11 @@ class Dependencies:
     def group_id(self) -> str:
         """The id of the group."""
         return self._hosts.group_id
+
+    @property
+    def version(self) -> int:
+        """The version of the group's current code."""
+        return self._hosts.version
 
     def describe(self, run: RunRecord) -> RunDependencies:
         """The dependencies of a run, for commands and the page."""

@@ -35,7 +35,8 @@ class RunFacts(NamedTuple):
     - `handler_message`, `handler_run`: the number of the message for the handler of its failure, or
       the id of that handler's run.
     - `is_handler`: the store has started it for the failure of another run.
-    - `may_move`: its last retry has allowed the current code.
+    - `allowed_code`: if its last retry has allowed the current code, the sum of the versions that
+      all groups had then; and else 0.
     - `cancellation`: the number of the message with its last cancellation.
     """
 
@@ -44,7 +45,7 @@ class RunFacts(NamedTuple):
     handler_message: int = 0
     handler_run: str = ""
     is_handler: bool = False
-    may_move: bool = False
+    allowed_code: int = 0
     cancellation: int = 0
 
 
