@@ -13,6 +13,7 @@ import sys
 import traceback
 import uuid
 from collections.abc import Generator, Iterator
+from importlib import import_module
 from pathlib import Path
 
 import pytest
@@ -24,6 +25,7 @@ from paxos_ray.machines.pickling import user_modules
 from tests.support.bytecode import compile_share
 from tests.support.installed import SITE, Installed
 from tests.support.lean_ray import lean_ray
+from tests.support.logged_errors import STARTUP, ErrorLog, describe
 
 ROOT = Path(__file__).resolve().parents[1]
 
@@ -37,6 +39,8 @@ START_ORDER = {"cluster": 0, "released": 1, "island": 1, "tests": 2}
 """The folders with the longest tests. They start first, so that all processes end together."""
 
 RAY_FIXTURES = {"cluster", "lasting"}
+
+ERROR_LOG = pytest.StashKey[ErrorLog]()
 
 # Pytest explains failed assertions only in test files, and in the support modules named here.
 pytest.register_assert_rewrite(
@@ -113,6 +117,31 @@ def pytest_configure(config: pytest.Config) -> None:
     # would inherit that.
     if signal.getsignal(signal.SIGINT) is signal.SIG_IGN:
         signal.signal(signal.SIGINT, signal.default_int_handler)
+
+
+def pytest_sessionstart(session: pytest.Session) -> None:
+    """Collect the errors of this process, and of all that it starts."""
+    errors = session.config.stash[ERROR_LOG] = ErrorLog()
+    session.config.add_cleanup(errors.close)
+    sys.path.append(str(STARTUP))
+    import_module("error_reporter").path = errors.path
+
+
+@pytest.hookimpl(wrapper=True)
+def pytest_runtest_teardown(item: pytest.Item) -> Iterator[None]:
+    """Fail a test during which a process has logged an error that the test does not declare."""
+    declared = [pattern for mark in item.iter_markers("may_log") for pattern in mark.args]
+    try:
+        yield
+    finally:
+        errors = item.config.stash[ERROR_LOG].take_unexpected(declared)
+    if errors:
+        patterns = ", ".join(sorted({f'"{error.pattern}"' for error in errors}))
+        pytest.fail(
+            f"{describe(errors)}\n\nIf this test, or the one before it, causes them on purpose, "
+            f"give it:\n@pytest.mark.may_log({patterns})",
+            pytrace=False,
+        )
 
 
 @pytest.hookimpl(wrapper=True)

@@ -12,6 +12,7 @@ import pytest
 import ray
 
 from tests.support.lean_node import LEAN_PYTHON
+from tests.support.logged_errors import python_path
 
 pytestmark = [pytest.mark.slow, pytest.mark.usefixtures("cluster")]
 
@@ -24,7 +25,7 @@ def run(example: str, *arguments: object, starts_ray: bool = False) -> str:
     starting Ray takes seconds; one that `starts_ray` itself gets a lean one."""
     python = LEAN_PYTHON if starts_ray else [sys.executable]
     address = ray.get_runtime_context().gcs_address
-    environment = {**os.environ, "RAY_ADDRESS": address, "PYTHONPATH": str(ROOT)}
+    environment = {**os.environ, "RAY_ADDRESS": address, "PYTHONPATH": python_path(ROOT)}
     done = subprocess.run(
         [*python, str(ROOT / "examples" / example), *map(str, arguments)],
         env=environment,

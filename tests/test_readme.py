@@ -14,6 +14,7 @@ import ray
 
 from tests.shown import ROOT, not_printed, programs
 from tests.support.lean_node import LEAN_PYTHON
+from tests.support.logged_errors import python_path
 
 README = (ROOT / "README.md").read_text()
 PROGRAMS = programs("README.md")
@@ -35,7 +36,7 @@ def test_each_program_prints_what_its_comments_say(program: str, tmp_path: Path)
     ran = subprocess.run(
         [*LEAN_PYTHON, path],
         cwd=tmp_path,
-        env={**os.environ, "RAY_ADDRESS": address, "PYTHONPATH": str(ROOT)},
+        env={**os.environ, "RAY_ADDRESS": address, "PYTHONPATH": python_path(ROOT)},
         capture_output=True,
         text=True,
         timeout=180,

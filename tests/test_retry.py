@@ -64,6 +64,7 @@ def test_a_task_is_kept_alive_until_it_is_done(caplog: pytest.LogCaptureFixture)
     assert not logged, "a cancellation is no error"
 
 
+@pytest.mark.may_log("ValueError: planted")
 def test_the_error_of_a_task_is_logged(caplog: pytest.LogCaptureFixture) -> None:
     async def fail() -> None:
         raise ValueError("planted")

@@ -21,6 +21,7 @@ import paxos_ray
 import paxos_ray.testing
 from paxos_ray import Island
 from tests.shown import ROOT, not_printed, programs
+from tests.support.logged_errors import python_path
 
 DOCS = ROOT / "docs"
 ON_AN_ISLAND = (
@@ -120,7 +121,12 @@ def test_the_examples_for_testing_an_application(cluster: str, tmp_path: Path) -
     ran = subprocess.run(
         [sys.executable, "-m", "pytest", "-q", "-p", "no:cacheprovider", path],
         cwd=tmp_path,
-        env={**os.environ, "RAY_ADDRESS": address, "PYTHONPATH": str(ROOT), "PYTEST_ADDOPTS": ""},
+        env={
+            **os.environ,
+            "RAY_ADDRESS": address,
+            "PYTHONPATH": python_path(ROOT),
+            "PYTEST_ADDOPTS": "",
+        },
         capture_output=True,
         text=True,
         timeout=180,

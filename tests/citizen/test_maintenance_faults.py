@@ -127,6 +127,7 @@ def test_a_result_whose_files_cannot_be_received_is_an_error(free: int) -> None:
     ("broken", "moves"),
     [("os.fork", False), ("threading.Thread.start", False), ("threading.Thread.start", True)],
 )
+@pytest.mark.may_log("no new checkpoint: unexpected")
 def test_an_unexpected_error_in_maintenance_changes_no_reply(
     broken: str, moves: bool, monkeypatch: pytest.MonkeyPatch, caplog: pytest.LogCaptureFixture
 ) -> None:

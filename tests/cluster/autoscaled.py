@@ -36,6 +36,7 @@ import paxos_ray
 from paxos_ray import context, step
 from tests.cluster import work
 from tests.support import lean_node
+from tests.support.logged_errors import python_path
 from tests.support.soon import SOON_S, is_whole, until
 
 ROOT = Path(__file__).resolve().parents[2]
@@ -108,7 +109,7 @@ def _enter_namespaces(version: int) -> None:
     environment = {name: value for name, value in os.environ.items() if not name.startswith("RAY_")}
     environment |= {
         INSIDE: "1",
-        "PYTHONPATH": str(ROOT),
+        "PYTHONPATH": python_path(ROOT),
         "WORKER_ORIGINS": "1",
         "AUTOSCALER_UPDATE_INTERVAL_S": "1",
         "RAY_FAKE_CLUSTER": "1",

@@ -107,6 +107,7 @@ async def sweeps_of_a_deputy(sweep: Any) -> Any:
 
 
 @pytest.mark.parametrize("begin", [sweeps_of_a_coordinator, sweeps_of_a_deputy])
+@pytest.mark.may_log("a sweep failed: ValueError: not now")
 def test_sweeps_continue_after_one_has_failed(begin: Any, monkeypatch: pytest.MonkeyPatch) -> None:
     async def recover(*_: object) -> None:
         pass
@@ -124,6 +125,7 @@ def test_sweeps_continue_after_one_has_failed(begin: Any, monkeypatch: pytest.Mo
 
 
 @pytest.mark.parametrize("begin", [sweeps_of_a_coordinator, sweeps_of_a_deputy])
+@pytest.mark.may_log("KeyError: 'surprise'")
 def test_a_relay_that_cannot_recover_ends_its_process(
     begin: Any, monkeypatch: pytest.MonkeyPatch
 ) -> None:

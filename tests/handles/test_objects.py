@@ -234,6 +234,7 @@ def audited(cluster: str) -> Iterator[Island]:
 
 
 @pytest.mark.slow
+@pytest.mark.may_log("The replicas of .* disagree")
 def test_a_citizen_that_diverges_is_reported_and_replaced(audited: Island) -> None:
     forked = audited.deploy("forked", Forked)
     counter = audited.counter("beside")
@@ -256,6 +257,7 @@ def test_a_citizen_that_diverges_is_reported_and_replaced(audited: Island) -> No
 
 
 @pytest.mark.slow
+@pytest.mark.may_log("The replicas of .* disagree")
 def test_if_no_majority_agrees_the_leaders_copy_wins(audited: Island) -> None:
     forked = audited.deploy("forked", Forked)
     forked.grow(0.5, timeout_s=SOON_S)  # from now on it has a journal, which newcomers repeat

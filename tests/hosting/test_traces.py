@@ -11,6 +11,7 @@ import pytest
 
 from tests.shown import ROOT, programs
 from tests.support.lean_node import LEAN_PYTHON
+from tests.support.logged_errors import python_path
 
 PROGRAM = Path(__file__).with_name("traced_program.py")
 
@@ -21,7 +22,7 @@ PROGRAM = Path(__file__).with_name("traced_program.py")
 def test_a_trace_survives_a_killed_host_and_a_restart(way: str, tmp_path: Path) -> None:
     (setup,) = [each for each in programs("docs/metrics.md") if "def setup" in each]
     (tmp_path / "telemetry.py").write_text(setup)
-    variables = {"PYTHONPATH": f"{ROOT}{os.pathsep}{tmp_path}", "OTEL_BSP_SCHEDULE_DELAY": "50"}
+    variables = {"PYTHONPATH": python_path(ROOT, tmp_path), "OTEL_BSP_SCHEDULE_DELAY": "50"}
     ran = subprocess.run(
         [*LEAN_PYTHON, PROGRAM, way],
         cwd=tmp_path,

@@ -54,6 +54,7 @@ def test_a_backup_has_the_values_of_keys_that_are_being_overwritten(
     assert restored.large_map("models").get("v1") == "_write_files"
 
 
+@pytest.mark.may_log("large (value is|values are) lost")
 def test_lost_values_are_named_and_block_nothing(
     island: Island, name: str, tmp_path: Path, monkeypatch: pytest.MonkeyPatch
 ) -> None:

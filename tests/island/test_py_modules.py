@@ -14,6 +14,7 @@ from pathlib import Path
 import pytest
 
 import paxos_ray
+from tests.support.logged_errors import python_path
 
 pytestmark = [pytest.mark.slow, pytest.mark.ray]
 
@@ -43,7 +44,7 @@ def test_storage_archive_backup_locks_and_large_objects_work(tmp_path: Path) -> 
     done = subprocess.run(
         [python, program, package.parent, tmp_path, SUPPORT / "lean_node.py"],
         cwd=tmp_path,
-        env={**os.environ, "PYTHONPATH": "", "WORKER_ORIGINS": "1"},
+        env={**os.environ, "PYTHONPATH": python_path(), "WORKER_ORIGINS": "1"},
         capture_output=True,
         text=True,
     )

@@ -135,6 +135,7 @@ def test_an_entry_that_ends_the_process_is_recorded(
     assert replay(path).entries == FIRST + 2
 
 
+@pytest.mark.may_log("this process ends: MemoryError")
 def test_a_process_ends_though_its_record_cannot_be_flushed(
     tmp_path: Path, monkeypatch: pytest.MonkeyPatch
 ) -> None:

@@ -115,6 +115,7 @@ def test_a_shutdown_leaves_nothing_to_replay(name: str, tmp_path: Path) -> None:
     assert len(ends) == 1 and ends != {Position(0, 0)}
 
 
+@pytest.mark.may_log("this citizen cannot start")
 def test_a_file_that_is_cut_counts_as_missing(name: str, tmp_path: Path, caplog) -> None:
     island = launch(name, storage=tmp_path)
     for number in range(40):

@@ -166,6 +166,7 @@ def test_objects_of_classes_are_stored_so_that_another_python_can_read_them(
 
 
 @pytest.mark.slow
+@pytest.mark.may_log("this citizen cannot start")
 def test_damage_that_only_the_citizen_finds_is_named(name: str, tmp_path: Path, caplog) -> None:
     island = launch(name, storage=tmp_path)
     island.counter("visits").increment(5)

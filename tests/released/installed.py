@@ -22,6 +22,7 @@ from typing import Any
 from unittest import SkipTest
 
 import paxos_ray
+from tests.support.logged_errors import python_path
 
 COMMITS = {
     "0.1.0": "d096d23b7ad87b5f4e98040dd2b5afed688ede86",
@@ -137,7 +138,7 @@ class Program:
     def __init__(self, packages: Path, address: str, **environment: str) -> None:
         # The actors of releases up to 0.4.0 ask for no priority, and other tests would starve them.
         environment = {**os.environ, **environment, "RAY_worker_niceness": "0"}
-        environment["PYTHONPATH"] = f"{packages}{FIRST}{os.pathsep}{packages}"
+        environment["PYTHONPATH"] = python_path(f"{packages}{FIRST}", packages)
         reads, writes = os.pipe()
         self._process = subprocess.Popen(
             [sys.executable, str(CLIENT), address, str(writes)],

@@ -16,6 +16,8 @@ from pathlib import Path
 import pytest
 import ray
 
+from tests.support.logged_errors import python_path
+
 pytestmark = pytest.mark.slow
 
 HERE = Path(__file__).parent
@@ -47,7 +49,7 @@ PROGRAMS = [
 @pytest.mark.parametrize("path", PROGRAMS, ids=lambda path: f"{path.parts[-3]}-{path.stem}")
 def test_a_program_prints_the_same_as_before(path: Path, tmp_path: Path) -> None:
     address = ray.get_runtime_context().gcs_address
-    environment = {**os.environ, "RAY_ADDRESS": address, "PYTHONPATH": str(ROOT)}
+    environment = {**os.environ, "RAY_ADDRESS": address, "PYTHONPATH": python_path(ROOT)}
     ran = subprocess.run(
         [sys.executable, str(path)],
         env=environment,

@@ -121,6 +121,7 @@ def test_a_citizen_that_has_lost_its_state_answers_retry(monkeypatch: pytest.Mon
     assert leader.later().status == messages.RETRY
 
 
+@pytest.mark.may_log("a read could not be answered: TypeError")
 def test_an_invalid_read_is_refused_and_later_ones_are_answered(
     caplog: pytest.LogCaptureFixture,
 ) -> None:

@@ -109,6 +109,7 @@ def preload() -> None:
     runpy.run_path(os.path.join(os.path.dirname(__file__), "lean_node.py"))["skip_disassembly"]()
     serialization_addons.apply(Mock())  # each worker does so, which imports more
     import_all("ray._common.usage")
+    import_all("error_reporter")  # see `startup/sitecustomize.py`
     if WITH_PACKAGE:
         import_all("pytest")
         import_all("paxos_ray")

@@ -296,6 +296,7 @@ def await_none(watcher: int) -> None:
 
 @pytest.mark.slow
 @pytest.mark.parametrize("which", ["watcher", "savepoint", "server"])
+@pytest.mark.may_log("has ended: so does this one")
 def test_a_citizen_ends_if_a_process_of_its_object_dies(
     relying: subprocess.Popen[str], which: str
 ) -> None:
@@ -441,6 +442,7 @@ def test_unused_objects_are_freed_in_steps_and_shared_ones_are_kept() -> None:
 
 
 @pytest.mark.slow
+@pytest.mark.may_log("no new checkpoint")
 def test_a_citizen_continues_if_it_cannot_open_files_or_start_threads(
     monkeypatch: pytest.MonkeyPatch, caplog: pytest.LogCaptureFixture
 ) -> None:

@@ -21,6 +21,7 @@ from paxos_ray.cli.commands.lock_supervisor import Descendants
 from paxos_ray.cli.output.render import only_results
 from tests.cli.processes import LOCK_PROGRAM, is_running
 from tests.shown import ROOT
+from tests.support.logged_errors import python_path
 from tests.support.soon import SOON_S, until
 
 FAMILY = f"""
@@ -39,7 +40,7 @@ MEMBERS = 5
 @pytest.fixture(autouse=True)
 def _folder(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
     monkeypatch.chdir(tmp_path)
-    monkeypatch.setenv("PYTHONPATH", str(ROOT))
+    monkeypatch.setenv("PYTHONPATH", python_path(ROOT))
     Path("pids").touch()
 
 

@@ -446,6 +446,7 @@ def test_if_no_citizen_is_left_the_coordinator_is_asked(
     assert read.result(SOON_S) == 6
 
 
+@pytest.mark.may_log("island i: cannot list its citizens")
 def test_no_error_ends_the_thread_that_asks_for_the_roster(monkeypatch: pytest.MonkeyPatch) -> None:
     monkeypatch.setattr(replica_reads, "_ROSTER_INTERVAL_S", 0.0)
     world, fails = World("a"), [OSError("away"), ZeroDivisionError()]

@@ -111,6 +111,7 @@ async def test_a_pause_shows_as_latency_while_writes_fail_and_return(queue: Lead
 
 
 @pytest.mark.parametrize(("is_watched", "surveys"), [(False, 4), (True, 12)])
+@pytest.mark.may_log("a survey could not be processed: ZeroDivisionError")
 def test_surveys_are_frequent_only_while_samples_are_wanted(
     monkeypatch: pytest.MonkeyPatch, is_watched: bool, surveys: int
 ) -> None:

@@ -159,6 +159,7 @@ def test_planned_changes_are_no_failures() -> None:
 
 
 @pytest.mark.parametrize("doubt", ["one voter", "not synced", "divergence"])
+@pytest.mark.may_log("They disagree")
 def test_safety_is_claimed_only_where_it_is_guaranteed(doubt: str) -> None:
     async def test(scene: Scene) -> None:
         if doubt == "divergence":

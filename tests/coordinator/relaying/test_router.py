@@ -73,6 +73,7 @@ def test_answers_from_another_cluster_are_ignored() -> None:
     asyncio.run(run())
 
 
+@pytest.mark.may_log("a round has failed: .*'Denied'")  # the fake answers a turn with nonsense
 def test_a_citizen_that_hangs_gets_few_calls_until_it_answers(
     monkeypatch: pytest.MonkeyPatch,
 ) -> None:
@@ -150,6 +151,8 @@ def test_an_unreachable_citizen_counts_as_hung_until_it_answers(
         answers: list[Exception | None] = [away, away, away, None]
 
         async def probed() -> None:
+            if not answers:  # the router goes on watching the citizen
+                return
             if (answer := answers.pop(0)) is not None:
                 raise answer
             assert member.hung_at is not None

@@ -61,6 +61,7 @@ def test_a_thread_cannot_be_tied_to_a_task(start):
         run.result(SOON_S)
 
 
+@pytest.mark.may_log("a thread cannot wake the method")
 def test_a_thread_that_calls_the_loop_is_refused_and_logged(start, caplog):
     start("""
         def wake(loop):

@@ -197,6 +197,7 @@ def test_a_constant_in_the_state_is_kept_when_the_level_is_raised(old: Shop) -> 
     assert twin.digest() == old.replica.digest()
 
 
+@pytest.mark.may_log("the constants of UsesOdd will not be noticed")
 def test_a_class_with_a_constant_that_cannot_be_inspected_is_deployed(
     shop: Shop, caplog: pytest.LogCaptureFixture
 ) -> None:

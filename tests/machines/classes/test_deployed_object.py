@@ -182,6 +182,7 @@ def test_a_class_that_was_sent_with_a_call_is_part_of_the_snapshot(
     assert again.digest() == twin.digest()
 
 
+@pytest.mark.may_log("'x' is broken")
 def test_an_object_that_cannot_be_undone_is_broken_and_harms_no_other(
     shop: Shop, monkeypatch: pytest.MonkeyPatch, caplog: pytest.LogCaptureFixture
 ) -> None:
@@ -208,6 +209,7 @@ def test_an_object_that_cannot_be_undone_is_broken_and_harms_no_other(
     assert shop.ask("left", "a") == 3
 
 
+@pytest.mark.may_log("no new checkpoint of 'x'")
 def test_a_large_state_that_cannot_be_pickled_is_logged(
     shop: Shop, caplog: pytest.LogCaptureFixture
 ) -> None:

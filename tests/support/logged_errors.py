@@ -1,0 +1,111 @@
+"""Finds the error records and tracebacks of all processes that a test or a tour starts.
+
+Nobody reads the output of a Ray worker, and an error in a background task fails no call. So each
+process reports its errors to one file, with `startup/error_reporter.py`. A test that causes errors
+on purpose declares them by regular expressions:
+
+    @pytest.mark.may_log("cannot write its file")
+"""
+
+from __future__ import annotations
+
+import json
+import os
+import re
+import tempfile
+import time
+from collections.abc import Iterable
+from pathlib import Path
+from typing import NamedTuple
+
+from paxos_ray import __version__
+
+STARTUP = Path(__file__).with_name("startup")
+MAX_SHOWN = 5
+
+ALWAYS_ALLOWED = (
+    # Whether a kill or a shutdown lasts long enough for these events depends on the machine's load.
+    r"^island .*: (There is no majority|The only voter does not answer|The island is down)",
+    # Ray also gives this error to the process that has started the actor.
+    r"^Exception raised in creation task",
+)
+
+_OWN_FRAME = re.compile(r'File ".*/paxos_ray/(?!tests/|examples/)[\w/]+\.py"')
+
+
+def python_path(*folders: object) -> str:
+    """A `PYTHONPATH` with these folders, whose processes still report their errors."""
+    return os.pathsep.join(map(str, (*folders, STARTUP)))
+
+
+class LoggedError(NamedTuple):
+    """An error record, a warning with an exception, or an exception that nothing could catch."""
+
+    source: str  # the name of the logger, or "python"
+    summary: str  # the first lines of the message and of the exception
+    text: str
+    release: str | None  # of the package in its process
+    pid: int
+    started_at: float  # of its process
+    in_main_thread: bool
+
+    @property
+    def is_ours(self) -> bool:
+        """Whether the present release has caused it, and not an earlier one, Ray or a library."""
+        if self.release != __version__:
+            return False
+        if self.source == "paxos_ray" or _OWN_FRAME.search(self.text):
+            return True
+        # In their own process, tests leave futures and event loops behind.
+        return self.source == "asyncio" and self.pid != os.getpid()
+
+    @property
+    def can_be_late(self) -> bool:
+        """Whether an earlier test may have caused it. The main thread runs the present test, but
+        also the garbage collector, in which asyncio reports forgotten tasks."""
+        return self.pid != os.getpid() or not self.in_main_thread or self.source == "asyncio"
+
+    @property
+    def pattern(self) -> str:
+        """A regular expression for its summary, with any paths, numbers and ids."""
+        return re.sub(r"(?:/\S*|\w*\d\w*|[^\w ,:'-])+", ".*", self.summary)[:72]
+
+
+def describe(errors: list[LoggedError]) -> str:
+    """The texts of the first few different errors."""
+    different = list({error.pattern: error for error in errors}.values())
+    texts = (f"[process {each.pid}, {each.source}] {each.text}" for each in different[:MAX_SHOWN])
+    return "\n\n".join((f"Unexpected errors were logged ({len(errors)}):", *texts))
+
+
+class ErrorLog:
+    """Collects the errors of all processes that are started from now on."""
+
+    def __init__(self) -> None:
+        self._file = tempfile.NamedTemporaryFile(prefix="paxos_ray_errors_")  # noqa: SIM115
+        self._partial_line = b""
+        self._declared_at: dict[str, float] = {}  # when a test with each pattern has last ended
+        self.path = self._file.name
+        os.environ["PAXOS_RAY_TEST_ERRORS"] = self.path
+        os.environ["PYTHONPATH"] = python_path(*filter(None, [os.environ.get("PYTHONPATH")]))
+
+    def take_unexpected(self, patterns: Iterable[str] = ()) -> list[LoggedError]:
+        """The errors since the last call whose summaries match none of the `patterns`.
+
+        Errors can come late, from a process that is still ending or a thread that was left behind.
+        So the patterns of earlier calls still hold for the processes that existed then."""
+        patterns = [*ALWAYS_ALLOWED, *patterns]
+        *lines, self._partial_line = (self._partial_line + self._file.read()).split(b"\n")
+        self._declared_at.update(dict.fromkeys(patterns, time.time()))
+        errors = (LoggedError(**json.loads(line)) for line in lines)
+        return [each for each in errors if each.is_ours and not self._is_declared(each, patterns)]
+
+    def _is_declared(self, error: LoggedError, patterns: list[str]) -> bool:
+        if error.can_be_late:
+            earlier = [each for each, at in self._declared_at.items() if error.started_at <= at]
+            patterns = patterns + earlier
+        return any(re.search(pattern, error.summary) for pattern in patterns)
+
+    def close(self) -> None:
+        """Delete the file."""
+        self._file.close()
