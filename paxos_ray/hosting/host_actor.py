@@ -17,9 +17,10 @@ from typing import TYPE_CHECKING, Any, NamedTuple
 import ray
 
 from paxos_ray.client.event_loop import in_thread, shared_loop
-from paxos_ray.machines.errors import InvalidClass
+from paxos_ray.machines.errors import InvalidClass, UnknownObject
 from paxos_ray.system import raise_file_limit, resident_bytes
 from paxos_ray.transport.rpc import signed_methods
+from paxos_ray.wire.errors import IslandShutDown
 from paxos_ray.wire.reports import LineAddress, RayAddress
 from paxos_ray.wire.settings import Settings
 from paxos_ray.wire.signing import Credentials
@@ -168,6 +169,8 @@ class Host:
     async def _serve(self, process: Process) -> None:
         try:
             await self._service.run(process)
+        except (IslandShutDown, UnknownObject):
+            pass  # the island or the group has ended before this host could join
         finally:
             asyncio.get_running_loop().call_later(LINGER_S, os._exit, 0)
             await Host.flush(self)  # the actor's own method takes only signed calls
