@@ -455,6 +455,7 @@ def test_a_recovery_from_an_incomplete_snapshot_is_refused() -> None:
         CitizenEndpoints(identity, Settings(), TargetSize(2, 1), initial)
 
 
+@pytest.mark.may_log("a read could not be answered")
 def test_an_invalid_read_does_not_affect_others() -> None:
     leader = citizen("leader", founder=True)
     good = seal([("count", "counter.value", ())])

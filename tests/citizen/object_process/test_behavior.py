@@ -216,6 +216,7 @@ def test_a_failed_migration_leaves_the_constants_unchanged_in_both_processes() -
 
 
 @pytest.mark.slow
+@pytest.mark.may_log("no new checkpoint of 'x'")
 def test_a_state_that_cannot_be_pickled_raises_an_error() -> None:
     pair = Pair(Inventory, "a", each=1)
     assert pair.call(("lock",)) == [RESULT]
