@@ -326,6 +326,10 @@ class ActorContext(CallingContext):
         own_name = self._group.name, self._invocation.actor_key
         return island == self._group.island.name and actor == own_name
 
+    def _is_timer_of(self, island: str, actor: ActorName) -> bool:
+        """Whether that is this actor, and one of its timers has called this method."""
+        return self._invocation.timer is not None and self.is_of(island, actor)
+
     def _handles_failures_of(self, island: str, actor: ActorName) -> bool:
         """Whether that is this actor, and a workflow names this method as its `on_failure`."""
         handlers = map(failure_handler, self._group.functions.values())

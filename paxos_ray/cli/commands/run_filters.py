@@ -210,7 +210,7 @@ def _report(action: Action, target: Target, matched: int, tally: Tally, as_json:
     import paxos_ray.machines.actors.schema.dependency_rows as obstacles  # slow to import
 
     by_name = "To retry it all the same, pass its KEY and ID"
-    by_parent = f"A retried parent retries it if it needs it. {by_name}"
+    by_parent = f"A retried parent retries it if a step calls it or awaits its result. {by_name}"
     advice = {
         obstacles.ERROR_DELIVERED: by_parent,
         obstacles.FAILED_BEFORE_UPGRADE: by_parent,

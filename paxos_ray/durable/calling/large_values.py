@@ -62,11 +62,13 @@ class RunName(NamedTuple):
         value = self.key, self.id, content.id, content.reference
         return self.group, "actors.keep_value", (*value, method, arguments)
 
-    def sharing(self, client: Client, pickled: bytes) -> Operation | None:
+    def sharing(self, client: Client, pickled: bytes, digest: str = "") -> Operation | None:
         """The operation that lets the run keep each `Stored` in a large pickle, which the store
-        cannot see. None if there is nothing to do."""
+        cannot see. With its `digest`, so does each run that gets that pickle by reference. None
+        if there is nothing to do."""
         keys = stored_keys(pickled) if client.level >= Feature.DEPENDENT_RUNS else []
-        return (self.group, "actors.share_values", (self.key, self.id, keys)) if keys else None
+        arguments = self.key, self.id, keys, digest
+        return (self.group, "actors.share_values", arguments) if keys else None
 
 
 def placeholder(content: Content, is_call: bool = False) -> bytes:
@@ -116,10 +118,13 @@ def read(client: Client, content: Content, limit_s: float | None = None) -> byte
     return bytes(unpack_value(stored))
 
 
-def keep(client: Client, run: RunName, pickled: bytes, subject: str) -> Content:
+def keep(
+    client: Client, run: RunName, pickled: bytes, subject: str, by_reference: bool = False
+) -> Content:
     """Store a pickle for a run. It waits while the island is away. Raises as `Loan`."""
     content = Loan(client, pickled, subject, run).content
-    if (sharing := run.sharing(client, pickled)) is not None:
+    sharing = run.sharing(client, pickled, content.id if by_reference else "")
+    if sharing is not None:
         with_patience(lambda: client.write(sharing).result())
     return content
 

@@ -23,6 +23,7 @@ from paxos_ray.client.home import AtHome
 from paxos_ray.client.repeats import Repeat, repeats
 from paxos_ray.client.response import Response
 from paxos_ray.client.waiting_writes import CHECK_INTERVAL_S
+from paxos_ray.durable.calling.port import ask_island
 from paxos_ray.durable.code.import_guard import import_guard
 from paxos_ray.durable.code.task_errors import TASK_MARK, as_task_error, cause_of
 from paxos_ray.durable.collections.owner import current_collections
@@ -181,6 +182,8 @@ class StepRunner:
                 attempt.span.enter()
             if guard := import_guard.get():
                 guard.check_files()
+            if attempt.step.options.undo:
+                self._give_up_children(attempt)
             call = self._values.call_of(attempt)
             attempt.is_called = True
             result = _call(call)
@@ -193,6 +196,13 @@ class StepRunner:
             return self._failure(attempt, error)
         entry = self._success(attempt, result)
         return self._store(attempt, entry) if self._values.must_store(attempt, entry) else entry
+
+    def _give_up_children(self, undo: Attempt) -> None:
+        """Keep handlers and filters from retrying the children whose work this step may undo."""
+        if self._runner.level() >= Feature.DEPENDENT_RUNS:
+            operation = self._runner.name, "actors.give_up_children", (undo.actor.key, undo.run_id)
+            writing = ask_island(self._client, operation)
+            Context().run(asyncio.run_coroutine_threadsafe, writing, shared_loop()).result()
 
     def _enter(self, attempt: Attempt) -> None:
         """Replace the variables of the workflow's method by those of the step."""

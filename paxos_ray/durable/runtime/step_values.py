@@ -123,7 +123,7 @@ class _Keeper:
         self._holder = holder
 
     def keep(self, pickled: bytes) -> Stored[Any]:
-        content = large_values.keep(self.client, self.run, pickled, self.subject)
+        content = large_values.keep(self.client, self.run, pickled, self.subject, by_reference=True)
         return Stored(self.client, content.size, key_of_value(self._holder, content.id))
 
 

@@ -125,6 +125,15 @@ class RunRequests:
         parent = step.parent_on(self._client.island)
         return None if parent is None else tuple(parent)
 
+    @property
+    def _own_timer(self) -> Fields | None:
+        """The plain `Parent` that stands for a timer of the run's actor, if one is calling."""
+        group, actor, _ = self._name
+        is_timer_of = getattr(current_context.get(), "_is_timer_of", None)
+        if is_timer_of is None or not is_timer_of(self._client.island, (group, actor)):
+            return None
+        return tuple(Parent(group, actor, id="", is_cleanup=False))
+
     async def _read_status(self, timeout_s: Duration) -> RunStatus:
         ask = partial(self._ask, timeout_s=timeout_s)
         return await read_status(ask, self._name.key, self._name.id)
@@ -271,7 +280,9 @@ class RunRequests:
             keep_version = is_automatic and await self._waiter.has_level(Feature.DEPENDENT_RUNS)
         if keep_version or self._asking is not None:
             await self._waiter.require(Feature.DEPENDENT_RUNS)
-            operation = self._operation("retry_for", options, not keep_version, self._asking)
+            operation = self._operation(
+                "retry_for", options, not keep_version, self._asking or self._own_timer
+            )
         elif options is None:
             operation = self._operation("retry_run")
         else:

@@ -393,6 +393,10 @@ class Tables:
             Retries, row_bytes=ITEM_BYTES, place=self._at("retries")
         )
 
+        # by `ParentId`, the place up to which its children are given up
+        self.given_up: Table[tuple[str, int], Number] = Table(
+            Number, row_bytes=ITEM_BYTES, place=self._at("given up")
+        )
         self.run_facts: Table[RunKey, RunFacts] = Table(
             RunFacts, row_bytes=2 * ITEM_BYTES, place=self._at("run facts")
         )

@@ -106,6 +106,16 @@ class Shop:
         outside.faults.clear()
         run.retry()
 
+    def by_timer(self, run, error):
+        context().after(60_000, self.once, run, error)
+
+    @workflow
+    async def delegate(self, waits=False):
+        run = context().actors["grandchild"].pay.start()
+        if waits:
+            await step(run.result)
+        return run
+
     def once(self, run, error):
         if getattr(self, "retried", None) != run.id:
             self.retried = run.id
@@ -229,7 +239,7 @@ def test_no_grandchild_pays_after_the_invoice(shop, deploy, command):
     result = command("retry", "--state", "failed", "--yes")
     shop.advance(0)
     assert outside.notes == ["invoice"]
-    assert "Left 1 run: the work that it is part of was given up" in result.err
+    assert "Left 1 run: its work was given up" in result.err
 
 
 def test_a_retried_order_retries_its_grandchild(shop, deploy, command):
@@ -283,6 +293,59 @@ def test_the_commands_work_before_the_upgrade_with_a_warning(deploy, command, mo
     assert "renew" in command("cancel", "--key", "a", "--yes").err
     reaches(run, "cancelled")
     assert "Deleted 1 run" in command("delete", "--key", "a", "--yes").err
+
+
+def test_the_timer_of_a_handler_is_part_of_that_handler(shop, deploy):
+    orders = deploy(invoicing(), "by_timer")
+    orders["a"].order()
+    reaches(orders["b"].pay.start(), "failed")
+    outside.faults.clear()
+    shop.advance(2 * MINUTE)
+    assert outside.notes == ["invoice", 50]
+
+
+@pytest.mark.parametrize("child", ["pay", "delegate"])
+@pytest.mark.parametrize("end", ["await step.options(undo=True)(str)", "await go()"])
+def test_work_stays_given_up_when_its_ancestors_are_gone(shop, deploy, command, child, end):
+    orders = deploy(f"other.{child}.start()\nawait asyncio.sleep(1)\n{end}")
+    run = orders["a"].order.start()
+    shop.advance(1_000)
+    run.cancel()
+    shop.advance(timedelta(days=2))
+    restore(shop)
+    assert states(orders) == [("pay", "failed")]
+    result = json.loads(command("retry", "--state", "failed", "--yes", "--json").out)
+    assert result["left"] == {"given_up": 1}
+    command("delete", "--state", "failed", "--yes")
+    assert not shop._server._replica._objects._machines["orders"]._tables.given_up
+
+
+@pytest.mark.parametrize(
+    "order",
+    [
+        "try: await go()\nfinally: other.pay.start()",
+        "await step.options(undo=True)(str)\nother.pay.start()",
+    ],
+)
+def test_a_later_child_is_not_given_up(shop, deploy, order):
+    run = deploy(order, "later")["a"].order.start()
+    shop.advance(0)
+    run.cancel()
+    shop.advance(0)
+    outside.faults.clear()
+    shop.advance(MINUTE)
+    assert outside.notes == [50]
+
+
+def test_a_cancelled_child_is_retried_with_its_parent_but_not_by_attempts(shop, deploy):
+    run = deploy("await step.options(attempts=3, pause_s=10)(other.pay)")["a"].order.start()
+    shop.advance(0)
+    run.children()[0].cancel()
+    outside.faults.clear()
+    shop.advance(MINUTE)
+    assert (run.status().state, outside.notes) == ("failed", [])
+    run.retry()
+    run.result(SOON_S)
 
 
 # -- versions -------------------------------------------------------------------------------------
@@ -400,9 +463,18 @@ def test_a_child_stays_while_its_parent_can_ask_for_it(shop, deploy, command):
 SHIPPING = "await step(lambda: (other.pay.start().result(), note('shipped')))"
 
 
-def test_a_retried_order_does_not_pay_again_after_a_deletion(deploy, command):
+@pytest.mark.parametrize(
+    "order",
+    [
+        SHIPPING,
+        "await step(lambda: (other.pay.options(idempotency_key='k')(), note('shipped')))",
+        "run = await step(other.delegate, 1)\nawait step(lambda: (run.result(), note('shipped')))",
+        "run = await step(other.delegate)\nawait step(lambda: (run.result(), note('shipped')))",
+    ],
+)
+def test_a_retried_order_does_not_pay_again_after_a_deletion(deploy, command, order):
     outside.faults ^= {"declined", "shipped"}
-    run = deploy(SHIPPING)["a"].order.start()
+    run = deploy(order)["a"].order.start()
     reaches(run, "failed")
     command("delete", "--state", "completed", "--yes")
     outside.faults.clear()

@@ -389,6 +389,10 @@ def test_a_replay_says_that_a_value_is_lost(island, start, stores, monkeypatch):
             "me.signal('value', made); context().continue_as_new('end')",
             "child.send(); got = await receive('value')",
         ),
+        (
+            "return await step.options(by_reference=True)(list, [made])",
+            "outer = await step(child); await asyncio.sleep(1e5); (got,) = await step(list, outer)",
+        ),
         ("return made", "got = x or context().continue_as_new(await step(child))"),
     ],
 )

@@ -6,6 +6,7 @@ from collections.abc import Iterator, Mapping, Sequence
 from typing import Any, Final
 
 from paxos_ray.machines.actors.methods.base import StoreBase
+from paxos_ray.machines.actors.runs.dependencies import RUN_HANDLE
 from paxos_ray.machines.actors.schema.attribute_rows import NO_ATTRIBUTES
 from paxos_ray.machines.actors.schema.family_rows import (
     MAX_ANCESTORS,
@@ -96,8 +97,10 @@ class FamilyMethods(StoreBase):
     @change(parent=PARENT, key=TEXT, id=TEXT)
     def adopt_run(self, context: Context, parent: Fields, key: str, id: str) -> None:
         """A call from `parent` has created a run. Its host sends this with the same commit."""
-        if self._runs.get(key, id) is not None:
+        if (run := self._runs.get(key, id)) is not None:
             self._link(context, Parent._make(parent), (key, id))
+            if context.level >= Feature.DEPENDENT_RUNS:
+                self._runs.dependencies.retain_for_parent(run)
 
     @_for_families
     @change(key=TEXT, id=TEXT, force=FLAG, is_committed=FLAG)
@@ -159,7 +162,9 @@ class FamilyMethods(StoreBase):
         families = self._runs.families
         if not self._is_failed_child(context.level, Parent._make(parent), (key, id)):
             return
-        if families.retries_of((key, id)).due != _NEVER:
+        retries = families.retries_of((key, id))
+        is_stopped = is_wanted and retries.is_cancelled and context.level >= Feature.DEPENDENT_RUNS
+        if retries.due != _NEVER and not is_stopped:
             families.plan_retry((key, id), due=0 if is_wanted else _NEVER)
         # A host of release 0.13 may have taken the error without `retry_child`.
         self._runs.dependencies.note_delivery(context, self._known(key, id))
@@ -183,7 +188,6 @@ class FamilyMethods(StoreBase):
         is_given_up = order is not None or (asking.is_cleanup and not link.is_cleanup)
         has_code = run.method in deployment.get("workflows", ())
         if level >= Feature.DEPENDENT_RUNS:
-            is_given_up |= self._runs.families.retries_of(name).is_cancelled
             has_code |= self._runs.versions.of(run).is_pinned
         return has_code and not is_given_up and self._parent_of(name) is not None
 
@@ -306,6 +310,8 @@ class FamilyMethods(StoreBase):
             return
         link = Link(*parent[:3], *runs.parent_id(run), parent.is_cleanup, timer_id)
         families.add(child, link)
+        if RUN_HANDLE in run.payload and context.level >= Feature.DEPENDENT_RUNS:
+            self._runs.dependencies.pass_on_late_child(child)
         self._inherit(context, store, (run.key, run.id), child)
         order = runs.families.order_of((run.key, run.id))
         if order is not None and order.concerns(link):

@@ -112,11 +112,19 @@ class RetryMethods(StoreBase):
         if asking is None or self.dependencies.is_parent(_named(asking), run):
             self.dependencies.note_delivery(context, run)
 
+    @_for_dependencies
+    @change(key=TEXT, id=TEXT)
+    def give_up_children(self, context: Context, key: str, id: str) -> None:
+        """A run is about to undo its work, so nothing is to retry its children behind its back."""
+        if (run := self._runs.get(key, id)) is not None:
+            self.dependencies.give_up_children(run)
+
     def _is_handler_at(self, key: str, caller: Parent | None) -> bool:
-        """Whether the caller is the run of a failure handler of the actor `key`."""
+        """Whether the caller is the run of a failure handler of the actor `key`. A timer of that
+        actor has no id, and counts as one: a plain handler can wait only so."""
         if caller is None or (caller.group, caller.key) != (self.name, key):
             return False
-        return self.dependencies.facts_of((key, caller.id)).is_handler
+        return not caller.id or self.dependencies.facts_of((key, caller.id)).is_handler
 
     def _retry(
         self, context: Context, run: RunRecord, options: bytes | None, may_move: bool

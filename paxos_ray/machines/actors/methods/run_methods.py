@@ -173,11 +173,14 @@ class RunMethods(StoreBase):
         return result
 
     @since(Feature.DEPENDENT_RUNS)
-    @change(key=TEXT, id=TEXT, keys=list_of(TEXT))
-    def share_values(self, context: Context, key: str, id: str, keys: list[str]) -> None:
-        """Let a run keep the values with these `keys`, which a large value of its own names."""
+    @change(key=TEXT, id=TEXT, keys=list_of(TEXT), outer=TEXT)
+    def share_values(
+        self, context: Context, key: str, id: str, keys: list[str], outer: str
+    ) -> None:
+        """Let a run keep the values with these `keys`, which a large value of its own names.
+        `outer` is the digest of that value, if it may be passed on."""
         if self._runs.get(key, id) is not None:
-            self.island.values.share(context, self._runs.holder(key, id), keys)
+            self.island.values.share(context, self._runs.holder(key, id), keys, outer)
 
     @_for_runs
     @change(keys=list_of(_KEY))

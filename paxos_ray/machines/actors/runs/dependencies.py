@@ -5,7 +5,8 @@ returns one of `OBSTACLES`, or an empty string.
 
 1. A step records that it takes a child's error before it gets that error. From then on, neither a
    handler nor a filter retries the child, and the child raises no alarm. Nor do they retry the
-   descendants of such a child, or those of a cancelled run.
+   descendants of such a child, those of a cancelled run, or those from before an undo: that work
+   is *given up*, unless it cleans up.
 2. A child that its parent retries keeps its version, unless the parent's own retry has allowed the
    current code, and nothing was deployed since. A further attempt at a step always keeps it.
 3. A run stays while another one retains it. A filter and expiry also wait for its handler.
@@ -42,8 +43,10 @@ from paxos_ray.machines.actors.schema.holders import holder_of_run
 from paxos_ray.machines.actors.schema.keys import slot_of
 from paxos_ray.machines.actors.schema.run_rows import (
     CANCELLED,
+    COMPLETED,
     ENDED,
     FAILED,
+    FINAL,
     PAUSED,
     RunKey,
     RunRecord,
@@ -55,6 +58,9 @@ from paxos_ray.machines.context import Context
 from paxos_ray.machines.level import Feature
 from paxos_ray.machines.standard.base import first
 from paxos_ray.machines.standard.table import span
+
+RUN_HANDLE: Final = b"\x8c\x03Run\x94"
+"""A pickle without these bytes, the name of the class, has no `Run`."""
 
 _SEARCHED_FAILURES: Final = 1_000
 
@@ -71,7 +77,7 @@ class Dependencies:
     """The dependencies of one group's runs. The store sets the `island`."""
 
     __slots__ = (
-        *("_facts", "_failures", "_families", "_hosts", "_mail", "_retained", "_tables"),
+        *("_facts", "_failures", "families", "_hosts", "_mail", "retained", "_tables"),
         "island",
     )
 
@@ -89,9 +95,9 @@ class Dependencies:
         self._facts = tables.run_facts
         self._hosts = hosts
         self._mail = mail
-        self._families = families
+        self.families = families
         self._failures = failures
-        self._retained = RetainedRuns(tables)
+        self.retained = RetainedRuns(tables)
 
     # -- facts --------------------------------------------------------------------------------
 
@@ -117,12 +123,12 @@ class Dependencies:
     def note_delivery(self, context: Context, run: RunRecord) -> None:
         """A step is about to get the outcome of a run. Only the error of a child is recorded."""
         name = run.key, run.id
-        if run.state == FAILED and self._families.link_of(name) is not None:
+        if run.state == FAILED and self.families.link_of(name) is not None:
             self.note(context, name, failed_number=run.number, is_delivered=True)
 
     def is_parent(self, asking: Parent | None, run: RunRecord) -> bool:
         """Whether the run that is `asking` is the parent of another."""
-        link = self._families.link_of((run.key, run.id))
+        link = self.families.link_of((run.key, run.id))
         if asking is None or link is None:
             return False
         return (link.group, link.key, link.id) == (asking.group, asking.key, asking.id)
@@ -137,30 +143,44 @@ class Dependencies:
         facts = self.facts_of(name)
         if facts.is_delivered:
             return ERROR_DELIVERED
-        if self._families.retries_of(name).is_cancelled:
+        if self.families.retries_of(name).is_cancelled:
             return WAS_CANCELLED
-        if not facts.failed_number and self._families.link_of(name) is not None:
+        if not facts.failed_number and self.families.link_of(name) is not None:
             return FAILED_BEFORE_UPGRADE
-        is_given_up = any(each.group.is_given_up(each.run) for each in self._ancestors(run))
-        return GIVEN_UP if is_given_up else ""
+        return GIVEN_UP if self._is_below_given_up(run) else ""
+
+    def _is_below_given_up(self, run: RunRecord) -> bool:
+        if self.families.is_given_up((run.key, run.id)):
+            return True
+        for parent, group, link in self._ancestors(run):
+            if link.is_cleanup:
+                return False
+            if group.is_given_up(parent) or group.families.is_given_up((parent.key, parent.id)):
+                return True
+        return False
+
+    def give_up_children(self, run: RunRecord) -> None:
+        """Give up the present children of a run, in all groups."""
+        for group in self._groups():
+            group.families.give_up((self.group_id, run.number))
 
     def is_given_up(self, run: RunRecord) -> bool:
         """Whether a run was cancelled, or has failed with an error that a step has got."""
         if run.state != FAILED:
             return run.state == CANCELLED
         name = run.key, run.id
-        return self.facts_of(name).is_delivered or self._families.retries_of(name).is_cancelled
+        return self.facts_of(name).is_delivered or self.families.retries_of(name).is_cancelled
 
     def may_move_with_parent(self, child: RunRecord) -> bool:
         """Whether a failed child may take the current code when its parent retries it now."""
-        if self._families.retries_of((child.key, child.id)).is_due_at_once:
+        if self.families.retries_of((child.key, child.id)).is_due_at_once:
             return False
         parent, group, _ = next(self._ancestors(child))
         return group.facts_of((parent.key, parent.id)).allowed_code == self._current_code()
 
     def _current_code(self) -> int:
         """A number that changes with each deployment. A child may be in any group."""
-        return sum(store.dependencies.version for store in self.island.stores.values())
+        return sum(group.version for group in self._groups())
 
     @property
     def delivered_count(self) -> int:
@@ -182,12 +202,48 @@ class Dependencies:
 
     # -- deletions ----------------------------------------------------------------------------
 
+    def note_deletion(self, context: Context, run: RunRecord) -> None:
+        """A run is about to be deleted. If its children are given up, they must stay so."""
+        may_be_given_up = run.state != COMPLETED or self._tables.children_per_parent
+        if may_be_given_up and context.level >= Feature.DEPENDENT_RUNS:
+            parent = self.group_id, run.number
+            has_children = any(each.families.count_children(parent) for each in self._groups())
+            if has_children and (self.is_given_up(run) or self._is_below_given_up(run)):
+                self.give_up_children(run)
+        self._facts.pop((run.key, run.id))
+
+    def retain_for_parent(self, run: RunRecord) -> None:
+        """Let the parent of a run retain it, if it has no holder. A step retains only the runs of
+        calls that have the step's own idempotency keys."""
+        if not self.retained.is_retained(run.key, run.id) and (holder := self._parents_holder(run)):
+            self.retained.add(holder, run.key, run.id)
+
+    def pass_on_holdings(self, run: RunRecord) -> None:
+        """A run returns the handle of another, so its parent can ask for the runs that it holds."""
+        if heir := self._parents_holder(run):
+            for group in self._groups():
+                group.retained.copy(holder_of_run(self.group_id, run.key, run.id), heir)
+
+    def pass_on_late_child(self, name: RunKey) -> None:
+        """As `pass_on_holdings`, for a start that has left together with its parent's result."""
+        if (run := self._tables.runs.get(name)) is not None:
+            parent, group, _ = next(self._ancestors(run))
+            if heir := group._parents_holder(parent):  # noqa: SLF001 - of the same class
+                self.retained.add(heir, *name)
+
+    def _parents_holder(self, run: RunRecord) -> str:
+        """The holder of a run's parent, if that can go on or be retried; else an empty string."""
+        parent = next(self._ancestors(run), None)
+        if parent is None or parent.run.state in FINAL:
+            return ""
+        return holder_of_run(parent.group.group_id, parent.run.key, parent.run.id)
+
     def is_needed(self, run: RunRecord, asking: Parent | None = None) -> bool:
         """Whether any run can still ask for this one, besides the run that is `asking`."""
         own: tuple[str, ...] = ()
         if asking is not None and (group := self._of_group(asking.group)) is not None:
             own = (holder_of_run(group.group_id, asking.key, asking.id),)
-        holders = self._retained.present_holders(run.key, run.id)
+        holders = self.retained.present_holders(run.key, run.id)
         return any(not holder.startswith(own) for holder in holders)
 
     def deletion_obstacle(self, run: RunRecord) -> str:
@@ -257,7 +313,7 @@ class Dependencies:
         if run.state not in ENDED:
             return RunDependencies(may_go_on=True, ancestors=ancestors)
         obstacle = self.retry_obstacle(run)
-        retries = self._families.retries_of((run.key, run.id))
+        retries = self.families.retries_of((run.key, run.id))
         by_parent = retries.is_due_at_once and not retries.is_cancelled
         by_handler = not obstacle and self.awaits_handler(run)
         may_go_on = by_parent or by_handler
@@ -272,10 +328,13 @@ class Dependencies:
                 return
             tables = group._tables  # noqa: SLF001 - of the same class
             parent = tables.runs.get((link.key, link.id))
-            if parent is None or (group.group_id, parent.number) != (link.group_id, link.number):
+            if parent is None or (group.group_id, parent.number) != link.parent_id:
                 return
             yield _Ancestor(parent, group, link)
             run = parent
+
+    def _groups(self) -> Iterator[Dependencies]:
+        return (store.dependencies for store in self.island.stores.values())
 
     def _of_group(self, name: str) -> Dependencies | None:
         store = self.island.stores.get(name)

@@ -39,7 +39,7 @@ class Families:
 
     __slots__ = (
         *("_children", "_children_per_parent", "_last_place", "_links", "_orders", "_retries"),
-        "_sweeps",
+        *("_given_up", "_sweeps"),
     )
 
     def __init__(self, tables: Tables) -> None:
@@ -47,6 +47,7 @@ class Families:
         self._children = tables.children
         self._children_per_parent = tables.children_per_parent
         self._orders = tables.orders
+        self._given_up = tables.given_up
         self._sweeps = tables.sweeps
         self._retries = tables.retries  # unless they are the default
         self._last_place = 0
@@ -88,7 +89,23 @@ class Families:
         """A run is deleted, or a message is gone without having started one."""
         self._orders.pop(run)
         self._retries.pop(run)
-        self._links.pop(run)
+        link = self._links.pop(run)
+        if link is not None and self._given_up and not self.count_children(link.parent_id):
+            self._given_up.pop(link.parent_id)
+
+    def give_up(self, parent: ParentId) -> None:
+        """Note that the present children of a run are not wanted any more: see `dependencies`. The
+        note stays as long as any of its children, even if the run goes."""
+        if self.count_children(parent):
+            self._given_up.put(parent, (self._last_place,))
+
+    def is_given_up(self, child: RunKey) -> bool:
+        """Whether `give_up` has reached a run. It spares the children that clean up."""
+        link = self._links.get(child) if self._given_up else None
+        if link is None or link.is_cleanup:
+            return False
+        last = self._given_up.get(link.parent_id)
+        return last is not None and link.place <= last.value
 
     # -- orders -------------------------------------------------------------------------------
 

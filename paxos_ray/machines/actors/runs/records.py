@@ -19,7 +19,7 @@ from paxos_ray.machines.actors.limits.permits import ActorPermits
 from paxos_ray.machines.actors.limits.requests import StepRequests
 from paxos_ray.machines.actors.limits.run_limit import RunLimit
 from paxos_ray.machines.actors.runs.attributes import Attributes
-from paxos_ray.machines.actors.runs.dependencies import Dependencies
+from paxos_ray.machines.actors.runs.dependencies import RUN_HANDLE, Dependencies
 from paxos_ray.machines.actors.runs.expiry import RunExpiry
 from paxos_ray.machines.actors.runs.failures import Failures
 from paxos_ray.machines.actors.runs.families import Families
@@ -326,6 +326,8 @@ class ActorRuns:
         for entry in row.entries:
             if STORED in entry:
                 self._share_values(context, (run.key, run.id), entry)
+        if RUN_HANDLE in row.reply and context.level >= Feature.DEPENDENT_RUNS:
+            self.dependencies.pass_on_holdings(run)
         new = run.after(row, wall_ms(context))
         if is_continued and context.level >= Feature.DROPPED_OUTPUT:
             self.journals.old_output.note_continuation(new)
@@ -462,8 +464,8 @@ class ActorRuns:
             self._close(context, run)
         self.retained.remove(run.key, run.id)
         self.versions.remove(run)
+        self.dependencies.note_deletion(context, run)
         self.families.remove((run.key, run.id))
-        self._tables.run_facts.pop((run.key, run.id))
         self.island.values.drop(context, self.holder(run.key, run.id))
         self._runs.pop((run.key, run.id))
         if self._tables.run_attributes:
@@ -536,6 +538,9 @@ class ActorRuns:
         run = self.get(key, id)
         if run is not None and run.state == FAILED and context.level >= Feature.FAILURE_HANDLERS:
             self.families.stop_handler((key, id))
+            is_due = self.families.retries_of((key, id)).is_due_at_once
+            if is_due and context.level >= Feature.DEPENDENT_RUNS:  # nor must a further attempt
+                self._await_retry_of_parent(run)
 
     def add_late_signal(self, context: Context, run: RunRecord, payload: bytes) -> None:
         """A method has signalled a run that had ended. It gets no error, and may go on for ever. So

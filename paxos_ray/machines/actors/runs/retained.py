@@ -46,6 +46,11 @@ class RetainedRuns:
         self._by_run.put((key, id, holder), PRESENT)
         self._holdings.add((holder, id, key))
 
+    def copy(self, holder: str, heir: str) -> None:
+        """Give the `heir` all runs of exactly this holder."""
+        for id, key in list(self._holdings.of(holder)):
+            self.add(heir, key, id)
+
     def release(self, holder: str, kept: Sequence[str]) -> bool:
         """A holder and its parts let go, except of the runs with the `kept` ids. Returns whether
         `take_freed` has work to do."""

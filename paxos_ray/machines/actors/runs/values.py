@@ -69,23 +69,24 @@ class RunValues:
         if (references := self._references(context)) is not None:
             references.put(_aside(context), key_of_value(holder, digest), reference)
 
-    def share(self, context: Context, holder: str, keys: Iterable[str]) -> None:
-        """Let a run keep the values that have had these `keys`, unless they are gone."""
+    def share(self, context: Context, holder: str, keys: Iterable[str], outer: str = "") -> None:
+        """Let a run keep the values that have had these `keys`, unless they are gone. If they are
+        within its value with the digest `outer`, they also get keys below that one, and so are
+        shared together with it."""
         references = self._references(context)
         if references is None or context.level < Feature.DEPENDENT_RUNS:
             return
         aside = _aside(context)
         for key in keys:
-            digest = digest_in(key)
-            own = key_of_value(holder, digest)
-            if references.contains(_BY_HOLDER + own) or (key == own and references.contains(own)):
-                continue
-            rows, _ = references.prefix(
-                key if references.contains(key) else shared_prefix(digest), 1
-            )
-            for _, reference, _ in rows:
-                references.put(aside, _BY_HOLDER + own, reference)
-                references.put(aside, shared_prefix(digest) + holder, reference)
+            for found, reference in _values_at(references, key):
+                digest = digest_in(found)
+                own = key_of_value(holder, digest)
+                if outer:
+                    references.put(aside, f"{key_of_value(holder, outer)}/{digest}", reference)
+                is_own = found == own and references.contains(own)
+                if not (is_own or references.contains(_BY_HOLDER + own)):
+                    references.put(aside, _BY_HOLDER + own, reference)
+                    references.put(aside, shared_prefix(digest) + holder, reference)
 
     def drop(self, context: Context, holder: str) -> None:
         """Drop the values of a run, or of all runs of a group."""
@@ -110,7 +111,7 @@ class RunValues:
         rows, _ = references.prefix(prefix)
         aside = _aside(context)
         for key, _, _ in rows:
-            digest = key.removeprefix(prefix)
+            digest, _, _ = key.removeprefix(prefix).partition("/")
             if digest not in kept and digest.encode() not in placeholders:
                 references.delete(aside, key)
 
@@ -118,6 +119,16 @@ class RunValues:
         references = self._objects.get(REFERENCES_MAP)
         is_usable = context.level >= Feature.RUN_VALUES
         return references if is_usable and isinstance(references, Map) else None
+
+
+def _values_at(references: Map[Any], key: str) -> list[tuple[str, Any]]:
+    """The key and the reference of a value, and of those within it. If its run is gone, this has
+    only the value itself, provided that another run shares it."""
+    rows, _ = references.prefix(key)
+    if rows:
+        return [(found, reference) for found, reference, _ in rows]
+    rows, _ = references.prefix(shared_prefix(digest_in(key)), 1)
+    return [(key, reference) for _, reference, _ in rows]
 
 
 def _drop_shared(context: Context, references: Map[Any], holder: str, kept: Container[str]) -> None:

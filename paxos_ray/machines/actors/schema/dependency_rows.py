@@ -17,7 +17,7 @@ OBSTACLES: Final = {
     ERROR_DELIVERED: "its parent has got its error, and may have done other work instead",
     FAILED_BEFORE_UPGRADE: "it failed before release 0.14, so its parent may have got its error",
     WAS_CANCELLED: "it was cancelled after its failure",
-    GIVEN_UP: "the work that it is part of was given up: an ancestor was cancelled, or has failed",
+    GIVEN_UP: "its work was given up: an ancestor was cancelled, has failed, or has run an undo",
     RETAINED: "another run can still ask for it",
     HANDLER_PENDING: "its handler has not finished",
     CLEANING_UP: "it cleans up for its parent",

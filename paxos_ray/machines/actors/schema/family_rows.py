@@ -31,6 +31,11 @@ class Link(NamedTuple):
     timer_id: int
     place: int = 0
 
+    @property
+    def parent_id(self) -> ParentId:
+        """The `ParentId` of the parent."""
+        return self.group_id, self.number
+
 
 class Order(NamedTuple):
     """The children of a run are to be cancelled."""
