@@ -81,7 +81,7 @@ def start_span(api: Any, name: str, **options: Any) -> Any:
     span = None
     with logging_errors():
         span = api.get_tracer("paxos_ray").start_span(name, **options)
-    return span
+    return span  # noqa: RET504 - the block above swallows errors
 
 
 @contextmanager
