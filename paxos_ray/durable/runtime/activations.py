@@ -111,7 +111,7 @@ class Activations:
 
     def _new_seed(self) -> str:
         """The simulator replaces this and `_instance_of`, which are not deterministic."""
-        return secrets.token_hex(16)
+        return journal.seed_for(journal.version_at(self._runner.level()), secrets.token_hex(16))
 
     def _instance_of(self, loaded: LoadedRun) -> object:
         return _RunInstance(loaded)
@@ -190,8 +190,7 @@ class Activations:
         return large_values.placeholder(content, is_call)
 
     def _start_entry(self, arguments: bytes) -> Entry:
-        version = journal.version_at(self._runner.level())
-        return Entry(journal.START, journal.seed_for(version, self._new_seed()), arguments)
+        return Entry(journal.START, self._new_seed(), arguments)
 
     def _choose_code(self, turn: Turn) -> Outcome:
         """Activate a run that is not in memory."""

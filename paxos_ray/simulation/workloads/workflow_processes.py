@@ -23,6 +23,7 @@ from paxos_ray.durable.runtime.attempt_watch import AttemptWatch, name_of
 from paxos_ray.durable.runtime.interfaces import WorkflowRunner
 from paxos_ray.durable.runtime.loaded_run import LoadedRun
 from paxos_ray.durable.runtime.storing import Instance
+from paxos_ray.durable.workflows import journal
 from paxos_ray.durable.workflows.execution import Misfit
 from paxos_ray.durable.workflows.journal import OUTPUT, RESULT, RETRY, Entry
 from paxos_ray.durable.workflows.steps import Attempt, error_entry
@@ -221,7 +222,9 @@ class _Activations(Activations):
         self.loaded: list[LoadedRun] = []
 
     def _new_seed(self) -> str:
-        return self._random.randbytes(16).hex()
+        """A seed states the journal's version, so another version would change every schedule.
+        Version 4 only adds checks of users' functions and classes, which no simulated run has."""
+        return journal.seed_for(3, self._random.randbytes(16).hex())
 
     def _instance_of(self, loaded: LoadedRun) -> object:
         self.loaded.append(loaded)
