@@ -138,7 +138,7 @@ class Trial:
 
     def _kill_at_steps(self) -> None:
         self.log.append("kill at each step")
-        with _without_final_wait(self._island.kill_at()):
+        with without_final_wait(self._island.kill_at()):
             self._release()
             self._advance(0)
         self.ledger.note_lost_hosts()
@@ -298,21 +298,21 @@ def _eventually(assertion: Callable[[], None]) -> None:
 
 
 @contextmanager
-def _without_final_wait(kills: Any) -> Iterator[None]:
+def without_final_wait(kills: Any) -> Iterator[None]:
     """At its end, `kill_at` would wait for hanging steps, unless its block raises."""
     with suppress(InterruptedError), kills:
         yield
         raise InterruptedError
 
 
-def main() -> None:
-    """Check many seeds, and print those that fail."""
+def check_seeds(check_seed: Callable[[int], None]) -> None:
+    """Check the seeds that the command line names, and print those that fail."""
     first, count = map(int, sys.argv[1:])
     logging.disable(logging.ERROR)  # steps fail on purpose
     failed = 0
     for seed in range(first, first + count):
         try:
-            check(seed)
+            check_seed(seed)
         except Exception as error:  # noqa: BLE001 - the other seeds are still of interest
             failed += 1
             notes = getattr(error, "__notes__", ()) if count == 1 else ()
@@ -322,4 +322,4 @@ def main() -> None:
 
 
 if __name__ == "__main__":
-    main()
+    check_seeds(check)
