@@ -78,6 +78,7 @@ class OriginReader:
         self._actor_name = actor.__qualname__
         self._known: dict[tuple[str, str], PackedOrigin] = {}
         self._lock = threading.Lock()
+        self._variables = _variable_names(actor)
 
     def read(self, callables: Iterable[Any]) -> tuple[PackedOrigin, ...]:
         """The origins of these functions, sorted. Those of this package have none."""
@@ -96,6 +97,8 @@ class OriginReader:
         if name and (cls := remote_actor_class(function)):
             yield "", f"{cls}.{name}", False, b""  # its code is in another process
             return
+        if type(function) is MethodType and not isinstance(function.__self__, type):
+            yield from self._origins_of_instance(function)
         for definition in _definitions_of(remote_function(function) if name else function):
             module = definition.__module__
             place = module, definition.__qualname__
@@ -108,11 +111,35 @@ class OriginReader:
                     self._known[place] = *place, is_beside_actor, _digest_of(definition)
             yield self._known[place]
 
+    def _origins_of_instance(self, method: MethodType) -> Iterator[PackedOrigin]:
+        """Two instances of one class differ in their global variables, if they have any."""
+        if variable := self._variables.get(id(method.__self__)):
+            place = "", f"{variable}.{method.__name__}()"
+            with self._lock:
+                if place not in self._known:
+                    self._known[place] = *place, False, _digest_of(method.__self__)
+            yield self._known[place]
+
+
+def _variable_names(actor: type) -> dict[int, str]:
+    """The global variables that the methods of a class use, by the ids of their values."""
+    members = (member for cls in actor.__mro__ for member in vars(cls).values())
+    methods = (inspect.unwrap(each) for each in members if type(each) is FunctionType)
+    return {
+        id(method.__globals__[name]): name
+        for method in methods
+        if type(method) is FunctionType
+        for name in sorted(global_names(method.__code__))
+        if name in method.__globals__
+    }
+
 
 def _definitions_of(function: Any) -> list[Any]:
     """The functions or classes by which a callable is known."""
     if type(function) is FunctionType and function.__name__ == "<lambda>":
-        used = map(function.__globals__.get, global_names(function.__code__))
+        used = list(map(function.__globals__.get, global_names(function.__code__)))
+        modules = [vars(each) for each in used if type(each) is ModuleType]
+        used += (module.get(name) for module in modules for name in function.__code__.co_names)
         return [each for each in used if type(each) in (FunctionType, BuiltinFunctionType)]
     if type(function) is MethodType:
         function = function.__self__

@@ -40,7 +40,7 @@ class RetentionIsland(WorkflowIsland):
         self._failed: dict[int, RunRecord] = {}  # by number
         self._failures = 0
         self._reports: set[str] = set()  # the ids of the messages for handlers
-        self._unhandled: set[str] = set()  # the actors for which such a message waits
+        self._unhandled: dict[int, set[str]] = {}  # by run, those of its failure while they wait
         self._keep_failed_ms = inf  # before the present entry, as the rest
         self._existing: set[str] = set()
         self._used_ms: dict[str, int] = {}
@@ -109,19 +109,24 @@ class RetentionIsland(WorkflowIsland):
             if number not in runs and number not in self.deleted_by_hand:
                 self._check_expired_run(run)
         failed = {number: run for number, run in runs.items() if run.state == FAILED}
-        self._failures += len(failed.keys() - self._failed.keys())
+        new = [run for number, run in failed.items() if number not in self._failed]
+        self._failures += len(new)
         if not (failed or self._failed):
             return
         self._failed = failed
         self._keep_failed_ms = self._setting_ms("keep_failed_runs_s")
-        self._unhandled.clear()
+        waiting: dict[str, str] = {}  # the actor of each message
         for key in self.ledger.history:
             inspection: Inspection = self.ask("inspect", key)
             messages = named(ListedMessage, inspection["messages"])
             for id, message in zip(inspection["ids"], messages, strict=True):
                 if message.method == HANDLER:
-                    self._reports.add(id)
-                    self._unhandled.add(key)
+                    waiting[id] = key
+        for run in new:
+            ids = {id for id, key in waiting.items() if key == run.key}
+            self._unhandled[run.number] = ids - self._reports
+        self._unhandled = {n: ids for n, ids in self._unhandled.items() if ids <= waiting.keys()}
+        self._reports.update(waiting)
         counted = self.ask("summary").get("failures", 0)
         if not self._failures == counted == len(self._reports):
             detail = f"{self._failures} failures, {counted} counted, {len(self._reports)} messages"
@@ -131,7 +136,7 @@ class RetentionIsland(WorkflowIsland):
         self.ledger.counts["failed run expires"] += 1
         self.steps.release(run.key, run.id)
         age_ms = WALL_OFFSET_MS + self.clock.now - run.changed_ms
-        if age_ms < self._keep_failed_ms or run.key in self._unhandled:
+        if age_ms < self._keep_failed_ms or run.number in self._unhandled:
             raise Violation(FAILED_KEPT, f"{run} expires after {age_ms} ms, or before its handler")
 
     def _setting_ms(self, name: str) -> float:

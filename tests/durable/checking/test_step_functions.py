@@ -57,6 +57,7 @@ FORMS = [
     SEND,
     "await step(functools.partial(send, 'ann'))",
     "await step(lambda: send('ann'))",
+    "await step(lambda: channel.send('ann'))",
     "await step(call, send, 'ann')",
     "await step(channel.cached, 'ann')",
     "await step(channel.Client().post, 'ann')",
@@ -173,3 +174,20 @@ def test_a_pinned_run_does_not_move_to_another_function(island, release, any_jou
     (left,) = island.actors("shops", release("sms", "sms")).move_runs(1).left
     assert "sms.send" in left.misfit
     assert island.actors("shops", release("letters", "mail")).move_runs(1).moved == 1
+
+
+def test_a_global_instance_can_be_renamed_or_changed_but_not_replaced(island, release):
+    def with_sender(name, address):
+        more = f"""
+class Sender:
+    def __init__(self, address): self.address = address
+    def send(self, user): note(self.address, user)
+{name} = Sender({address!r})
+"""
+        return release("channels", "any", f"await step({name}.send, 'ann')", more)
+
+    run = begin(island, with_sender("emails", "smtp"))
+    assert not error_with(island, run, with_sender("emails", "smtps"))
+    assert not error_with(island, run, with_sender("letters", "smtps"))
+    error = error_with(island, run, with_sender("sms", "gsm"))
+    assert "letters" in error and "sms" in error

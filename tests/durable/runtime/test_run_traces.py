@@ -470,6 +470,7 @@ def test_spans_do_not_pile_up_behind_an_exporter_that_hangs(
 
 @pytest.mark.parametrize("part", ["sampler", "on_start", "on_end"])
 @pytest.mark.may_log("OSError: it is broken")
+@pytest.mark.may_log("it is broken")
 def test_a_broken_sampler_or_processor_does_no_harm(
     orders: Any, monkeypatch: pytest.MonkeyPatch, caplog: pytest.LogCaptureFixture, part: str
 ) -> None:

@@ -481,6 +481,7 @@ class ActorHosts:
         self._last_version, self._last_host = last
         self._error = None if error is None else StartError._make(error)
         self._wanted = natural(wanted)
+        self._deployments.clear()  # `retention` has the same dict
         self._deployments.update(snapshot["deployments"])
         self._hosts = {id: HostRecord(*fields) for id, *fields in snapshot["hosts"]}
         self.dismissed = list(snapshot.get("dismissed", ()))
