@@ -11,7 +11,11 @@ from unittest.mock import Mock
 
 import pytest
 from opentelemetry import trace
-from opentelemetry.sdk.trace import ReadableSpan, SpanProcessor, TracerProvider
+from opentelemetry.sdk.trace import (
+    ReadableSpan,
+    SynchronousMultiSpanProcessor,
+    TracerProvider,
+)
 from opentelemetry.sdk.trace.export import BatchSpanProcessor
 from opentelemetry.sdk.trace.export.in_memory_span_exporter import InMemorySpanExporter
 from opentelemetry.sdk.trace.sampling import (
@@ -470,14 +474,13 @@ def test_spans_do_not_pile_up_behind_an_exporter_that_hangs(
 
 @pytest.mark.parametrize("part", ["sampler", "on_start", "on_end"])
 @pytest.mark.may_log("OSError: it is broken")
-@pytest.mark.may_log("it is broken")
 def test_a_broken_sampler_or_processor_does_no_harm(
     orders: Any, monkeypatch: pytest.MonkeyPatch, caplog: pytest.LogCaptureFixture, part: str
 ) -> None:
-    provider = TracerProvider(Picky("", raises=True) if part == "sampler" else None)
-    processor = SpanProcessor()
+    processor = SynchronousMultiSpanProcessor()  # newer SDKs catch the errors of its members
     setattr(processor, part, Mock(side_effect=OSError("it is broken")))
-    provider.add_span_processor(processor)
+    sampler = Picky("", raises=True) if part == "sampler" else None
+    provider = TracerProvider(sampler, active_span_processor=processor)
     export_to_memory(monkeypatch, provider)
     run = orders[0].count.start()
     run.signal("go")
