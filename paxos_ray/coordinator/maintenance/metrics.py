@@ -155,7 +155,11 @@ class Exporter:
         if name not in self._metrics:
             labels = ("island", *metric.tags)
             self._metrics[name] = Gauge(PREFIX + name, metric.meaning, labels)
-        tag_values = dict(zip(("island", *metric.tags), (self._island, *tags), strict=True))
+        # Ray accepts only ASCII, but users can give their objects any name.
+        escaped = (
+            tag.encode("ascii", "backslashreplace").decode() for tag in (self._island, *tags)
+        )
+        tag_values = dict(zip(("island", *metric.tags), escaped, strict=True))
         self._metrics[name].set(value, tag_values)
 
 

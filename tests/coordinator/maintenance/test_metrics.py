@@ -142,3 +142,13 @@ def test_each_alert_fires_at_the_default_interval() -> None:
     command = ["promtool", "test", "rules", str(cases)]
     ran = subprocess.run(command, capture_output=True, text=True, timeout=SOON_S)
     assert ran.returncode == 0, ran.stdout + ran.stderr
+
+
+def test_labels_are_exported_in_ascii(exported: dict[str, Any]) -> None:
+    """Ray raises an error for any other label, and the remaining metrics would be lost."""
+    Exporter("shop").export([("actors", ("Körbe",), 2), ("actors", ("carts",), 3)])
+    assert exported["actors"] == {(r"K\xf6rbe",): 2, ("carts",): 3}
+
+
+def test_ray_accepts_the_labels_of_any_name(cluster: str) -> None:
+    Exporter("café").export([("actors", ("购物车",), 1)])
