@@ -302,6 +302,11 @@ def _run_alarms(island: str, name: str, summary: Summary) -> Iterator[Alarm]:
         else:
             state = "has failed"
             remedy = "use `runs retry` or `runs delete`"
+            uses = summary.get("versions", {})
+            if any(
+                VersionUse._make(uses[each]).failed for each in uses.keys() - {summary["version"]}
+            ):
+                remedy += ". Without --keep-version, a retry moves pinned runs to the current code"
         key = decode_key(run.key)
         count = summary["runs"][run.state]
         if run.state == FAILED:

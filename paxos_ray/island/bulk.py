@@ -170,6 +170,11 @@ class Bulk:
         failed = self._dependencies_of([run for run in runs if run.state == FAILED])
         return [run for run in runs if run.state != FAILED or failed[run.number].may_go_on]
 
+    def count_movable(self, runs: Sequence[Listed]) -> int:
+        """How many of the runs a retry may move to other code, or whose descendants it may."""
+        found = self._dependencies_of(runs).values()
+        return sum(each.may_move and not each.retry_obstacle for each in found)
+
     def retry(
         self,
         runs: Sequence[Listed],

@@ -139,7 +139,7 @@ class Action(NamedTuple):
     """A `change` of runs in these `states`, with its `verb` and `participle`. The change gets the
     runs, and the function that has found them. It takes the `further_states` only if the user names
     them. One that `stops` runs also takes those that are about to be retried. The user sees its
-    `caution` before anything changes."""
+    `caution` about the runs, if that is not empty, before anything changes."""
 
     verb: str
     participle: str
@@ -147,7 +147,7 @@ class Action(NamedTuple):
     change: Callable[[Bulk, list[Listed], Callable[[], list[Listed]]], None]
     stops: bool = False
     further_states: tuple[State, ...] = ()
-    caution: str = ""
+    caution: Callable[[Bulk, list[Listed]], str] = lambda *_: ""
 
 
 class Target(NamedTuple):
@@ -186,8 +186,8 @@ def change_all(
                 say(f"With --force, {texts.count(len(paused), 'paused run')} would match, too.")
         if runs and not bulk.knows_dependencies:
             say("Until you renew the island, this does not spare runs on which others depend.")
-        if runs and action.caution:
-            say(action.caution)
+        if runs and (caution := action.caution(bulk, runs)):
+            say(caution)
         if runs and not yes:
             _confirm(action, target, len(runs))
         try:

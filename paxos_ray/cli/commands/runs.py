@@ -90,9 +90,10 @@ if TYPE_CHECKING:
 
 _ANSWER_TIMEOUT_S = 30.0
 _MAY_MOVE = (
-    "Pinned runs, and the pinned children that they retry, may move to the current code, with the "
-    "results that their old code has recorded. --keep-version prevents that."
+    "{} may move from pinned code to the current code, or may move its children. That code then "
+    "gets the results that the old one has recorded. --keep-version prevents this."
 )
+_NOT_CANCELLED = "Calls and messages that wait for busy actors are no runs yet, and will go on."
 
 app = registration.new_app("runs", "Use the runs of workflows.", exit_codes())
 
@@ -319,7 +320,8 @@ def cancel(
 ) -> None:
     """Cancel a run. Print 1, or 0 if it had ended already.
 
-    Its method may still take steps to clean up. The command does not wait for that.
+    Its method may still take steps to clean up. The command does not wait for that. A failed run
+    stays failed, but its handler no longer retries it.
 
     With filters in place of KEY and ID, it counts the open runs that match, asks, and cancels them,
     parents first. Failed runs match if they are about to be retried, and then stay failed.
@@ -336,7 +338,19 @@ def cancel(
         def change(bulk: Bulk, runs: list[Listed], find: Callable[[], list[Listed]]) -> None:
             bulk.cancel(runs, force, children, in_any_state=not states, find_again=find)
 
-        action = Action("cancel", "cancelled", possible, change, stops=True, further_states=ended)
+        def caution(*_: object) -> str:
+            others = "" if children else " Without --children, so will children that do not match."
+            return _NOT_CANCELLED + others
+
+        action = Action(
+            "cancel",
+            "cancelled",
+            possible,
+            change,
+            stops=True,
+            further_states=ended,
+            caution=caution,
+        )
         change_all(action, Target(name, group, address, timeout), filters, key_type, yes, as_json)
         return
     with _found(name, group, *one, key_type, address, timeout) as run:
@@ -399,14 +413,18 @@ def retry(
         def change(bulk: Bulk, runs: list[Listed], _find: object) -> None:
             bulk.retry(runs, from_step, new_keys, keep_version)
 
-        action = Action(
-            "retry", "retried", possible, change, caution="" if keep_version else _MAY_MOVE
-        )
+        def caution(bulk: Bulk, runs: list[Listed]) -> str:
+            count = 0 if keep_version else bulk.count_movable(runs)
+            subject = "1 run" if count == 1 else f"Each of {count:,} runs"
+            return _MAY_MOVE.format(subject) if count else ""
+
+        action = Action("retry", "retried", possible, change, caution=caution)
         change_all(action, Target(name, group, address, timeout), filters, key_type, yes, as_json)
         return
     with _found(name, group, *one, key_type, address, timeout) as run:
-        if not keep_version and within(timeout, partial(_may_move, run)):
-            say(_MAY_MOVE)
+        family = within(timeout, partial(family_of, run, is_whole=False))
+        if family.dependencies.may_move and not keep_version:
+            say(_MAY_MOVE.format("The run"))
         retry = partial(
             run.retry, from_step=from_step, new_keys=new_keys, keep_version=keep_version
         )
@@ -508,14 +526,6 @@ def _found(
     key = parse_key(actor, key_type)
     with cluster.running(address):
         yield find_actors(name, group, timeout, key).run(key, id)
-
-
-def _may_move(run: Run[Any]) -> bool:
-    """Whether a retry might give a pinned run other code: this run, or one of its children."""
-    status = run.status()
-    if status.state not in (State.FAILED, State.PAUSED):
-        return False
-    return status.is_pinned or family_of(run, is_whole=False).total > 0
 
 
 def _host_of(name: str, run: Run[Any], timeout: float) -> HostStatus | None:

@@ -107,7 +107,8 @@ def check_runs(
     timer is set. But migrations and the code between steps do run, in this process. So they need
     their libraries here, and whatever they do to files or other systems is really done. A migration
     can read objects. If it changes one, or calls an actor, that is refused, and its run is
-    `unchecked`.
+    `unchecked`. If the check sees that a workflow's method is about to use the network or start a
+    process, it raises `InvalidClass` before that happens. It watches only the start of a long run.
 
     Each run is checked as it stands when it is read, and the old code may take it further before
     you deploy. So check right before you deploy, and use `patched` even if no run has reached the

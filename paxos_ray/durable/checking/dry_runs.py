@@ -12,7 +12,7 @@ from concurrent.futures import Future, wait
 from contextlib import suppress
 from contextvars import Context
 from functools import partial
-from threading import TIMEOUT_MAX, Thread
+from threading import TIMEOUT_MAX, Event, Thread
 from types import SimpleNamespace
 
 from typing_extensions import override
@@ -27,6 +27,7 @@ from paxos_ray.durable.host.outcomes import unpack_timers
 from paxos_ray.durable.host.slots import ActiveRun, Actor, Outcome, RunUpdate, Slot, Turn
 from paxos_ray.durable.runtime.activations import Activations
 from paxos_ray.durable.runtime.earlier_code import EarlierCode
+from paxos_ray.durable.runtime.effect_watch import EffectWatch
 from paxos_ray.durable.runtime.loaded_run import LoadedRun
 from paxos_ray.durable.runtime.misuse import check_arguments
 from paxos_ray.durable.runtime.monitor import line_of
@@ -38,7 +39,7 @@ from paxos_ray.machines.actors.schema.item_rows import ItemsPage, PageRequest
 from paxos_ray.machines.actors.schema.keys import decode_key, slot_of
 from paxos_ray.machines.actors.schema.run_rows import CANCELLED, FAILED, PAUSED, RunVersion
 from paxos_ray.machines.classes.running_method import outside_workflow
-from paxos_ray.machines.errors import InvalidArguments
+from paxos_ray.machines.errors import InvalidArguments, InvalidClass
 from paxos_ray.wire.errors import PaxosError, TimedOut
 
 
@@ -193,10 +194,15 @@ class DryRuns:
         )
 
     def _run_turn(self, turn: Turn, result: Future[Outcome]) -> None:
-        outcome = self._activations.run(turn)
-        if turn.instance is not None:
-            with suppress(BaseException):  # as in a host
-                turn.instance.loaded.execution.unwind()
+        def stop(effect: str) -> None:
+            result.set_exception(InvalidClass(f"the check has stopped, because {effect}"))
+            Event().wait()  # the method could catch an error, and would go on unwatched
+
+        with EffectWatch(stop).watching((turn.actor.key, turn.run_id), self._runner.package):
+            outcome = self._activations.run(turn)
+            if turn.instance is not None:
+                with suppress(BaseException):  # as in a host
+                    turn.instance.loaded.execution.unwind()
         turn.instance = None
         result.set_result(outcome)
 

@@ -8,7 +8,7 @@ from __future__ import annotations
 
 import socket
 import sys
-from collections.abc import Iterator
+from collections.abc import Callable, Iterator
 from contextlib import contextmanager
 from traceback import walk_stack
 from types import FrameType
@@ -111,9 +111,11 @@ def _blame(innermost: FrameType, action: str, package: str) -> Effect | None:
 
 class EffectWatch:
     """Watches the first runs of one workflow in a host. That slows them down, so the watch ends
-    after a fixed number of events, or with its first finding."""
+    after a fixed number of events, or with its first finding. `on_effect` gets the description of
+    that before the effect takes place."""
 
-    def __init__(self) -> None:
+    def __init__(self, on_effect: Callable[[str], None] | None = None) -> None:
+        self._on_effect = on_effect
         self.events_left = _WATCHED_EVENTS
         self.runs_left = _WATCHED_RUNS
         self.runs: set[tuple[str, str]] = set()
@@ -139,6 +141,8 @@ class EffectWatch:
                 if effect and (not effect.may_be_guarded or current_context.get().is_replaying):
                     findings.append(effect.description)
                     self.events_left = 0
+                    if self._on_effect is not None:
+                        self._on_effect(effect.description)
             except Exception:  # noqa: BLE001 - it would be raised in the method
                 self.events_left = 0
 

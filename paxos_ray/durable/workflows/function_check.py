@@ -65,7 +65,7 @@ def _replacement(step: str, recorded: Origins, present: Origins) -> str:
             return (
                 f"the journal has the step {step} with {namesakes[0]}, but the code has {new}, "
                 "whose code differs. Keep the former for this run with context().patched, or pin "
-                "the run. If you have both moved and changed a function, pass one at its old "
+                "a paused run. If you have both moved and changed a function, pass one at its old "
                 "place that calls it"
             )
     return ""

@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+from contextlib import suppress
 from itertools import starmap
 from sys import maxsize
 from typing import Final, NamedTuple
@@ -22,14 +23,22 @@ class Relative(NamedTuple):
 
 
 class Family(NamedTuple):
-    """See `FamilyPage`. It has a `cursor` if further children were left out. The
-    `remarks` say which commands leave the run alone, and why."""
+    """See `FamilyPage`. It has a `cursor` if further children were left out."""
 
     parent: Relative | None
     children: list[Relative]
     total: int
     cursor: tuple[str, int] | None
-    remarks: tuple[str, ...] = ()
+    dependencies: RunDependencies = RunDependencies()
+
+    @property
+    def remarks(self) -> list[str]:
+        """Which commands leave the run alone, and why."""
+        obstacles = {
+            "no handler or filter retries this run": self.dependencies.retry_obstacle,
+            "this run is kept": self.dependencies.deletion_obstacle,
+        }
+        return [f"{effect}: {OBSTACLES[each]}" for effect, each in obstacles.items() if each]
 
 
 NO_FAMILY: Final = Family(parent=None, children=[], total=0, cursor=None)
@@ -45,20 +54,11 @@ async def read_family(ask: Ask, key: str, id: str, most: int = maxsize) -> Famil
         cursor = page.cursor
         most -= PAGE_ENTRIES
     parent = None if page.parent is None else _relative(*page.parent)
-    return Family(parent, children, page.total, page.cursor, await _read_remarks(ask, key, id))
-
-
-async def _read_remarks(ask: Ask, key: str, id: str) -> tuple[str, ...]:
-    try:
+    family = Family(parent, children, page.total, page.cursor)
+    with suppress(UnknownMethod):  # from a citizen of release 0.13 or earlier
         (fields,) = await ask("run_dependencies", [(key, id)])
-    except UnknownMethod:  # from a citizen of release 0.13 or earlier
-        return ()
-    found = RunDependencies(*fields)
-    obstacles = {
-        "no handler or filter retries this run": found.retry_obstacle,
-        "this run is kept": found.deletion_obstacle,
-    }
-    return tuple(f"{effect}: {OBSTACLES[each]}" for effect, each in obstacles.items() if each)
+        family = family._replace(dependencies=RunDependencies(*fields))
+    return family
 
 
 def _relative(group: str, record: Fields) -> Relative:

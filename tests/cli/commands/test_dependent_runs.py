@@ -406,6 +406,14 @@ def test_a_retry_does_not_move_a_child_to_a_later_release(shop, deploy):
     assert outside.notes[-1] == 50
 
 
+def test_keep_version_is_recommended_only_where_a_run_can_move(shop, deploy, command):
+    reaches(deploy()["a"].pay.start(), "failed")
+    assert "--keep-version" not in alarms(shop)[0] + command("retry", "--state", "failed").err
+    deploy(unit=100)
+    assert "--keep-version" in alarms(shop)[0]
+    assert "1 run may move" in command("retry", "--state", "failed").err
+
+
 def test_a_handler_takes_the_current_code_if_that_has_changed_its_actor(shop, deploy):
     deploy(handler="later")["a"].pay.start(1)
     shop.advance(0)

@@ -14,7 +14,7 @@ import requests
 from opentelemetry.sdk.trace import TracerProvider
 from opentelemetry.sdk.trace.export import SimpleSpanProcessor, SpanExporter
 
-from paxos_ray import NotDeterministic, testing
+from paxos_ray import InvalidClass, NotDeterministic, check_runs, testing
 from tests.durable import outside
 from tests.durable.runs import ignores_unheard_errors, reaches
 from tests.support.soon import SOON_S
@@ -174,3 +174,12 @@ def test_work_on_ray_is_an_effect(cluster, start, bank, work):
     bank.actor = bank.cls.remote()
     with pytest.raises(NotDeterministic, match="starts work on Ray"):
         start(f"import bank; bank.{work}.remote()").result(SOON_S)
+
+
+@as_on_ray
+def test_a_check_stops_before_it_repeats_an_effect(island, start, tmp_path):
+    file = tmp_path / "refunds"
+    reaches(start(BODY.format(f"os.system('echo paid >> {file}')")), "waiting")
+    with pytest.raises(InvalidClass, match="starts a process"):
+        check_runs(island.actors("orders"), sys.modules["orders"].Order)
+    assert file.read_text() == "paid\n"

@@ -206,9 +206,7 @@ class Dependencies:
         """A run is about to be deleted. If its children are given up, they must stay so."""
         may_be_given_up = run.state != COMPLETED or self._tables.children_per_parent
         if may_be_given_up and context.level >= Feature.DEPENDENT_RUNS:
-            parent = self.group_id, run.number
-            has_children = any(each.families.count_children(parent) for each in self._groups())
-            if has_children and (self.is_given_up(run) or self._is_below_given_up(run)):
+            if self._has_children(run) and (self.is_given_up(run) or self._is_below_given_up(run)):
                 self.give_up_children(run)
         self._facts.pop((run.key, run.id))
 
@@ -310,14 +308,34 @@ class Dependencies:
     def describe(self, run: RunRecord) -> RunDependencies:
         """The dependencies of a run, for commands and the page."""
         ancestors = tuple(each.run.number for each in self._ancestors(run) if each.group is self)
+        may_move = run.state in (FAILED, PAUSED) and self._may_move(run)
         if run.state not in ENDED:
-            return RunDependencies(may_go_on=True, ancestors=ancestors)
+            return RunDependencies(may_go_on=True, ancestors=ancestors, may_move=may_move)
         obstacle = self.retry_obstacle(run)
         retries = self.families.retries_of((run.key, run.id))
         by_parent = retries.is_due_at_once and not retries.is_cancelled
         by_handler = not obstacle and self.awaits_handler(run)
         may_go_on = by_parent or by_handler
-        return RunDependencies(obstacle, self.deletion_obstacle(run), may_go_on, ancestors)
+        return RunDependencies(
+            obstacle, self.deletion_obstacle(run), may_go_on, ancestors, may_move
+        )
+
+    def _may_move(self, run: RunRecord) -> bool:
+        """Any failed run with earlier code may be among the descendants of a run."""
+        row = self._tables.run_versions.get((run.key, run.id))
+        if row is not None and row.is_pinned and row.version != self.version:
+            return True
+        return self._has_children(run) and any(each.has_failed_old_code for each in self._groups())
+
+    @property
+    def has_failed_old_code(self) -> bool:
+        """Whether any failed run is pinned to an earlier version."""
+        uses = self._hosts.kept.uses
+        return any(use.failed for version, use in uses.items() if version != self.version)
+
+    def _has_children(self, run: RunRecord) -> bool:
+        parent = self.group_id, run.number
+        return any(group.families.count_children(parent) for group in self._groups())
 
     def _ancestors(self, run: RunRecord) -> Iterator[_Ancestor]:
         """The nearest ancestors of a run, from its parent up to the first that is gone."""

@@ -55,9 +55,10 @@ NO_FACTS: Final = RunFacts()
 class RunDependencies(NamedTuple):
     """The obstacles to a retry and a deletion of a run by a filter, each empty if there is none.
     The run `may_go_on` if it has not ended, or is about to be retried. `ancestors` has the numbers
-    of those in its own group."""
+    of those in its own group. A retry `may_move` it, or a pinned descendant, to other code."""
 
     retry_obstacle: str = ""
     deletion_obstacle: str = ""
     may_go_on: bool = False
     ancestors: tuple[int, ...] = ()
+    may_move: bool = False
