@@ -99,6 +99,7 @@ def test_nothing_is_lost_when_all_processes_end(
 
 
 @pytest.mark.slow
+@pytest.mark.may_log("cannot write its file", "this citizen cannot start")
 def test_a_leader_that_loses_its_file_is_replaced(name: str, tmp_path: Path) -> None:
     island = launch(name, storage=tmp_path)
     counter, leader = island.counter("visits"), island.settled(SOON_S).leader

@@ -146,6 +146,7 @@ def test_constants_that_cannot_always_be_restored_are_not_shared(
     assert not shares(shop.replica)
 
 
+@pytest.mark.may_log("the constants of UsesOdd will not be noticed")
 def test_a_class_that_cannot_be_inspected_is_not_shared(shop: Shop) -> None:
     deploy_all(shop, UsesOdd)
     assert not shares(shop.replica)
