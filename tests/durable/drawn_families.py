@@ -422,6 +422,7 @@ def check(seed: int) -> None:
             raise
         finally:
             sys.modules.pop(name, None)
+            del ledgers[name]
 
 
 if __name__ == "__main__":

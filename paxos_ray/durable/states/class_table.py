@@ -72,6 +72,7 @@ class ClassTable:
         for scope in loader.importing:  # cloudpickle has reset them, and inner functions read them
             scope["__builtins__"] = self.builtins
         values = loader.memo.copy().values()
+        loader.memo.clear()  # it refers to the loader, and the garbage collector cannot see that
         self._add_functions(values)
         if ids is not None:
             ids.assign(loader.pickled_ids, values)
