@@ -217,8 +217,8 @@ class Run(Identified, Generic[R]):
         may still arrive, so give it a key if you would send it again.
 
         A key lasts as long as the run is kept, also through retries and `continue_as_new`. So
-        repeating a signal succeeds even after the run's end, or on a full island, and raises
-        `UnknownRun` once the run is gone. Another name or value with that key raises
+        repeating a signal succeeds even after the run's end, or on a full island. Within an hour,
+        it does so even if the run is gone. Another name or value with that key raises
         `IdempotencyConflict`. Beyond its latest 100,000 keys, a run keeps each for at least a day.
 
         A run can end while signals are waiting, or on their way. Its status then counts them as

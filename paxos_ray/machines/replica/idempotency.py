@@ -69,6 +69,8 @@ GUARD_MS: Final = 86_400_000
 _GUARD_BYTES: Final = 2_000  # a key that needs more memory then loses its result
 _RETAINED: Final = 1 << 62  # in place of the last stamp
 
+_RECEIPT: Final = "\0 receipt"  # follows the key of a signal
+
 
 class _Call(NamedTuple):
     until: int
@@ -146,8 +148,7 @@ class IdempotencyKeys:
         if store is not None and context.level >= Feature.SIGNAL_KEYS:
             plain = without_key(operation)
             if (run := signalled_run(plain)) is not None and not holder_in(key):
-                sent = store.signal_once(run, key, digest, stamp, partial(apply, plain))
-                return sent or _error(conflict(name, key))
+                return self._signal(store, run, operation, context, partial(apply, plain))
         if not self.is_island_stored:
             while self._calls.content_bytes >= CAPACITY_BYTES:
                 if not self.expire(stamp, most=1):
@@ -164,6 +165,27 @@ class IdempotencyKeys:
         else:
             return reply
         self._add(name, key, (stamp + ttl_ms, digest, result_digest, size), packed)
+        return reply
+
+    def _signal(
+        self,
+        store: ActorStore,
+        run: tuple[str, str],
+        operation: Operation,
+        context: Context,
+        send: Callable[[], Reply],
+    ) -> Reply:
+        """The reply to a signal whose key its run keeps. A *receipt* lasts for the key's own time,
+        if there is room, so that a repetition succeeds even if the run is gone by then."""
+        name, _, (key, ttl_ms, digest, *_) = operation
+        receipt = self._find(name, key + _RECEIPT)
+        if receipt and is_same_call(digest, receipt.digest) and store.record_of(run) is None:
+            return Reply(OK, False)
+        reply = store.signal_once(run, key, digest, context.stamp, send)
+        if reply is None:
+            return _error(conflict(name, key))
+        if reply.status is OK and self.lookup(name, key + _RECEIPT, not context.may_grow):
+            self.store(name, key + _RECEIPT, context.stamp + ttl_ms, digest, b"")
         return reply
 
     def lookup(self, name: str, key: str, is_full: bool) -> tuple[bytes, Any] | bool | None:

@@ -85,13 +85,15 @@ def test_a_key_outlasts_a_failure_a_retry_and_the_end(island, start):
     assert run.status().unread_signals == 0
 
 
-def test_a_new_run_with_the_same_id_has_no_keys(deploy):
+def test_a_new_run_with_the_same_id_has_no_keys(island, deploy):
     orders = deploy(COLLECT)
     for _ in range(2):
         run = orders["a"].place.options(run_id="order").start()
         pay(run)
         assert received(run) == [1]
         run.delete()
+    pay(run)
+    island.advance(2 * HOUR)
     with pytest.raises(paxos_ray.UnknownRun):
         pay(run)
     orders.delete("a")
