@@ -3,6 +3,7 @@ handlers and families. All tests look at the same island, after the upgrade."""
 
 from __future__ import annotations
 
+import sys
 from collections.abc import Iterator
 from pathlib import Path
 from typing import NamedTuple
@@ -11,6 +12,7 @@ import pytest
 
 from paxos_ray.machines import LEVEL
 from tests.released.installed import Packages, Program, old_and_new
+from tests.released.orders import KEEP_FAILED_RUNS_S
 from tests.support.soon import until
 
 pytestmark = [pytest.mark.slow, pytest.mark.ray]
@@ -124,11 +126,18 @@ def test_each_failure_is_handled_once(shop: Shop) -> None:
         await_state(shop.old, key, "failed")
 
 
-def test_a_waiting_handler_retries_its_run(shop: Shop) -> None:
+def test_a_waiting_handler_retries_its_run_with_its_code(shop: Shop) -> None:
     handler = "orders.runs(key='renewed', method='_retry_later')[0].id"
     shop.new.ask(f"orders.run('renewed', {handler}).signal('bank is back')")
     await_state(shop.new, "renewed", "completed")
-    assert len(shop.effects("renewed")) == 1
+    assert shop.effects("renewed") == ["charged in euros"]
+
+
+def test_a_bulk_retry_leaves_a_child_whose_error_was_caught(shop: Shop) -> None:
+    retry = "runs retry shop orders --state failed --tenant cask --yes --address"
+    command = [sys.executable, "-c", "from paxos_ray.cli import main; main()", *retry.split()]
+    shop.new.ask(f"__import__('subprocess').check_call({command} + [address])")
+    assert shop.new.ask(f"{run('card')}.status().state") == "failed"
 
 
 def test_a_parent_goes_on_after_the_error_of_its_child(shop: Shop) -> None:
@@ -152,6 +161,11 @@ def test_a_signal_that_is_sent_again_is_received_once(shop: Shop) -> None:
         client.ask(f"{run('parcel')}.{WEBHOOK}")
     shop.new.ask(f"{run('parcel')}.signal('parcel', 'delivered')")
     assert shop.old.ask(f"{run('parcel')}.result(LIMIT_S)") == ["sent", "delivered"]
+
+
+def test_failed_runs_are_kept_as_long_as_before(shop: Shop) -> None:
+    keep_s = shop.new.ask("orders.status().retention['keep_failed_runs_s'].keep_s")
+    assert keep_s == KEEP_FAILED_RUNS_S
 
 
 def test_searches_find_the_earlier_runs(shop: Shop) -> None:
