@@ -58,6 +58,7 @@ def till_with(prices):
     return Till
 
 
+@pytest.mark.may_log("this citizen cannot start: .*'till'")
 def test_a_start_without_a_module_is_refused(name, installed, tmp_path: Path) -> None:
     places = {"storage": tmp_path / "files", "archive": tmp_path / "archive"}
     island = launch(name, **places)
@@ -86,6 +87,7 @@ def test_a_start_without_a_module_is_refused(name, installed, tmp_path: Path) ->
         launch(name, **places)
 
 
+@pytest.mark.may_log("this citizen cannot start: .*'till'")
 def test_a_call_that_would_fail_now_needs_consent(name, installed, tmp_path: Path) -> None:
     """It is the very last call, which no file knows to be committed."""
     storage, archive = tmp_path / "files", tmp_path / "archive"
@@ -111,6 +113,7 @@ def test_a_call_that_would_fail_now_needs_consent(name, installed, tmp_path: Pat
     assert attach(name).get("till").count() == 1
 
 
+@pytest.mark.may_log("this citizen cannot start: .*'till'")
 def test_a_timer_that_would_fail_now_is_noticed(name, installed, tmp_path: Path) -> None:
     island = launch(name, 1, storage=tmp_path)
     till = island.deploy("till", till_with(installed.install(PRICES)))
