@@ -54,6 +54,8 @@ def program(source: str) -> list[str]:
         ("logging.getLogger('asyncio').error('never retrieved')", 1),
         ("threading.Thread(target=paxos_ray.retry.Deadline, args='x').start()", 1),
         ("threading.Thread(target=int, args='x').start()", 0),
+        ("log.error('Unhandled error: ray::HostActor.flush()')", 1),
+        ("log.error('Unhandled error: ray::Clerk.serve()')", 0),
         ("log.warning('slow')", 0),
         ("logging.error('of a user')", 0),
         ("paxos_ray.__version__ = '0.13.0'; log.error('of an earlier release')", 0),

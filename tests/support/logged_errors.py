@@ -28,6 +28,8 @@ ALWAYS_ALLOWED = (
     r"^island .*: (There is no majority|The only voter does not answer|The island is down)",
     # Ray also gives this error to the process that has started the actor.
     r"^Exception raised in creation task",
+    # Nobody has got the error of a user's task, as when a program shuts its island down under it.
+    r"^Unhandled error(?!.*ray::(Citizen|Coordinator|Deputy|Host|Starter|Step)Actor)",
 )
 
 _OWN_FRAME = re.compile(r'File ".*/paxos_ray/(?!tests/|examples/)[\w/]+\.py"')
