@@ -29,7 +29,7 @@ ALWAYS_ALLOWED = (
     # Ray also gives this error to the process that has started the actor.
     r"^Exception raised in creation task",
     # Nobody has got the error of a user's task, as when a program shuts its island down under it.
-    r"^Unhandled error(?!.*ray::(Citizen|Coordinator|Deputy|Host|Starter|Step)Actor)",
+    r"^Unhandled error(?!.*ray::((Citizen|Coordinator|Deputy|Host|Starter)Actor|DetachedStep))",
 )
 
 _OWN_FRAME = re.compile(r'File ".*/paxos_ray/(?!tests/|examples/)[\w/]+\.py"')
