@@ -276,5 +276,6 @@ def test_an_actor_that_a_dying_process_creates_is_killed(
         cluster.actors += [created for each in actors if each.name == creator and each.dead]
 
     monkeypatch.setattr(ending, "await_exit", await_exit)
+    monkeypatch.setattr(ending, "has_had_process", lambda _: False)  # Ray does not know this host
     kill_actors("rome", coordinator, 60.0)
     assert created.dead

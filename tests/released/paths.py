@@ -27,7 +27,11 @@ def run_neutrally(main: Callable[[], None]) -> None:
         links = {"stdlib": f"{folder}/python", "purelib": f"{folder}/site-packages"}
         for name, link in links.items():
             os.symlink(sysconfig.get_path(name), link)
-        paths = filter(None, [os.environ.get("PYTHONPATH"), *links.values()])
+        project = f"{folder}/project"  # the traceback of a failed run names the package's files
+        os.symlink(os.getcwd(), project)
+        paths = filter(None, [project, os.environ.get("PYTHONPATH"), *links.values()])
         environment = {**os.environ, "TMPDIR": folder, "PYTHONPATH": os.pathsep.join(paths)}
-        ran = subprocess.run([sys.executable, *sys.orig_argv[1:]], env=environment, check=False)
+        ran = subprocess.run(
+            [sys.executable, "-P", *sys.orig_argv[1:]], env=environment, check=False
+        )
     sys.exit(ran.returncode)

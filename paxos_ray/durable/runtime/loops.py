@@ -84,5 +84,8 @@ def _cancel_tasks(loop: asyncio.AbstractEventLoop) -> bool:
     try:
         loop.run_until_complete(asyncio.wait(tasks, timeout=CANCEL_TIMEOUT_S))
     except BaseException:  # noqa: BLE001 - a task's SystemExit, which would end the thread
+        for task in tasks:
+            if task.done() and not task.cancelled():
+                task.exception()  # or asyncio would log the exit that the turn has reported
         return False
     return not asyncio.all_tasks(loop)

@@ -154,8 +154,8 @@ def test_values_go_with_their_run(island, start, keys, end):
 
 
 def test_an_attempt_that_outlives_its_run_leaves_no_value(island, start, keys, monkeypatch):
-    def keep(*args, keep=large_values.keep):
-        content = keep(*args)
+    def keep(*args, keep=large_values.keep, **options):
+        content = keep(*args, **options)
         outside.event("stored").set()
         return content
 
