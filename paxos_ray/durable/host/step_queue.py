@@ -92,6 +92,7 @@ class StepQueue:
     def add(self, attempts: Iterable[Attempt]) -> None:
         """The activation that has asked for these attempts is committed."""
         for attempt in attempts:
+            attempt.is_following = attempt.follows_process
             if attempt.awaited and not attempt.is_over:
                 self.behind_callees.setdefault(attempt, self.now)
                 self.reading_callees.pop(attempt, None)

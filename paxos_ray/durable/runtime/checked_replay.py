@@ -87,7 +87,7 @@ class CheckedReplay:
         return first.misfit(second, None if earlier is None else earlier.arguments)
 
     def _earlier_runner(self) -> WorkflowRunner | None:
-        """That of the code with which the run has last fitted, if it can be loaded."""
+        """The runner of the code with which the run has last fitted, if it can be loaded."""
         if not self._has_lost_code:
             with suppress(Misfit, UnknownObject), moving_value(self._turn), outside_workflow():
                 return self._runner_of(self._known.version)

@@ -190,6 +190,7 @@ class Attempt:
     is_adopted: bool = False  # it is detached, and was begun before the replay
     is_gone: bool = False  # it is detached, and its process has ended
     follows_process: bool = False  # it runs in the host, once those of earlier attempts are gone
+    is_following: bool = False  # it is waiting for those processes, or for its callees
     is_called: bool = False  # its function or its coroutine has begun
     is_over: bool = False  # its outcome has arrived, or is not wanted
     is_replaced: bool = False  # another one takes its place although it has not failed

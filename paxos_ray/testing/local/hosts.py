@@ -16,8 +16,10 @@ from paxos_ray.client.interfaces import ProcessEnded
 from paxos_ray.durable.runtime.step_processes import ProcessSweeper
 from paxos_ray.durable.workflows.processes import Process
 from paxos_ray.machines.actors.schema.answers import HostView, Summary, hosts_in
+from paxos_ray.machines.actors.schema.run_rows import ENDED, RunRecord
+from paxos_ray.machines.actors.schema.step_rows import Callee
 from paxos_ray.machines.classes.results import report_error
-from paxos_ray.machines.errors import InvalidClass
+from paxos_ray.machines.errors import InvalidClass, UnknownObject, UnknownRun
 from paxos_ray.machines.operations import REGISTRY
 from paxos_ray.retry import Deadline, spawn
 from paxos_ray.testing.local.child_runs import wait_for_runs
@@ -142,7 +144,10 @@ class LocalHosts:
 
     def _is_settled(self, client: Client, hanging: Container[str]) -> bool:
         top = self._server.top
-        if (steps := self._steps_if_idle()) is None:
+        # Between two looks, an undo can begin or end its wait.
+        if self._has_undo_to_begin() or (steps := self._steps_if_idle()) is None:
+            return False
+        if self._has_undo_to_begin():
             return False
         busy = (each for each in steps if not each.awaited_callee)
         if awaited := [each for each in busy if each.method not in hanging or not _runs(each)]:
@@ -154,6 +159,24 @@ class LocalHosts:
             if steps != self._steps_if_idle():
                 return False
         return top == self._server.top
+
+    def _has_undo_to_begin(self) -> bool:
+        """Whether an undo has yet to notice that the run for which it waits has ended."""
+        for service in self._services.copy().values():
+            for callee in service.callees_of_undos():
+                if callee is None:
+                    if "detached" not in self._groups().get(service.name, ()):
+                        return True
+                elif callee.run_id and self._has_ended(callee):
+                    return True
+        return False
+
+    def _has_ended(self, run: Callee) -> bool:
+        try:
+            fields = self._server.query(run.group, "actors.run", run.key, run.run_id, False)
+        except (UnknownRun, UnknownObject):
+            return True
+        return RunRecord._make(fields).state in ENDED
 
     def _has_hints_to_send(self) -> bool:
         """Whether a step that waits for a thread may be about to get one."""

@@ -18,6 +18,7 @@ from paxos_ray.durable.runtime.step_processes import StepProcesses
 from paxos_ray.durable.workflows.journal import PROGRESS, Entry
 from paxos_ray.durable.workflows.steps import Attempt
 from paxos_ray.machines.actors.schema.keys import slot_of
+from paxos_ray.machines.actors.schema.step_rows import Callee
 from paxos_ray.machines.standard.backlog import OVER_QUOTA
 from paxos_ray.testing.local.plan import Plan
 from paxos_ray.testing.local.replays import LocalActivations
@@ -86,6 +87,12 @@ class LocalService(HostService):
             is_idle = seen and self.host.idle and not (will_begin or self._is_killed)
             under_way = [*steps.running, *steps.reading_callees, *steps.stopped.awaited()]
             return under_way if is_idle else None
+
+    def callees_of_undos(self) -> list[Callee | None]:
+        """The callee for which each undo is waiting; None if it waits only for processes."""
+        with self._lock:
+            undos = self.host.turns.runs.steps.behind_callees
+            return [each.awaited_callee for each in undos if each.is_following and not each.is_over]
 
     def awaits_hint(self, name: ActorName, depth: int) -> bool:
         """Whether it has this actor, and has yet to hurry it at this depth."""

@@ -3,12 +3,14 @@ begins at once, and the host warns of an attempt that completes afterwards."""
 
 from __future__ import annotations
 
+import asyncio
 import time
 from itertools import product
 
 import pytest
 
 import paxos_ray
+from paxos_ray.durable.runtime import callee_waits
 from paxos_ray.machines.actors.store import ActorStore
 from tests.durable import outside
 from tests.durable.bookings import PRELUDE
@@ -435,3 +437,19 @@ def test_a_process_that_outlasts_its_run_leaves_no_rows(island, start):
     outside.release("late")
     until(lambda: hotels.runs() and not island._hosts.processes.clients)
     assert noted_callees(island) == 0
+
+
+def test_advance_waits_for_an_undo_whose_child_has_ended(island, start, monkeypatch):
+    async def slowly(*args, taken_run=callee_waits.taken_run):
+        run = await taken_run(*args)
+        await asyncio.sleep(0.5)
+        return run
+
+    monkeypatch.setattr(callee_waits, "taken_run", slowly)
+    run = start("""
+        if x: return await asyncio.sleep(2)
+        try: await asyncio.wait_for(step(context().actors["b"].place.start(1).result), 1)
+        except TimeoutError: await step.options(undo=True)(note, "undo")
+    """)
+    island.advance(2_000)
+    assert run.status().state == "completed"
