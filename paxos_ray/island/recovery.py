@@ -65,6 +65,7 @@ from paxos_ray.transport.ray_calls import as_remote, call_ray, create_named, nam
 from paxos_ray.transport.registry import connect
 from paxos_ray.wire.errors import (
     IslandError,
+    NotAdmitted,
     RecoveryRefused,
     StorageError,
     TimedOut,
@@ -361,6 +362,7 @@ def ask_holdings(
     calls = {id: m.citizen.testify.remote(retiring.get(id)) for id, m in members.items()}
     answers: dict[str, Holdings] = {}
     silent = []
+    refusal = None
     for id, call in calls.items():
         try:
             answers[id] = call.get(deadline.left_s(at_least=0.01))
@@ -368,6 +370,10 @@ def ask_holdings(
             continue
         except CallFailed:
             silent.append(id)
+        except NotAdmitted as error:  # Ray prints the error of each call that nobody has read
+            refusal = error
+    if refusal is not None:
+        raise refusal
     return answers, silent
 
 

@@ -90,6 +90,7 @@ def test_an_island_that_shrinks_keeps_its_values(island: Island) -> None:
         assert (models.get(f"v{seed}", timeout_s=LIMIT_S) == weights(seed)).all()
 
 
+@pytest.mark.may_log("large (value is|values are) lost")
 def test_a_lost_value_is_an_error_that_says_so(
     island: Island, monkeypatch: pytest.MonkeyPatch
 ) -> None:

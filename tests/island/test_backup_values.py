@@ -129,6 +129,7 @@ def test_values_without_a_key_stay_during_a_long_backup(
     assert os.listdir(tmp_path / "backup.values") == [VALUE.content.id]
 
 
+@pytest.mark.may_log("large (value is|values are) lost")
 def test_a_restore_names_the_key_of_a_damaged_or_missing_value(
     island: Island, tmp_path: Path, truncated: Path
 ) -> None:
