@@ -26,6 +26,8 @@ MAX_SHOWN = 5
 ALWAYS_ALLOWED = (
     # Whether a kill or a shutdown lasts long enough for these events depends on the machine's load.
     r"^island .*: (There is no majority|The only voter does not answer|The island is down)",
+    # When a node of the test cluster dies, Ray may restart its citizen on one that lacks its file.
+    r"^this citizen cannot start: /srv/.*: there is no such file",
     # Ray also gives this error to the process that has started the actor.
     r"^Exception raised in creation task",
     # Nobody has got the error of a user's task, as when a program shuts its island down under it.
