@@ -36,6 +36,9 @@ ALWAYS_ALLOWED = (
 
 _OWN_FRAME = re.compile(r'File ".*/paxos_ray/(?!tests/|examples/)[\w/]+\.py"')
 
+# The client of an earlier test keeps looking for its island, and can meet the fakes of later ones.
+_LOOKUP_IN_A_FAKE = re.compile(r'(?s)/transport/failover\.py".*File "[^"]*/tests/[\w/]+\.py"')
+
 
 def python_path(*folders: object) -> str:
     """A `PYTHONPATH` with these folders, whose processes still report their errors."""
@@ -57,6 +60,8 @@ class LoggedError(NamedTuple):
     def is_ours(self) -> bool:
         """Whether the present release has caused it, and not an earlier one, Ray or a library."""
         if self.release != __version__:
+            return False
+        if self.pid == os.getpid() and _LOOKUP_IN_A_FAKE.search(self.text):
             return False
         if self.source == "paxos_ray" or _OWN_FRAME.search(self.text):
             return True
