@@ -70,7 +70,7 @@ CHOICE_TIMEOUT_S: Final = 10.0
 """How long a retry waits to learn which code a pinned run takes."""
 
 _MISFIT: Final = "%r keeps version %d, because the current code does not fit it: %s"
-_NO_OPTIONS: Final = pickle.dumps(((), {}), 5)
+_NO_OPTIONS: Final = pickle.dumps(((), {}), 5)  # the journals of handlers have its digest
 _KEYS_PER_WRITE: Final = 1_000
 _RESTART_DELAY_S: Final = 0.1
 _CHILD_ADVICE: Final = (

@@ -188,7 +188,8 @@ class Dependencies:
         return self._tables.failed_per_delivery.get(1, 0)
 
     def alarming_failure(self) -> RunRecord | None:
-        """The latest of the other failed runs, or else one that has failed before the upgrade."""
+        """The failed run that the alarm names: the latest whose error no step has got, or else one
+        from before the upgrade. None if there is no alarm."""
         tables = self._tables
         if tables.runs_per_state.get(FAILED, 0) == self.delivered_count:
             return None
@@ -321,7 +322,8 @@ class Dependencies:
         )
 
     def _may_move(self, run: RunRecord) -> bool:
-        """Any failed run with earlier code may be among the descendants of a run."""
+        """Whether a retry may give a pinned run, or a descendant, other code. The descendants are
+        not searched, so any failed run with earlier code counts as one."""
         row = self._tables.run_versions.get((run.key, run.id))
         if row is not None and row.is_pinned and row.version != self.version:
             return True
