@@ -19,7 +19,7 @@ from tests.conftest import ERROR_LOG
 from tests.support.logged_errors import ErrorLog
 
 ROOT = Path(__file__).parents[1]
-IMPORTS = "import logging, threading, paxos_ray.retry; log = logging.getLogger('paxos_ray')"
+IMPORTS = "import logging, sys, threading, paxos_ray.retry; log = logging.getLogger('paxos_ray')"
 
 TESTS = """
 import logging, pytest
@@ -52,6 +52,8 @@ def program(source: str) -> list[str]:
         ("log.error('broken (%s)', 'a1')", 1),
         ("log.warning('odd', exc_info=KeyError(7))", 1),
         ("logging.getLogger('asyncio').error('never retrieved')", 1),
+        ("sys.modules['ray.serve'] = sys; logging.getLogger('asyncio').error('of Serve')", 0),
+        ("sys.modules['ray.serve'] = sys; log.error('in a replica of Serve')", 1),
         ("threading.Thread(target=paxos_ray.retry.Deadline, args='x').start()", 1),
         ("threading.Thread(target=int, args='x').start()", 0),
         ("log.error('Unhandled error: ray::HostActor.flush()')", 1),

@@ -55,6 +55,7 @@ class LoggedError(NamedTuple):
     pid: int
     started_at: float  # of its process
     in_main_thread: bool
+    has_serve: bool  # whether its process has imported Ray Serve
 
     @property
     def is_ours(self) -> bool:
@@ -66,7 +67,8 @@ class LoggedError(NamedTuple):
         if self.source == "paxos_ray" or _OWN_FRAME.search(self.text):
             return True
         # In their own process, tests leave futures and event loops behind.
-        return self.source == "asyncio" and self.pid != os.getpid()
+        # So does Ray Serve, when a client leaves in the middle of a response.
+        return self.source == "asyncio" and self.pid != os.getpid() and not self.has_serve
 
     @property
     def can_be_late(self) -> bool:

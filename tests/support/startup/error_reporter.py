@@ -34,6 +34,7 @@ def _report(source: str, message: str, error: BaseException | None) -> None:
         "pid": os.getpid(),
         "started_at": _started_at,
         "in_main_thread": threading.get_ident() == threading.main_thread().ident,
+        "has_serve": "ray.serve" in sys.modules,
     }
     file = open_file(path, os.O_WRONLY | os.O_APPEND)
     try:
