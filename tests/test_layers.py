@@ -56,7 +56,7 @@ DURABLE = (
     # the data that callers, hosts and the store share, and what programs see of it
     *("data", "previews", "transient", "limits", "activity", "status", "inspection"),
     # the two sides of the protocol
-    *("calling", "collections", "code", "states", "workflows", "host"),
+    *("calling", "collections", "code", "source", "states", "workflows", "host"),
     # what programs use
     *("handles", "typed_methods", "actors", "deploy", "island_actors"),
     # what methods use, and the threads that run them

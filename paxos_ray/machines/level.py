@@ -237,6 +237,8 @@ class Feature:
     """The store knows the runs and actors for which detached steps wait."""
     SEARCH_BY_END: Final = 18
     """The store finds runs by the time of their end, and by their id."""
+    SOURCE: Final = 18
+    """A group of durable actors can have the files of its application."""
     JOURNALS_4: Final = 18
     """New runs have journals of version 4."""
 

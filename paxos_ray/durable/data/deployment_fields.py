@@ -67,6 +67,8 @@ class Description(_Named):
     shapes: NotRequired[dict[str, dict[str, Fields]] | None]
     """The `CallShape` of each method, under the fingerprint of their code: a program of 0.7 or
     earlier keeps this field when it deploys other code."""
+    source: NotRequired[dict[str, Fields] | None]
+    """The `SourceRecord` of code that is deployed from source, likewise: see `source_of`."""
 
 
 class Code(Description):
@@ -222,6 +224,26 @@ def environment_of(deployment: Mapping[str, Any]) -> EnvironmentRecord | None:
     """The environment of a deployment's hosts; None if it is the launcher's."""
     fields = deployment.get("environment")
     return None if fields is None else EnvironmentRecord._make(fields)
+
+
+class SourceRecord(NamedTuple):
+    """The files of a deployment, and where its class is in them."""
+
+    digest: str
+    """Of the names and the contents of all files. The store has them under it."""
+    packages: list[str]
+    """The names of the top-level packages and modules among the files."""
+    module: str
+    qualname: str
+    include: list[str]
+    exclude: list[str]
+    shared: list[str]
+
+
+def source_of(deployment: Mapping[str, Any]) -> SourceRecord | None:
+    """The files of a deployment or a description; None if its code is pickled."""
+    fields = (deployment.get("source") or {}).get(deployment["fingerprint"])
+    return None if fields is None else SourceRecord._make(fields)
 
 
 def imports_of(deployment: Deployment) -> list[str]:

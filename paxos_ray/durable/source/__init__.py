@@ -1,0 +1,1 @@
+"""Deploys the files of an application, and imports them in hosts."""
