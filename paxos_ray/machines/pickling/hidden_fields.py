@@ -1,0 +1,67 @@
+"""The fields that a class declares with `repr=False`, which no report of stored values prints."""
+
+from __future__ import annotations
+
+from collections.abc import Iterable, Iterator, Mapping
+from functools import lru_cache
+from io import BytesIO
+from typing import Any, Final
+
+from paxos_ray.machines.pickling.layouts import _InertUnpickler, _Placeholder
+
+_FIELD_TABLES: Final = (
+    "__dataclass_fields__",
+    "__pydantic_fields__",
+    "__pydantic_computed_fields__",  # a cached one is stored with the instance
+    "model_fields",  # before pydantic 2.10
+)
+
+
+def hidden_fields(cls: type) -> tuple[str, ...]:
+    """The hidden fields of a dataclass, an attrs class or a pydantic model, sorted by name. A field
+    is hidden if the class or any of its bases hides it."""
+    return _hidden(map(vars, cls.__mro__))
+
+
+@lru_cache(maxsize=64)
+def hidden_fields_in(packed: bytes) -> tuple[str, ...]:
+    """The `hidden_fields` of the class in a pickle from `pack_class`. It neither runs nor imports
+    any code. Raises whatever unpickling raises."""
+    return _hidden(_namespaces(_InertUnpickler(BytesIO(packed)).load()))
+
+
+def _namespaces(record: object) -> Iterator[Mapping[str, Any]]:
+    """The attributes of a pickled class, and of each base whose code is in the pickle."""
+    if isinstance(record, _Placeholder) and record.origin[1] == "_make_skeleton_class":
+        attributes, _ = record.state
+        yield attributes
+        _, _, bases, *_ = record.args
+        for base in bases:
+            yield from _namespaces(base)
+
+
+def _hidden(namespaces: Iterable[Mapping[str, Any]]) -> tuple[str, ...]:
+    names = {name for each in namespaces for name, is_shown in _fields(each) if not is_shown}
+    return tuple(sorted(names))
+
+
+def _fields(namespace: Mapping[str, Any]) -> Iterator[tuple[str, object]]:
+    """The name and the option `repr` of each field."""
+    for table in map(namespace.get, _FIELD_TABLES):
+        if isinstance(table, dict):
+            yield from ((name, _repr_option(field)) for name, field in table.items())
+    attributes = namespace.get("__attrs_attrs__", ())
+    if isinstance(attributes, _Placeholder):
+        for attribute in attributes.args[0]:
+            name, _default, _validator, option, *_ = attribute.state
+            yield name, option
+    else:
+        yield from ((attribute.name, attribute.repr) for attribute in attributes)
+
+
+def _repr_option(field: Any) -> object:
+    if not isinstance(field, _Placeholder):
+        return getattr(field, "repr", True)
+    has_slots = isinstance(field.state, tuple)
+    attributes = field.state[-1] if has_slots else field.state
+    return attributes.get("repr", True) if isinstance(attributes, dict) else True
