@@ -66,6 +66,7 @@ if TYPE_CHECKING:  # the names that `_WHERE` lists, for type checkers
     from paxos_ray.durable.inspection import StoredObject as StoredObject
     from paxos_ray.durable.inspection import WaitingMessage as WaitingMessage
     from paxos_ray.durable.limits import Limit as Limit
+    from paxos_ray.durable.source.options import Source as Source
     from paxos_ray.durable.status import ActorsStatus as ActorsStatus
     from paxos_ray.durable.status import HostStatus as HostStatus
     from paxos_ray.durable.status import LimitStatus as LimitStatus
@@ -246,6 +247,7 @@ _WHERE = {
     "durable.handles": "ActorHandle",
     "durable.inspection": "ActorInspection ActorTimer StoredCollection StoredObject WaitingMessage",
     "durable.limits": "Limit",
+    "durable.source.options": "Source",
     "durable.status": "ActorsStatus HostStatus LimitStatus RetentionStatus",
     "durable.transient": "transient",
     "durable.typed_methods": "typed_method",

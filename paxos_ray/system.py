@@ -42,6 +42,8 @@ _CGROUP_FILES = (  # of versions 2 and 1: folder, limit, usage, and the prefix o
 _HUGE_PAGE_BYTES = 1 << 21
 _MADV_HUGEPAGE, _MADV_COLLAPSE = 14, 25
 _MFD_CLOEXEC = 1
+_CLOCK_BOOTTIME = 7
+_PF_FORKNOEXEC = 0x40
 _PR_SET_CHILD_SUBREAPER = 36
 _REUSED_BUFFER_BYTES = 16 << 20
 _RLIMIT_LOCKS = 10
@@ -138,6 +140,24 @@ def raise_file_limit() -> None:
             if soft != resource.RLIM_INFINITY and soft < limit:
                 resource.setrlimit(resource.RLIMIT_NOFILE, (limit, hard))
             return
+
+
+def lock_private_folder(path: Path, is_shared: bool) -> int:
+    """Lock a folder until the returned descriptor is closed. systemd does not clean up a locked
+    folder. Raises `BlockingIOError` instead of waiting, `FileNotFoundError` if the folder is gone,
+    and another `OSError` if it is a link, or if other users have access to it."""
+    file = os.open(path, os.O_RDONLY | os.O_DIRECTORY | os.O_NOFOLLOW)
+    try:
+        status = os.fstat(file)
+        if status.st_uid != os.geteuid() or status.st_mode & 0o077:
+            raise PermissionError(f"other users have access to {path}")
+        fcntl.flock(file, (fcntl.LOCK_SH if is_shared else fcntl.LOCK_EX) | fcntl.LOCK_NB)
+        if not os.path.samestat(status, path.lstat()):
+            raise FileNotFoundError(f"{path} was replaced")
+    except BaseException:
+        os.close(file)
+        raise
+    return file
 
 
 def sync_to_disk(path: Path) -> None:
@@ -327,6 +347,21 @@ def process_identity(pid: int) -> list[int | str]:
     else:
         state, *start = _ps(pid, "stat", "lstart").split() or ["X"]
     return [pid] if state[0] in "ZX" else [pid, *start]
+
+
+def program_start_time() -> float:
+    """The wall time at which this process started, or the one that it was forked from. It is 0
+    where that is unknown."""
+    pid = os.getpid()
+    with suppress(OSError, IndexError):
+        while LINUX:
+            fields = _read_proc(pid, "stat").rpartition(")")[2].split()
+            parent, flags, start_ticks = (int(fields[index]) for index in (1, 6, 19))
+            if not flags & _PF_FORKNOEXEC:
+                boot_time = time.time() - time.clock_gettime(_CLOCK_BOOTTIME)
+                return boot_time + start_ticks / os.sysconf("SC_CLK_TCK")
+            pid = parent
+    return 0.0
 
 
 def command_line(pid: int) -> str:

@@ -20,6 +20,7 @@ from paxos_ray.machines.actors.methods.limit_methods import LimitMethods, withou
 from paxos_ray.machines.actors.methods.message_methods import MessageMethods
 from paxos_ray.machines.actors.methods.retry_methods import RetryMethods
 from paxos_ray.machines.actors.methods.run_methods import RunMethods
+from paxos_ray.machines.actors.methods.source_methods import SourceMethods
 from paxos_ray.machines.actors.methods.step_methods import StepMethods
 from paxos_ray.machines.actors.methods.version_methods import VersionMethods
 from paxos_ray.machines.actors.runs.island_services import IslandServices
@@ -109,6 +110,7 @@ class ActorStore(
     MessageMethods,
     RetryMethods,
     RunMethods,
+    SourceMethods,
     StepMethods,
     VersionMethods,
 ):

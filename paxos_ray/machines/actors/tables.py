@@ -68,6 +68,7 @@ from paxos_ray.machines.actors.schema.search_rows import (
     fold_times,
 )
 from paxos_ray.machines.actors.schema.signal_rows import KeyList, SignalKey
+from paxos_ray.machines.actors.schema.source_rows import Piece
 from paxos_ray.machines.actors.schema.step_rows import (
     ALARMING_DEATHS,
     ASKED,
@@ -107,6 +108,7 @@ class Tables:
     def __init__(self, place: TablePlace | None = None) -> None:
         self.place = place
         self._declare_turns()
+        self._declare_sources()
         self._declare_limits()
         self._declare_admission()
         self._declare_runs()
@@ -185,6 +187,18 @@ class Tables:
         )
         self.cron_timers: Table[TimerName, StoredCron] = Table(
             StoredCron, place=self._at("cron timers")
+        )
+
+    def _declare_sources(self) -> None:
+        # Both by digest. They are apart so that a change of the uses does not write the data again.
+        self.source_pieces: Table[str, Piece] = Table(
+            Piece,
+            row_bytes=ITEM_BYTES,
+            size=lambda _, children, data: len(children) + len(data),
+            place=self._at("source pieces"),
+        )
+        self.source_uses: Table[str, Number] = Table(
+            Number, row_bytes=ITEM_BYTES, place=self._at("source uses")
         )
 
     def _declare_limits(self) -> None:

@@ -32,9 +32,7 @@ _included_package: ContextVar[str] = ContextVar("paxos_ray included", default=""
 def including_package_of(cls: type) -> Iterator[None]:
     """Within this, the package of a class counts as the user's own, even if it is installed."""
     top = cls.__module__.partition(".")[0]
-    token = _included_package.set(
-        "" if top in _OWN_PACKAGES or top in sys.stdlib_module_names else top
-    )
+    token = _included_package.set("" if is_on_every_node(top) else top)
     try:
         yield
     finally:
@@ -46,7 +44,7 @@ def _is_user_module(module: str) -> bool:
     top = module.partition(".")[0]
     if module == "__main__":
         return True
-    if top in _OWN_PACKAGES or top in sys.stdlib_module_names:
+    if is_on_every_node(top):
         return False
     file = getattr(sys.modules.get(module), "__file__", None)
     if file is None:
@@ -59,7 +57,18 @@ def _is_user_module(module: str) -> bool:
         file = spec.origin or next(iter(spec.submodule_search_locations or ()), None)
         if file is None or file in ("built-in", "frozen"):
             return file is None
-    return not any(Path(file).is_relative_to(folder) for folder in _installed())
+    return not is_installed(Path(file))
+
+
+def is_on_every_node(module: str) -> bool:
+    """Whether a module is a part of Python, of Ray or of this package."""
+    top = module.partition(".")[0]
+    return top in _OWN_PACKAGES or top in sys.stdlib_module_names
+
+
+def is_installed(path: Path) -> bool:
+    """Whether a path lies in Python's library or in site-packages."""
+    return any(path.is_relative_to(folder) for folder in _installed())
 
 
 @lru_cache(maxsize=1)

@@ -14,6 +14,7 @@ from paxos_ray.machines.actors.runs.values import RunValues
 from paxos_ray.machines.actors.schema.family_rows import ParentId
 from paxos_ray.machines.actors.schema.holders import TAG_LENGTH, holder_in
 from paxos_ray.machines.actors.store import ActorStore
+from paxos_ray.machines.actors.turns.uploads import Uploads
 from paxos_ray.machines.classes.results import failure_of
 from paxos_ray.machines.context import ClockSetting, Context
 from paxos_ray.machines.errors import IdempotencyConflict, UnknownRun, describe
@@ -46,7 +47,7 @@ class MessageRouter:
 
     __slots__ = (
         *("_alarms", "_keys", "clock", "extra_calls", "is_held", "quota", "sent", "stores"),
-        *("values", "waiting"),
+        *("uploads", "values", "waiting"),
     )
 
     def __init__(
@@ -61,6 +62,7 @@ class MessageRouter:
         self.sent: deque[Message] = deque()
         """The messages of the present entry. It is empty between entries."""
         self.stores: dict[str, ActorStore] = {}
+        self.uploads = Uploads()
         self.values = RunValues(objects)
         self.waiting = ObjectMessages()
 

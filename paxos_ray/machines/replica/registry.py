@@ -9,6 +9,8 @@ from functools import partial
 from typing import Any
 
 from paxos_ray.core.position import Position
+from paxos_ray.machines.actors.schema.source_rows import UploadedPiece
+from paxos_ray.machines.actors.store import ActorStore
 from paxos_ray.machines.classes.call_shapes import shapes_of
 from paxos_ray.machines.classes.class_cache import ClassCache
 from paxos_ray.machines.classes.deployed_class import DeployedClass
@@ -45,6 +47,7 @@ from paxos_ray.machines.standard.base import (
     session_of,
 )
 from paxos_ray.machines.stored.tables import StoredTables, TablePlace
+from paxos_ray.machines.values.argument_kinds import rows_of
 
 DEPLOYED = "object"
 """The kind of objects that users have deployed."""
@@ -58,6 +61,8 @@ MAX_TICKS = 1_000
 PENDING_ENDS = ""
 """Takes the place of a kind in a snapshot, for the ends of sessions of which some objects are still
 to be notified. Only from `Feature.PAGED_STATE` on."""
+
+_UPLOADED = rows_of(UploadedPiece)
 
 
 class ObjectRegistry:
@@ -221,6 +226,8 @@ class ObjectRegistry:
                 raise unknown_object(name)
             kind = "counter" if kind is None else kind
             machine = self._new(name, kind, context.level)
+            if isinstance(machine, ActorStore) and context.level >= Feature.SOURCE:
+                machine.connect(self.messages, name)  # its first deployment may need uploads
             value = machine.apply(method, arguments, context)
             if self.messages.is_held and kind in NEED_DEPLOYMENT:
                 raise island_held()
@@ -331,9 +338,25 @@ class ObjectRegistry:
                 return Reply(OK, self._release(context))
             case "set_quota", (None | int() as limit,) if context.level >= Feature.QUOTA:
                 return self._set_quota(limit, context)
+            case "upload", (str(name), rows) if context.level >= Feature.SOURCE:
+                return self._upload(name, rows, context)
             case (("create" | "deploy" | "retire"), _):
                 raise InvalidArguments(f"the registry's {method} takes other arguments")
         raise UnknownMethod(f"the registry has no method {method!r} that changes it")
+
+    def _upload(self, name: str, rows: Any, context: Context) -> Reply:
+        """Keep pieces for a deployment of the group `name`, unless that would be refused."""
+        if not _UPLOADED.fits(rows):
+            raise InvalidArguments("the registry's upload takes other arguments")
+        if self.messages.is_held:
+            raise island_held()
+        store = self.messages.stores.get(name)
+        if store is None:  # an existing group may need new code to make room
+            check_quota(context)
+        for piece in map(UploadedPiece._make, rows):
+            if store is None or store.missing_pieces([piece.digest]):
+                self.messages.uploads.add(name, piece, context.stamp)
+        return Reply(OK, None)
 
     def _set_quota(self, limit: int | None, context: Context) -> Reply:
         if limit is not None and (type(limit) is not int or limit < 1):
@@ -585,6 +608,9 @@ class ObjectRegistry:
         if self._pending_ends or self.keys.retired.next_keys:
             return 0
         alarm = self._alarms.next()
+        if deadlines := self.messages.uploads.deadlines:
+            expiry = min(deadlines.values())
+            alarm = expiry if alarm is None else min(alarm, expiry)
         message = None if self.messages.is_held else self.messages.waiting.due()
         return alarm if message is None else message if alarm is None else min(alarm, message)
 

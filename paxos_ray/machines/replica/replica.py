@@ -127,6 +127,8 @@ class Replica:
             keys.guard_released(stamp)
         if keys.retired.next_keys:
             keys.remove_retired()
+        if self._objects.messages.uploads.deadlines:
+            self._objects.messages.uploads.expire(stamp)
         ended = self._sessions.expire(stamp)
         self.applied, self.last_stamp = position, stamp
         events: list[Event] = []
@@ -362,6 +364,7 @@ class Replica:
             keys = {"keys": self._objects.keys.snapshot()} if self._objects.keys else {}
             keys |= self._beside_keys()
             messages = self._messages()
+            uploads = self._objects.messages.uploads.snapshot()
         return {
             "version": _VERSIONS.get(self.level, _VERSION),
             "applied": tuple(self.applied),
@@ -377,6 +380,7 @@ class Replica:
             **({"quota": tuple(self.quota)} if self.quota.limit else {}),
             **keys,
             **messages,
+            **uploads,
         }
 
     def _beside_keys(self) -> dict[str, Any]:
@@ -428,6 +432,7 @@ class Replica:
             restored._objects.restore(snapshot["objects"])
             if "messages" in snapshot:
                 restored._objects.messages.waiting.restore(snapshot["messages"])
+            restored._objects.messages.uploads.load(snapshot)
             if "quota" in snapshot:
                 limit, is_full = snapshot["quota"]
                 restored._objects.messages.quota = Quota(natural(limit), bool(is_full))
@@ -497,6 +502,7 @@ class Replica:
             rest["held"] = True
         if self.quota.limit:
             rest["quota"] = tuple(self.quota)
+        rest |= self._objects.messages.uploads.snapshot()
         if self._objects.keys:
             rest["keys"] = self._objects.keys.snapshot()[0]
         rest.update(self._beside_keys())

@@ -11,6 +11,7 @@ from paxos_ray.machines.actors.schema.retention_rows import (
     KEEP_IDLE_ACTORS,
 )
 from paxos_ray.machines.actors.schema.rows import plain
+from paxos_ray.machines.actors.schema.source_rows import root_of
 from paxos_ray.machines.actors.turns.hosts import DEPLOYMENT, SLOT, StoredDeployment
 from paxos_ray.machines.context import Context
 from paxos_ray.machines.level import Feature
@@ -50,6 +51,11 @@ class HostMethods(StoreBase):
         self, context: Context, id: str, replaces: int, deployment: StoredDeployment, hosts: int
     ) -> int:
         """Make a deployment the current one. Only this method creates the store."""
+        root = root_of(deployment) if context.level >= Feature.SOURCE else None
+        if root is not None:
+            self._hosts.check_current(replaces)
+            # First, since the deployment may drop another one, which has some of the same pieces.
+            self._hosts.kept.sources.retain(root, self.island.uploads, self.name)
         with self._runs.changing_deployment(context):
             version = self._hosts.deploy(context, id, replaces, deployment, hosts)
         self._idle.follow_deployment()

@@ -7,6 +7,7 @@ from typing import Any, Protocol
 
 from paxos_ray.machines.actors.runs.values import RunValues
 from paxos_ray.machines.actors.schema.family_rows import ParentId
+from paxos_ray.machines.actors.turns.uploads import Uploads
 from paxos_ray.machines.context import ClockSetting, Context
 from paxos_ray.machines.operations import Operation
 
@@ -26,6 +27,9 @@ class IslandServices(Protocol):
 
     stores: dict[str, Any]
     """The `ActorStore` of each group, by name."""
+
+    uploads: Uploads
+    """The files that wait for their deployments."""
 
     values: RunValues
     """The large values that runs keep."""

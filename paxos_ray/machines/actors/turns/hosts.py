@@ -198,13 +198,17 @@ class ActorHosts:
 
     # -- for programs -------------------------------------------------------------------------
 
+    def check_current(self, version: int) -> None:
+        """Raises `AlreadyDeployed` if another version is current."""
+        if version != self.version:
+            raise AlreadyDeployed("another program has deployed these actors at the same time")
+
     def deploy(
         self, context: Context, id: str, replaces: int, deployment: StoredDeployment, hosts: int
     ) -> int:
         """Make `deployment` the current one, in place of the version `replaces`, or 0. Returns its
         version. Raises `AlreadyDeployed` if another version is current."""
-        if replaces != self.version:
-            raise AlreadyDeployed("another program has deployed these actors at the same time")
+        self.check_current(replaces)
         self._last_version += 1
         if len(self._deployments) > 1:
             self._retire(context, replaces)  # it has never run

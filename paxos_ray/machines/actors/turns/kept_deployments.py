@@ -6,16 +6,20 @@ from collections.abc import Container, Mapping
 from typing import Any
 
 from paxos_ray.machines.actors.schema.run_rows import VersionUse
+from paxos_ray.machines.actors.schema.source_rows import root_of
 from paxos_ray.machines.actors.tables import Tables
+from paxos_ray.machines.actors.turns.sources import Sources
 
 
 class KeptDeployments:
     """Also counts the runs that need each version, whether that was replaced or not."""
 
-    __slots__ = ("_rows", "uses")
+    __slots__ = ("_rows", "sources", "uses")
 
     def __init__(self, tables: Tables) -> None:
         self._rows = tables.kept_deployments
+        self.sources = Sources(tables)
+        """A deployment retains its source until it is dropped here."""
         self.uses: dict[int, VersionUse] = {}
         """By version. All that are kept are among them."""
 
@@ -40,7 +44,9 @@ class KeptDeployments:
         for version, use in list(self.uses.items()):
             if not any(use) and version not in of_hosts:
                 del self.uses[version]
-                self._rows.pop(version)
+                row = self._rows.pop(version)
+                if row is not None and (root := root_of(row.fields)) is not None:
+                    self.sources.release(root)
 
     def snapshot(self) -> dict[str, Any]:
         """Its part of the head. Snapshots of earlier feature levels must not have that key."""

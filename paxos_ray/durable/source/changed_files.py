@@ -1,0 +1,128 @@
+"""Notices that a file was changed after this program imported it.
+
+Python does not remember the text of a module. So the file is compared with the functions that were
+compiled from it, and with the cache that the import has left. Variables prove nothing, because
+programs and mocks assign to them.
+"""
+
+from __future__ import annotations
+
+import marshal
+import os
+import struct
+import sys
+from collections.abc import Iterator, Mapping
+from importlib.machinery import SourceFileLoader
+from importlib.util import MAGIC_NUMBER, cache_from_source
+from inspect import getattr_static
+from pathlib import Path
+from types import CodeType, FunctionType, ModuleType
+from typing import Any, Final
+
+from paxos_ray import system
+from paxos_ray.durable.source.pieces import SourceFiles, module_of
+from paxos_ray.machines.errors import InvalidClass
+
+_CACHE_HEADER: Final = struct.Struct("<4sIII")  # see PEP 552
+_CLOCK_ERROR_S: Final = 2.0  # some filesystems round their times
+
+
+def check_unchanged(cls: type, files: SourceFiles, paths: Mapping[str, Path]) -> None:
+    """Raises `InvalidClass` if this program is known to have other code than one of the files."""
+    start = system.program_start_time() - _CLOCK_ERROR_S
+    for name, path in paths.items():
+        module = sys.modules.get(module_of(name) or "")
+        # Other loaders may rewrite the code, as that of pytest does.
+        if type(module) is not ModuleType or type(module.__loader__) is not SourceFileLoader:
+            continue
+        if vars(module).get("__file__") != str(path):
+            continue
+        is_of_class = module.__name__ == cls.__module__
+        if not is_of_class and path.stat().st_ctime < start:
+            continue
+        members = vars(module) | ({cls.__name__: cls} if is_of_class else {})
+        if _differs(path, files.contents[name], _loaded_code(module.__name__, members)):
+            raise InvalidClass(
+                f"{path} has changed since this program imported it, so hosts would get other code "
+                f"than its {cls.__qualname__}. Start the program again, or reload the module"
+            )
+
+
+def _differs(path: Path, content: bytes, loaded: Iterator[CodeType]) -> bool:
+    try:
+        compiled = compile(content, path, "exec", dont_inherit=True)
+    except (SyntaxError, ValueError):
+        return True
+    cached = _outdated_cache(path)
+    if cached is not None and _behaviour(cached) != _behaviour(compiled):
+        return True
+    by_name: dict[str, list[CodeType]] = {}
+    for code in _with_nested(compiled):
+        by_name.setdefault(code.co_qualname, []).append(code)
+    # A reload leaves behind the functions that the file no longer has.
+    pairs = ((code, by_name[code.co_qualname]) for code in loaded if code.co_qualname in by_name)
+    return any(
+        code not in namesakes and _behaviour(code) not in map(_behaviour, namesakes)
+        for code, namesakes in pairs
+    )
+
+
+def _outdated_cache(path: Path) -> CodeType | None:
+    """The cached code of a file, if an import of the present file would have replaced it."""
+    cache = Path(cache_from_source(str(path)))
+    if sys.dont_write_bytecode or not os.access(cache.parent, os.W_OK):
+        return None
+    try:
+        content = cache.read_bytes()
+        magic, flags, time, size = _CACHE_HEADER.unpack_from(content)
+        status = path.stat()
+        is_current = (time, size) == (int(status.st_mtime) & 0xFFFFFFFF, status.st_size)
+        if magic != MAGIC_NUMBER or flags or is_current:
+            return None
+        code: CodeType = marshal.loads(content[_CACHE_HEADER.size :])
+    except (OSError, EOFError, ValueError, struct.error):
+        return None
+    return code
+
+
+def _loaded_code(module: str, members: Mapping[str, Any]) -> Iterator[CodeType]:
+    """The code of the functions and methods that a module has defined under their present names.
+    It runs no code of the members, which may be lazy proxies."""
+    pending = list(members.items())
+    seen = set()
+    while pending:
+        name, value = pending.pop()
+        if id(value) in seen:
+            continue
+        seen.add(id(value))
+        kind = type(value)
+        if issubclass(kind, type):
+            if (vars(value).get("__module__"), value.__name__) == (module, name):
+                pending += vars(value).items()
+        elif kind is staticmethod or kind is classmethod:
+            pending.append((name, value.__func__))
+        elif kind is property:
+            pending.append((name, value.fget))
+        elif kind is FunctionType and "__wrapped__" not in vars(value):
+            code = value.__code__
+            origin = value.__globals__.get("__name__"), value.__globals__.get("__file__")
+            if code.co_name == name and origin == (module, code.co_filename):
+                yield code
+        elif callable(value):
+            pending.append((name, getattr_static(value, "__wrapped__", None)))
+
+
+def _with_nested(code: CodeType) -> Iterator[CodeType]:
+    yield code
+    for constant in code.co_consts:
+        if isinstance(constant, CodeType):
+            yield from _with_nested(constant)
+
+
+def _behaviour(value: object) -> object:
+    """Code or a constant in a form that can be compared, without the positions in its file."""
+    if isinstance(value, CodeType):
+        return value.co_code, value.co_names, value.co_varnames, _behaviour(value.co_consts)
+    if isinstance(value, tuple | frozenset):
+        return type(value)(map(_behaviour, value))
+    return repr(value) if isinstance(value, float | complex) else value  # NaN differs from itself

@@ -1,0 +1,122 @@
+"""Unpacks the files of an application into a folder, which the processes of one user share.
+
+Each process has a shared lock on the folder that it uses, and only one with an exclusive lock
+removes a folder. A killed process loses its lock, so the next one clears up after it.
+
+A process compares a folder with the digest before it uses it. So it does not matter whether another
+process is still writing it, has crashed, or has changed it: the newcomer then makes its own.
+"""
+
+from __future__ import annotations
+
+import os
+import shutil
+import tempfile
+import weakref
+from collections.abc import Callable
+from contextlib import suppress
+from pathlib import Path
+from stat import S_ISREG
+from typing import Final
+
+from paxos_ray import system
+from paxos_ray.durable.source.pieces import MAX_BYTES, SourceFiles
+from paxos_ray.wire.errors import StorageError
+
+_PREFIX: Final = "paxos-ray-source-"
+
+_FILE_MODE: Final = 0o700
+"""All files are executable, so that scripts work. Their real modes are no part of a version, since
+they differ between checkouts and installations."""
+
+
+class Folder:
+    """The folder `path` exists as long as this object does."""
+
+    def __init__(self, path: Path, lock: int) -> None:
+        self.path = path
+        finalizer = weakref.finalize(self, _release, path, lock, os.getpid())
+        finalizer.atexit = False  # threads and exit handlers may still import from it
+
+
+def unpacked(digest: str, fetch: Callable[[], SourceFiles], parent: Path | None = None) -> Folder:
+    """A private folder with the files of this digest, in `parent` or among the temporary files.
+    It calls `fetch` unless there is one already. Raises `StorageError`, and as `fetch` does."""
+    parent = Path(parent or tempfile.gettempdir()).resolve()
+    prefix = f"{_PREFIX}{digest[:16]}-"
+    paths = sorted(parent.glob(f"{_PREFIX}*"))
+    folder = _reuse([path for path in paths if path.name.startswith(prefix)], digest)
+    for path in paths:
+        _remove_if_unused(path)
+    if folder is not None:
+        return folder
+    files = fetch()
+    if files.digest != digest or not all(map(_stays_inside, files.contents)):
+        raise StorageError(parent, "the deployed files are damaged, so they were not unpacked")
+    try:
+        return _write(files, parent, prefix)
+    except OSError as error:
+        why = f"the deployed files cannot be unpacked: {error.strerror or error}"
+    raise StorageError(parent, why)  # outside of the handler, whose traceback keeps the folder
+
+
+def _stays_inside(name: str) -> bool:
+    return "\0" not in name and {"", ".", ".."}.isdisjoint(name.split("/"))
+
+
+def _reuse(paths: list[Path], digest: str) -> Folder | None:
+    for path in paths:
+        with suppress(OSError):
+            lock = system.lock_private_folder(path, is_shared=True)
+            folder = Folder(path, lock)
+            if _has_files(path, digest):
+                return folder
+    return None
+
+
+def _has_files(path: Path, digest: str) -> bool:
+    """Whether a folder has just the files of this digest, apart from Python's caches."""
+    contents = {}
+    size = 0
+    for folder, folders, names in os.walk(path):
+        folders[:] = [name for name in folders if name != "__pycache__"]
+        if any(Path(folder, name).is_symlink() for name in folders):
+            return False
+        for name in names:
+            file = Path(folder, name)
+            status = file.lstat()
+            size += status.st_size
+            if size > MAX_BYTES or not S_ISREG(status.st_mode):
+                return False
+            contents[file.relative_to(path).as_posix()] = file.read_bytes()
+    return SourceFiles(contents).digest == digest
+
+
+def _write(files: SourceFiles, parent: Path, prefix: str) -> Folder:
+    parent.mkdir(parents=True, exist_ok=True)
+    folder = None
+    while folder is None:
+        path = Path(tempfile.mkdtemp(prefix=prefix, dir=parent))
+        with suppress(BlockingIOError, FileNotFoundError):  # another process took it for unused
+            folder = Folder(path, system.lock_private_folder(path, is_shared=True))
+    for name, content in files.contents.items():
+        file = folder.path / name
+        file.parent.mkdir(parents=True, exist_ok=True)
+        with open(file, "xb", opener=lambda new, flags: os.open(new, flags, _FILE_MODE)) as stream:
+            stream.write(content)
+    return folder
+
+
+def _release(path: Path, lock: int, owner: int) -> None:
+    if os.getpid() == owner:  # a forked child may have closed the descriptor, and reused its number
+        os.close(lock)
+        _remove_if_unused(path)
+
+
+def _remove_if_unused(path: Path) -> None:
+    with suppress(OSError):
+        lock = system.lock_private_folder(path, is_shared=False)
+        try:
+            shutil.rmtree(path, ignore_errors=True)
+        finally:
+            os.close(lock)

@@ -1,0 +1,87 @@
+"""The options of a deployment from source."""
+
+from __future__ import annotations
+
+import os
+from collections.abc import Iterable
+from dataclasses import dataclass
+from pathlib import PurePosixPath
+
+from paxos_ray.wire.errors import InvalidArgument
+
+_Name = str | os.PathLike[str]
+
+
+@dataclass(frozen=True, init=False)
+class Source:
+    """Adjusts the files of a deployment: `island.actors(name, cls, source=Source(...))`.
+
+    A deployment from source has the top-level package or module of the class with its data files,
+    and your other packages and modules that these import. It can have 64 MiB in 10,000 files.
+
+    It leaves out hidden files, caches, virtual environments, and links that lead outside. It also
+    leaves out logs (`*.log`), databases (`*.db`, `*.sqlite`, `*.sqlite3`, `*.duckdb`) and the usual
+    files with secrets (`*.env`, `*.pem`, `*.key`, `*.p12`, `*.pfx`). To deploy such a file, give
+    `include` its path, or a pattern that does not end with `*`.
+
+    - `include`: further packages or modules by name, such as those that only strings refer to; or
+      further files and folders, such as `"configs/*.yaml"`.
+    - `exclude`: files and folders to leave out, even if they are included. A pattern without a
+      slash applies at any depth, such as `"tests"` or `"*.csv"`.
+    - `shared`: the names of modules or packages that cannot run twice in a process. Pinned runs use
+      their current version.
+
+    Each takes one value or several. Paths are relative to the folder that has the top-level package
+    of the class, and `**` stands for any number of folders. Raises `InvalidArgument`.
+    """
+
+    include: tuple[str, ...]
+    exclude: tuple[str, ...]
+    shared: tuple[str, ...]
+
+    def __init__(
+        self,
+        include: _Name | Iterable[_Name] = (),
+        exclude: _Name | Iterable[_Name] = (),
+        shared: str | Iterable[str] = (),
+    ) -> None:
+        object.__setattr__(self, "include", _patterns("include", include))
+        object.__setattr__(self, "exclude", _patterns("exclude", exclude))
+        object.__setattr__(self, "shared", _strings("shared", shared))
+        for name in self.shared:
+            if not is_module_name(name):
+                raise InvalidArgument(
+                    f"shared takes the names of modules, such as 'shop.metrics', not {name!r}"
+                )
+
+
+def is_module_name(name: str) -> bool:
+    """Whether an `import` statement could have this name."""
+    return all(part.isidentifier() for part in name.split("."))
+
+
+def _strings(option: str, given: object) -> tuple[str, ...]:
+    values = (
+        given if isinstance(given, Iterable) and not isinstance(given, str | bytes) else [given]
+    )
+    strings = []
+    for value in values:
+        string = os.fspath(value) if isinstance(value, os.PathLike) else value
+        if not isinstance(string, str) or not string or "\0" in string:
+            raise InvalidArgument(f"{option} takes a name or a list of names, not {value!r}")
+        strings.append(str(string))
+    # The order of a set differs between processes, which must agree on the deployment.
+    return tuple(sorted(strings) if isinstance(given, set | frozenset) else strings)
+
+
+def _patterns(option: str, given: object) -> tuple[str, ...]:
+    patterns = _strings(option, given)
+    for pattern in patterns:
+        path = PurePosixPath(pattern)
+        if path.is_absolute() or ".." in path.parts or not path.parts or "\\" in pattern:
+            raise InvalidArgument(
+                f"{option} has {pattern!r}, which is no relative path within the folder that has "
+                "the class's top-level package. Write it like 'configs/*.yaml', and move files "
+                "from elsewhere into that folder"
+            )
+    return patterns

@@ -1,0 +1,119 @@
+"""The files of an application, and the tree of pieces in which a store has them.
+
+The children of the root are *listings*. A listing has names as its data, and their files as its
+children. A checksum of its name assigns a file to a listing, so a release that changes, adds or
+removes one file leaves all other listings as they are. A file has its first bytes as its data, and
+the rest in its children. Digests cover the data before compression, which differs between machines.
+"""
+
+from __future__ import annotations
+
+import os
+from collections.abc import Callable, Iterable
+from dataclasses import dataclass, field
+from functools import cached_property
+from hashlib import sha256
+from typing import Final, NamedTuple
+from zlib import crc32
+
+from paxos_ray.machines.actors.schema.source_rows import Piece, children_of
+from paxos_ray.wire.errors import UpgradeNeeded
+
+MAX_BYTES: Final = 64 << 20
+MAX_FILES: Final = 10_000
+
+_FORMAT: Final = b"source 1"
+_LISTINGS: Final = 32
+_PIECE_BYTES: Final = 256 << 10
+
+ReadPieces = Callable[[Iterable[str]], dict[str, Piece]]
+"""Returns the pieces with these digests, by digest."""
+
+
+class Tree(NamedTuple):
+    """The digest of the `root`, those of the `files` by name, and all `pieces` by digest."""
+
+    root: str
+    files: dict[str, str]
+    pieces: dict[str, Piece]
+
+
+@dataclass(frozen=True)
+class SourceFiles:
+    """The `contents` of files by their names, which are relative to one entry of `sys.path`."""
+
+    contents: dict[str, bytes] = field(repr=False)
+
+    @property
+    def digest(self) -> str:
+        """The digest of all names and contents, in hex."""
+        return self.tree.root
+
+    @property
+    def digests(self) -> dict[str, str]:
+        """The digest of each file's content, by name."""
+        return self.tree.files
+
+    @property
+    def packages(self) -> list[str]:
+        """The sorted names of the top-level packages and modules. A folder of data is neither."""
+        modules = filter(None, map(module_of, self.contents))
+        return sorted({module.partition(".")[0] for module in modules})
+
+    @cached_property
+    def tree(self) -> Tree:
+        """The files as pieces, which are not compressed."""
+        pieces: dict[str, Piece] = {}
+
+        def add(data: bytes, children: Iterable[str] = ()) -> str:
+            piece = Piece(bytes.fromhex("".join(children)), data)
+            digest = digest_of(piece)
+            pieces[digest] = piece
+            return digest
+
+        files = {}
+        listings: dict[int, dict[bytes, str]] = {}
+        for name, content in sorted(self.contents.items()):
+            starts = range(_PIECE_BYTES, len(content), _PIECE_BYTES)
+            rest = [add(content[start : start + _PIECE_BYTES]) for start in starts]
+            files[name] = add(content[:_PIECE_BYTES], rest)
+            encoded = os.fsencode(name)
+            listings.setdefault(crc32(encoded) % _LISTINGS, {})[encoded] = files[name]
+        listed = [add(b"\0".join(each), each.values()) for _, each in sorted(listings.items())]
+        return Tree(add(_FORMAT, listed), files, pieces)
+
+
+def module_of(name: str) -> str | None:
+    """The name of the module in the file with this name; None for a file of data."""
+    path, _, suffix = name.partition(".")
+    if "/" in suffix or not (suffix == "py" or name.endswith(".so")):
+        return None
+    return path.removesuffix("/__init__").replace("/", ".")
+
+
+def digest_of(piece: Piece) -> str:
+    """The digest of a piece that is not compressed, in hex."""
+    return sha256(b"%d %b%b" % (len(piece.children), piece.children, piece.data)).hexdigest()
+
+
+def read_listings(read: ReadPieces, digest: str) -> dict[str, str]:
+    """The `SourceFiles.digests` of the source with this digest. Raises `UpgradeNeeded`."""
+    root = read([digest])[digest]
+    if root.data != _FORMAT:
+        raise UpgradeNeeded("a later release of paxos_ray has stored these files: install it")
+    files: list[tuple[str, str]] = []
+    for listing in read(children_of(root)).values():
+        files += zip(os.fsdecode(listing.data).split("\0"), children_of(listing), strict=True)
+    return dict(sorted(files))
+
+
+def read_files(read: ReadPieces, digest: str) -> SourceFiles:
+    """The files of the source with this digest. Raises `UpgradeNeeded`."""
+    files = read_listings(read, digest)
+    first = read(files.values())
+    rest = read(child for piece in first.values() for child in children_of(piece))
+    contents = {}
+    for name, file in files.items():
+        pieces = first[file], *(rest[child] for child in children_of(first[file]))
+        contents[name] = b"".join(piece.data for piece in pieces)
+    return SourceFiles(contents)

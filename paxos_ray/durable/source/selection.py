@@ -1,0 +1,189 @@
+"""Chooses the files of a deployment from source. It imports nothing, and runs none of them."""
+
+from __future__ import annotations
+
+import logging
+import sys
+from contextlib import suppress
+from importlib.machinery import ModuleSpec, PathFinder
+from pathlib import Path
+
+from paxos_ray.durable.source.changed_files import check_unchanged
+from paxos_ray.durable.source.file_search import FileSearch
+from paxos_ray.durable.source.import_scan import imported_packages
+from paxos_ray.durable.source.options import Source, is_module_name
+from paxos_ray.durable.source.pieces import SourceFiles as SourceFiles
+from paxos_ray.durable.source.pieces import module_of
+from paxos_ray.machines.errors import InvalidClass
+from paxos_ray.machines.pickling.user_modules import is_installed, is_on_every_node
+from paxos_ray.wire.errors import InvalidArgument
+
+log = logging.getLogger("paxos_ray")
+
+_MAIN = "__main__", "__mp_main__"
+_MOVE = "Define it at the top level of a module, and import it from there"
+
+
+def has_source(cls: type) -> bool:
+    """Whether a host could import this class from a copy of its files."""
+    return _why_no_source(cls) is None
+
+
+def select_files(cls: type, options: Source) -> SourceFiles:
+    """The files that `Source` describes. Raises `InvalidClass`, `InvalidArgument`, `TooLarge`."""
+    if (reason := _why_no_source(cls)) is not None:
+        raise InvalidClass(f"{cls.__qualname__} cannot be deployed from source: {reason}")
+    try:
+        selection = _Selection(cls.__module__, options)
+        files = selection.read()
+        _check_modules(cls, files, options, selection.search)
+        check_unchanged(cls, files, selection.search.paths)
+    except OSError as error:
+        raise InvalidClass(
+            f"a file of {cls.__qualname__} cannot be read: {error}. If hosts do not need it, leave "
+            "it out with source=Source(exclude=[...])"
+        ) from None
+    if left_out := sorted(selection.search.left_out - files.contents.keys()):
+        log.warning(
+            "%s is deployed without these databases, possible secrets, or links that lead outside: "
+            "%.1000s. Name such a file in Source(include=[...]) to store it in the island, or in "
+            "exclude to end this warning. A link must be replaced by a copy",
+            cls.__qualname__,
+            ", ".join(left_out),
+        )
+    return files
+
+
+def _why_no_source(cls: type) -> str | None:
+    name = cls.__module__
+    module = sys.modules.get(name)
+    file = getattr(module, "__file__", None)
+    if name in _MAIN:
+        return f"it is defined in __main__, which is the running script or a notebook. {_MOVE}"
+    if "<locals>" in cls.__qualname__:
+        return f"it is defined in a function. {_MOVE}"
+    if is_on_every_node(name):
+        return f"its module {name} is no part of your application. {_MOVE}"
+    if not isinstance(file, str):
+        return f"its module {name} was not imported from a file. {_MOVE}"
+    if not file.endswith((".py", ".so")) or not Path(file).is_file():
+        return f"{file} is gone, in an archive, or only bytecode. Install it as ordinary files"
+    if not hasattr(module, cls.__qualname__.partition(".")[0]):
+        return f"its module {name} does not have it under that name. {_MOVE}"
+    if module_of(_name_and_top(name)[0]) != name:
+        return f"the name of its module {name} does not fit the path {file}. {_MOVE}"
+    return None
+
+
+def _name_and_top(module: str) -> tuple[str, Path]:
+    """The name of a module's file in a deployment, and the path of its top-level package or module.
+    An editable installation can give that package a folder of any name."""
+    file = Path(sys.modules[module].__file__ or "").absolute()
+    depth = module.count(".") + file.name.startswith("__init__.")
+    if not 0 < depth < len(file.parents):
+        return file.name, file
+    top = file.parents[depth - 1]
+    return f"{module.partition('.')[0]}/{file.relative_to(top)}", top
+
+
+def _check_modules(cls: type, files: SourceFiles, options: Source, search: FileSearch) -> None:
+    name, _ = _name_and_top(cls.__module__)
+    if search.is_excluded(name):
+        raise InvalidArgument(f"exclude leaves out {name}, which defines {cls.__qualname__}")
+    if name not in files.contents:
+        raise InvalidClass(
+            f"{cls.__qualname__} cannot be deployed from source: {name} lies in a virtual "
+            f"environment, or behind a link that leads out of {search.root}. Install a copy of it"
+        )
+    modules = [f"{module}." for module in map(module_of, files.contents) if module]
+    for shared in options.shared:
+        if not any(module.startswith(f"{shared}.") for module in modules):
+            raise InvalidArgument(
+                f"shared has {shared!r}, which is no module of the deployed packages "
+                f"({', '.join(files.packages)}). Other installed packages are always shared"
+            )
+
+
+class _Selection:
+    """The package of a module, the included files, and the user's packages that they import."""
+
+    def __init__(self, module: str, options: Source) -> None:
+        package = module.partition(".")[0]
+        _, top = _name_and_top(module)
+        self.search = FileSearch(top.parent, options.exclude)
+        self._unadded: dict[str, list[Path]] = {}  # the user's paths of each name seen so far
+        is_namespace = top.is_dir() and not any(top.glob("__init__.*"))
+        self._add(package, [top, *self._user_paths(package)] if is_namespace else [top])
+        for included in options.include:
+            self._include(included)
+
+    def read(self) -> SourceFiles:
+        """Read the files, and follow their imports."""
+        contents: dict[str, bytes] = {}
+        while unread := sorted(self.search.paths.keys() - contents.keys()):
+            self.search.check_size()
+            for name in unread:
+                contents[name] = self.search.paths[name].read_bytes()
+                if name.endswith(".py"):
+                    for package in sorted(imported_packages(contents[name], self._is_wanted)):
+                        self._add(package, self._user_paths(package))
+        return SourceFiles(dict(sorted(contents.items())))
+
+    def _is_wanted(self, package: str) -> bool:
+        return bool(self._user_paths(package))
+
+    def _user_paths(self, package: str) -> list[Path]:
+        """The paths of a top-level package or module of the user, unless they were added."""
+        if package not in self._unadded:
+            paths = self._locate(package)
+            self._unadded[package] = [path for path in paths if not is_installed(path)]
+        return self._unadded[package]
+
+    def _add(self, package: str, paths: list[Path]) -> None:
+        self._unadded[package] = []
+        if self.search.is_excluded(package):
+            return
+        for path in paths:
+            if not path.exists():
+                raise InvalidClass(
+                    f"{path} is in an archive, so it cannot be deployed. Install it as ordinary "
+                    f"files; or if the nodes have it, pass source=Source(exclude={package!r})"
+                )
+            self.search.add(package if path.is_dir() else path.name, path)
+
+    def _include(self, included: str) -> None:
+        if self.search.add_matches(included):
+            return
+        package, *inner = included.split(".")
+        paths = self._locate(package) if is_module_name(included) else []
+        modules = [path.joinpath(*inner) for path in paths]
+        if not any(each.exists() or each.with_suffix(".py").exists() for each in modules):
+            raise InvalidArgument(
+                f"include has {included!r}, which is no module of the application, and matches no "
+                f"file within {self.search.root}. Paths are relative to that folder, and links "
+                "must not lead out of it: move or copy the files there"
+            )
+        self._add(package, paths)
+
+    def _locate(self, package: str) -> list[Path]:
+        """The file or the folders from which a new import would take a top-level name."""
+        if package in _MAIN or is_on_every_node(package):
+            return []
+        spec = _find_spec(package) or PathFinder.find_spec(package, [str(self.search.root)])
+        if spec is None:
+            return []
+        if spec.origin is not None and spec.has_location:
+            file = Path(spec.origin).absolute()
+            return [file if spec.submodule_search_locations is None else file.parent]
+        # Python takes any folder for a namespace package, such as the logs of a missing library.
+        folders = [Path(each).absolute() for each in spec.submodule_search_locations or ()]
+        return [folder for folder in folders if any(folder.rglob("*.py"))]
+
+
+def _find_spec(package: str) -> ModuleSpec | None:
+    """Unlike `importlib.util.find_spec`, this ignores the modules that are imported or mocked."""
+    for finder in sys.meta_path:
+        with suppress(ImportError, AttributeError):  # it refuses the name, or is of an older kind
+            if (spec := finder.find_spec(package, None)) is not None:
+                return spec
+    return None

@@ -1,0 +1,44 @@
+"""The methods of the store of durable actors that read the files of deployments."""
+
+from __future__ import annotations
+
+from paxos_ray.machines.actors.methods.answer_size import LOAD_BYTES, take
+from paxos_ray.machines.actors.methods.base import StoreBase
+from paxos_ray.machines.actors.schema.rows import plain
+from paxos_ray.machines.actors.schema.source_rows import Piece
+from paxos_ray.machines.errors import UnknownObject
+from paxos_ray.machines.level import Feature
+from paxos_ray.machines.standard.method_spec import query, since
+from paxos_ray.machines.values.argument_kinds import TEXT, list_of
+from paxos_ray.machines.values.paged_snapshot import Fields
+
+
+class SourceMethods(StoreBase):
+    """A base of `ActorStore`."""
+
+    __slots__ = ()
+
+    @since(Feature.SOURCE)
+    @query(digests=list_of(TEXT))
+    def missing_pieces(self, digests: list[str]) -> list[str]:
+        """Those of the digests whose pieces the store lacks."""
+        return [digest for digest in digests if digest not in self._tables.source_uses]
+
+    @since(Feature.SOURCE)
+    @query(digests=list_of(TEXT))
+    def pieces(self, digests: list[str]) -> list[Fields]:
+        """The `Piece` of each of the first digests, until these have `LOAD_BYTES`."""
+        pieces, _, _ = take(map(self._piece, digests), _size_of, LOAD_BYTES)
+        return plain(pieces)
+
+    def _piece(self, digest: str) -> Piece:
+        piece = self._tables.source_pieces.get(digest)
+        if piece is None:
+            raise UnknownObject(
+                f"the actors {self.name!r} no longer have the files of this version"
+            )
+        return piece
+
+
+def _size_of(piece: Piece) -> int:
+    return len(piece.children) + len(piece.data)

@@ -1,0 +1,59 @@
+"""The sources of a group's deployments: a part of `ActorStore`.
+
+Each piece counts the deployments and the other pieces that name it, and is removed with the last
+of them. So the store never has a piece without all of its descendants.
+"""
+
+from __future__ import annotations
+
+from paxos_ray.machines.actors.schema.source_rows import Piece, children_of
+from paxos_ray.machines.actors.tables import Tables
+from paxos_ray.machines.actors.turns.uploads import Uploads
+from paxos_ray.machines.errors import AlreadyDeployed
+
+
+class Sources:
+    """The pieces of the current, the previous and the kept deployments."""
+
+    __slots__ = ("_pieces", "_uses")
+
+    def __init__(self, tables: Tables) -> None:
+        self._pieces = tables.source_pieces
+        self._uses = tables.source_uses
+
+    def retain(self, root: str, uploads: Uploads, group: str) -> None:
+        """Keep a source for one more deployment, and take its new pieces from the group's uploads.
+        If one is missing, it raises `AlreadyDeployed` and changes nothing."""
+        new: dict[str, Piece] = {}
+        pending = [root]
+        while pending:
+            digest = pending.pop()
+            if digest in new or digest in self._uses:
+                continue
+            piece = uploads.get(group, digest)
+            if piece is None:
+                raise AlreadyDeployed("the island lacks some files of this deployment: repeat it")
+            new[digest] = piece
+            pending += children_of(piece)
+        uploads.remove(group, list(new))
+        self._count(root, 1)
+        for digest, piece in new.items():
+            self._pieces.put(digest, piece)
+            for child in children_of(piece):
+                self._count(child, 1)
+
+    def release(self, root: str) -> None:
+        """Undo one `retain`, and remove the pieces that nothing needs any more."""
+        pending = [root]
+        while pending:
+            digest = pending.pop()
+            uses = self._count(digest, -1)
+            piece = None if uses > 0 else self._pieces.pop(digest)
+            if piece is not None:
+                pending += children_of(piece)
+
+    def _count(self, digest: str, change: int) -> int:
+        (before,) = self._uses.pop(digest) or (0,)
+        if before + change > 0:
+            self._uses.put(digest, (before + change,))
+        return before + change

@@ -1,0 +1,99 @@
+"""The folders into which processes unpack the files of deployments."""
+
+import os
+import subprocess
+import sys
+from concurrent.futures import ThreadPoolExecutor
+
+import pytest
+
+from paxos_ray import StorageError
+from paxos_ray.durable.source.folders import unpacked
+from paxos_ray.durable.source.pieces import SourceFiles
+
+FILES = SourceFiles({"shop/a.py": b"a = 1", "shop/run.sh": b"#!/bin/sh\n"})
+OTHER = SourceFiles({"b.py": b""})
+
+
+def unpack(parent, files=FILES):
+    return unpacked(files.digest, lambda: files, parent)
+
+
+def contents_of(folder):
+    files = (path for path in folder.path.rglob("*") if path.is_file())
+    return {str(path.relative_to(folder.path)): path.read_bytes() for path in files}
+
+
+def test_a_folder_is_shared_and_goes_with_its_last_user(tmp_path):
+    first = unpack(tmp_path)
+    assert contents_of(first) == FILES.contents
+    assert first.path.stat().st_mode & 0o777 == 0o700
+    assert (first.path / "shop/run.sh").stat().st_mode & 0o100
+    (first.path / "shop/__pycache__").mkdir()
+    (first.path / "shop/__pycache__/a.pyc").touch()
+    second = unpacked(FILES.digest, pytest.fail, tmp_path)
+    del first
+    unpack(tmp_path, OTHER)
+    assert list(tmp_path.iterdir()) == [second.path]
+    del second
+    assert not list(tmp_path.iterdir())
+
+
+@pytest.mark.parametrize(
+    "damage",
+    [
+        lambda path: (path / "shop/a.py").write_text("a = 2"),
+        lambda path: (path / "shop/a.py").unlink(),
+        lambda path: (path / "shop/new.py").touch(),
+        lambda path: (path / "link").symlink_to(path / "shop"),
+        lambda path: os.mkfifo(path / "pipe"),
+        lambda path: path.chmod(0o777),
+    ],
+)
+def test_a_changed_folder_is_not_used_again(tmp_path, damage):
+    first = unpack(tmp_path)
+    damage(first.path)
+    second = unpack(tmp_path)
+    assert first.path.exists() and second.path != first.path
+    assert contents_of(second) == FILES.contents
+
+
+@pytest.mark.parametrize("name", ["../out", "a/../../out", "{}/out", "", "a//b", "a\0", "file/a"])
+def test_a_bad_name_leaves_nothing_behind(tmp_path, name):
+    with pytest.raises(StorageError):
+        unpack(tmp_path, SourceFiles({"file": b"", name.format(tmp_path): b""}))
+    assert not list(tmp_path.iterdir())
+
+
+def test_other_files_than_those_of_the_digest_are_refused(tmp_path):
+    with pytest.raises(StorageError, match="damaged"):
+        unpacked(FILES.digest, lambda: OTHER, tmp_path)
+
+
+def test_many_users_come_and_go_at_once(tmp_path):
+    def is_complete(files):
+        return contents_of(unpack(tmp_path, files)) == files.contents
+
+    with ThreadPoolExecutor(8) as pool:
+        assert all(pool.map(is_complete, [FILES, OTHER] * 100))
+
+
+KILLED = """
+import os, sys
+from paxos_ray.durable.source.folders import SourceFiles, unpacked
+
+files = SourceFiles({"killed.py": b""})
+folder = unpacked(files.digest, lambda: files, sys.argv[1])
+if os.fork() == 0:
+    del folder
+    sys.exit()
+os.wait()
+os.kill(os.getpid(), 9)
+"""
+
+
+def test_a_folder_outlives_a_forked_child_and_is_swept_after_a_kill(tmp_path):
+    subprocess.run([sys.executable, "-c", KILLED, tmp_path], check=False)
+    assert list(tmp_path.glob("*/killed.py"))
+    folder = unpack(tmp_path)
+    assert list(tmp_path.iterdir()) == [folder.path]

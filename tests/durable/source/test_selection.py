@@ -1,0 +1,256 @@
+"""The choice of an application's files."""
+
+import importlib
+import os
+import shutil
+import sys
+from pathlib import Path
+from unittest import mock
+
+import pytest
+
+from paxos_ray import InvalidArgument, InvalidClass, Source, TooLarge
+from paxos_ray.durable.source import file_search
+from paxos_ray.durable.source.selection import has_source, select_files
+from paxos_ray.machines.pickling import user_modules
+
+ORDERS = """
+import dataclasses, functools
+PRICE = 100
+
+@functools.cache
+def charge():
+    return "charged"
+
+@dataclasses.dataclass
+class Order:
+    def total(self):
+        return "total"
+"""
+BASE = {"kiosk/__init__.py": "", "kiosk/orders.py": ORDERS}
+
+
+def write(root, files):
+    for name, content in files.items():
+        (root / name).parent.mkdir(parents=True, exist_ok=True)
+        (root / name).write_bytes(content if isinstance(content, bytes) else content.encode())
+    importlib.invalidate_caches()
+
+
+def forget():
+    for name in [name for name in sys.modules if name.startswith("kiosk")]:
+        del sys.modules[name]
+
+
+@pytest.fixture
+def root(tmp_path, monkeypatch):
+    write(tmp_path / "src", BASE)
+    monkeypatch.syspath_prepend(tmp_path / "src")
+    monkeypatch.setattr(sys, "dont_write_bytecode", True)
+    yield tmp_path / "src"
+    forget()
+
+
+def select(module="kiosk.orders", **options):
+    return select_files(importlib.import_module(module).Order, Source(**options))
+
+
+def added(**options):
+    return select(**options).contents.keys() - BASE.keys()
+
+
+def test_imports_are_followed_without_running_them(root):
+    used = {
+        "kiosk/late.py": "def f():\n  import json, pytest, absent, kiosk_logs, kiosk_a\n",
+        "kiosk/text.py": "'import kiosk_unused'\nfrom .kiosk_unused import kiosk_unused",
+        "kiosk/data/prices.csv": "import kiosk_unused",
+        "kiosk/binary.py": b"\xff\0",
+        "kiosk_a.py": "from kiosk_b.inner import x\nraise SystemExit",
+        "kiosk_b/inner.py": "import kiosk_a",
+    }
+    write(root, used | {"kiosk_unused.py": "", "kiosk_logs/run.txt": ""})
+    with mock.patch.dict(sys.modules, kiosk_a=mock.Mock()):
+        assert added() == used.keys()
+    assert select().packages == ["kiosk", "kiosk_a", "kiosk_b"]
+
+
+@pytest.mark.parametrize(
+    "text",
+    [
+        b"\xef\xbb\xbfimport kiosk_a\r\n",
+        b"# coding: latin-1\n# \xe4\rimport kiosk_a\r",
+        b"import os as o, \\\r\n\tkiosk_a.b as c",
+        b"import os; from kiosk_a import(x)",
+        b"if x: from\tkiosk_a \\\n import*",
+        b"import kiosk_a\nprint 'a syntax error'",
+        b"import kiosk_a\n'an invalid escape: \\d'",
+    ],
+)
+def test_any_spelling_of_an_import_is_found(root, text):
+    write(root, {"kiosk/unused.py": text, "kiosk_a.py": ""})
+    assert "kiosk_a.py" in added()
+
+
+def test_the_digest_covers_only_names_and_contents(root, tmp_path, monkeypatch):
+    digest = select().digest
+    forget()
+    write(tmp_path / "copy", BASE)
+    (tmp_path / "copy/kiosk/orders.py").chmod(0o755)
+    (tmp_path / "current").symlink_to("copy")
+    monkeypatch.syspath_prepend(tmp_path / "current")
+    assert select().digest == digest
+    write(tmp_path / "copy", {"kiosk/empty": ""})
+    assert select().digest != digest
+
+
+def test_clutter_and_secrets_stay_behind_unless_they_are_named(root, caplog):
+    names = ".env .git/a __pycache__/a.pyc a.py~ env/pyvenv.cfg env/a.py a.log a.log.1 a.db-wal"
+    write(root / "kiosk", dict.fromkeys([*names.split(), "a.db", "prod.env"], ""))
+    os.mkfifo(root / "kiosk/pipe")
+    assert not added(exclude=["*.db", "*.env"]) and not caplog.text
+    assert not added(include=["kiosk", "kiosk/*", "**", "**/*.py"])
+    assert "kiosk/a.db, kiosk/prod.env." in caplog.text
+    assert added(include=["kiosk/*.db", "kiosk/.env"]) == {"kiosk/a.db", "kiosk/.env"}
+
+
+def test_only_links_that_stay_inside_are_followed(root, tmp_path):
+    write(tmp_path, {"outside/a": "", "src/common/a": "", "src/.env": "", "src/.aws/keys": ""})
+    targets = "../common", "../../outside", "../../outside/a", ".", "..", "gone", "6", "../.env"
+    for number, target in enumerate((*targets, "../.aws/keys")):
+        (root / f"kiosk/{number}").symlink_to(target)
+    assert added() == {"kiosk/0/a"}
+    with pytest.raises(InvalidArgument, match="links must not lead out"):
+        select(include="kiosk/1/a")
+
+
+def test_files_are_included_and_excluded(root):
+    used = {
+        "configs/a.yaml": "",
+        "[id].txt": "",
+        "kiosk_a/b.py": "import kiosk_b",
+        "kiosk_b.py": "",
+    }
+    unused = "configs/b.yaml", "configs/c.txt", "kiosk/x/y.csv", "kiosk/x/tests/a.py", "kiosk_c.py"
+    write(root, used | dict.fromkeys(unused, "import kiosk_c"))
+    include = Path("configs/*.yaml"), "./[id].txt", "kiosk_a.b"
+    exclude = "tests/", "kiosk/**/*.csv", "configs/b.*"
+    assert added(include=include, exclude=exclude, shared="kiosk_a") == used.keys()
+    assert "configs" not in select(include=include).packages
+
+
+def test_other_installed_packages_need_to_be_included(root, monkeypatch):
+    monkeypatch.setattr(user_modules, "_installed", lambda: (root,))
+    write(root, {"kiosk/__init__.py": "import kiosk_a", "kiosk_a.py": ""})
+    assert not added()
+    assert added(include="kiosk_a") == {"kiosk_a.py"}
+
+
+def test_a_namespace_package_has_all_its_folders(root, tmp_path, monkeypatch):
+    (root / "kiosk/__init__.py").unlink()
+    write(tmp_path, {"other/kiosk/more.py": ""})
+    monkeypatch.syspath_prepend(tmp_path / "other")
+    assert added() == {"kiosk/more.py"}
+
+
+@pytest.mark.parametrize("name", ["kiosk_a.py", "kiosk_a/__init__.py"])
+def test_a_class_can_be_in_a_top_level_module(root, name):
+    write(root, {name: ORDERS})
+    assert list(select("kiosk_a").contents) == [name]
+
+
+@pytest.mark.parametrize(
+    ("options", "message"),
+    [
+        ({"include": "configs/*.yaml"}, "matches no file"),
+        ({"include": "kiosk.yaml"}, "matches no file"),
+        ({"include": "json"}, "no module of the application"),
+        ({"include": "../a"}, "no relative path"),
+        ({"exclude": Path("/a")}, "no relative path"),
+        ({"include": None}, "takes a name"),
+        ({"exclude": [b"a"]}, "takes a name"),
+        ({"exclude": "*.py"}, "which defines Order"),
+        ({"shared": "kiosk/orders.py"}, "names of modules"),
+        ({"shared": "kiosk.order"}, "no module of the deployed"),
+    ],
+)
+def test_bad_options_are_refused(root, options, message):
+    with pytest.raises(InvalidArgument, match=message):
+        select(**options)
+
+
+@pytest.mark.parametrize(
+    ("members", "message"),
+    [
+        ({"__module__": "__main__"}, "script or a notebook"),
+        ({"__qualname__": "f.<locals>.Order"}, "in a function"),
+        ({"__module__": "absent"}, "not imported from a file"),
+        ({}, "does not have it"),
+    ],
+)
+def test_some_classes_have_no_source(members, message):
+    cls = type("Order", (), members)
+    assert not has_source(cls)
+    with pytest.raises(InvalidClass, match=message):
+        select_files(cls, Source())
+
+
+def test_an_archive_is_refused(root, tmp_path, monkeypatch):
+    write(tmp_path, {"zipped/kiosk_a.py": ORDERS, "src/kiosk/a.py": "import kiosk_a"})
+    monkeypatch.syspath_prepend(shutil.make_archive(tmp_path / "a", "zip", tmp_path / "zipped"))
+    for module in ("kiosk_a", "kiosk.orders"):
+        with pytest.raises(InvalidClass, match="in an archive"):
+            select(module)
+    assert added(exclude="kiosk_a") == {"kiosk/a.py"}
+
+
+def test_too_much_is_refused_before_it_is_read(root, monkeypatch):
+    write(root, {"kiosk/weights": ""})
+    os.truncate(root / "kiosk/weights", 65 << 20)
+    unread = mock.patch.object(Path, "read_bytes", pytest.fail)
+    with unread, pytest.raises(TooLarge, match=r"largest are kiosk/weights .*exclude"):
+        select()
+    monkeypatch.setattr(file_search, "MAX_FILES", 2)
+    with pytest.raises(TooLarge, match="Most are in kiosk"):
+        select()
+    assert not added(exclude="weights")
+
+
+@pytest.mark.parametrize("module", ["orders", "other"])
+@pytest.mark.parametrize("old", ['"charged"', '"total"', "100"])
+def test_a_file_that_is_newer_than_its_module_is_refused(root, monkeypatch, module, old):
+    monkeypatch.setattr(sys, "dont_write_bytecode", old != "100")  # only a cache has the variables
+    write(root, {"kiosk/other.py": ORDERS})
+    imported = importlib.import_module(f"kiosk.{module}")
+    write(root, {f"kiosk/{module}.py": ORDERS.replace(old, "25")})
+    with pytest.raises(InvalidClass, match=f"{module}.py has changed"):
+        select()
+    importlib.reload(imported)
+    assert not added(exclude="other.py")
+
+
+def test_a_class_from_before_a_new_import_is_refused(root):
+    old = importlib.import_module("kiosk.orders").Order
+    write(root, {"kiosk/orders.py": ORDERS.replace('"total"', "25")})
+    forget()
+    assert not added()
+    with pytest.raises(InvalidClass, match="has changed"):
+        select_files(old, Source())
+
+
+@pytest.mark.parametrize("has_cache", [False, True])
+def test_mocks_and_a_touch_are_no_changes(root, monkeypatch, has_cache):
+    monkeypatch.setattr(sys, "dont_write_bytecode", not has_cache)
+    before = select()
+    os.utime(root / "kiosk/orders.py", (1, 1))
+    with (
+        mock.patch.multiple("kiosk.orders", PRICE=1, charge=lambda: 1, functools=mock.MagicMock()),
+        mock.patch("kiosk.orders.Order.total", autospec=True),
+    ):
+        assert select() == before
+
+
+def test_rewritten_assertions_are_no_changes(root):
+    write(root, {"kiosk_test.py": ORDERS.replace('return "total"', "assert self")})
+    pytest.register_assert_rewrite("kiosk_test")
+    assert select("kiosk_test").packages == ["kiosk_test"]
+    assert "@pytest_ar" in vars(sys.modules["kiosk_test"])
