@@ -16,6 +16,7 @@ from typing import Any
 import paxos_ray
 from paxos_ray.core.log import Entry
 from paxos_ray.core.position import Position
+from paxos_ray.durable.source.pieces import SourceFiles
 from paxos_ray.machines import LEVEL, STANDARD, Replica, encode_pass, encode_raise, value_of
 from paxos_ray.machines.actors.runs.values import REFERENCES_MAP
 from paxos_ray.machines.actors.schema.holders import tag_of, with_holder
@@ -38,6 +39,7 @@ from paxos_ray.machines.level import Feature
 from paxos_ray.machines.operations import REGISTRY, encode_clock, encode_full, with_key
 from paxos_ray.machines.pickling.by_value import pack
 from paxos_ray.simulation.workloads.object_schedule import STATE_QUERIES
+from tests.durable.source.stores import SourceStore
 from tests.machines.actors.group import KEY, NAME, SLOT, WALL_MS, Store
 from tests.machines.conftest import ScriptedLog
 from tests.machines.shop import Shop
@@ -48,6 +50,8 @@ HERE = Path(__file__).parent
 FILES = sorted(HERE.glob("state-*.json"), key=lambda path: int(path.stem.removeprefix("state-")))
 LATER_MS = 200
 """After this time, in ms of log time, leases have ended, and timers have called their methods."""
+
+SOURCE = SourceFiles({"shop/__init__.py": b"", "shop/a.py": b"a = 1", "größe": bytes(300_000)})
 
 ACTOR_QUERIES = (
     ("backlog",),
@@ -404,6 +408,13 @@ def lost_signals(shop: Shop) -> None:
     assert "UnknownRun" in repr(shop.replica.query(REGISTRY, "messages.dead", (10,)))
 
 
+def sources(shop: Shop) -> None:
+    """Deploy files, and upload another version of them."""
+    store = SourceStore(shop)
+    store.release(SOURCE, 0)
+    store.upload(SourceFiles(SOURCE.contents | {"shop/a.py": b"a = 2"}))
+
+
 def _end_run(store: Store, commit: int, state: str, id: str) -> None:
     host, epoch = store.fetch("epoch", SLOT)
     run = RunRow(SLOT, KEY, id, "add", state, entries=(b"start",))
@@ -485,6 +496,7 @@ def main() -> None:
         retention,
         signal_keys,
         lost_signals,
+        sources,
     ):
         shop = Shop(ScriptedLog())
         shop.log.append(encode_raise(LEVEL, ()))

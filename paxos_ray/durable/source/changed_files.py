@@ -38,7 +38,8 @@ def check_unchanged(cls: type, files: SourceFiles, paths: Mapping[str, Path]) ->
         if vars(module).get("__file__") != str(path):
             continue
         is_of_class = module.__name__ == cls.__module__
-        if not is_of_class and path.stat().st_ctime < start:
+        is_replaced = is_of_class and vars(module).get(cls.__name__) is not cls
+        if not is_replaced and path.stat().st_ctime < start:
             continue
         members = vars(module) | ({cls.__name__: cls} if is_of_class else {})
         if _differs(path, files.contents[name], _loaded_code(module.__name__, members)):
@@ -52,7 +53,7 @@ def _differs(path: Path, content: bytes, loaded: Iterator[CodeType]) -> bool:
     try:
         compiled = compile(content, path, "exec", dont_inherit=True)
     except (SyntaxError, ValueError):
-        return True
+        return False  # it may only be a warning; otherwise the import on a host reports it
     cached = _outdated_cache(path)
     if cached is not None and _behaviour(cached) != _behaviour(compiled):
         return True

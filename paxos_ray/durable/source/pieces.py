@@ -73,7 +73,8 @@ class SourceFiles:
 
         files = {}
         listings: dict[int, dict[bytes, str]] = {}
-        for name, content in sorted(self.contents.items()):
+        for name in sorted(self.contents, key=os.fsencode):
+            content = self.contents[name]
             starts = range(_PIECE_BYTES, len(content), _PIECE_BYTES)
             rest = [add(content[start : start + _PIECE_BYTES]) for start in starts]
             files[name] = add(content[:_PIECE_BYTES], rest)

@@ -1,15 +1,17 @@
 """The choice of an application's files."""
 
 import importlib
+import math
 import os
 import shutil
 import sys
+import warnings
 from pathlib import Path
 from unittest import mock
 
 import pytest
 
-from paxos_ray import InvalidArgument, InvalidClass, Source, TooLarge
+from paxos_ray import InvalidArgument, InvalidClass, Source, TooLarge, system
 from paxos_ray.durable.source import file_search
 from paxos_ray.durable.source.selection import has_source, select_files
 from paxos_ray.machines.pickling import user_modules
@@ -254,3 +256,18 @@ def test_rewritten_assertions_are_no_changes(root):
     pytest.register_assert_rewrite("kiosk_test")
     assert select("kiosk_test").packages == ["kiosk_test"]
     assert "@pytest_ar" in vars(sys.modules["kiosk_test"])
+
+
+def test_a_file_from_before_the_program_is_not_compared(root, monkeypatch):
+    """Tracers replace code, and a cache can be from another build of Python."""
+    total = importlib.import_module("kiosk.orders").Order.total
+    total.__code__ = total.__code__.replace(co_consts=(None, "traced"))
+    monkeypatch.setattr(system, "program_start_time", lambda: math.inf)
+    assert not added()
+
+
+def test_a_warning_of_the_compiler_is_no_change(root):
+    write(root, {"kiosk/orders.py": ORDERS + "PATTERN = '\\d'"})
+    for action in ("ignore", "error"):
+        with warnings.catch_warnings(action=action):
+            assert not added()
