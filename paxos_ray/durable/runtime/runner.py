@@ -71,6 +71,7 @@ from paxos_ray.machines.pickling.by_value import LimitedBuffer, pack
 from paxos_ray.machines.pickling.changed_classes import receiver
 from paxos_ray.machines.pickling.converted import reduce_converted
 from paxos_ray.machines.pickling.exceptions import reduction
+from paxos_ray.machines.pickling.http_credentials import format_redacted
 from paxos_ray.machines.values.scalar_types import ATOMS
 
 MAX_KEPT_LOOPS = 1_000
@@ -192,7 +193,7 @@ class Runner:
             self._drop(instance)
             cause = error
             if not isinstance(cause, MachineError):
-                cause = OperationFailed(format_error(error))
+                cause = OperationFailed(format_redacted(error))
             if len(str(cause)) > _MAX_ERROR_LENGTH:
                 cause.args = (f"{str(cause)[:_MAX_ERROR_LENGTH]}…",)
             return self._failed(turn, cause, encode_error(cause), format_error(cause))
@@ -355,9 +356,9 @@ class Runner:
             raise
         except BaseException as error:  # noqa: BLE001 - unpickling can raise anything
             if migrations:
-                self._on_failed_migration(migrations[-1].digest, format_error(error))
+                self._on_failed_migration(migrations[-1].digest, format_redacted(error))
             raise MigrationFailed(
-                f"this {code.name} cannot be loaded: {format_error(error)}. Its state is kept: "
+                f"this {code.name} cannot be loaded: {format_redacted(error)}. Its state is kept: "
                 "deploy code that can load it, or delete the actor"
             ) from None
         instance.state = state
@@ -436,10 +437,10 @@ class Runner:
             except BaseException as error:  # noqa: BLE001 - a user's code may raise anything
                 if turn.is_cancelled:  # then the migration is not to blame
                     raise TurnCancelled(f"{name} was cancelled") from None
-                self._on_failed_migration(digest, f"{name} raised {format_error(error)}")
+                self._on_failed_migration(digest, f"{name} raised {format_redacted(error)}")
                 raise MigrationFailed(
-                    f"{name} raised {format_error(error)}. The state of this {self.code.name} is "
-                    "kept: deploy a corrected function of that name"
+                    f"{name} raised {format_redacted(error)}. The state of this {self.code.name} "
+                    "is kept: deploy a corrected function of that name"
                 ) from None
             if result is not None:
                 actor = result

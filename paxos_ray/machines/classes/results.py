@@ -24,6 +24,7 @@ from paxos_ray.machines.errors import (
 from paxos_ray.machines.pickling.by_value import pack
 from paxos_ray.machines.pickling.changed_classes import receiver, unpack_result
 from paxos_ray.machines.pickling.exceptions import pack_raised, raised_here, reduction, text_of
+from paxos_ray.machines.pickling.http_credentials import Redactor
 from paxos_ray.machines.pickling.result_size import result_size
 from paxos_ray.machines.pickling.structural_digest import structural_digest
 from paxos_ray.machines.replies import ERROR, RAISED, RESULT, Reply
@@ -104,10 +105,10 @@ def raised(error: BaseException) -> Reply:
     citizen, but not its type."""
     name, packed = type(error).__qualname__, pack_raised(error)
     lines = traceback.format_exception(type(error), error, _user_frames(error.__traceback__))
-    trace = "".join(lines)[-_MAX_TEXT_LENGTH:]
-    return Reply(
-        RAISED, (structural_digest(name), name, text_of(error)[:_MAX_TEXT_LENGTH], trace, packed)
-    )
+    redactor = Redactor(error)
+    text = redactor.text(text_of(error))[:_MAX_TEXT_LENGTH]
+    trace = redactor.text("".join(lines))[-_MAX_TEXT_LENGTH:]
+    return Reply(RAISED, (structural_digest(name), name, text, trace, packed))
 
 
 def value_of(reply: Reply) -> Any:

@@ -12,11 +12,18 @@ import asyncio
 from collections.abc import Callable
 from contextlib import suppress
 from functools import lru_cache
-from types import GetSetDescriptorType, MemberDescriptorType, new_class
+from types import new_class
 from typing import Any, Self
 
 from paxos_ray.machines.errors import OperationFailed, format_error
 from paxos_ray.machines.pickling.by_value import pack, unpack
+from paxos_ray.machines.pickling.exception_parts import (
+    HEAP_TYPE,
+    members_of,
+    new_exception,
+    set_members,
+)
+from paxos_ray.machines.pickling.http_credentials import Redactor
 from paxos_ray.machines.pickling.structural_digest import structural_digest
 from paxos_ray.machines.values.reprs import safe_repr
 from paxos_ray.released_names import keep_names
@@ -25,20 +32,22 @@ _TEXT = "__paxos_text__"
 _CHANGED = "__paxos_changed__"
 """Marks an exception that pickle alone would have changed."""
 
-_HEAP_TYPE = 1 << 9
-"""In `type.__flags__`: the class was made by a `class` statement, not in C."""
-
 _ENDS_PROCESS = (SystemExit, KeyboardInterrupt, GeneratorExit, asyncio.CancelledError)
 """A caller gets these as a plain `OperationFailed`, as they would end its process or task."""
 
 
 def pack_raised(error: BaseException) -> bytes:
     """The pickle of an exception, for `raised_here` at the caller; empty if there is none.
+    It lacks the credentials of HTTP requests.
 
     Earlier versions of this package read it as before: if calling the class fails, they raise a
     plain `OperationFailed`.
     """
     if isinstance(error, _ENDS_PROCESS):
+        return b""
+    try:
+        error = Redactor(error).error()
+    except BaseException:  # noqa: BLE001 - a user's class may raise anything
         return b""
     with suppress(BaseException):  # pickling can raise nearly anything
         if isinstance(error, Exception) and _survives_pickling(error):
@@ -69,11 +78,12 @@ def raised_here(packed: bytes, load: Callable[[bytes], Any] = unpack) -> Excepti
 def reduction(value: Any) -> tuple[Any, ...] | None:
     """How to pickle an exception, in the form of `object.__reduce__`; None if pickle alone does it
     right, and for all other values."""
-    return (
-        _special_reduction(value)
-        if isinstance(value, BaseException) and not _survives_pickling(value)
-        else None
-    )
+    if not isinstance(value, BaseException):
+        return None
+    error = Redactor(value).error()
+    if not _survives_pickling(error):
+        return _special_reduction(error)
+    return None if error is value else tuple(error.__reduce_ex__(5))
 
 
 def _special_reduction(error: BaseException) -> tuple[Any, ...]:
@@ -105,7 +115,7 @@ def _round_trip(error: BaseException) -> BaseException | None:
 
 def _survives_pickling(error: BaseException) -> bool:
     """Whether pickle restores it with the same `args` and attributes, or as its class defines."""
-    namespaces = [vars(cls) for cls in type(error).__mro__ if cls.__flags__ & _HEAP_TYPE]
+    namespaces = [vars(cls) for cls in type(error).__mro__ if cls.__flags__ & HEAP_TYPE]
     if not any(
         name in names for names in namespaces for name in ("__init__", "__new__", "__slots__")
     ):
@@ -124,7 +134,7 @@ def _survives_pickling(error: BaseException) -> bool:
 def _own_state(error: BaseException) -> Any:
     """Its `args` and attributes, except the `name` of an `AttributeError`, which pickle
     drops."""
-    members = _members(error)
+    members = members_of(error)
     members.pop("name", None)
     return error.args, vars(error), members
 
@@ -133,34 +143,15 @@ def _corrected(error: BaseException) -> tuple[Any, tuple[Any, ...], dict[str, An
     """Pickle's own reduction, after which `args` and the attributes outside of `__dict__` are set
     again, as the constructor changes them."""
     make, arguments, state = (*error.__reduce_ex__(5), None)[:3]
-    return make, arguments, {**(state or {}), **_members(error), "args": error.args}
-
-
-def _members(error: BaseException) -> dict[str, Any]:
-    """The attributes outside of `__dict__`: those in slots, and those of Python's own
-    exceptions."""
-    members: dict[str, Any] = {}
-    for cls in type(error).__mro__:
-        if cls in (BaseExceptionGroup, BaseException, object):
-            continue  # their attributes are made from `args`
-        for name, member in vars(cls).items():
-            if isinstance(member, MemberDescriptorType | GetSetDescriptorType):
-                with suppress(AttributeError):
-                    members[name] = member.__get__(error)
-    # `obj`, the object that lacks an attribute, is mostly the whole deployed object. Setting an
-    # attribute of an `OSError` to None is not the same as leaving it out.
-    left_out = ("__dict__", "__weakref__", "obj")
-    return {
-        name: value for name, value in members.items() if name not in left_out and value is not None
-    }
+    return make, arguments, {**(state or {}), **members_of(error), "args": error.args}
 
 
 State = tuple[tuple[Any, ...], str, dict[str, Any], dict[str, Any]]
-"""`args`, text, `__dict__`, and the result of `_members`."""
+"""`args`, text, `__dict__`, and the result of `members_of`."""
 
 
 def _state(error: BaseException) -> State:
-    return error.args, text_of(error), dict(vars(error)), _members(error)
+    return error.args, text_of(error), dict(vars(error)), members_of(error)
 
 
 def _portable(error: BaseException) -> State:
@@ -201,10 +192,10 @@ def _remade(
     """The exception with this state, made without its constructor, as an instance of `cls` and of
     `OperationFailed`. Pickles call this function by its name."""
     kind: Any = cls
-    error = _new(_combined_class(kind), args)
+    error = new_exception(_combined_class(kind), args)
     error.args = args
     vars(error).update(attributes)
-    _set_members(error, members)
+    set_members(error, members)
     with suppress(BaseException):  # the class may need an attribute that could not be pickled
         if str(error) == text:
             return error
@@ -214,30 +205,10 @@ def _remade(
 
 def view_as(cls: type[BaseException], error: BaseException) -> BaseException:
     """An instance of a subclass of the error's class, which shares the error's attributes."""
-    view = _new(cls, error.args)
+    view = new_exception(cls, error.args)
     view.__dict__ = vars(error)
-    _set_members(view, {**_members(error), "args": error.args})
+    set_members(view, {**members_of(error), "args": error.args})
     return view
-
-
-def _set_members(error: BaseException, members: dict[str, Any]) -> None:
-    for name, value in members.items():
-        with suppress(AttributeError, TypeError):  # some are read-only
-            object.__setattr__(error, name, value)
-
-
-def _new(cls: type[BaseException], args: tuple[Any, ...]) -> BaseException:
-    """An instance, made by the first of its bases that is written in C."""
-    native: Any = next(base for base in cls.__mro__ if _is_native(base))
-    try:
-        error: BaseException = native.__new__(cls, *args)
-    except Exception:  # noqa: BLE001 - `args` were changed after it was made
-        error = native.__new__(cls)
-    return error
-
-
-def _is_native(cls: type) -> bool:
-    return issubclass(cls, BaseException) and not cls.__flags__ & _HEAP_TYPE
 
 
 class _AlsoOperationFailed:
@@ -247,7 +218,7 @@ class _AlsoOperationFailed:
 
     def __new__(cls, *args: Any, **_: Any) -> Self:
         """Ray derives a class from that of an exception, and calls it with the exception."""
-        return _new(cls, args)  # type: ignore[arg-type, return-value]
+        return new_exception(cls, args)  # type: ignore[arg-type, return-value]
 
     def __init_subclass__(cls, **_: Any) -> None:
         """Does nothing: a user's class may register its subclasses."""

@@ -1,0 +1,223 @@
+"""Removes credentials and cookies from the errors of HTTP clients, before these are stored.
+
+Such an error keeps its request and its response, and its text has the URL. The application may
+still use these objects, so only copies are changed. The clients are known by the names of their
+classes, and are never imported.
+"""
+
+from __future__ import annotations
+
+import copy
+import re
+from collections.abc import Iterable, Iterator, Mapping
+from contextlib import suppress
+from typing import Any, Final
+
+from paxos_ray.machines.errors import format_error
+from paxos_ray.machines.pickling.exception_parts import members_of, new_exception, set_members
+from paxos_ray.machines.pickling.user_modules import is_user_module
+from paxos_ray.machines.values.scalar_types import ATOMS
+
+_CLIENTS: Final = "httpx", "httpx2", "requests"
+_MESSAGES: Final = "Request", "PreparedRequest", "Response", "Session"
+_HEADERS: Final = "Headers", "CaseInsensitiveDict"
+_COOKIES: Final = "Cookies", "RequestsCookieJar"
+_CONTAINERS: Final = list, tuple, set, frozenset
+
+_MASK: Final = "***"
+_MIN_SECRET_LENGTH: Final = 8  # a shorter one could be an ordinary part of a text
+
+_SECRET_NAME: Final = re.compile(
+    r"(?!.*(idempotency|page|continuation))"
+    r".*(authorization|authentication|auth|cookie2?|key|token|jwt|secret|password|passphrase"
+    r"|credentials?|signature|sig)",
+    re.IGNORECASE,
+)
+"""Matches the whole name of a header or a parameter that has a credential."""
+
+_USER_IN_URL: Final = re.compile(r'://[^\s/?#"]*@')
+_PARAMETER: Final = re.compile(r"""((?:^|[?&])([\w.-]{1,64})=)[^\s?&#'"<>\\]+""")
+_REFUSED_HEADER: Final = re.compile(r"""(header value:? )b?('[^'\n]*'|"[^"\n]*")""")
+_ERROR_IN_TRACEBACK: Final = re.compile(rf"\n({'|'.join(_CLIENTS)})\.[\w.]+: ")
+"""Of an error that it cannot pickle, Ray passes on only the traceback."""
+
+
+class Redactor:
+    """Knows the credentials in an error, in its causes, and in the errors that it contains. Unless
+    one of these comes from an HTTP client, it changes nothing."""
+
+    def __init__(self, error: BaseException) -> None:
+        self._error = error
+        found = list(_http_values(error))
+        self._is_needed = bool(found)
+        secrets = {secret for each in found for secret in _secrets_in(each)}
+        self._secrets = sorted(secrets, key=lambda secret: (-len(secret), secret))
+        self._copies: dict[int, Any] = {}
+        self._has_changed = False
+
+    def text(self, text: str) -> str:
+        """A text about the error, such as its traceback, without credentials."""
+        if not self._is_needed:
+            return text
+        redacted = _USER_IN_URL.sub("://", text)
+        redacted = _REFUSED_HEADER.sub(rf"\1{_MASK}", redacted)
+        for secret in self._secrets:  # a server or a wrapping error may quote them
+            redacted = redacted.replace(secret, _MASK)
+        redacted = _PARAMETER.sub(_masked_parameter, redacted)
+        self._has_changed |= redacted != text
+        return redacted
+
+    def error(self) -> BaseException:
+        """A copy of the error without credentials, or the error itself if it has none. Like a
+        pickle, the copy lacks the traceback and the causes."""
+        redacted: BaseException = self._copy(self._error) if self._is_needed else self._error
+        return redacted if self._has_changed else self._error
+
+    def _copy(self, value: Any) -> Any:
+        kind = type(value)
+        if kind is str:
+            return self.text(value)
+        if kind is bytes:
+            return self.text(value.decode("latin-1")).encode("latin-1")
+        if kind is dict:
+            return {key: self._copy(each) for key, each in value.items()}
+        if kind in _CONTAINERS:
+            return kind(map(self._copy, value))
+        if id(value) in self._copies:
+            return self._copies[id(value)]
+        if isinstance(value, BaseException):
+            return self._copy_error(value)
+        try:
+            return self._copy_object(value)
+        except Exception:  # noqa: BLE001 - what cannot be redacted is left out
+            self._has_changed = True
+            return None
+
+    def _copy_error(self, error: BaseException) -> BaseException:
+        args = self._copy(error.args)
+        duplicate = self._copies[id(error)] = new_exception(type(error), args)
+        vars(duplicate).update(self._copy(vars(error)))
+        set_members(duplicate, {**self._copy(members_of(error)), "args": args})
+        return duplicate
+
+    def _copy_object(self, value: Any) -> Any:
+        name = _client_class(value)
+        if name == "URL":
+            return type(value)(self.text(str(value)))
+        if name in _COOKIES:
+            self._has_changed |= bool(value)
+            return type(value)()
+        if name in _HEADERS:
+            headers = _header_items(value)
+            kept = [(key, self._copy(each)) for key, each in headers if not _is_secret(key)]
+            self._has_changed |= len(kept) < len(headers)
+            return type(value)(kept)
+        if next(_http_values(value), None) is None:
+            return value
+        return self._copy_holder(value) if _attributes(value) else value
+
+    def _copy_holder(self, value: Any) -> Any:
+        """A copy of a request or a response, or of a user's object that has one."""
+        duplicate = value if hasattr(value, "__del__") else copy.copy(value)
+        if duplicate is value:
+            raise TypeError("it cannot be copied without harm to the original")
+        if _client_class(value) == "Response":
+            vars(duplicate).pop("_cookies", None)  # a cache of httpx, which cannot be pickled
+        self._copies[id(value)] = duplicate
+        attributes = self._copy(_attributes(duplicate))
+        if _client_class(value):
+            if attributes.get("auth"):
+                attributes["auth"] = None
+                self._has_changed = True
+            if any(attributes.get("hooks", {}).values()):  # such as methods of `HTTPDigestAuth`
+                attributes["hooks"] = {event: [] for event in attributes["hooks"]}
+                self._has_changed = True
+        for name, each in attributes.items():
+            object.__setattr__(duplicate, name, each)
+        return duplicate
+
+
+def format_redacted(error: BaseException) -> str:
+    """The type and the text of an error, without the credentials of HTTP requests."""
+    return Redactor(error).text(format_error(error))
+
+
+def _is_secret(name: str | bytes) -> bool:
+    return _SECRET_NAME.fullmatch(_decoded(name)) is not None
+
+
+def _decoded(text: object) -> str:
+    return text.decode("latin-1") if isinstance(text, bytes) else str(text)
+
+
+def _masked_parameter(found: re.Match[str]) -> str:
+    beginning, name = found.groups()
+    return beginning + _MASK if _is_secret(name) else found[0]
+
+
+def _client_class(value: object) -> str:
+    """The name of the value's class, or of its nearest base, in an HTTP client; else empty."""
+    for cls in type(value).__mro__:
+        if str(cls.__module__).partition(".")[0] in _CLIENTS:
+            return cls.__name__
+    return ""
+
+
+def _header_items(headers: Any) -> list[tuple[Any, Any]]:
+    return list(headers.raw if hasattr(headers, "raw") else headers.items())
+
+
+def _secrets_in(value: object) -> Iterator[str]:
+    """The credentials in the value, if it is a set of headers."""
+    if _client_class(value) not in _HEADERS:
+        return
+    for name, content in _header_items(value):
+        if _is_secret(name):
+            text = _decoded(content).strip()
+            match _decoded(name).lower():
+                case "cookie":
+                    secrets = text.split("; ")
+                case "set-cookie":
+                    secrets = [text, text.partition(";")[0]]
+                case _:
+                    secrets = text.split(maxsplit=1)[-1:]  # without a scheme such as Bearer
+            yield from (each for each in secrets if len(each) >= _MIN_SECRET_LENGTH)
+
+
+def _http_values(root: object) -> Iterator[object]:
+    """The objects of HTTP clients that can be reached from a value, and the texts of their
+    tracebacks."""
+    seen = {}
+    left = [root]
+    while left:
+        value = left.pop()
+        if type(value) is str:
+            if _ERROR_IN_TRACEBACK.search(value):
+                yield value
+        elif type(value) not in ATOMS and id(value) not in seen:
+            seen[id(value)] = value
+            if _client_class(value):
+                yield value
+            with suppress(Exception):  # a user's class may raise anything
+                left.extend(_parts(value))
+
+
+def _parts(value: Any) -> Iterable[object]:
+    if isinstance(value, BaseException):
+        return value.args, vars(value), members_of(value), value.__cause__, value.__context__
+    if type(value) is dict:
+        return value.values()
+    return value if type(value) in _CONTAINERS else _attributes(value).values()
+
+
+def _attributes(value: Any) -> Mapping[str, Any]:
+    """The attributes of a request, a response or a user's object. Those of other objects could lead
+    through the whole process."""
+    kind = type(value)
+    if isinstance(value, type):
+        return {}
+    if not (_client_class(value) in _MESSAGES or is_user_module(kind.__module__)):
+        return {}
+    state: Any = object.__getstate__(value)
+    attributes, slots = state if type(state) is tuple else (state, {})
+    return {**(attributes or {}), **slots}
