@@ -5,7 +5,7 @@ from __future__ import annotations
 import copyreg
 import pickle
 from collections import deque
-from collections.abc import Iterable, Mapping
+from collections.abc import Callable, Iterable, Mapping
 from contextlib import suppress
 from dataclasses import dataclass, field, replace
 from datetime import UTC, datetime, timedelta
@@ -17,13 +17,14 @@ from zoneinfo import ZoneInfo
 
 from paxos_ray.durable.activity import RunningTurn
 from paxos_ray.durable.data.cron import Cron
-from paxos_ray.durable.data.deployment_fields import Layouts, layouts_of
+from paxos_ray.durable.data.deployment_fields import HiddenFields, Layouts, layouts_of
 from paxos_ray.durable.data.later_fields import gains_fields
 from paxos_ray.durable.previews.shapes import frame_shape, is_frame
 from paxos_ray.durable.previews.summaries import summary_of
 from paxos_ray.machines.actors.schema.answers import Inspection, ListedMessage, ListedTimer
 from paxos_ray.machines.actors.schema.keys import ActorKey, decode_key
 from paxos_ray.machines.pickling.by_value import Key
+from paxos_ray.machines.pickling.hidden_fields import hidden_fields_in
 from paxos_ray.machines.pickling.layouts import Layout
 from paxos_ray.machines.values.scalar_types import ATOMS
 
@@ -44,7 +45,9 @@ class StoredObject:
     """Stands for an instance in a stored state whose class was not loaded, and prints like
     `Line(article='rope', count=2)`. A frame or a series of pandas has only the field `shape`.
     Likewise, values of torch, arrow and polars have their `shape`, or the `value` of their only
-    item, in place of their data."""
+    item, in place of their data.
+
+    The secrets of pydantic, and fields with `repr=False`, have `<hidden>` as their value."""
 
     class_name: str
     fields: dict[str, Any]
@@ -229,14 +232,20 @@ def load_without_code(
     deployment: Layouts | None,
     version: int | None = None,
     sizes: Mapping[int, int] | None = None,
+    code_of: Callable[[str], bytes] = lambda _: b"",
 ) -> Any:
     """The value of a pickle, with a `StoredObject` for each instance of a user's class. Their
     fields get the names that they had in this `version` of a deployment, by default its last.
-    `sizes` are those of the collections."""
+    `sizes` are those of the collections. For an item, `code_of` reads its `stored_code`."""
     if deployment is None:
-        return _Reader(packed, class_name="", layouts={}, sizes={}).load()
-    *_, latest = (each for each in layouts_of(deployment) if not version or each.since <= version)
-    return _Reader(packed, deployment["class"], latest.unpack(), sizes or {}).load()
+        return _Reader(packed, "", layouts={}, hidden={}, sizes={}, code_of=code_of).load()
+    changes = layouts_of(deployment)
+    *_, latest = (each for each in changes if not version or each.since <= version)
+    hidden = latest.hidden()
+    for key, names in changes[-1].hidden().items():  # new code also hides what was stored before
+        hidden[key] = hidden.get(key, ()) + names
+    name = deployment["class"]
+    return _Reader(packed, name, latest.unpack(), hidden, sizes or {}, code_of).load()
 
 
 def time_of(ms: int) -> datetime:
@@ -258,6 +267,8 @@ class _StandIn(StoredObject, metaclass=_Name):
 
     layout: ClassVar[Layout] = Layout("class")
     module: ClassVar[str] = ""
+    hidden: ClassVar[tuple[str, ...] | None] = ()
+    """The fields whose values are not shown; None for all."""
 
     def __new__(cls, /, *args: Any, **kwargs: Any) -> Self:
         name = cls.__name__
@@ -281,6 +292,7 @@ class _StandIn(StoredObject, metaclass=_Name):
         self.values = []
         if args:
             self.__setstate__(args)
+        self._hide()
         return self
 
     def __call__(self, /, *args: Any) -> Any:
@@ -297,6 +309,8 @@ class _StandIn(StoredObject, metaclass=_Name):
             return  # the key in a handle of another island; pickles have the released name
         if summary := summary_of(self.module, self.class_name, state if is_sequence else (state,)):
             self.class_name, self.fields = summary
+        elif type(state) is dict and "_secret_value" in state:  # of pydantic, also in subclasses
+            self.values = [_HIDDEN]
         elif is_frame(state):
             self.fields = {"shape": frame_shape(state)}
         elif type(state) is dict and "__pydantic_fields_set__" in state:
@@ -312,6 +326,18 @@ class _StandIn(StoredObject, metaclass=_Name):
             self.fields.update(zip(names, state, strict=True))
         else:
             self.values.extend(state if is_sequence else [state])
+        self._hide()
+
+    def _hide(self) -> None:
+        """Any value without a name could be that of a hidden field. A collection stays, since its
+        stand-in has none of its items."""
+        if self.hidden == ():
+            return
+        self.values = [_HIDDEN for _ in self.values]
+        for name, value in self.fields.items():
+            is_hidden = self.hidden is None or name in self.hidden
+            if is_hidden and not isinstance(value, StoredCollection):
+                self.fields[name] = _HIDDEN
 
     def __setitem__(self, key: Any, value: Any) -> None:
         self.values.append((key, value))
@@ -324,6 +350,8 @@ class _StandIn(StoredObject, metaclass=_Name):
 def _name(name: str) -> _Name:
     return _Name(name, (_StandIn,), {})
 
+
+_HIDDEN = _name("<hidden>")
 
 copyreg.pickle(_Name, lambda cls: (_name, (cls.__name__,)))
 
@@ -354,12 +382,16 @@ class _Reader(pickle.Unpickler):
         packed: bytes,
         class_name: str,
         layouts: Mapping[Key, Layout],
+        hidden: HiddenFields,
         sizes: Mapping[int, int],
+        code_of: Callable[[str], bytes],
     ) -> None:
         super().__init__(BytesIO(packed))
         self._class_name = class_name
         self._layouts = layouts
+        self._hidden = hidden
         self._sizes = sizes
+        self._code_of = code_of
 
     def find_class(self, module: str, name: str) -> Any:
         package = module.partition(".")[0]
@@ -368,6 +400,8 @@ class _Reader(pickle.Unpickler):
                 return self._stand_in
             case "paxos_ray", "stored_collection":
                 return self._collection
+            case "paxos_ray", "stored_code":
+                return self._code_of
             case "builtins", "getattr":
                 return _attribute
             case "datetime", "datetime":
@@ -382,6 +416,11 @@ class _Reader(pickle.Unpickler):
     def _collection(self, kind: str, number: int, first: int, length: int) -> StoredCollection:
         return StoredCollection(kind, number, first, length, self._sizes.get(number, 0))
 
-    def _stand_in(self, module: str, name: str, _code: bytes = b"") -> type:
+    def _stand_in(self, module: str, name: str, code: bytes = b"") -> type:
         layout = self._layouts.get((module, name), Layout("class"))
-        return _Name(name or self._class_name, (_StandIn,), {"layout": layout, "module": module})
+        try:
+            hidden = self._hidden.get((module, name), ()) + (hidden_fields_in(code) if code else ())
+        except Exception:  # noqa: BLE001 - unpickling can raise anything
+            hidden = None
+        attributes = {"layout": layout, "module": module, "hidden": hidden}
+        return _Name(name or self._class_name, (_StandIn,), attributes)

@@ -17,7 +17,7 @@ import pytest
 
 import paxos_ray
 from paxos_ray import StoredObject, testing
-from paxos_ray.durable.inspection import _Reader
+from paxos_ray.durable.inspection import load_without_code
 from paxos_ray.wire.signing import Credentials
 
 NOON = datetime(2100, 1, 1, 12, tzinfo=UTC)
@@ -120,10 +120,10 @@ def test_handles_functions_and_foreign_time_zones(island: Any, boxes: Any) -> No
 
 
 def test_nothing_is_imported_or_called_and_no_key_is_shown() -> None:
-    assert repr(_Reader(b"cmissing\nmake\n(I1\ntR.", "Box", {}, {}).load()) == "make(1)"
-    assert repr(_Reader(b"cbuiltins\neval\n(V1/0\ntR.", "Box", {}, {}).load()) == "eval('1/0')"
+    assert repr(load_without_code(b"cmissing\nmake\n(I1\ntR.", None)) == "make(1)"
+    assert repr(load_without_code(b"cbuiltins\neval\n(V1/0\ntR.", None)) == "eval('1/0')"
     packed = pickle.dumps(Credentials(key=b"k" * 32))
-    assert repr(_Reader(packed, "Box", {}, {}).load()) == "Authority()"
+    assert repr(load_without_code(packed, None)) == "Authority()"
 
 
 def test_timers_and_messages(boxes: Any) -> None:

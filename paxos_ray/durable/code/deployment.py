@@ -22,6 +22,7 @@ from paxos_ray.durable.code.versions import has_more_parts, resembles_former, ve
 from paxos_ray.durable.data.deployment_fields import (
     Code,
     Deployment,
+    HiddenFields,
     HostSettings,
     LayoutChange,
     layouts_of,
@@ -46,6 +47,7 @@ from paxos_ray.machines.pickling.by_value import (
 from paxos_ray.machines.pickling.changed_classes import removed_fields
 from paxos_ray.machines.pickling.converted import reduce_converted
 from paxos_ray.machines.pickling.fingerprint import fingerprints
+from paxos_ray.machines.pickling.hidden_fields import hidden_fields, hidden_fields_in
 from paxos_ray.machines.pickling.layouts import Layout, layout_of, layouts_in
 from paxos_ray.machines.pickling.structural_digest import examine_class
 from paxos_ray.machines.pickling.user_modules import including_package_of, is_user_module
@@ -293,9 +295,19 @@ def _add_modules(deployment: Deployment, cls: type) -> None:
 def _add_layouts(deployment: Deployment, cls: type, generation: int) -> None:
     """Record the layouts of the classes, unless they are the latest ones already."""
     layouts = _layouts(cls, deployment)
+    hidden = _hidden_fields(cls, deployment)
     earlier = layouts_of(deployment)
-    if not earlier or earlier[-1].unpack() != layouts:
-        deployment["layouts"] = plain([*earlier, LayoutChange.of(generation, layouts)])
+    if not earlier or earlier[-1].unpack() != layouts or earlier[-1].hidden() != hidden:
+        deployment["layouts"] = plain([*earlier, LayoutChange.of(generation, layouts, hidden)])
+
+
+def _hidden_fields(cls: type, code: Code) -> HiddenFields:
+    """The hidden fields of the classes that states refer to by name."""
+    _, own = examine_class(cls)
+    found = [(ACTOR_CLASS, hidden_fields(cls))]
+    found += [(key_of(each), hidden_fields(each)) for each in own]
+    found += [((module, name), hidden_fields_in(each)) for module, name, each in code["companions"]]
+    return {key: names for key, names in found if names}
 
 
 def _warn_of_resemblance(current: Deployment, code: Code) -> None:

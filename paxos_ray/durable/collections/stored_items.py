@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 from collections.abc import Callable
+from functools import cache
 from typing import Any, Final
 
 from paxos_ray.durable.inspection import StoredCollection, inspection_of, load_without_code
@@ -31,6 +32,13 @@ def read_items(
     if collection is None:
         others = f", but {', '.join(list(collections)[:20])}" if collections else ""
         raise InvalidArgument(f"the actor {key!r} has no collection {name!r}{others}")
+
+    @cache
+    def code_of(code_key: str) -> bytes:
+        request = PageRequest(collection.number, code_key, item_rows.after(code_key), False, 1)
+        page = ItemsPage.parse(ask("items", actor, tuple(request)))
+        return b"".join(item.packed for item in page.items)
+
     start, end = _bounds(collection, after, reverse)
     found: dict[Any, Any] = {}
     while start < end and len(found) < limit:
@@ -41,7 +49,7 @@ def read_items(
             place: Any = decode_key(encoded)
             if collection.kind == "list":
                 place -= collection.first
-            found[place] = load_without_code(item.packed, deployment, item.version)
+            found[place] = load_without_code(item.packed, deployment, item.version, code_of=code_of)
         if reverse:
             end = page.start
         else:

@@ -8,6 +8,7 @@ from __future__ import annotations
 
 import pickle
 from collections.abc import Collection, Mapping
+from io import BytesIO
 from typing import Any, NamedTuple, NotRequired, TypedDict
 
 from paxos_ray.machines.actors.schema.rows import named
@@ -181,21 +182,32 @@ class Withdrawn(NamedTuple):
     migration: Fields
 
 
+HiddenFields = dict[Key, tuple[str, ...]]
+
+
 class LayoutChange(NamedTuple):
-    """A generation in which the fields of a class have changed, and a pickle of all layouts."""
+    """A generation in which the fields of a class have changed, and a pickle of all layouts.
+    If any class has `hidden_fields`, a pickle of those follows, which earlier releases ignore."""
 
     since: int
     packed: bytes
 
     @classmethod
-    def of(cls, since: int, layouts: dict[Key, Layout]) -> LayoutChange:
-        """The change to these layouts."""
+    def of(cls, since: int, layouts: dict[Key, Layout], hidden: HiddenFields) -> LayoutChange:
+        """The change to these layouts and hidden fields."""
         fields = {key: tuple(layout) for key, layout in layouts.items()}
-        return cls(since, pickle.dumps(fields, 5))
+        return cls(since, pickle.dumps(fields, 5) + (pickle.dumps(hidden, 5) if hidden else b""))
 
     def unpack(self) -> dict[Key, Layout]:
-        """The inverse of `of`."""
+        """The layouts by their class."""
         return {key: Layout(*fields) for key, fields in pickle.loads(self.packed).items()}
+
+    def hidden(self) -> HiddenFields:
+        """The hidden fields by their class."""
+        file = BytesIO(self.packed)
+        pickle.load(file)
+        rest = file.read()
+        return pickle.loads(rest) if rest else {}
 
 
 def active_in(deployment: Deployment, generation: int) -> set[str]:
