@@ -122,6 +122,7 @@ class Host:
         from paxos_ray.client.client import Client
         from paxos_ray.durable.calling.port import read_deployment
         from paxos_ray.durable.runtime.log_records import show_attributes
+        from paxos_ray.durable.runtime.marked_output import mark_output
         from paxos_ray.durable.runtime.misuse import exit_actor
         from paxos_ray.durable.runtime.service import HostService
         from paxos_ray.durable.runtime.turn_loop import use_asyncios_loops
@@ -134,6 +135,7 @@ class Host:
         replace_exit_actor(exit_actor)
         use_asyncios_loops()
         show_attributes()
+        mark_output()
         os.environ.setdefault("RAY_WARN_BLOCKING_GET_INSIDE_ASYNC", "0")  # turns have threads
         raise_file_limit()  # a thousand methods may have connections
         client = await in_thread(connect, island, self._credentials)

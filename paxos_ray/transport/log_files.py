@@ -14,6 +14,7 @@ from enum import StrEnum
 from pathlib import Path
 from typing import BinaryIO, Final, NamedTuple
 
+from paxos_ray.durable.workflows.marked_lines import parse_marked
 from paxos_ray.transport.ray_internals import (
     ACTOR_LINE,
     FIRST_LINE,
@@ -122,13 +123,21 @@ def records_with(mark: bytes, lines: Iterable[bytes]) -> Iterator[bytes]:
     empty text for each other line, so that the caller can pause.
 
     Ray's text format has the mark at the end of a record. In any other format it is in the first
-    line, which indented lines and tracebacks follow."""
+    line, which indented lines and tracebacks follow. A line that the host has marked stands alone,
+    and is yielded as it was written."""
     has_mark = re.compile(mark).search
     ends_record = re.compile(b" paxos_mark=" + mark).search
     earlier: deque[bytes] = deque(maxlen=_MAX_EARLIER_LINES)  # since one of Ray's text has begun
     record: list[bytes] = []
     is_in_traceback = False
     for line in lines:
+        marked = parse_marked(line)
+        if marked is not None:
+            yield b"".join(record)
+            record = []
+            is_in_traceback = False
+            yield marked.text if has_mark(marked.mark) else b""
+            continue
         if record:
             is_exception = is_in_traceback and record[-1].startswith(_INDENTS)
             is_chain = is_in_traceback and (line == b"\n" or line.startswith(_CHAINED))

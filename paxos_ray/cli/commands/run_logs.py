@@ -1,10 +1,11 @@
-"""`paxos-ray runs logs`: prints what a run has logged, from Ray's files."""
+"""`paxos-ray runs logs`: prints what a run has printed and logged, from Ray's files."""
 
 from __future__ import annotations
 
+import re
 from contextlib import closing
 from functools import partial
-from typing import TYPE_CHECKING, Annotated
+from typing import TYPE_CHECKING, Annotated, Final
 
 import typer
 
@@ -28,10 +29,14 @@ if TYPE_CHECKING:
     from paxos_ray.island.run_logs import LogPart, LogSource
 
 _NOTHING = (
-    "No records were found. By default Python logs only warnings and errors: for more, call "
-    'logging.basicConfig(level="INFO") in the hosts. A handler of your own needs a format with '
-    "%(paxos_mark)s."
+    "No records were found: the run has written nothing to sys.stdout or sys.stderr. By default "
+    'Python logs only warnings and errors: for more, call logging.basicConfig(level="INFO") in the '
+    "hosts. The output of subprocesses and of a step's own threads is found only for detached "
+    "steps."
 )
+
+_STYLES: Final = re.compile(r"\x1b\[[0-9;]*[mAK]")
+"""The colours of loggers, and the codes by which progress bars move up and erase a line."""
 
 
 def logs(
@@ -47,9 +52,9 @@ def logs(
     timeout: Timeout = 30.0,
     as_json: JsonLines = False,
 ) -> None:
-    """Print the log records of a run, and all output of its detached steps.
+    """Print what the method and the steps of a run have printed and logged.
 
-    They are read from Ray's files on the nodes, and are printed process by process. If a node or a
+    It is read from Ray's files on the nodes, and is printed process by process. If a node or a
     file is gone, that is said on standard error, or with --json by `missing`. What Ray tasks and
     child runs log is not included.
     """
@@ -91,7 +96,15 @@ def _print_text(part: LogPart, heading: str) -> None:
     if heading:
         print_row(heading)
     if part.texts:
-        print_value(escaped("\n".join(part.texts), keep="\t\n"))
+        lines = "\n".join(part.texts).split("\n")
+        print_value("\n".join(map(_readable, lines)))
+
+
+def _readable(line: str) -> str:
+    """The line without colours, and with only the last state of a progress bar."""
+    states = _STYLES.sub("", line).split("\r")
+    last = next((state for state in reversed(states) if state.strip()), "")
+    return escaped(last, keep="\t")
 
 
 def _print_json(part: LogPart) -> None:

@@ -13,6 +13,7 @@ from typing import Any, NamedTuple
 from paxos_ray.durable.context import ActorContext
 from paxos_ray.durable.workflow_contexts import RunContext, StepContext
 from paxos_ray.durable.workflows.log_sources import REPLAY_SUFFIX, mark_of
+from paxos_ray.durable.workflows.marked_lines import with_mark
 from paxos_ray.machines.context import current_context
 from paxos_ray.machines.values.reprs import escaped, escaped_lines
 
@@ -33,6 +34,14 @@ class _Attributes(NamedTuple):
     paxos_mark: str = ""
 
 
+def current_mark() -> str:
+    """The mark of the run whose method or step calls this; empty in any other code."""
+    context = current_context.get()
+    if isinstance(context, RunContext):
+        return mark_of(context._execution.seed) + (REPLAY_SUFFIX if context.is_replaying else "")
+    return mark_of(context._attempt.step.seed) if isinstance(context, StepContext) else ""
+
+
 def _attributes() -> _Attributes:
     """Those for the present context. Ray's text format would print control characters."""
     context = current_context.get()
@@ -40,14 +49,13 @@ def _attributes() -> _Attributes:
         return _Attributes()
     group = escaped(context._group.name)
     key = escaped(str(context.key))
+    mark = current_mark()
     if isinstance(context, RunContext):
-        mark = mark_of(context._execution.seed) + (REPLAY_SUFFIX if context.is_replaying else "")
         tenant = escaped(context._execution.tenant)
         return _Attributes(group, key, escaped(context.run_id), tenant, paxos_mark=mark)
     if isinstance(context, StepContext):
         step = context._attempt.step
         run_id = escaped(context.run_id)
-        mark = mark_of(step.seed)
         tenant = escaped(step.tenant)
         return _Attributes(group, key, run_id, tenant, escaped(step.key), context.attempt, mark)
     return _Attributes(group, key)
@@ -111,10 +119,15 @@ def show_attributes() -> None:
     def format_or_show(handler: logging.StreamHandler[Any], record: logging.LogRecord) -> str:
         own = handler.formatter
         is_basic = type(own) is logging.Formatter and own._fmt == logging.BASIC_FORMAT
-        is_standard = getattr(handler, "stream", None) in (sys.stdout, sys.stderr)
+        write = getattr(getattr(handler, "stream", None), "write", None)
+        is_standard = write in (sys.stdout.write, sys.stderr.write)  # see `mark_output`
         is_last_resort = own is None and handler is logging.lastResort
         if (is_last_resort or is_basic) and is_standard and record.__dict__.get("paxos_group"):
             return formatter.format(record)
-        return format_record(handler, record)
+        text = format_record(handler, record)
+        mark = str(record.__dict__.get("paxos_mark", ""))
+        if is_standard and mark not in text and not current_mark():  # as in a `QueueListener`
+            return with_mark(text.encode(errors="backslashreplace"), mark).decode(errors="replace")
+        return text
 
     logging.StreamHandler.format = format_or_show  # type: ignore[assignment, method-assign]

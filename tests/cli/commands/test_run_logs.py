@@ -6,6 +6,8 @@ import json
 import logging
 import os
 import signal
+import sys
+from logging.config import dictConfig
 
 import pytest
 import ray
@@ -104,3 +106,48 @@ def test_the_command_says_why_it_prints_nothing(shop, program, monkeypatch):
     monkeypatch.setattr(run_logs._Node, "read", lambda *_: ())
     assert "No records were found" in program("runs", "logs", "shop", "agents", "a", "r").err
     assert program("runs", "logs", "shop", "agents", "a", "other").code == 4
+
+
+def talker_class() -> type:
+    def talk():
+        import loguru
+        import structlog
+
+        sys.stdout.reconfigure(line_buffering=True)
+        sys.stdout.write("printed\n")
+        loguru.logger.info("by loguru")
+        structlog.get_logger().info("by structlog")
+        logging.basicConfig(level="INFO", format="basic: %(message)s")
+        logging.getLogger("talker").info("first")
+        handler = {"class": "logging.StreamHandler", "stream": "ext://sys.stdout"}
+        root = {"handlers": ["console"]}
+        dictConfig({"version": 1, "handlers": {"console": handler}, "root": root})
+        logging.getLogger().info("by dictConfig")
+        sys.stderr.write("\r1 of 2\r2 of 2")
+
+    class Talker:
+        @workflow
+        async def run(self):
+            await step(talk)
+
+    return Talker
+
+
+@pytest.mark.slow
+@pytest.mark.filterwarnings("ignore::paxos_ray.FewCitizens")
+def test_all_that_a_step_writes_is_found_also_after_a_restore(name, cluster, program, tmp_path):
+    island = paxos_ray.launch(name, citizens=1)
+    talkers = island.actors("talkers", talker_class(), hosts=1)
+    talkers["a"].run.options(run_id="r").start().result(SOON_S)
+
+    def logs():
+        return program("runs", "logs", name, "talkers", "a", "r", "--address", cluster).out
+
+    until(lambda: "\n2 of 2\n" in logs())
+    backup = island.backup(tmp_path)
+    island.shutdown()
+    paxos_ray.restore(name, backup.url, citizens=1)
+    out = logs()
+    for text in ("\nprinted\n", "by loguru\n", "by structlog", "basic: first\n", "by dictConfig\n"):
+        assert out.count(text) == 1
+    assert "x1b" not in out and "1 of 2" not in out
