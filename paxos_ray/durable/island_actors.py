@@ -13,6 +13,7 @@ from paxos_ray.machines.actors.schema.retention_rows import (
 )
 from paxos_ray.machines.errors import UnknownObject
 from paxos_ray.machines.level import Feature
+from paxos_ray.machines.pickling.code_observers import Observer, observing, on_packed
 from paxos_ray.machines.values.checks import Duration, flag, seconds, text
 from paxos_ray.wire.errors import InvalidArgument
 
@@ -29,6 +30,8 @@ Migrations = _Migrate | Sequence[_Migrate] | Mapping[str, _Migrate]
 
 class IslandActors(IslandObjects):
     """Returns handles of durable actors, and of all objects."""
+
+    _on_packed: Observer | None = None  # for a test island
 
     @overload
     def actors(
@@ -212,7 +215,8 @@ class IslandActors(IslandObjects):
             migrations = Given.checked(migrate, flag("correction", correction), downgrade)
             adopt = flag("adopt_environment", adopt_environment)
             wanted = Wanted(cls, args, kwargs or {}, migrations, downgrade, adopt, settings, given)
-            return deploy(self._client, name, wanted, limit_s, progress)
+            with observing(on_packed, self._on_packed):
+                return deploy(self._client, name, wanted, limit_s, progress)
         passed = {setting: value for setting, value in settings.items() if value is not None}
         if args or kwargs or migrate or adopt_environment or passed.keys() - DEFAULT_KEEP_S.keys():
             raise InvalidArgument("settings need the class; to change only the hosts, use scale")

@@ -14,6 +14,7 @@ from typing import Any, Final, cast
 
 from paxos_ray.durable.code.code_reader import RAY_OPTIONS, ActorCodeReader, digest_of
 from paxos_ray.durable.code.failure_handlers import checked_handlers
+from paxos_ray.durable.code.installed_files import installed_parts
 from paxos_ray.durable.code.migrations import Given, MigrationPlan
 from paxos_ray.durable.code.process_values import reduce_fresh
 from paxos_ray.durable.code.ray_handles import has_other_handles
@@ -136,6 +137,8 @@ def describe_code(cls: type, args: tuple[Any, ...], kwargs: dict[str, Any]) -> C
         "fingerprint": fingerprint,
         "ray_actors": list(reader.ray_actors),
     }
+    if described["workflows"]:  # any run can be pinned later
+        parts.update(installed_parts(cls))
     if handlers:
         described["on_failure"] = {fingerprint: handlers}
     return described

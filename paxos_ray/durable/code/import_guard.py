@@ -10,8 +10,9 @@ import sys
 from collections.abc import Iterable
 from contextlib import suppress
 from contextvars import ContextVar
-from typing import NamedTuple
+from typing import NamedTuple, NoReturn
 
+from paxos_ray.durable.code.installed_code import InstalledCode
 from paxos_ray.durable.code.late_imports import file_digest, part_name
 from paxos_ray.durable.data.deployment_fields import Deployed, imports_of
 from paxos_ray.machines.context import current_context
@@ -29,9 +30,10 @@ _imports: dict[str, _Import] = {}  # all versions in a process share its modules
 
 
 class ImportGuard:
-    """For one run that is pinned to this deployment."""
+    """For one run that is pinned to this deployment, whose class may be `installed`."""
 
-    def __init__(self, deployment: Deployed) -> None:
+    def __init__(self, deployment: Deployed, installed: InstalledCode | None) -> None:
+        self._installed = installed
         self._version = deployment["version"]
         self._deployed = {m: deployment["parts"][part_name(m)] for m in imports_of(deployment)}
         self.refusal = ""
@@ -42,6 +44,12 @@ class ImportGuard:
     def check_files(self) -> None:
         """Raises `ImportError` if a file has changed. Ray's workers would import it, too. A file
         that is missing does no harm in silence, and may be needed only on other nodes."""
+        if self._installed is not None and self._installed.has_changed():
+            self._refuse(
+                f"the installed package `{self._installed.package}` has changed, whose code only "
+                "a deployment with source=True keeps",
+                "put the package back, end any host that has imported it since, and retry it",
+            )
         self.check_imported()
         for module in self._deployed:
             self._compare(module, _present_digest(module), "put the file back, and retry it")
@@ -55,13 +63,18 @@ class ImportGuard:
 
     def _compare(self, module: str, digest: str | None, way_back: str) -> None:
         if digest not in (None, self._deployed[module]):
-            self.refusal = (
-                f"it is pinned to version {self._version}, but the file of `{module}` has changed, "
-                "which its functions import in their bodies. Deploy the class again, and move the "
-                f"run with move_runs or `paxos-ray runs move`; or {way_back}"
+            self._refuse(
+                f"the file of `{module}` has changed, which its functions import in their bodies",
+                way_back,
             )
-            self.refused.add(current_context.get())
-            raise ImportError(self.refusal)
+
+    def _refuse(self, change: str, way_back: str) -> NoReturn:
+        self.refusal = (
+            f"it is pinned to version {self._version}, but {change}. Deploy the class again, and "
+            f"move the run with move_runs or `paxos-ray runs move`; or {way_back}"
+        )
+        self.refused.add(current_context.get())
+        raise ImportError(self.refusal)
 
 
 import_guard: ContextVar[ImportGuard | None] = ContextVar("paxos_ray import guard", default=None)

@@ -79,7 +79,7 @@ class Reach(ActorCodeReader):
         marks = []  # the names of the parts that have no digest: see `Parts`
         if self._has_unseeded:
             marks.append("fresh generators")
-        for name, value in self._candidates():
+        for name, value in self.candidates():
             with suppress(Exception):  # the reductions of users' values can raise anything
                 if self.is_in_use(value):
                     digests.setdefault(name, set()).add(digest_of(value))
@@ -90,8 +90,9 @@ class Reach(ActorCodeReader):
         parts.update(dict.fromkeys(marks, ""))
         return dict(sorted(parts.items()))
 
-    def _candidates(self) -> Iterator[tuple[str, Any]]:
-        """Classes have no module in their names: it is `__main__` in one program only."""
+    def candidates(self) -> Iterator[tuple[str, Any]]:
+        """The values that may be parts, with their names. Classes have no module in their names: it
+        is `__main__` in one program only."""
         for cls in (*self._companions, *self.related):
             if cls not in self._covered:
                 yield cls.__qualname__, cls
@@ -104,7 +105,7 @@ class Reach(ActorCodeReader):
     def _mark_newly_used(self) -> list[Any]:
         """Mark the candidates that have come into use since the last call, and return them."""
         found = []
-        for name, value in self._candidates():
+        for name, value in self.candidates():
             if self._is_reached(name, value) and not self.is_in_use(value):
                 self._used[id(value)] = value
                 found.append(value)

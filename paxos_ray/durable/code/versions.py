@@ -12,7 +12,7 @@ from collections.abc import Iterable, Mapping
 from hashlib import blake2b
 from typing import Final
 
-from paxos_ray.durable.data.deployment_fields import Code, Deployment, Parts
+from paxos_ray.durable.data.deployment_fields import INSTALLED_PART, Code, Deployment, Parts
 
 _SUFFIX: Final = "+"
 
@@ -22,21 +22,21 @@ def version_of(current: Deployment, fingerprints: list[str], parts: Parts) -> st
     release gives the class, the present one first."""
     recorded = current.get("parts by version", {})
     latest_first = [current["fingerprint"], *reversed(current["former"])]
-    candidates = [version for version in latest_first if _fingerprint(version) in fingerprints]
+    candidates = [version for version in latest_first if fingerprint_in(version) in fingerprints]
     if not candidates:
         return fingerprints[0]
     latest = candidates[0]
     is_current = latest == current["fingerprint"]
-    changed = _differences(recorded.get(latest, {}), parts) if is_current else set()
+    changed = differences(recorded.get(latest, {}), parts) if is_current else set()
     for version in candidates:
         known = recorded.get(version, {})
         # An earlier version must have the changed parts, or it would match only by lacking them.
-        if changed <= known.keys() and not _differences(known, parts):
+        if changed <= known.keys() and not differences(known, parts):
             return version
     if not is_current:
         return latest  # other parts do not make a class new that was replaced
     suffix = blake2b(repr(sorted(parts.items())).encode(), digest_size=8).hexdigest()
-    return _fingerprint(latest) + _SUFFIX + suffix
+    return fingerprint_in(latest) + _SUFFIX + suffix
 
 
 def has_more_parts(current: Deployment, code: Code) -> bool:
@@ -61,7 +61,10 @@ def with_code(current: Deployment, code: Code) -> Deployment:
     recorded = current.get("parts by version", {})
     parts = code["parts"]
     before = current.get("fingerprint", "")
-    if _fingerprint(before) == _fingerprint(version) and current["python"] == code["python"]:
+    installed = {name: digest for name, digest in parts.items() if name.startswith(INSTALLED_PART)}
+    if installed and before == version:  # runs may be pinned to a deployment that lacks it
+        new["installed"] = {version: installed, **current.get("installed", {})}
+    if fingerprint_in(before) == fingerprint_in(version) and current["python"] == code["python"]:
         parts = {**recorded.get(before, {}), **parts}
         names = {name for _, name, _ in code["companions"] + code["related"]}
         names.update(name for _, name in code["names"])
@@ -70,19 +73,21 @@ def with_code(current: Deployment, code: Code) -> Deployment:
         if current.get("related to") == before:
             new["related"] = code["related"] + _without(current["related"], names)
     # Parts are needed only to tell versions of one class apart.
-    needed = {_fingerprint(each) for each in recorded if _SUFFIX in each}
-    needed.add(_fingerprint(version))
-    kept = {each: _digests(recorded[each]) for each in recorded if _fingerprint(each) in needed}
+    needed = {fingerprint_in(each) for each in recorded if _SUFFIX in each}
+    needed.add(fingerprint_in(version))
+    kept = {each: _digests(recorded[each]) for each in recorded if fingerprint_in(each) in needed}
     new["parts by version"] = {**kept, version: parts}
     new["related to"] = version
     return new
 
 
-def _fingerprint(version: str) -> str:
+def fingerprint_in(version: str) -> str:
+    """A version without its suffix."""
     return version.partition(_SUFFIX)[0]
 
 
-def _differences(one: Mapping[str, str], other: Mapping[str, str]) -> set[str]:
+def differences(one: Mapping[str, str], other: Mapping[str, str]) -> set[str]:
+    """The names of the parts that both have, with different digests."""
     return {name for name in one.keys() & other.keys() if one[name] != other[name]}
 
 

@@ -9,7 +9,7 @@ from __future__ import annotations
 import pickle
 from collections.abc import Collection, Mapping
 from io import BytesIO
-from typing import Any, NamedTuple, NotRequired, TypedDict
+from typing import Any, Final, NamedTuple, NotRequired, TypedDict
 
 from paxos_ray.machines.actors.schema.rows import named
 from paxos_ray.machines.classes.call_digest import Parameters
@@ -33,6 +33,8 @@ _Versions = TypedDict(
         # Both are missing before release 0.8, and outdated once an earlier one has deployed code.
         "parts by version": "dict[str, Parts]",
         "related to": str,  # the version that `related`, `imports` and `parts` are of
+        # The `INSTALLED_PART` of each version that a release before 0.14 has deployed without it.
+        "installed": "dict[str, Parts]",
     },
     total=False,
 )
@@ -41,6 +43,9 @@ Parts = dict[str, str]
 """The digests of code that the fingerprint does not cover, by name: see `code.versions`. Code that
 may be unrelated has its digest in its name instead. So it is deployed once, and outdates no
 program."""
+
+INSTALLED_PART: Final = "installed:package "
+"""With the name of an installed application, the part that has the digest of its files."""
 
 
 class HostSettings(NamedTuple):
@@ -146,6 +151,8 @@ class Deployed(Deployment, _Identity):
 
     is_earlier: NotRequired[bool]
     """A host adds it to one that was replaced, for the runs that are pinned to it."""
+    has_newer_code: NotRequired[bool]
+    """A host adds it with `is_earlier`: whether the current deployment has another fingerprint."""
     guards_imports: NotRequired[bool]
     """A host adds it for the process of a detached step whose run has an `ImportGuard`."""
     tenant: NotRequired[str]

@@ -4,25 +4,42 @@ from __future__ import annotations
 
 import decimal
 import logging
-from collections.abc import Collection, Iterator
+from collections.abc import Collection, Iterable, Iterator, Mapping, Sequence
+from typing import Any
 
 from paxos_ray.durable.code.class_survey import Survey, survey_of
 from paxos_ray.durable.code.constant_identity import comparison_warnings
+from paxos_ray.durable.code.deployment import functions_of
 from paxos_ray.durable.code.early_variables import early_variable_warnings
 from paxos_ray.durable.code.late_imports import second_copy_warnings
+from paxos_ray.durable.code.migrations import Given
 from paxos_ray.durable.code.ray_handles import HANDLE_ADVICE
 from paxos_ray.durable.code.shared_values import mutable_value_warnings
-from paxos_ray.durable.data.deployment_fields import Code
+from paxos_ray.durable.data.deployment_fields import INSTALLED_PART, Code
+from paxos_ray.durable.deploy.secret_warnings import argument_secret_warnings, code_secret_warnings
 from paxos_ray.durable.states.state_pickling import finalizer_warning, has_finalizer
+from paxos_ray.machines.classes.decorators import is_pinned
 from paxos_ray.machines.values.reprs import escaped
 
 log = logging.getLogger("paxos_ray")
 
 
-def warn_of_class(name: str, cls: type, code: Code, variables: Collection[str]) -> None:
+def warn_of_class(
+    name: str, cls: type, code: Code, variables: Collection[str], migrations: Given
+) -> None:
     """Log the warnings for deploying this class as the actors called `name`, whose hosts get these
     environment `variables` from a `runtime_env`."""
-    for text in dict.fromkeys(_warnings(cls, code, variables)):
+    _log(name, _warnings(cls, code, variables))
+    _log(name, code_secret_warnings(cls, code, migrations.functions.values()))
+
+
+def warn_of_arguments(name: str, args: Sequence[Any], kwargs: Mapping[str, Any]) -> None:
+    """Log the warnings for the constructor's arguments, however the class is deployed."""
+    _log(name, argument_secret_warnings(args, kwargs))
+
+
+def _log(name: str, warnings: Iterable[str]) -> None:
+    for text in dict.fromkeys(warnings):
         log.warning("the actors %r: %s", name, escaped(text))
 
 
@@ -36,6 +53,13 @@ def _warnings(cls: type, code: Code, variables: Collection[str]) -> Iterator[str
         yield (
             "this program has changed the precision or the rounding of decimals, which hosts "
             "do not get. Use decimal.localcontext in the methods"
+        )
+    is_installed = any(part.startswith(INSTALLED_PART) for part in code["parts"])
+    if is_installed and any(map(is_pinned, functions_of(cls).values())):
+        yield (
+            f"{cls.__qualname__} has pinned workflows, but its package is installed, so the island "
+            "stores only its name. The runs will pause when the package changes. Deploy with "
+            "source=True, so that they keep their code"
         )
     if has_finalizer(cls):
         yield finalizer_warning(cls)

@@ -17,7 +17,7 @@ from paxos_ray.durable.code.code_reader import unwrap
 from paxos_ray.durable.code.migrations import Given
 from paxos_ray.durable.data.deployment_fields import Code, Deployed, Deployment
 from paxos_ray.durable.data.values import MESSAGE_BYTES
-from paxos_ray.durable.deploy.class_warnings import warn_of_class
+from paxos_ray.durable.deploy.class_warnings import warn_of_arguments, warn_of_class
 from paxos_ray.durable.deploy.environment import portable_options, with_environment
 from paxos_ray.durable.deploy.retention import warn_of_shorter_times, with_inherited_times
 from paxos_ray.durable.handles import about
@@ -112,7 +112,10 @@ def deploy(
         code = deployment.describe_code(cls, tuple(wanted.args), dict(wanted.kwargs))
     _require_features(client, cls, code, settings)
     client.link.hosts.check_options(ray_options or {})
-    warn_of_class(name, cls, code, _variables_of_hosts(client, ray_options or {}))
+    variables = _variables_of_hosts(client, ray_options or {})
+    with AtHome(client):
+        warn_of_class(name, cls, code, variables, wanted.migrations)
+        warn_of_arguments(name, wanted.args, wanted.kwargs)
     while True:
         # Another program may be faster, perhaps with the same code.
         with suppress(AlreadyDeployed, OutcomeUnknown):

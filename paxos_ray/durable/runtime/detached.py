@@ -15,18 +15,21 @@ from paxos_ray.client.client import Client
 from paxos_ray.client.event_loop import in_thread, shared_loop
 from paxos_ray.client.tracing import continue_trace, to_header
 from paxos_ray.durable.calling.port import ask_island
-from paxos_ray.durable.code.import_guard import import_guard
+from paxos_ray.durable.code.import_guard import ImportGuard, import_guard
+from paxos_ray.durable.code.installed_code import recorded_code
 from paxos_ray.durable.host.permits import START_S
 from paxos_ray.durable.runtime.attempt_reports import AttemptReports, claim, is_claimed_by
 from paxos_ray.durable.runtime.attempt_watch import AttemptWatch, name_of
 from paxos_ray.durable.runtime.callee_waits import await_callees, read_detached_callees
+from paxos_ray.durable.runtime.loaded_run import check_guard
 from paxos_ray.durable.runtime.log_records import add_attributes
 from paxos_ray.durable.runtime.process_waits import report_waits
 from paxos_ray.durable.runtime.runner import Runner
 from paxos_ray.durable.runtime.spans import flush_spans
 from paxos_ray.durable.runtime.step_processes import StepJob, StepProcesses
 from paxos_ray.durable.runtime.step_runner import StepRunner
-from paxos_ray.durable.workflows.journal import PROGRESS, STARTED, Entry, name_in
+from paxos_ray.durable.workflows.execution import Misfit
+from paxos_ray.durable.workflows.journal import FAILED_ATTEMPT, PROGRESS, STARTED, Entry, name_in
 from paxos_ray.durable.workflows.processes import Process
 from paxos_ray.durable.workflows.steps import Attempt, Step, StepOptions, Target, error_entry
 from paxos_ray.machines.actors.schema.step_rows import AttemptRecord, AttemptView, Callee
@@ -38,6 +41,9 @@ from paxos_ray.wire.errors import PaxosError
 
 _STEP_FIELDS: Final = "is_new", "failures", "restarts", "redone", "seed", "holds"
 _RETRY_DELAY_S: Final = 1.0
+
+_OTHER_FILES: Final = "paxos_ray.other_files"
+"""The `error_type` of an attempt that has not begun, since its node lacks the pinned code."""
 
 
 class DetachedSteps:
@@ -99,6 +105,10 @@ class DetachedSteps:
                 await asyncio.sleep(_RETRY_DELAY_S)
                 continue
             if entry is not None:
+                # After a retry of the run, the attempt is adopted, and makes way for the next.
+                is_refused = entry.error_type == _OTHER_FILES and not attempt.is_adopted
+                if is_refused and (guard := attempt.step.variables.get(import_guard)):
+                    guard.refusal = entry.error
                 self._report(attempt, entry)
             return
 
@@ -198,15 +208,27 @@ class AttemptProcess:
         job = self._job
         step = self._attempt.step
         try:
-            runner = Runner(self._client, job.group, job.deployment, self._full, _refuse, _refuse)
+            is_guarded = job.deployment.get("guards_imports")
+            if is_guarded:  # other files may not even have the class
+                check_guard(ImportGuard(job.deployment, recorded_code(job.deployment)), True)
+            runner = self._load_code()
+            if is_guarded and (guard := runner.code.import_guard()):
+                check_guard(guard, reads_files=True)
+                step.variables.run(import_guard.set, guard)
             step.call, step.target, step.options = runner.code.load_value(
                 job.call, runner.code.generation
             )
-            if job.deployment.get("guards_imports"):
-                step.variables.run(import_guard.set, runner.code.import_guard())
             step.variables.run(continue_trace, job.deployment.get("trace_header", ""))
             if owns_process:
                 runner.code.lend_names()
+        except Misfit as misfit:
+            return Entry(
+                FAILED_ATTEMPT,
+                step.key,
+                error=str(misfit),
+                is_restart=True,
+                error_type=_OTHER_FILES,
+            )
         except BaseException as error:  # noqa: BLE001 - unpickling can raise anything
             why = (
                 f"the process of the step {step.target.name} cannot load it: {format_error(error)}"
@@ -217,6 +239,10 @@ class AttemptProcess:
             report = partial(self._report, self._attempt, Entry(STARTED))
             self._loop.call_soon_threadsafe(self._loop.call_later, START_S, report)
         return self._steps.run(self._attempt)
+
+    def _load_code(self) -> Runner:
+        job = self._job
+        return Runner(self._client, job.group, job.deployment, self._full, _refuse, _refuse)
 
     def _full(self) -> dict[str, int]:
         return {OVER_QUOTA: 1} if self._reports.is_island_full else {}

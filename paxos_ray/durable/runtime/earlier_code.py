@@ -65,6 +65,8 @@ class EarlierCode:
             "cache_bytes": current["cache_bytes"],
             "max_waiting": current["max_waiting"],
             "is_earlier": True,
+            "has_newer_code": current["fingerprint"] != earlier["fingerprint"],
+            "installed": current.get("installed", {}),
         }
         try:
             runner = self._make({**earlier, **settings})  # type: ignore[typeddict-item]

@@ -21,6 +21,7 @@ from paxos_ray.durable.calling.large_values import expand
 from paxos_ray.durable.code.class_survey import survey_of
 from paxos_ray.durable.code.deployment import ACTOR_CLASS, functions_of
 from paxos_ray.durable.code.import_guard import ImportGuard
+from paxos_ray.durable.code.installed_code import installed_code
 from paxos_ray.durable.code.late_imports import changed_file_alarms
 from paxos_ray.durable.code.ray_handles import RESULT_WARNING, is_ray_handle
 from paxos_ray.durable.code.ray_ids import RayIds
@@ -151,6 +152,7 @@ class ActorClass:
         self.reducer = StateReducer(self.cls, self._table, self._ids, self.catalogue, warn)
         self._named_functions = named_functions(survey.functions)
         self._has_finalizers = any(map(has_finalizer, self._table.classes.values()))
+        self._installed = installed_code(deployment, self.cls, self.arguments)
         self._strict = copy(self)
         self._strict._refuses_renames = True  # noqa: SLF001 - of this class
         self.call_arguments = self._strict.arguments
@@ -176,7 +178,8 @@ class ActorClass:
 
     def import_guard(self) -> ImportGuard | None:
         """One for a run that is pinned to this code; None if it imports no file of the user."""
-        return ImportGuard(self._deployment) if self._table.imports else None
+        has_files = self._table.imports or self._installed
+        return ImportGuard(self._deployment, self._installed) if has_files else None
 
     def strictly(self) -> ActorClass:
         """A copy that refuses arguments, results and errors in which a field may have been renamed.

@@ -19,6 +19,7 @@ from paxos_ray.durable.code.reach import code_in
 from paxos_ray.durable.states.state_pickling import DeployedClassLoader
 from paxos_ray.machines.pickling.by_value import Key, key_of, load_class
 from paxos_ray.machines.pickling.bytecode import imported_by
+from paxos_ray.machines.pickling.code_observers import on_loaded
 from paxos_ray.machines.pickling.structural_digest import examine_class
 from paxos_ray.machines.pickling.user_modules import is_user_module
 
@@ -55,6 +56,7 @@ class ClassTable:
         self._arrived: dict[Key, dict[int, str]] = {}  # a digest of code, by the hash of a pickle
         self.imports = imports
         self._warn = warn
+        self._on_loaded = on_loaded.get()
         self._checked: set[Key] = set()
         self._views: dict[ModuleType, Any] = {}
 
@@ -71,11 +73,14 @@ class ClassTable:
                 loader.load()
         for scope in loader.importing:  # cloudpickle has reset them, and inner functions read them
             scope["__builtins__"] = self.builtins
-        values = loader.memo.copy().values()
+        objects = loader.memo.copy()
+        values = objects.values()
         loader.memo.clear()  # it refers to the loader, and the garbage collector cannot see that
         self._add_functions(values)
         if ids is not None:
             ids.assign(loader.pickled_ids, values)
+        if self._on_loaded is not None:
+            self._on_loaded(packed, objects)
         return value
 
     def _add_functions(self, values: Iterable[Any]) -> None:

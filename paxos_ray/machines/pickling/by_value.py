@@ -40,6 +40,7 @@ from paxos_ray.machines.pickling.class_loader import Key as Key
 from paxos_ray.machines.pickling.class_loader import key_of as key_of
 from paxos_ray.machines.pickling.class_loader import load_class as load_class
 from paxos_ray.machines.pickling.class_loader import was_sent as was_sent
+from paxos_ray.machines.pickling.code_observers import observed
 from paxos_ray.machines.pickling.fingerprint import fingerprint
 from paxos_ray.machines.pickling.host_packer import host_packer_of
 from paxos_ray.machines.pickling.user_modules import is_user_module
@@ -263,7 +264,18 @@ def makes_code(module: str, name: str) -> bool:
 def pack_function(function: Callable[..., Any], reduce: Reduce | None = None) -> bytes:
     """The pickle of a function, with the code of all of the user's own code that it refers to."""
     with _by_value():
-        return pack(function, reduce=reduce)
+        buffer = BytesIO()
+        packer = _packer(buffer, None, reduce)
+        packer.dump(function)
+    return observed(buffer.getvalue(), packer)
+
+
+def pack_with_code(value: Any, reduce: Reduce) -> bytes:
+    """The pickle that a value has within the code of `pack_for_hosts`."""
+    buffer = BytesIO()
+    with _by_value():
+        host_packer_of(_class_packer)(buffer, reduce).dump(value)
+    return buffer.getvalue()
 
 
 class LimitedBuffer(BytesIO):
@@ -310,7 +322,7 @@ def pack_for_hosts(classes: Iterable[type], buffer: BytesIO, reduce: Reduce) -> 
         for cls in classes:
             _class_pickles.pop(cls, None)  # a notebook may have changed it
             packer.dump(cls)
-    return buffer.getvalue()
+    return observed(buffer.getvalue(), packer)
 
 
 _class_pickles: WeakKeyDictionary[type, bytes] = WeakKeyDictionary()

@@ -50,7 +50,7 @@ class LocalHosts:
         self._server, self._new_client, self.plan = server, new_client, plan
         self.unheard_errors: list[str] = []
         self._client: Client | None = None
-        self.processes = LocalProcesses(new_client)
+        self.processes = LocalProcesses(new_client, plan.patches)
         self._tasks: dict[str, asyncio.Task[None]] = {}
         self._services: dict[str, LocalService] = {}
         self._unanswered: dict[Done, str] = {}  # the host of each request that has no response yet

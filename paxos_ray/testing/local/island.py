@@ -58,6 +58,7 @@ class LocalIsland(IslandActors):
             plan or Plan(),
         )
         self._client = Client(LocalLink(name, server, self._hosts))
+        self._on_packed = self._hosts.plan.patches.note_packed
         server.clients.append(self._client)
 
     def __repr__(self) -> str:

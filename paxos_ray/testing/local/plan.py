@@ -5,6 +5,7 @@ from __future__ import annotations
 from dataclasses import dataclass, field
 
 from paxos_ray.durable.workflows.steps import Attempt
+from paxos_ray.testing.local.patches import Patches
 
 
 @dataclass
@@ -25,6 +26,7 @@ class Plan:
     replay: bool = True
     kills: list[Kills] = field(default_factory=list)
     killed: set[str] = field(default_factory=set)  # the tag of each such step
+    patches: Patches = field(default_factory=Patches)
 
     def take_kill(self, attempt: Attempt) -> bool:
         """Whether the host of this attempt is to die now, instead of recording its outcome."""

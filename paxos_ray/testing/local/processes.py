@@ -12,11 +12,13 @@ from typing import TYPE_CHECKING, Any
 from paxos_ray.client.client import Client
 from paxos_ray.durable.runtime.step_processes import StepJob
 from paxos_ray.durable.workflows.processes import Process
+from paxos_ray.testing.local.patches import Patches
 from paxos_ray.testing.local.server import CITIZEN
 from paxos_ray.wire.errors import IslandShutDown
 
 if TYPE_CHECKING:
     from paxos_ray.durable.runtime.detached import AttemptProcess
+    from paxos_ray.durable.runtime.runner import Runner
 
 _POLL_S = 0.005
 
@@ -24,7 +26,8 @@ _POLL_S = 0.005
 class LocalProcesses:
     """The `StepProcesses` of a test island. `new_client` makes a client of it."""
 
-    def __init__(self, new_client: Callable[[], Client]) -> None:
+    def __init__(self, new_client: Callable[[], Client], patches: Patches) -> None:
+        self.patches = patches
         self.new_client = new_client
         self.clients: dict[str, Client] = {}
         """Those of the living processes, by their names."""
@@ -57,10 +60,15 @@ class _LocalProcess:
         from paxos_ray.durable.runtime.detached import AttemptProcess
 
         processes = self._processes
+
+        class PatchedProcess(AttemptProcess):
+            def _load_code(self) -> Runner:
+                return processes.patches.load(super()._load_code)
+
         if self._name not in processes.clients:
             client = processes.clients[self._name] = processes.new_client()
             place = Process(CITIZEN, os.getpid())
-            process = AttemptProcess(
+            process = PatchedProcess(
                 client, place, job, lambda _: processes.end(self._name), _POLL_S
             )
             processes.attempts[self._name] = process

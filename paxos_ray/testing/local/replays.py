@@ -103,6 +103,7 @@ class LocalActivations(WatchedActivations):
 
     @override
     def run(self, turn: Turn) -> Outcome:
+        self._plan.patches.apply()
         outcome = super().run(turn)
         update = outcome.run
         is_at_rest = update is None or (update.state == WAITING and not update.effects.stop)

@@ -13,6 +13,7 @@ from typing_extensions import override
 from paxos_ray.client.client import Client
 from paxos_ray.durable.data.deployment_fields import Deployed
 from paxos_ray.durable.data.protocol import ActorName
+from paxos_ray.durable.runtime.runner import Runner
 from paxos_ray.durable.runtime.service import HostService
 from paxos_ray.durable.runtime.step_processes import StepProcesses
 from paxos_ray.durable.workflows.journal import PROGRESS, Entry
@@ -45,9 +46,11 @@ class LocalService(HostService):
         is_full: Callable[[], bool],
     ) -> None:
         self._is_full = is_full
+        self._plan = plan
         activations = partial(LocalActivations, plan)
         super().__init__(client, name, id, deployment, processes, activations)
-        self._plan, self._task, self._is_killed = plan, asyncio.current_task(), False
+        self._task = asyncio.current_task()
+        self._is_killed = False
         self.deadlines: dict[tuple[Attempt, str, float], int] = {}
         """When each time limit of an attempt ends, by the island's clock. A limit is known by its
         option, and by a number that changes when it begins anew."""
@@ -124,7 +127,12 @@ class LocalService(HostService):
             self._wake()
 
     @override
+    def _runner_for(self, deployment: Deployed) -> Runner:
+        return self._plan.patches.load(partial(super()._runner_for, deployment))
+
+    @override
     def _run_step(self, attempt: Attempt) -> Entry | None:
+        self._plan.patches.apply()
         entry = None if self._is_killed else super()._run_step(attempt)
         return None if entry is None or self._dies_at(attempt) else entry
 

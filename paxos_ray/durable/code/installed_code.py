@@ -1,0 +1,153 @@
+"""Tells whether a process has the installed application with which a class was deployed."""
+
+from __future__ import annotations
+
+import ast
+import inspect
+import sys
+from collections.abc import Callable, Iterator
+from contextlib import suppress
+from functools import partial
+from types import CodeType
+from typing import Any, Final, NamedTuple
+
+from paxos_ray.durable.code.code_reader import ActorCodeReader
+from paxos_ray.durable.code.installed_files import digests_of, package_of
+from paxos_ray.durable.code.reach import Reach
+from paxos_ray.durable.code.versions import differences, fingerprint_in
+from paxos_ray.durable.data.deployment_fields import (
+    INSTALLED_PART,
+    Deployed,
+    has_related,
+    source_of,
+)
+from paxos_ray.machines.classes.deployed_class import companion_classes
+from paxos_ray.machines.pickling.by_value import was_sent
+from paxos_ray.machines.pickling.fingerprint import fingerprints
+from paxos_ray.machines.pickling.user_modules import including_package_of
+from paxos_ray.machines.values.scalar_types import ATOMS
+
+Arguments = tuple[tuple[Any, ...], dict[str, Any]]
+
+_OTHER_FILES: Final = ""  # equals no digest
+
+
+class InstalledCode(NamedTuple):
+    """An installed `package`, the digest of the files that were `deployed`, and that of the files
+    from which this process has `loaded` the class."""
+
+    package: str
+    deployed: str
+    loaded: str
+
+    def has_changed(self) -> bool:
+        """Whether this process has other files than the deployed ones, or has imported others."""
+        return {self.loaded, *digests_of(self.package)} != {self.deployed}
+
+
+def recorded_code(deployment: Deployed) -> InstalledCode | None:
+    """The installed package that a deployment has recorded, if any."""
+    if source_of(deployment) is None and has_related(deployment):
+        later = deployment.get("installed", {}).get(deployment["fingerprint"], {})
+        for name, digest in (later | deployment["parts"]).items():
+            if name.startswith(INSTALLED_PART):
+                package = name.removeprefix(INSTALLED_PART)
+                return InstalledCode(package, digest, digests_of(package).imported)
+    return None
+
+
+def installed_code(
+    deployment: Deployed, cls: type, load: Callable[[bytes], Arguments]
+) -> InstalledCode | None:
+    """The package of a class that was just loaded; None unless it has workflows and was pickled by
+    name. `load` unpickles arguments."""
+    if source_of(deployment) is not None or not deployment.get("workflows"):
+        return None
+    if recorded := recorded_code(deployment):
+        return recorded
+    if was_sent(cls) or not (package := package_of(cls)):
+        return None
+    loaded = digests_of(package).imported
+    with suppress(Exception):  # the deployed code could be examined, so this is other code
+        if _fits_digests(deployment, cls, load(deployment["arguments"])):
+            return InstalledCode(package, loaded, loaded)
+    return InstalledCode(package, _OTHER_FILES, loaded)
+
+
+def _fits_digests(deployment: Deployed, cls: type, arguments: Arguments) -> bool:
+    """Whether a class may be that of a deployment before release 0.14, without a digest of files.
+
+    Its digests mix code with the values of variables. So one that covers a value which can differ
+    between processes proves nothing, unless a deploying program has seen a change, too."""
+    args, kwargs = arguments
+    roots = cls, args, kwargs
+    companions = companion_classes(cls)
+    with including_package_of(cls):
+        reach = Reach(roots, companions)
+        changed = differences(deployment["parts"], reach.parts())
+        suspects = [(name, value) for name, value in reach.candidates() if name in changed]
+        own = fingerprints(roots, partial(ActorCodeReader, cyclic=True, deep=True))
+        has_fingerprint = fingerprint_in(deployment["fingerprint"]) in own
+        if has_fingerprint and not suspects:
+            return True
+        if deployment.get("has_newer_code"):
+            return False
+        # The copy of an object can have another digest than the original.
+        if not has_fingerprint and all(type(each) in ATOMS for each in (*args, *kwargs.values())):
+            suspects.append((cls.__name__, cls))
+        computed = _computed_in(package_of(cls))
+        return all(computed & _NameReader(part, value).names for part, value in suspects)
+
+
+class _NameReader(ActorCodeReader):
+    """Collects the `names` in all that the digest of a part covers."""
+
+    def __init__(self, part: str, value: Any) -> None:
+        super().__init__(cyclic=True, deep=True)
+        self.names = {part.rpartition(":")[2]}
+        self.of(value)
+        self.names.update(cls.__name__ for cls in self.classes)
+
+    def _code(self, code: CodeType) -> bytes:
+        self.names.update((code.co_name, *code.co_names))
+        return super()._code(code)
+
+
+def _computed_in(package: str) -> set[str]:
+    """The names in the imported modules of a package whose values the source does not spell out."""
+    names = {"__file__"}
+    for name, module in list(sys.modules.items()):
+        if f"{name}.".startswith(f"{package}."):
+            with suppress(OSError, TypeError):  # it is empty, or has no source
+                tree = ast.parse(inspect.getsource(module))
+                names.update(_computed_names(tree))
+                for node in ast.walk(tree):
+                    if isinstance(node, ast.Global):
+                        names.update(node.names)
+                    elif isinstance(node, ast.ImportFrom):
+                        names.update(each.asname for each in node.names if each.asname)
+    return names
+
+
+def _computed_names(scope: ast.Module | ast.ClassDef) -> Iterator[str]:
+    """The names to which the statements of a module or a class may give anything but a literal."""
+    for statement in scope.body:
+        match statement:
+            case ast.ClassDef():
+                if any(_computed_names(statement)):
+                    yield statement.name
+            case ast.FunctionDef(args=args) | ast.AsyncFunctionDef(args=args):
+                if not all(map(_is_literal, (*args.defaults, *args.kw_defaults))):
+                    yield statement.name
+            case ast.Assign(value=value) | ast.AnnAssign(value=value) if _is_literal(value):
+                pass
+            case ast.Assign(value=ast.Call(func=ast.Attribute(attr="getLogger"))):
+                pass
+            case _:
+                yield from (node.id for node in ast.walk(statement) if isinstance(node, ast.Name))
+
+
+def _is_literal(value: ast.expr | None) -> bool:
+    if isinstance(value, ast.Dict) and not value.keys:  # a cache or a registry, to be filled later
+        return False
+    return value is None or not any(isinstance(node, ast.Name) for node in ast.walk(value))
