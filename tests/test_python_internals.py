@@ -658,7 +658,7 @@ def test_the_functions_that_make_code_begin_with_make(shop: Any, pickling: Any, 
 def test_a_function_comes_from_make_function_and_function_setstate(shop: Any) -> None:
     packed = pack_function(shop.get_price)
     shop.price = 2
-    loaded = StateLoader(Catalogue({}), named_functions([shop.get_price])).load(packed)
+    loaded = StateLoader(Catalogue({}), named_functions([shop.get_price]).get).load(packed)
     assert loaded is shop.get_price
     assert loaded() == 2, "the deployed function keeps its variables"
     assert repr(load_without_code(packed, None)) == "<function>"

@@ -493,7 +493,7 @@ class Actors(Messages, Generic[T]):
         if failed and failed.version == (version or summary["version"]):
             why = failed.error
             if failed.version != summary["version"]:
-                why += ". The earlier code goes on"
+                why += ("\n" if "\n" in why else ". ") + "The earlier code goes on"
             raise InvalidClass(f"a host of {self.name!r} cannot start: {why}")
 
     def _ask_host(self, key: ActorKey, method: str, timeout_s: Duration | None, *args: str) -> bool:

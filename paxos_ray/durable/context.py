@@ -40,6 +40,7 @@ from paxos_ray.machines.errors import (
 )
 from paxos_ray.machines.level import Feature
 from paxos_ray.machines.pickling.annotations import cached_signature
+from paxos_ray.machines.pickling.applications import Application
 from paxos_ray.machines.values.argument_kinds import PLAIN
 from paxos_ray.machines.values.checks import Duration, milliseconds, native, text
 from paxos_ray.wire.errors import InvalidArgument, UpgradeNeeded
@@ -69,6 +70,7 @@ class ActorGroup(Protocol):
     island: HostIsland
     functions: Mapping[str, Callable[..., Any]]
     max_waiting: int
+    application: Application | None
 
     def full(self) -> Mapping[str, int]:
         """See `Host.full`."""
@@ -103,11 +105,12 @@ class ActorContext(CallingContext):
 
     __slots__ = (
         *("_bytes", "_calls", "_full_store", "_group", "_ids", "_invocation", "_lock", "_now"),
-        *("_grants", "_waits", "closed", "deletes", "messages", "timers"),
+        *("_application", "_grants", "_waits", "closed", "deletes", "messages", "timers"),
     )
 
     def __init__(self, group: ActorGroup, invocation: Invocation) -> None:
         self._group = group
+        self._application = group.application  # see `current_application`
         self._invocation = invocation
         self._bytes = 0
         self._ids: dict[str, int] = {}

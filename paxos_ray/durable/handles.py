@@ -68,6 +68,7 @@ from paxos_ray.machines.errors import (
 )
 from paxos_ray.machines.level import FIRST, Feature
 from paxos_ray.machines.operations import KEYED, Operation, with_key
+from paxos_ray.machines.pickling.by_value import Catalogue
 from paxos_ray.machines.values.checks import Duration, flag
 from paxos_ray.wire.errors import InvalidArgument, PaxosError, UpgradeNeeded
 
@@ -77,7 +78,7 @@ _SHORT_PICKLE_BYTES = 4_096
 
 ABOUT = [
     *("class", "methods", "parameters", "signatures", "fingerprint", "shapes"),
-    *("concurrent", "workflows"),
+    *("concurrent", "workflows", "source"),
 ]
 """The fields of a deployment that callers need."""
 
@@ -329,7 +330,9 @@ class ActorMethod(ObjectMethod):
                 args, kwargs = await waiter.resolve((args, kwargs), self.patience_s or None)
             except ArgumentFailed as failed:
                 raise failed.error from None
-        payload = pack_arguments(self._client, self._method, args, kwargs, may_be_large=True)
+        payload = pack_arguments(
+            self._client, self._method, args, kwargs, self._known_classes, may_be_large=True
+        )
         if self._run_id is None:
             return payload, b""
         if ActorCaller.of(self._client, self._object).about is None and not in_workflow():
@@ -389,7 +392,9 @@ class ActorMethod(ObjectMethod):
             )
         is_replicated = in_replicated_method()
         client = None if is_replicated else self._client
-        payload = pack_arguments(client, self._method, args, kwargs, may_be_large=not is_replicated)
+        payload = pack_arguments(
+            client, self._method, args, kwargs, self._known_classes, may_be_large=not is_replicated
+        )
         if not is_replicated and len(payload) > MESSAGE_BYTES:
             if self._method not in (about(self._client, self._object).get("workflows") or ()):
                 raise too_large(f"the arguments of {self._method} have", len(payload))
@@ -397,6 +402,11 @@ class ActorMethod(ObjectMethod):
         if not is_replicated and (len(payload) > _SHORT_PICKLE_BYTES or payload.find(b"ray") >= 0):
             self.references.warn_of_nested(self._method, payload, args, kwargs)
         return (self._object, self._method, (payload,)), FIRST
+
+    def _known_classes(self) -> Catalogue | None:
+        if in_replicated_method():
+            return None
+        return ActorCaller.of(self._client, self._object).known_classes()
 
     def _with_key(
         self,

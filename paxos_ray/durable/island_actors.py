@@ -20,6 +20,7 @@ from paxos_ray.wire.errors import InvalidArgument
 if TYPE_CHECKING:
     from paxos_ray.durable.actors import Actors
     from paxos_ray.durable.limits import Limit
+    from paxos_ray.durable.source.options import Source
     from paxos_ray.handles.messages import Messages
 
 T = TypeVar("T")
@@ -39,6 +40,7 @@ class IslandActors(IslandObjects):
         name: str,
         cls: type[T],
         *,
+        source: bool | Source | None = ...,
         hosts: int | None = ...,
         ray_options: Mapping[str, Any] | None = ...,
         args: Sequence[Any] = ...,
@@ -69,6 +71,7 @@ class IslandActors(IslandObjects):
         name: str,
         cls: Any = None,
         *,
+        source: bool | Source | None = None,
         hosts: int | None = None,
         ray_options: Mapping[str, Any] | None = None,
         args: Sequence[Any] = (),
@@ -101,6 +104,9 @@ class IslandActors(IslandObjects):
         `downgrade` is set; it then gets the migrations that it had. The call returns when the
         hosts serve. A setting that is None stays as it is.
 
+        - `source`: True deploys the files of the class's application, which hosts then import. A
+          `Source` also says which files, and stays until you pass another. False deploys a pickle.
+          By default, source is used if the group has it already, or if `cls` cannot be pickled.
         - `hosts`: their number, at first 2. Passing the same number again does not undo a `scale`.
         - `ray_options`: what each host needs, such as `{"num_gpus": 1}` or a `runtime_env`.
         - `adopt_environment`: gives the hosts this job's `runtime_env`, namespace and output, even
@@ -144,11 +150,12 @@ class IslandActors(IslandObjects):
         New values of `drain_s` and `turn_timeout_s` apply only to new hosts. `math.inf` removes
         either limit.
 
-        A change of only an annotation, a class's docstring or a field's `metadata` is no new code,
-        but another handle of a Ray actor in `args` or in a global variable is. If two programs
-        deploy the same class but differ in unrelated classes, each replaces the hosts only once. A
-        deployed class that a method imports in its body is the same class that states and arguments
-        use, but `importlib.import_module` gives a second copy.
+        From source, each change of a file is new code. By value, a change of only an annotation, a
+        class's docstring or a field's `metadata` is not, but another handle of a Ray actor in
+        `args` or in a global variable is. If two programs deploy the same class but differ in
+        unrelated classes, each replaces the hosts only once. A deployed class that a method imports
+        in its body is the same class that states and arguments use, but `importlib.import_module`
+        gives a second copy.
 
         An idle actor is deleted up to a tenth of `keep_idle_actors_s` late, and never while it has
         a timer, a waiting or dead message, or a run that is open or has failed. Such an actor is
@@ -160,8 +167,8 @@ class IslandActors(IslandObjects):
         Neither that time nor `keep_failed_runs_s` passes while the island is down, but failed runs
         do age while it is held.
 
-        After a change of Python's minor version, the states are kept, but no host starts until you
-        pass the class again, with the migrations that actors still need.
+        After a change of Python's minor version, the states are kept, but no host of a pickled
+        class starts until you pass it again, with the migrations that actors still need.
 
         `max_runs` also counts runs that sleep, wait for a signal, or are paused. The actor of a
         queued run is created at once, and its later calls wait behind the run, except for queries.
@@ -214,11 +221,14 @@ class IslandActors(IslandObjects):
             downgrade = flag("downgrade", downgrade)
             migrations = Given.checked(migrate, flag("correction", correction), downgrade)
             adopt = flag("adopt_environment", adopt_environment)
-            wanted = Wanted(cls, args, kwargs or {}, migrations, downgrade, adopt, settings, given)
+            wanted = Wanted(
+                cls, args, kwargs or {}, migrations, downgrade, adopt, settings, given, source
+            )
             with observing(on_packed, self._on_packed):
                 return deploy(self._client, name, wanted, limit_s, progress)
         passed = {setting: value for setting, value in settings.items() if value is not None}
-        if args or kwargs or migrate or adopt_environment or passed.keys() - DEFAULT_KEEP_S.keys():
+        needs_class = args or kwargs or migrate or adopt_environment or source is not None
+        if needs_class or passed.keys() - DEFAULT_KEEP_S.keys():
             raise InvalidArgument("settings need the class; to change only the hosts, use scale")
         feature_level.require(self._client, Feature.DURABLE_ACTORS)
         try:

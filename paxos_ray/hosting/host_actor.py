@@ -121,11 +121,13 @@ class Host:
     ) -> tuple[LineAddress | None, str | None]:
         from paxos_ray.client.client import Client
         from paxos_ray.durable.calling.port import read_deployment
+        from paxos_ray.durable.data.deployment_fields import source_of
         from paxos_ray.durable.runtime.log_records import show_attributes
         from paxos_ray.durable.runtime.marked_output import mark_output
         from paxos_ray.durable.runtime.misuse import exit_actor
         from paxos_ray.durable.runtime.service import HostService
         from paxos_ray.durable.runtime.turn_loop import use_asyncios_loops
+        from paxos_ray.durable.source.loading import install
         from paxos_ray.hosting.step_actor import RayStepProcesses, own_process
         from paxos_ray.retry import spawn
         from paxos_ray.transport.ray_internals import replace_exit_actor
@@ -142,6 +144,8 @@ class Host:
         deployment = await read_deployment(client, name)
         processes = RayStepProcesses(island, self._credentials, settings.relay_cpus)
         try:
+            if (source := source_of(deployment)) is not None:
+                await in_thread(install, client, name, source)
             self._service = await in_thread(HostService, client, name, id, deployment, processes)
         except InvalidClass as error:
             return None, str(error)

@@ -16,6 +16,7 @@ from paxos_ray.island.launcher import Launcher
 from paxos_ray.island.restart import (
     for_next_launch,
 )
+from paxos_ray.machines.pickling.applications import refuse_in_import
 from paxos_ray.machines.values.checks import Duration, flag, integer, milliseconds, seconds
 from paxos_ray.released_names import keep_names
 from paxos_ray.retry import Deadline
@@ -139,6 +140,7 @@ def launch(
     `SharedDisk` if an island is stored on one node only; and with `NotStored` if `storage` or
     `archive` is in a container's own filesystem.
     """
+    refuse_in_import("launch")
     name = checks.check_name(name)
     get_if_exists = flag("get_if_exists", get_if_exists)
     citizens = integer("citizens", citizens, least=1)

@@ -9,6 +9,7 @@ from tests.durable import outside
 from tests.durable.checking.programs import program  # noqa: F401 - a fixture
 from tests.durable.orders import deploy, start  # noqa: F401 - fixtures
 from tests.durable.shops import has_room, shops  # noqa: F401 - fixtures
+from tests.durable.source.projects import project  # noqa: F401 - a fixture
 
 
 @pytest.fixture

@@ -7,13 +7,15 @@ import asyncio
 import pickle
 import secrets
 from collections import deque
-from collections.abc import Iterator
+from collections.abc import Iterator, Mapping
+from contextlib import suppress
 from dataclasses import replace
 from functools import partial
 from typing import Any
 
 from paxos_ray.client.client import Client
 from paxos_ray.client.event_loop import Waker, in_thread, shared_loop
+from paxos_ray.client.flow_control import in_event_loop
 from paxos_ray.client.home import AtHome
 from paxos_ray.client.response import Response
 from paxos_ray.client.session import deliver, value_for
@@ -22,7 +24,7 @@ from paxos_ray.durable.calling.large_values import RunName, content_of, expand
 from paxos_ray.durable.calling.pending_calls import Call, PendingCalls
 from paxos_ray.durable.calling.port import ClientPort
 from paxos_ray.durable.calling.run_waiting import ended_run, reply_in, taken_run
-from paxos_ray.durable.data.deployment_fields import About
+from paxos_ray.durable.data.deployment_fields import About, source_of
 from paxos_ray.durable.data.protocol import (
     NO_RESULT,
     RUN_STARTED,
@@ -32,7 +34,12 @@ from paxos_ray.durable.data.protocol import (
     Request,
     decode_reply,
 )
+from paxos_ray.handles.messages import TIMEOUT_S
 from paxos_ray.machines.actors.schema.run_rows import FAILED, RunRecord
+from paxos_ray.machines.context import current_context
+from paxos_ray.machines.errors import UnknownObject, WrongKind
+from paxos_ray.machines.pickling.applications import Application
+from paxos_ray.machines.pickling.by_value import Catalogue
 from paxos_ray.retry import spawn
 
 CHECK_INTERVAL_S = 0.05
@@ -52,6 +59,7 @@ class ActorCaller:
         """The methods that have `query(waits=False)`, once they are known."""
         self.workflows: frozenset[str] = frozenset()
         """Likewise, the workflows."""
+        self._source_fields: Mapping[str, Any] | None = None  # while `about` is unknown
         self._client = client
         self._name = name
         self._loop = shared_loop()
@@ -72,6 +80,20 @@ class ActorCaller:
         if caller is None:  # another thread may be creating one, too
             caller = client.callers.setdefault(name, cls(client.core, name))
         return caller  # type: ignore[return-value]
+
+    def known_classes(self) -> Catalogue | None:
+        """The application of actors that are deployed from source. Arguments must not have its
+        code, whose global variables may be secret. A host knows its own, and never asks."""
+        client = self._client
+        is_callback = in_event_loop() and asyncio.get_running_loop() is self._loop
+        may_ask = not (client.is_in_host or is_callback or current_context.get())
+        if may_ask and not (self.about or self._source_fields):
+            with suppress(UnknownObject, WrongKind):  # the call itself deals with that
+                query = self._name, "actors.deployment", (["source", "fingerprint"],)
+                self._source_fields = client.read(query).result(TIMEOUT_S)
+        fields = self.about or self._source_fields
+        source = source_of(fields) if fields else None
+        return None if source is None else Catalogue({}, Application(source.packages))
 
     def add(self, call: Call) -> None:
         """Make a call that flow control has admitted. For any thread."""

@@ -19,6 +19,7 @@ from paxos_ray.durable.deploy.deploying import Wanted, planned
 from paxos_ray.durable.host.runs import not_a_workflow
 from paxos_ray.durable.host.slots import RunUpdate
 from paxos_ray.durable.island_actors import Migrations
+from paxos_ray.durable.source.options import Source
 from paxos_ray.durable.workflows.journal import Entry
 from paxos_ray.durable.workflows.reports import RunStatus
 from paxos_ray.machines.actors.schema.keys import ActorKey, decode_key
@@ -72,7 +73,7 @@ class RunCheck:
     queued run. It is `"cancelled"` if a migration deletes its actor.
 
     To let such a run finish on the code that it has, call its `Run.pin`. A run that is pinned
-    already is replayed with its own code, and with the files and packages of this process."""
+    already is replayed with its own code, and with the installed packages of this process."""
 
     unchecked: list[RunStatus] = field(default_factory=list)
     """The runs that could not be checked, each with the reason as its `error`."""
@@ -91,6 +92,7 @@ def check_runs(
     actors: Actors[Any],
     cls: Any,
     *,
+    source: bool | Source | None = None,
     args: Sequence[Any] = (),
     kwargs: Mapping[str, Any] | None = None,
     migrate: Migrations | None = None,
@@ -138,7 +140,14 @@ def check_runs(
     migrations = Given.checked(migrate, flag("correction", correction), downgrade)
     settings = {"state_bytes": state_bytes}
     wanted = Wanted(
-        cls, args, kwargs or {}, migrations, downgrade, adopt_environment=False, settings=settings
+        cls,
+        args,
+        kwargs or {},
+        migrations,
+        downgrade,
+        adopt_environment=False,
+        settings=settings,
+        source=source,
     )
     client = actors._client  # noqa: SLF001 - of this package
     deployment = planned(client, actors.name, wanted)

@@ -23,10 +23,12 @@ from paxos_ray.durable.code.versions import has_more_parts, resembles_former, ve
 from paxos_ray.durable.data.deployment_fields import (
     Code,
     Deployment,
+    Description,
     HiddenFields,
     HostSettings,
     LayoutChange,
     layouts_of,
+    source_of,
 )
 from paxos_ray.durable.data.values import MESSAGE_BYTES
 from paxos_ray.durable.transient import transient_names
@@ -80,6 +82,10 @@ _NOTHING_DEPLOYED: Final = {
 }
 
 
+class CannotPickle(Exception):
+    """Says why a class cannot be deployed by value."""
+
+
 def functions_of(cls: type) -> dict[str, FunctionType]:
     """The methods of a class, without special ones. Timers can call private ones, too."""
     members = {name: inspect.getattr_static(cls, name, None) for name in dir(cls)}
@@ -91,16 +97,14 @@ def functions_of(cls: type) -> dict[str, FunctionType]:
 
 
 def describe_code(cls: type, args: tuple[Any, ...], kwargs: dict[str, Any]) -> Code:
-    """The fields of a deployment that have the class. Raises `InvalidClass`, `InvalidArguments`,
-    `TooLarge`."""
+    """The fields of a deployment that have the pickled class. Raises `CannotPickle`,
+    `InvalidClass`, `InvalidArguments`, `TooLarge`."""
     name = cls.__qualname__
-    public = {method: each for method, each in functions_of(cls).items() if method[0] != "_"}
-    _check_class(cls, public, args, kwargs)
-    handlers = checked_handlers(name, functions_of(cls))
+    check_class(cls, args, kwargs)
     reader = ActorCodeReader(cyclic=True, deep=True)
     try:
         code = pack_for_hosts([cls], BytesIO(), reduce_fresh)
-        arguments = pack((args, kwargs), reduce=_reduce_argument)
+        arguments = pack((args, kwargs), reduce=reduce_argument)
         companions = companion_classes(cls)
         with including_package_of(cls):
             fingerprint, _ = examine_class((cls, args, kwargs), reader)  # type: ignore[arg-type]
@@ -108,7 +112,7 @@ def describe_code(cls: type, args: tuple[Any, ...], kwargs: dict[str, Any]) -> C
             parts = reach.parts()
     except Exception as error:
         raise _cannot_pickle(cls, error) from error
-    _check_size(name, len(code) + len(arguments))
+    check_size(name, len(code) + len(arguments))
     _warn_of_seeded(name, reach.seeded)
 
     _, own = examine_class(cls)
@@ -116,15 +120,11 @@ def describe_code(cls: type, args: tuple[Any, ...], kwargs: dict[str, Any]) -> C
     others = (each for each in reach.related if each not in (*own, *companions))
     packed_related = _packed(each for each in others if is_user_module(each.__module__))
     in_use = [each for each in (*packed_companions, *packed_related) if reach.is_in_use(each)]
-    parameters = {method: _parameters_after_self(each) for method, each in public.items()}
-    described: Code = {
-        "class": name,
-        "methods": {method: is_query(function) for method, function in public.items()},
-        "parameters": {method: [p.name for p in each] for method, each in parameters.items()},
-        "signatures": {method: describe_parameters(each) for method, each in parameters.items()},
-        "concurrent": [method for method, function in public.items() if is_concurrent(function)],
-        "workflows": [method for method, each in functions_of(cls).items() if is_workflow(each)],
-        "shapes": {fingerprint: shapes_of(public)},
+    description = describe_methods(cls, fingerprint)
+    if description["workflows"]:  # any run can be pinned later
+        parts.update(installed_parts(cls))
+    return {
+        **description,
         "code": pack_for_hosts([cls, *in_use], BytesIO(), reduce_fresh) if in_use else code,
         "companions": [(*key_of(each), packed) for each, packed in packed_companions.items()],
         "related": [(*key_of(each), packed) for each, packed in packed_related.items()],
@@ -134,17 +134,33 @@ def describe_code(cls: type, args: tuple[Any, ...], kwargs: dict[str, Any]) -> C
         "names": list(map(key_of, own)),
         "arguments": arguments,
         "python": PYTHON,
-        "fingerprint": fingerprint,
         "ray_actors": list(reader.ray_actors),
     }
-    if described["workflows"]:  # any run can be pinned later
-        parts.update(installed_parts(cls))
-    if handlers:
+
+
+def describe_methods(cls: type, fingerprint: str) -> Description:
+    """The fields of a deployment that callers and the store need of a class."""
+    name = cls.__qualname__
+    functions = functions_of(cls)
+    public = {method: each for method, each in functions.items() if method[0] != "_"}
+    parameters = {method: _parameters_after_self(each) for method, each in public.items()}
+    described: Description = {
+        "class": name,
+        "methods": {method: is_query(function) for method, function in public.items()},
+        "parameters": {method: [p.name for p in each] for method, each in parameters.items()},
+        "signatures": {method: describe_parameters(each) for method, each in parameters.items()},
+        "concurrent": [method for method, function in public.items() if is_concurrent(function)],
+        "workflows": [method for method, each in functions.items() if is_workflow(each)],
+        "shapes": {fingerprint: shapes_of(public)},
+        "fingerprint": fingerprint,
+    }
+    if handlers := checked_handlers(name, functions):
         described["on_failure"] = {fingerprint: handlers}
     return described
 
 
-def _reduce_argument(value: Any) -> tuple[Any, ...] | None:
+def reduce_argument(value: Any) -> tuple[Any, ...] | None:
+    """The `Reduce` for the arguments of the constructor."""
     return reduce_fresh(value) or reduce_converted(value)
 
 
@@ -152,7 +168,8 @@ def _parameters_after_self(method: FunctionType) -> list[inspect.Parameter]:
     return list(signature_of(method).parameters.values())[1:]
 
 
-def _check_size(name: str, size: int) -> None:
+def check_size(name: str, size: int) -> None:
+    """Raises `TooLarge` if the pickles of the class with this name have too many bytes."""
     if size > MESSAGE_BYTES:
         raise TooLarge(
             f"{name} has {size:,} bytes with its global variables and "
@@ -161,11 +178,10 @@ def _check_size(name: str, size: int) -> None:
         )
 
 
-def _check_class(
-    cls: type, public: Collection[str], args: tuple[Any, ...], kwargs: dict[str, Any]
-) -> None:
+def check_class(cls: type, args: tuple[Any, ...], kwargs: dict[str, Any]) -> None:
+    """Raises `InvalidClass` or `InvalidArguments` unless durable actors can have this class."""
     name = cls.__qualname__
-    if not public:
+    if all(method[0] == "_" for method in functions_of(cls)):
         raise InvalidClass(f"{name} has no public method")
     for method, function in functions_of(cls).items():
         if is_workflow(function) and is_query(function):
@@ -183,15 +199,12 @@ def _check_class(
         pass  # a base written in C has no signature
 
 
-def _cannot_pickle(cls: type, error: Exception) -> InvalidClass:
+def _cannot_pickle(cls: type, error: Exception) -> CannotPickle:
     why = f"{cls.__qualname__} cannot be pickled: {format_error(error)}"
     with suppress(Exception):  # it examines the user's values
         if culprit := unpicklable(cls):
             why += f". It refers to {culprit}"
-    return InvalidClass(
-        f"{why}. Create what it needs in a method that is marked with @paxos_ray.transient, or "
-        "import it inside the method that uses it"
-    )
+    return CannotPickle(why)
 
 
 def _warn_of_seeded(name: str, users: Iterable[str]) -> None:
@@ -237,7 +250,8 @@ def stored_version(
 
 def is_outdated(current: Deployment, code: Code) -> bool:
     """Whether this code was replaced by that of the `current` deployment."""
-    return code["fingerprint"] in current["former"] and current["python"] == PYTHON
+    can_run = current["python"] == PYTHON or source_of(current) is not None
+    return code["fingerprint"] in current["former"] and can_run
 
 
 def successor(
@@ -254,10 +268,10 @@ def successor(
     generation = new["generation"] + 1
     is_new_code = current is None or code["fingerprint"] != current["fingerprint"]
     new["former"] = dict(new["former"])  # it is changed in place, and `current` must not be
-    _add_modules(new, cls)
+    _add_modules(new, cls, code)
 
     replaced_in = None
-    if is_new_code or has_other_handles(new, code) or has_more_parts(new, code):
+    if is_new_code or _differs_in_details(new, code):
         new = with_code(new, code)
         if is_new_code and current is not None:
             replaced_in = new["former"].pop(code["fingerprint"], None)
@@ -288,9 +302,20 @@ def successor(
     return {**new, "generation": generation}
 
 
-def _add_modules(deployment: Deployment, cls: type) -> None:
+def _differs_in_details(current: Deployment, code: Code) -> bool:
+    """Whether code must be deployed although it has the current fingerprint."""
+    has_other_options = source_of(current) != source_of(code)
+    return has_other_options or has_other_handles(current, code) or has_more_parts(current, code)
+
+
+def _own_classes(cls: type, code: Code) -> list[type]:
+    """The classes that states refer to by their names alone."""
+    return [cls] if source_of(code) else examine_class(cls)[1]
+
+
+def _add_modules(deployment: Deployment, cls: type, code: Code) -> None:
     """Record the names that the modules of the classes have in this program."""
-    _, own = examine_class(cls)
+    own = _own_classes(cls, code)
     modules = {each.__module__ for each in own} - {"__main__"}
     deployment["modules"] = sorted(modules.union(deployment["modules"]))
 
@@ -306,7 +331,7 @@ def _add_layouts(deployment: Deployment, cls: type, generation: int) -> None:
 
 def _hidden_fields(cls: type, code: Code) -> HiddenFields:
     """The hidden fields of the classes that states refer to by name."""
-    _, own = examine_class(cls)
+    own = _own_classes(cls, code)
     found = [(ACTOR_CLASS, hidden_fields(cls))]
     found += [(key_of(each), hidden_fields(each)) for each in own]
     found += [((module, name), hidden_fields_in(each)) for module, name, each in code["companions"]]
@@ -342,8 +367,7 @@ def _warn_of_lost_fields(current: Deployment, new: Deployment) -> None:
 def _layouts(cls: type, code: Code) -> dict[Key, Layout]:
     """The layouts of the classes that states refer to by name."""
     layouts = {ACTOR_CLASS: layout_of(cls)}
-    _, own = examine_class(cls)
-    for each in own:
+    for each in _own_classes(cls, code):
         # The first of a name counts: a dataclass with slots refers to its draft, of the same name.
         layouts.setdefault(key_of(each), layout_of(each))
     for module, name, packed in code["companions"]:

@@ -18,7 +18,9 @@ from typing import Any, Final, NamedTuple
 
 from paxos_ray.durable.code.code_reader import remote_actor_class, remote_function, remote_name
 from paxos_ray.handles.identified import Identified
+from paxos_ray.machines.pickling.applications import with_ordinary_names
 from paxos_ray.machines.pickling.bytecode import assignments, global_names, imported_by, nested_code
+from paxos_ray.machines.pickling.class_loader import key_of
 from paxos_ray.machines.pickling.structural_digest import cell_content
 from paxos_ray.machines.pickling.user_modules import is_user_module
 
@@ -74,8 +76,7 @@ class OriginReader:
     once, and keeps none alive. For any thread."""
 
     def __init__(self, actor: type) -> None:
-        self._actor_module = actor.__module__
-        self._actor_name = actor.__qualname__
+        self._actor_module, self._actor_name = key_of(actor)
         self._known: dict[tuple[str, str], PackedOrigin] = {}
         self._lock = threading.Lock()
         self._variables = _variable_names(actor)
@@ -100,8 +101,8 @@ class OriginReader:
         if type(function) is MethodType and not isinstance(function.__self__, type):
             yield from self._origins_of_instance(function)
         for definition in _definitions_of(remote_function(function) if name else function):
-            module = definition.__module__
-            place = module, definition.__qualname__
+            place = key_of(definition)
+            module, _ = place
             is_actor = place == (self._actor_module, self._actor_name)
             if type(module) is not str or module.startswith("paxos_ray.") or is_actor:
                 continue
@@ -224,7 +225,7 @@ class _ContentReader:
             held = [value.__defaults__, value.__kwdefaults__, *cells]
         return (
             _instructions_digest(code),
-            list(imported_by(code, scope.get("__package__"))),
+            list(map(with_ordinary_names, imported_by(code, scope.get("__package__")))),
             self._members(scope, constants, depth, attributes),
             self._content([*held, inspect.unwrap(value)], depth),
         )

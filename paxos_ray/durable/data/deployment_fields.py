@@ -75,6 +75,9 @@ class Description(_Named):
     earlier keeps this field when it deploys other code."""
     source: NotRequired[dict[str, Fields] | None]
     """The `SourceRecord` of code that is deployed from source, likewise: see `source_of`."""
+    on_failure: NotRequired[dict[str, dict[str, str]]]
+    """The handler of each workflow that has one, under the fingerprint of their code. The field
+    stays when code without handlers is deployed."""
 
 
 class Code(Description):
@@ -89,9 +92,6 @@ class Code(Description):
     names: list[Key]  # of the classes in `code`, in full; their pickles only have the last part
     arguments: bytes
     python: str
-    on_failure: NotRequired[dict[str, dict[str, str]]]
-    """The handler of each workflow that has one, under the fingerprint of their code. The field
-    stays when code without handlers is deployed."""
     ray_actors: NotRequired[list[bytes]]
     """The ids of the Ray actors whose handles the pickles have; missing before release 0.8. They
     are not in the fingerprint, or an old program with a new handle would seem to be new code."""
@@ -257,6 +257,10 @@ class SourceRecord(NamedTuple):
     include: list[str]
     exclude: list[str]
     shared: list[str]
+
+    def shares(self, module: str) -> bool:
+        """Whether the module of this name is shared, alone or with its package."""
+        return any(f"{module}.".startswith(f"{each}.") for each in self.shared)
 
 
 def source_of(deployment: Mapping[str, Any]) -> SourceRecord | None:

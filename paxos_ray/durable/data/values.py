@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import pickle
+from collections.abc import Callable
 from io import BytesIO
 from typing import Any, NoReturn
 
@@ -13,6 +14,7 @@ from paxos_ray.machines.errors import InvalidArguments, TooLarge, format_error
 from paxos_ray.machines.pickling.by_value import Catalogue, pack
 from paxos_ray.machines.pickling.converted import reduce_converted
 from paxos_ray.machines.values.scalar_types import ATOMS
+from paxos_ray.wire.errors import IslandShutDown, TimedOut
 
 MESSAGE_BYTES = 4 * ARGUMENT_BYTES
 """The limit for the pickled arguments of a call, for its result, and for all that it sends."""
@@ -44,19 +46,22 @@ def pack_arguments(
     method: str,
     args: tuple[Any, ...],
     kwargs: dict[str, Any],
-    known: Catalogue | None = None,
+    known: Callable[[], Catalogue | None] = lambda: None,
     *,
     may_be_large: bool = False,
 ) -> bytes:
-    """The pickled arguments of a call of an actor on the island of `client`. Raises
-    `InvalidArguments`, and `TooLarge` unless they `may_be_large`."""
+    """The pickled arguments of a call of an actor on the island of `client`. `known` returns the
+    classes that the actor has. Raises `InvalidArguments`, and `TooLarge` unless they
+    `may_be_large`."""
+    arguments = args, kwargs
     try:
-        arguments = args, kwargs
         if not kwargs and ATOMS.issuperset(map(type, args)):
             payload = pickle.dumps(arguments, 5)
         else:
             with AtHome(client):
-                payload = plain_pickle(arguments) or pack(arguments, known, reduce_converted)
+                payload = plain_pickle(arguments) or pack(arguments, known(), reduce_converted)
+    except (IslandShutDown, TimedOut):
+        raise
     except Exception as error:
         why = f"the arguments of {method} cannot be pickled: {format_error(error)}"
         raise InvalidArguments(why) from error

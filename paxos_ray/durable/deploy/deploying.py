@@ -15,18 +15,24 @@ from paxos_ray.durable.actors import HOSTS_TIMEOUT_S, Actors, check_hosts, serve
 from paxos_ray.durable.code import deployment
 from paxos_ray.durable.code.code_reader import unwrap
 from paxos_ray.durable.code.migrations import Given
-from paxos_ray.durable.data.deployment_fields import Code, Deployed, Deployment
+from paxos_ray.durable.data.deployment_fields import Code, Deployed, Deployment, source_of
 from paxos_ray.durable.data.values import MESSAGE_BYTES
 from paxos_ray.durable.deploy.class_warnings import warn_of_arguments, warn_of_class
+from paxos_ray.durable.deploy.code_choice import CodeChoice, Described, checked_source
 from paxos_ray.durable.deploy.environment import portable_options, with_environment
 from paxos_ray.durable.deploy.retention import warn_of_shorter_times, with_inherited_times
 from paxos_ray.durable.handles import about
 from paxos_ray.durable.limits import GivenLimits
+from paxos_ray.durable.source.options import Source
+from paxos_ray.durable.source.pieces import SourceFiles
+from paxos_ray.durable.source.second_import import check_second_import
+from paxos_ray.durable.source.transfer import upload
 from paxos_ray.handles.messages import TIMEOUT_S
 from paxos_ray.machines.actors.schema.answers import Summary
 from paxos_ray.machines.classes.decorators import is_pinned
-from paxos_ray.machines.errors import AlreadyDeployed, UnknownObject
+from paxos_ray.machines.errors import AlreadyDeployed, InvalidClass, UnknownObject
 from paxos_ray.machines.level import Feature
+from paxos_ray.machines.pickling.applications import VERSION_PACKAGE, refuse_in_import
 from paxos_ray.machines.values.checks import integer, seconds
 from paxos_ray.retry import Deadline
 from paxos_ray.wire.errors import InvalidArgument, OutcomeUnknown
@@ -96,30 +102,33 @@ class Wanted(NamedTuple):
     adopt_environment: bool
     settings: dict[str, Any]
     limits: GivenLimits | None = None
+    source: bool | Source | None = None
 
 
 def deploy(
     client: Client, name: str, wanted: Wanted, limit_s: float | None, progress: bool | None
 ) -> Actors[Any]:
     """Make the class and the settings the current deployment, unless they are."""
-    deadline = Deadline(HOSTS_TIMEOUT_S if limit_s is None else limit_s)
+    refuse_in_import("island.actors with a class")
     cls, class_options = unwrap(wanted.cls)
+    if cls.__module__.startswith(VERSION_PACKAGE):
+        return _without_deploying(client, name, cls)
     ray_options = _with_class_options(wanted.settings["ray_options"], class_options)
     ray_options = portable_options(client, ray_options)
     settings = checked_settings({**wanted.settings, "ray_options": ray_options})
     wanted = wanted._replace(cls=cls, settings=settings)
-    with AtHome(client):
-        code = deployment.describe_code(cls, tuple(wanted.args), dict(wanted.kwargs))
-    _require_features(client, cls, code, settings)
     client.link.hosts.check_options(ray_options or {})
+    code, files = _describe(client, name, _read(client, name), wanted, limit_s)
     variables = _variables_of_hosts(client, ray_options or {})
     with AtHome(client):
-        warn_of_class(name, cls, code, variables, wanted.migrations)
+        if files is None:
+            warn_of_class(name, cls, code, variables, wanted.migrations)
         warn_of_arguments(name, wanted.args, wanted.kwargs)
+    deadline = Deadline(HOSTS_TIMEOUT_S if limit_s is None else limit_s)
     while True:
         # Another program may be faster, perhaps with the same code.
         with suppress(AlreadyDeployed, OutcomeUnknown):
-            version, has_changed = _update(client, name, wanted, code, deadline)
+            version, has_changed = _update(client, name, wanted, code, files, deadline)
             break
 
     def is_done(summary: Summary) -> bool:
@@ -131,6 +140,39 @@ def deploy(
     warn_of_shorter_times(name, summary, settings)
     about(client, name, fresh=True)
     return actors
+
+
+def _without_deploying(client: Client, name: str, cls: type) -> Actors[Any]:
+    """The group, for a pinned run that passes a class of its earlier version."""
+    if _read(client, name) is None:
+        raise InvalidClass(
+            f"a run that is pinned to an earlier version cannot deploy {cls.__qualname__}: deploy "
+            f"the actors {name!r} from your program"
+        )
+    return Actors(client, name)
+
+
+def _describe(
+    client: Client, name: str, group: _Group | None, wanted: Wanted, limit_s: float | None
+) -> Described:
+    """The code of the class, once it has passed the checks that need no host."""
+    cls = wanted.cls
+    current = None if group is None else group.deployment
+    choice = CodeChoice(client, name, current, cls, tuple(wanted.args), dict(wanted.kwargs))
+    with AtHome(client):
+        code, files = described = choice.describe(checked_source(wanted.source))
+    _require_features(client, cls, code, wanted.settings)
+    source = source_of(code)
+    is_known = current is not None and (
+        source == source_of(current) or deployment.is_outdated(current, code)
+    )
+    if source and files is not None and not is_known and _has_pinned_workflows(cls):
+        check_second_import(source, files, limit_s)
+    return described
+
+
+def _has_pinned_workflows(cls: type) -> bool:
+    return any(map(is_pinned, deployment.functions_of(cls).values()))
 
 
 def _with_class_options(ray_options: Any, class_options: Mapping[str, Any]) -> Any:
@@ -146,11 +188,9 @@ def _require_features(client: Client, cls: type, code: Code, settings: Mapping[s
     """Raises `UpgradeNeeded` if the island's feature level is too low for this deployment."""
     if code["concurrent"] or "drain_s" in settings or "turn_timeout_s" in settings:
         feature_level.require(client, Feature.LONG_TURNS)
-    else:
-        feature_level.require(client, Feature.DURABLE_ACTORS)
     if code["workflows"]:
         feature_level.require(client, Feature.WORKFLOWS)
-    if any(map(is_pinned, deployment.functions_of(cls).values())):
+    if _has_pinned_workflows(cls):
         feature_level.require(client, Feature.PINNED_RUNS)
     if any(name in settings for name in _RETENTION):
         feature_level.require(client, Feature.RETENTION)
@@ -170,7 +210,12 @@ def _variables_of_hosts(client: Client, ray_options: Mapping[str, Any]) -> set[s
 
 
 def _update(
-    client: Client, name: str, wanted: Wanted, code: Code, deadline: Deadline
+    client: Client,
+    name: str,
+    wanted: Wanted,
+    code: Code,
+    files: SourceFiles | None,
+    deadline: Deadline,
 ) -> tuple[int, bool]:
     """Write what differs from the store. Returns its version, and whether anything did. Raises
     `AlreadyDeployed` if another program has deployed meanwhile."""
@@ -206,6 +251,8 @@ def _update(
     if group is not None:  # before the code that needs them
         _declare_limits(client, name, wanted)
     if new is not None:
+        if files is not None:
+            upload(client, name, files)
         arguments = (id, version, new, hosts if is_new_number else present_hosts)
         version = client.write((name, "actors.deploy", arguments)).result(TIMEOUT_S)
     if group is None:
@@ -221,13 +268,11 @@ def planned(client: Client, name: str, wanted: Wanted) -> Deployed:
     Raises `UnknownObject`, and as `deploy` does."""
     cls, _ = unwrap(wanted.cls)
     settings = checked_settings(wanted.settings)
-    wanted = wanted._replace(cls=cls)
-    with AtHome(client):
-        code = deployment.describe_code(cls, tuple(wanted.args), dict(wanted.kwargs))
-    _require_features(client, cls, code, settings)
+    wanted = wanted._replace(cls=cls, settings=settings)
     if (group := _read(client, name)) is None:
         raise UnknownObject(f"there are no durable actors named {name!r}")
     current = group.deployment
+    code = _describe(client, name, group, wanted, limit_s=None).code
     code = _with_stored_version(client, current, wanted, code)
     new = None
     if not _keeps_newer_code(name, current, wanted, code):
@@ -258,6 +303,8 @@ def _declare_limits(client: Client, name: str, wanted: Wanted) -> None:
 
 def _with_stored_version(client: Client, current: Deployment, wanted: Wanted, code: Code) -> Code:
     """The code under the fingerprint by which `current` knows it, or is to know it."""
+    if source_of(code) is not None:
+        return code
     with AtHome(client):
         version = deployment.stored_version(current, code, wanted.cls, wanted.args, wanted.kwargs)
     if shapes := code.get("shapes"):
@@ -268,7 +315,8 @@ def _with_stored_version(client: Client, current: Deployment, wanted: Wanted, co
 
 
 def _read(client: Client, name: str) -> _Group | None:
-    """The group called `name`, if there is one."""
+    """The group called `name`, if there is one. Raises `UpgradeNeeded`."""
+    feature_level.require(client, Feature.DURABLE_ACTORS)
     try:
         fields = dict(client.read((name, "actors.deployment", ([],))).result(TIMEOUT_S))
         summary = client.read((name, "actors.summary", ())).result(TIMEOUT_S)

@@ -17,6 +17,7 @@ from paxos_ray.client.tracing import continue_trace, to_header
 from paxos_ray.durable.calling.port import ask_island
 from paxos_ray.durable.code.import_guard import ImportGuard, import_guard
 from paxos_ray.durable.code.installed_code import recorded_code
+from paxos_ray.durable.data.deployment_fields import source_of
 from paxos_ray.durable.host.permits import START_S
 from paxos_ray.durable.runtime.attempt_reports import AttemptReports, claim, is_claimed_by
 from paxos_ray.durable.runtime.attempt_watch import AttemptWatch, name_of
@@ -28,6 +29,7 @@ from paxos_ray.durable.runtime.runner import Runner
 from paxos_ray.durable.runtime.spans import flush_spans
 from paxos_ray.durable.runtime.step_processes import StepJob, StepProcesses
 from paxos_ray.durable.runtime.step_runner import StepRunner
+from paxos_ray.durable.source.loading import install
 from paxos_ray.durable.workflows.execution import Misfit
 from paxos_ray.durable.workflows.journal import FAILED_ATTEMPT, PROGRESS, STARTED, Entry, name_in
 from paxos_ray.durable.workflows.processes import Process
@@ -208,6 +210,8 @@ class AttemptProcess:
         job = self._job
         step = self._attempt.step
         try:
+            if owns_process and (source := source_of(job.deployment)):
+                install(self._client, job.group, source)
             is_guarded = job.deployment.get("guards_imports")
             if is_guarded:  # other files may not even have the class
                 check_guard(ImportGuard(job.deployment, recorded_code(job.deployment)), True)

@@ -11,7 +11,7 @@ from weakref import WeakValueDictionary
 from paxos_ray.client.client import Client
 from paxos_ray.durable.calling.large_values import with_patience
 from paxos_ray.durable.code.late_imports import outdated_imports
-from paxos_ray.durable.data.deployment_fields import Deployed
+from paxos_ray.durable.data.deployment_fields import Deployed, source_of
 from paxos_ray.durable.runtime.runner import Runner
 from paxos_ray.durable.workflows.execution import Misfit
 from paxos_ray.handles.messages import TIMEOUT_S
@@ -68,6 +68,10 @@ class EarlierCode:
             "has_newer_code": current["fingerprint"] != earlier["fingerprint"],
             "installed": current.get("installed", {}),
         }
+        if (source := source_of(earlier)) is not None:
+            present = source_of(current)
+            source = source._replace(shared=present.shared if present else [])
+            earlier = {**earlier, "source": {earlier["fingerprint"]: tuple(source)}}
         try:
             runner = self._make({**earlier, **settings})  # type: ignore[typeddict-item]
         except InvalidClass as error:

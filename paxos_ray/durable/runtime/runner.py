@@ -116,7 +116,8 @@ class Runner:
         notices: type[Notices] = Notices,
     ) -> None:
         self._notices = notices(client, name, deployment["version"])
-        self.code = ActorClass(client, deployment, self._notices.warn)
+        self.code = ActorClass(client, name, deployment, self._notices.warn)
+        self.application = self.code.application
         self._client = client
         self._on_failed_migration = on_failed_migration
         self.deployment = deployment

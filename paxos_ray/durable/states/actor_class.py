@@ -18,34 +18,29 @@ from weakref import WeakValueDictionary
 from paxos_ray.client.client import Client
 from paxos_ray.client.home import AtHome
 from paxos_ray.durable.calling.large_values import expand
-from paxos_ray.durable.code.class_survey import survey_of
-from paxos_ray.durable.code.deployment import ACTOR_CLASS, functions_of
+from paxos_ray.durable.code.deployment import functions_of
 from paxos_ray.durable.code.import_guard import ImportGuard
 from paxos_ray.durable.code.installed_code import installed_code
-from paxos_ray.durable.code.late_imports import changed_file_alarms
 from paxos_ray.durable.code.ray_handles import RESULT_WARNING, is_ray_handle
-from paxos_ray.durable.code.ray_ids import RayIds
-from paxos_ray.durable.code.shared_values import GlobalValueWatch, SharedValueWatch
 from paxos_ray.durable.code.task_errors import TASK_MARK, as_task_error
 from paxos_ray.durable.collections.base import DurableCollection, being_pickled
 from paxos_ray.durable.collections.owner import current_collections, touched_items
 from paxos_ray.durable.data.deployment_fields import (
     Deployed,
     Migration,
-    has_related,
     imports_of,
     layouts_of,
+    source_of,
 )
 from paxos_ray.durable.data.values import plain_pickle
 from paxos_ray.durable.states.answers import AnswerLoader
-from paxos_ray.durable.states.class_table import ClassTable
-from paxos_ray.durable.states.pickled_names import lend_names
+from paxos_ray.durable.states.imported_code import ImportedCode
+from paxos_ray.durable.states.loaded_code import LoadedCode
+from paxos_ray.durable.states.pickled_code import PickledCode
 from paxos_ray.durable.states.state_pickling import (
     StateLoader,
     attributes_of,
     has_finalizer,
-    named_functions,
-    reduce_named,
     state_digest,
     without_finalizer,
 )
@@ -63,18 +58,15 @@ from paxos_ray.machines.errors import (
     format_error,
 )
 from paxos_ray.machines.pickling.by_value import (
-    Catalogue,
     Key,
     Reduce,
-    key_of,
     pack,
     unpack,
     using,
 )
 from paxos_ray.machines.pickling.changed_classes import Mismatch
 from paxos_ray.machines.pickling.exceptions import raised_here
-from paxos_ray.machines.pickling.layouts import layout_of
-from paxos_ray.machines.pickling.structural_digest import examine_class
+from paxos_ray.machines.pickling.layouts import Layout, layout_of
 
 T = TypeVar("T")
 
@@ -94,10 +86,12 @@ class FreshValue:
 
 
 class ActorClass:
-    """The code of a deployment, loaded. Raises `InvalidClass` if that fails. `warn` is told of
-    values in states that will change their meaning."""
+    """The code of a deployment of this `group`, loaded. Raises `InvalidClass` if that fails. `warn`
+    is told of values in states that will change their meaning."""
 
-    def __init__(self, client: Client, deployment: Deployed, warn: Callable[[str], None]) -> None:
+    def __init__(
+        self, client: Client, group: str, deployment: Deployed, warn: Callable[[str], None]
+    ) -> None:
         self._client = client
         self.fresh_values: WeakValueDictionary[bytes, FreshValue] = WeakValueDictionary()
         """By their placeholders. Their attempts hold them."""
@@ -109,76 +103,47 @@ class ActorClass:
         self.fingerprint = deployment["fingerprint"]
         self.version = f"{self.fingerprint} {self.generation}"
         """It changes with the code, and with each new migration."""
-        if deployment["python"] != PYTHON:
-            raise InvalidClass(
-                f"{self.name} was compiled by Python {deployment['python']}, and the cluster runs "
-                f"{PYTHON}: deploy it again with island.actors. The states are kept"
-            )
-        imports = imports_of(deployment)
-        self.alarms = list(changed_file_alarms(imports, deployment.get("parts", {})))
-        """Those that are known from the start."""
-        label = f" (version {deployment['version']})" if deployment.get("is_earlier") else ""
-        self._table = ClassTable(imports, warn, label)
-        # A restored island has other handles in the same code, and its own further versions.
-        place = client.island, client.credentials.root, deployment["id"], deployment["version"]
-        self._ids = RayIds(repr(place).encode() + deployment["code"], label)
-        try:
-            with AtHome(client):
-                self.cls: Any = self._table.load(deployment["code"], self._ids)
-                own = self._load_other_classes()
-        except BaseException as error:  # noqa: BLE001 - unpickling can raise anything
-            raise InvalidClass(f"{self.name} cannot be loaded: {format_error(error)}") from None
+        self._code: LoadedCode
+        if (source := source_of(deployment)) is None:
+            self._code = PickledCode(client, deployment, warn)
+        else:
+            self._code = ImportedCode(client, group, source)
+        code = self._code
+        self.cls: Any = code.cls
+        self.catalogue = code.catalogue
+        self.application = code.catalogue.application
+        self.alarms = code.alarms
+        self.shared = code.shared
+        self.globals = code.globals
+        self.lend_names = code.lend_names
+        is_beside = self.application is not None and self.application.prefix
+        self.needs_loader: Callable[[bytes], bool] = bool if is_beside else needs_loader
+        """Pickle alone would give an earlier version the classes of the current one."""
         self.functions = functions_of(self.cls)
         self.queries = frozenset(name for name, query in deployment["methods"].items() if query)
         self.workflows = frozenset(
             name for name, function in self.functions.items() if is_workflow(function)
         )
         self.pinned = frozenset(name for name in self.workflows if is_pinned(self.functions[name]))
-        self.answers = AnswerLoader(self._table, bool(self.pinned or deployment.get("is_earlier")))
+        self.answers = AnswerLoader(code, bool(self.pinned or deployment.get("is_earlier")))
         self.transients = transient_names(self.cls)
-        self.catalogue = Catalogue(own)
-        self.catalogue.find_successor = self._find_class
-        self._by_last_name = {name: cls for (_, name), cls in own.items()}
-        self._former_modules = {"__main__", *deployment["modules"]} - {module for module, _ in own}
         self._is_simple = _has_only_attributes(self.cls)
         self._layouts = [(change.since, change.unpack()) for change in layouts_of(deployment)]
-        _, self.layouts = self._layouts[-1]
-        """Those of its classes that declare fields or members."""
-        survey = survey_of(self.cls)
-        self.shared = SharedValueWatch(survey)
-        self.globals = GlobalValueWatch(survey)
-        for value, name in survey.values:
-            self._table.add_constant(value, name)
-        self.reducer = StateReducer(self.cls, self._table, self._ids, self.catalogue, warn)
-        self._named_functions = named_functions(survey.functions)
-        self._has_finalizers = any(map(has_finalizer, self._table.classes.values()))
+        self.reducer = StateReducer(code, warn)
         self._installed = installed_code(deployment, self.cls, self.arguments)
         self._strict = copy(self)
         self._strict._refuses_renames = True  # noqa: SLF001 - of this class
         self.call_arguments = self._strict.arguments
         """As `arguments`, but `strictly`: a call may be older than this code."""
 
-    def _load_other_classes(self) -> dict[Key, type]:
-        """Add the deployment's classes to the table. Returns those that states refer to by name."""
-        deployment = self._deployment
-        table = self._table
-        _, covered = examine_class(self.cls)
-        own = _named(covered, deployment["names"])
-        table.classes.update(own)
-        for module, name, packed in deployment["companions"]:
-            with suppress(Exception):  # most have nothing to do with the actors
-                key = module, name
-                own.setdefault(key, table.load(packed, self._ids))
-                table.classes[key] = own[key]
-        if has_related(deployment):
-            for _module, _name, packed in deployment["related"]:
-                with suppress(Exception):  # then it arrives with its instances
-                    table.load(packed, self._ids)
-        return own
+    @property
+    def layouts(self) -> Mapping[Key, Layout]:
+        """The layouts of its classes that declare fields or members."""
+        return self._code.layouts()
 
     def import_guard(self) -> ImportGuard | None:
         """One for a run that is pinned to this code; None if it imports no file of the user."""
-        has_files = self._table.imports or self._installed
+        has_files = imports_of(self._deployment) or self._installed
         return ImportGuard(self._deployment, self._installed) if has_files else None
 
     def strictly(self) -> ActorClass:
@@ -186,16 +151,12 @@ class ActorClass:
         Unlike states, these have no migration that could save the value."""
         return self if self._refuses_renames else self._strict
 
-    def lend_names(self) -> None:
-        """Let the standard pickle find this code. Only for a process that has no other."""
-        lend_names(self._table.functions | self._table.classes, self._table.imports)
-
     def arguments(self, payload: bytes) -> tuple[tuple[Any, ...], dict[str, Any]]:
         """The arguments of a call. Raises `InvalidArguments`."""
         try:
             if payload.startswith(PLACEHOLDER):
                 payload = expand(self._client, payload)
-            if not needs_loader(payload):
+            if not self.needs_loader(payload):
                 return pickle.loads(payload)  # type: ignore[no-any-return]
             args, kwargs = self._load_call(payload)
         except BaseException as error:  # noqa: BLE001 - unpickling can raise anything
@@ -208,14 +169,14 @@ class ActorClass:
         try:
             if payload.startswith(PLACEHOLDER):
                 payload = expand(self._client, payload)
-            if needs_loader(payload):
+            if self.needs_loader(payload):
                 self.strictly()._load_call(payload)  # noqa: SLF001 - of this class
         except Exception as error:  # noqa: BLE001 - unpickling can raise anything
             return str(error) if isinstance(error, Mismatch) else ""
         return ""
 
     def _load_call(self, pickled: bytes) -> Any:
-        loader = StateLoader(self.catalogue, {})
+        loader = StateLoader(self.catalogue)
         loader.refuses_renames = self._refuses_renames
         with AtHome(self._client):
             return loader.load_complete(pickled)
@@ -264,7 +225,7 @@ class ActorClass:
         """The actor of a state. Fields and members of enums are matched by name, and `migrate` gets
         it before they must be complete. No `__del__` runs for one that `is_copy`. Raises whatever
         unpickling raises."""
-        if not needs_loader(state):
+        if not self.needs_loader(state):
             instance = self._instance_of(pickle.loads(state), is_copy)
             return instance if migrate is None else migrate(instance)
         loader = self.loader(version, is_copy)
@@ -295,7 +256,7 @@ class ActorClass:
                     self._warn(RESULT_WARNING)
                 return None
             if not is_result:  # the process of a detached step has the same deployment
-                if reduced := reduce_named(part, self._named_functions):
+                if reduced := self._code.reduce_for_step(part):
                     return reduced
             return None if isinstance(part, DurableCollection) else self.reducer.reduce(part)
 
@@ -306,7 +267,7 @@ class ActorClass:
         if packed.startswith(PLACEHOLDER):
             fresh = self.fresh_values.get(packed)
             packed = (fresh and fresh.take()) or expand(self._client, packed)
-        if not needs_loader(packed):
+        if not self.needs_loader(packed):
             return pickle.loads(packed)
         loader = self.loader(version, is_copy=False)
         loader.refuses_renames = self._refuses_renames
@@ -339,10 +300,10 @@ class ActorClass:
         layouts = next(known for since, known in reversed(self._layouts) if since <= version)
         return StateLoader(
             self.catalogue,
-            self._named_functions,
+            self._code.find_function,
             layouts.get,
             is_copy=is_copy,
-            has_finalizers=self._has_finalizers,
+            has_finalizers=self._code.has_finalizers,
             code_of=code_of,
         )
 
@@ -369,7 +330,7 @@ class ActorClass:
                 f"it was compiled by Python {migration.python}: pass it to island.actors again"
             )
         with AtHome(self._client), using(self.catalogue):
-            function: Callable[[Any], Any] = self._table.load(migration.packed)
+            function: Callable[[Any], Any] = self._code.load_function(migration.packed)
         return function
 
     def _check_fields(self, instance: Any, loader: StateLoader) -> None:
@@ -415,32 +376,10 @@ class ActorClass:
         with AtHome(self._client):
             packed = pack(value, self.catalogue, reduce or self.reducer.reduce)
             if self.reducer.needs_loader:
-                StateLoader(self.catalogue, {}, is_copy=True).load(packed)
+                StateLoader(self.catalogue, is_copy=True).load(packed)
             else:
                 unpack(packed, self.catalogue)
         return packed
-
-    def _find_class(self, key: Key, packed: bytes) -> type:
-        """The present class for one in a state or in arguments. A module can have another name in
-        the next program, such as `__main__`."""
-        module, name = key
-        self._table.compare(key, packed)
-        cls = self.cls if key == ACTOR_CLASS else self.catalogue.get(key)
-        if cls is not None:
-            return cls
-        cls = self._by_last_name.get(name)
-        # Another module may have another class of that name.
-        if cls and (not packed or module in self._former_modules or cls.__module__ == "__main__"):
-            return cls
-        cls = self._table.find(key)
-        if cls is None and not packed:
-            raise LookupError(
-                f"the module of {self.name} no longer has the class {name}, which it needs until "
-                "no state has an instance"
-            )
-        if not cls:
-            cls = self._table.add(key, packed)
-        return cls
 
     def _advice(self, attributes: Mapping[str, Any]) -> str:
         for name, attribute in attributes.items():
@@ -474,19 +413,3 @@ def needs_loader(packed: bytes) -> bool:
     function that it calls, so this errs only towards the slower way, as for such a string."""
     # `in` takes several times as long for a short pickle.
     return packed.find(b"paxos_ray") >= 0 or packed.find(b"ray._private") >= 0
-
-
-def _named(classes: list[type], names: list[Key]) -> dict[Key, type]:
-    """Loaded classes by the `names` that they had in the program, where they were found in the same
-    order. Otherwise inner classes would be confused with each other."""
-    left = list(names)
-    named = dict[Key, type]()
-    for cls in classes:
-        for module, name in left:
-            last_part = name.rpartition(".")[2]
-            if module == cls.__module__ and last_part == cls.__name__:
-                left.remove((module, name))
-                cls.__qualname__ = name
-                break
-        named.setdefault(key_of(cls), cls)
-    return named

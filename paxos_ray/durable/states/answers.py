@@ -7,12 +7,13 @@ more for a file that it has imported.
 from __future__ import annotations
 
 import pickle
+import re
 from collections.abc import Iterable, Sequence
 from functools import partial
 from io import BytesIO
 from typing import Any
 
-from paxos_ray.durable.states.class_table import ClassTable
+from paxos_ray.durable.states.loaded_code import LoadedCode
 from paxos_ray.machines.pickling.by_value import (
     Catalogue,
     Key,
@@ -24,29 +25,36 @@ from paxos_ray.machines.pickling.by_value import (
 )
 from paxos_ray.machines.pickling.changed_classes import FieldMatcher
 from paxos_ray.machines.pickling.converted import reduce_converted
+from paxos_ray.machines.pickling.layouts import OUTLINE_START
+from paxos_ray.machines.pickling.outlines import is_stand_in
+
+_OUTLINE = re.compile(re.escape(OUTLINE_START))  # a memoryview has no `find`
 
 
 class AnswerLoader:
-    """The `Receiver` of the code in this `table`. If its runs can be pinned, it `meets_versions`:
+    """The `Receiver` of this `code`. If its runs can be pinned, it `meets_versions`:
     values of newer or older code are then no exception, and are checked more closely."""
 
-    def __init__(self, table: ClassTable, meets_versions: bool) -> None:
-        self._table = table
+    def __init__(self, code: LoadedCode, meets_versions: bool) -> None:
+        self._code = code
         self._meets_versions = meets_versions
-        self._catalogue = Catalogue({})
+        self._catalogue = Catalogue({}, code.catalogue.application)
         self._catalogue.find_successor = self._find
-        self._others: dict[Key, type] = {}  # by names that the table lacks
+        self._others: dict[Key, type] = {}  # by names that the code lacks
 
-    def load(self, packed: bytes) -> Any:
+    def load(self, packed: bytes, buffers: Sequence[memoryview] = ()) -> Any:
         """See `Receiver`."""
         loader = FieldMatcher(self._catalogue)
         loader.refuses_renames = self._meets_versions
+        loader.buffers = buffers
         value = loader.load(packed)
         loader.drop_removed()
         return value
 
     def load_large(self, packed: memoryview, *, buffers: Sequence[memoryview]) -> Any:
         """See `Receiver`."""
+        if self._catalogue.application is not None or _OUTLINE.search(packed):
+            return self.load(bytes(packed), buffers)
         if not self._meets_versions:
             return pickle.loads(packed, buffers=buffers)
         loader = pickle.Unpickler(BytesIO(packed), buffers=buffers)
@@ -57,16 +65,17 @@ class AnswerLoader:
         return value
 
     def _find(self, key: Key, packed: bytes) -> type:
-        cls = self._table.find(key) or self._others.get(key)
+        cls = self._code.find_class(key) or self._others.get(key)
         if cls is None:
-            load = partial(load_class, known=self._table.classes.get)
+            load = partial(load_class, known=self._code.known_class)
             with using(None):
                 cls = class_of_caller(key, packed, load)
-                cls = self._table.classes.get(key_of(cls), cls)  # its module may have another name
+                cls = self._code.known_class(key_of(cls)) or cls  # its module may have another name
                 if any(map(self._is_foreign, cls.__mro__)):  # such as a new kind of an old error
                     cls = load(packed)
-            cls = self._others.setdefault(key, cls)
+            if not is_stand_in(cls):  # the next one may have more fields
+                cls = self._others.setdefault(key, cls)
         return cls
 
     def _is_foreign(self, cls: type) -> bool:
-        return self._table.classes.get(key_of(cls), cls) is not cls
+        return self._code.known_class(key_of(cls)) not in (None, cls)

@@ -17,7 +17,7 @@ from paxos_ray.client.home import AtHome
 from paxos_ray.durable.collections.base import DurableCollection
 from paxos_ray.durable.collections.table import ItemTable
 from paxos_ray.durable.data.values import MESSAGE_BYTES, plain_pickle, too_large
-from paxos_ray.durable.states.actor_class import ActorClass, needs_loader
+from paxos_ray.durable.states.actor_class import ActorClass
 from paxos_ray.durable.states.state_pickling import stored_code
 from paxos_ray.machines.actors.schema.item_rows import StoredItem
 from paxos_ray.machines.errors import (
@@ -49,7 +49,7 @@ class ItemPickler:
     def load(self, item: StoredItem, table: ItemTable, migration: FieldMatcher | None) -> Any:
         """See `ItemCodec.load`. In a `migration` it may lack fields. Raises `MigrationFailed`."""
         try:
-            if not needs_loader(item.packed):
+            if not self._class.needs_loader(item.packed):
                 return pickle.loads(item.packed)
             loader = self._loader(item, table, is_copy=False)
             with AtHome(self._client):

@@ -22,6 +22,7 @@ from paxos_ray.durable.code.ray_handles import (
     load_handle,
 )
 from paxos_ray.durable.collections.base import DurableCollection
+from paxos_ray.machines.pickling.by_name import named_member
 from paxos_ray.machines.pickling.by_value import Catalogue, Key, reduce_cached
 from paxos_ray.machines.pickling.changed_classes import FieldMatcher
 from paxos_ray.machines.pickling.class_loader import ClassLoader, was_sent
@@ -36,18 +37,19 @@ class StateLoader(FieldMatcher):
     def __init__(
         self,
         catalogue: Catalogue,
-        functions: Mapping[Key, FunctionType],
+        find_function: Callable[[Key], FunctionType | None] = lambda _: None,
         before: Callable[[Key], Layout | None] = lambda _: None,
         *,
         is_copy: bool = False,
         has_finalizers: bool = False,
         code_of: Callable[[str], bytes] | None = None,
     ) -> None:
-        """`functions` replace those of their names. The result `is_copy` if it is only examined:
-        no `__del__` runs for its objects. If classes of the deployment have finalizers, there is no
-        fast attempt, whose objects might be dropped. `code_of` takes the place of `stored_code`."""
+        """`find_function` replaces pickled functions by their names. The result `is_copy` if it is
+        only examined: no `__del__` runs for its objects. If classes of the deployment have
+        finalizers, there is no fast attempt, whose objects might be dropped. `code_of` takes the
+        place of `stored_code`."""
         super().__init__(catalogue, None, before)
-        self._functions = functions
+        self._find_function = find_function
         self._is_copy = is_copy
         self._code_of = code_of
         self._fast = not has_finalizers
@@ -60,6 +62,8 @@ class StateLoader(FieldMatcher):
         found = getattr(sys.modules.get(module), name, None)
         if found is stored_code:
             return self._code_of
+        if found is named_member and self._catalogue and not self._catalogue.application:
+            return self._deployed_member
         if module.endswith("cloudpickle.cloudpickle") and found is not None:
             if name == "_make_function":
                 return partial(self._make_function, found)
@@ -69,12 +73,16 @@ class StateLoader(FieldMatcher):
             return without_finalizer(found)
         return super()._find_class(module, name)
 
+    def _deployed_member(self, module: str, name: str = "") -> Any:
+        """For pickled code that has followed code from source."""
+        return self._find_function((module, name)) or named_member(module, name)
+
     def _make_function(self, make: Any, code: CodeType, namespace: Any, *rest: Any) -> Any:
-        known = self._functions.get((namespace.get("__name__"), code.co_qualname))
+        known = self._find_function((namespace.get("__name__"), code.co_qualname))
         return known or make(code, namespace, *rest)
 
     def _fill_function(self, fill: Any, function: FunctionType, state: Any) -> None:
-        if self._functions.get(_function_key(function)) is not function:
+        if self._find_function(_function_key(function)) is not function:
             fill(function, state)
 
     def _resolve(self, module: str, name: str, packed: bytes) -> type:

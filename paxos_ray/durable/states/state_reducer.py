@@ -17,11 +17,10 @@ from typing import Any, Final
 from paxos_ray.durable.code.deployment import ACTOR_CLASS
 from paxos_ray.durable.code.process_values import is_generator, reduce_singleton
 from paxos_ray.durable.code.ray_handles import HANDLE_ADVICE, LostHandle, is_ray_handle
-from paxos_ray.durable.code.ray_ids import RayIds
 from paxos_ray.durable.code.shared_values import is_sampled
 from paxos_ray.durable.collections.base import DurableCollection
 from paxos_ray.durable.collections.owner import reduce_in_state
-from paxos_ray.durable.states.class_table import ClassTable
+from paxos_ray.durable.states.loaded_code import LoadedCode
 from paxos_ray.durable.states.state_pickling import (
     StateLoader,
     attributes_of,
@@ -29,7 +28,7 @@ from paxos_ray.durable.states.state_pickling import (
     has_finalizer,
     intercepts_attributes,
 )
-from paxos_ray.machines.pickling.by_value import Catalogue, key_of, pack, resolve
+from paxos_ray.machines.pickling.by_value import pack, resolve
 from paxos_ray.machines.pickling.bytecode import assignments
 from paxos_ray.machines.pickling.converted import reduce_converted
 from paxos_ray.machines.pickling.exceptions import reduction
@@ -54,20 +53,12 @@ _VIEW_WARNING: Final = (
 
 
 class StateReducer:
-    """Is asked about each value in a state of `cls` that is not plain: see `by_value.Reduce`."""
+    """Is asked about each value in a state that is not plain: see `by_value.Reduce`."""
 
-    def __init__(
-        self,
-        cls: type,
-        table: ClassTable,
-        ids: RayIds,
-        catalogue: Catalogue,
-        warn: Callable[[str], None],
-    ) -> None:
-        self._cls = cls
-        self._table = table
-        self._ids = ids
-        self._catalogue = catalogue
+    def __init__(self, code: LoadedCode, warn: Callable[[str], None]) -> None:
+        self._code = code
+        self._cls = code.cls
+        self._catalogue = code.catalogue
         self._warn = warn
         self._ordinary: set[type] = set()
         self._stored = Counter[type]()  # how often each sampled class was stored
@@ -78,8 +69,8 @@ class StateReducer:
         """The reduction of a value; None for its own. Warns of one that will change its meaning."""
         if value is self._cls:
             return resolve, (*ACTOR_CLASS, b"")
-        if id(value) in self._table.constants:
-            self._warn(self._table.constants[id(value)].warning)
+        if id(value) in self._code.constants:
+            self._warn(self._code.constants[id(value)].warning)
         cls = type(value)
         if cls in self._ordinary:
             return None
@@ -126,8 +117,7 @@ class StateReducer:
 
     def _examine(self, cls: type) -> None:
         """Warn of a class whose instances will change their meaning, and set `needs_loader`."""
-        has_namesake = self._table.classes.get(key_of(cls), cls) is not cls
-        if has_namesake and not self._ids.is_of_other_code(cls):
+        if self._code.has_namesake(cls):
             self._warn(
                 f"there are several classes named `{cls.__qualname__}`, and all their instances "
                 "are loaded as the first. Define each at the top of a module, with its own name"
@@ -148,7 +138,7 @@ class StateReducer:
             self.needs_loader = True
 
     def _check_module(self, module: ModuleType) -> None:
-        if is_user_module(module.__name__):
+        if is_user_module(module.__name__) and self._catalogue.application is None:
             self._warn(
                 f"a state has the module `{module.__name__}`, which will not be the deployed one "
                 "after the actor was loaded again. Use the module's global name instead"
@@ -171,7 +161,7 @@ class StateReducer:
             return
         with suppress(Exception):  # the trial load of the state reports that
             packed = pack(value, self._catalogue)
-            copy = StateLoader(self._catalogue, {}, is_copy=True).load(packed)
+            copy = StateLoader(self._catalogue, is_copy=True).load(packed)
             if _summary(copy) != _summary(value):
                 self._warn(
                     f"a `{cls.__qualname__}` has other items or attributes after it was pickled "

@@ -177,7 +177,10 @@ class RunRequests:
         key = IdempotencyKey.checked(idempotency_key, None)
         if key is not None and sending_context(self._client) is None:
             await self._waiter.require(Feature.WORKFLOWS)  # its digest depends on the level
-        packed_value = pack_arguments(self._client, "signal", (value,), {}, may_be_large=True)
+        known = ActorCaller.of(self._client, self._name.group).known_classes
+        packed_value = pack_arguments(
+            self._client, "signal", (value,), {}, known, may_be_large=True
+        )
         step = current_step.get()
         if key is None and step is not None:  # the step may run again
             key = step.key_for((self._handle, (name, value), {}))

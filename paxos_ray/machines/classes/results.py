@@ -21,6 +21,7 @@ from paxos_ray.machines.errors import (
     format_error,
     from_reply,
 )
+from paxos_ray.machines.pickling.applications import with_ordinary_names
 from paxos_ray.machines.pickling.by_value import pack
 from paxos_ray.machines.pickling.changed_classes import receiver, unpack_result
 from paxos_ray.machines.pickling.exceptions import pack_raised, raised_here, reduction, text_of
@@ -107,7 +108,7 @@ def raised(error: BaseException) -> Reply:
     lines = traceback.format_exception(type(error), error, _user_frames(error.__traceback__))
     redactor = Redactor(error)
     text = redactor.text(text_of(error))[:_MAX_TEXT_LENGTH]
-    trace = redactor.text("".join(lines))[-_MAX_TEXT_LENGTH:]
+    trace = redactor.text(with_ordinary_names("".join(lines)))[-_MAX_TEXT_LENGTH:]
     return Reply(RAISED, (structural_digest(name), name, text, trace, packed))
 
 

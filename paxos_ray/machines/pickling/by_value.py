@@ -7,6 +7,8 @@ only one class of a name, wherever its values come from:
 * for an object of a citizen, it is the class that the object's class refers to, else the first of
   that name that arrived (see `Catalogue`);
 * at a caller, it is the caller's own class (see `_same_class`), else the first that arrived.
+
+An application that is deployed from source is the exception: its classes have only `outlines`.
 """
 
 from __future__ import annotations
@@ -17,22 +19,29 @@ import itertools
 import pickle
 import sys
 import threading
-from collections.abc import Callable, Iterable, Iterator, Mapping
+from collections.abc import Callable, Iterable, Iterator, Mapping, Sequence
 from contextlib import contextmanager, suppress
 from contextvars import ContextVar
 from importlib import import_module
 from io import BytesIO
 from operator import getitem
-from types import CodeType, FunctionType
+from types import CodeType, FunctionType, ModuleType
 from typing import Any
 from weakref import WeakKeyDictionary
 
 import cloudpickle
 
+from paxos_ray.machines.pickling import by_name
 from paxos_ray.machines.pickling.annotations import (
     holds_scope,
     reduce_reference,
     with_evaluated_annotations,
+)
+from paxos_ray.machines.pickling.applications import (
+    VERSION_PACKAGE,
+    Application,
+    current_application,
+    is_named,
 )
 from paxos_ray.machines.pickling.class_loader import CLASS_MAKERS as CLASS_MAKERS
 from paxos_ray.machines.pickling.class_loader import ClassLoader
@@ -43,6 +52,7 @@ from paxos_ray.machines.pickling.class_loader import was_sent as was_sent
 from paxos_ray.machines.pickling.code_observers import observed
 from paxos_ray.machines.pickling.fingerprint import fingerprint
 from paxos_ray.machines.pickling.host_packer import host_packer_of
+from paxos_ray.machines.pickling.outlines import is_outline, is_stand_in, outline_of
 from paxos_ray.machines.pickling.user_modules import is_user_module
 from paxos_ray.released_names import keep_names
 
@@ -61,10 +71,15 @@ class Catalogue:
     run different code after a program has changed such a class. So classes that arrive with a query
     or with a call that fails must be forgotten."""
 
-    __slots__ = ("_classes", "_loaded", "_own", "_shared", "find_successor", "former", "shares")
+    __slots__ = (
+        *("_classes", "_loaded", "_own", "_shared"),
+        *("application", "find_successor", "former", "shares"),
+    )
 
-    def __init__(self, own: Mapping[Key, type]) -> None:
-        """`own` has the object's own classes. It is not changed, so objects can share it."""
+    def __init__(self, own: Mapping[Key, type], application: Application | None = None) -> None:
+        """`own` has the object's own classes. It is not changed, so objects can share it. Durable
+        actors that are deployed from source have an `application` instead."""
+        self.application = application
         self._own = own
         self._classes = dict(own)  # the object's own are first
         # so that each call need not load its classes again; by pickle and `shares`
@@ -222,16 +237,26 @@ def pack(
     return buffer.getvalue()
 
 
+Buffers = Sequence[memoryview]
+"""The parts that `pack_in_parts` has kept out of a pickle."""
+
 Find = Callable[[str, str], Any]
 """Returns the class or function for a module and a name in a pickle; None to import it as usual."""
 
 
-def unpack(packed: bytes, catalogue: Catalogue | None = None, find: Find | None = None) -> Any:
+def unpack(
+    packed: bytes,
+    catalogue: Catalogue | None = None,
+    find: Find | None = None,
+    buffers: Buffers = (),
+) -> Any:
     """The value of a pickle. Its classes are those of the catalogue, if there are any of their
     names. `find` is asked about installed classes and functions."""
     token = _catalogue.set(catalogue)
     try:
-        return pickle.loads(packed) if find is None else _Finder(packed, find).load()
+        if find is None:
+            return pickle.loads(packed, buffers=buffers)
+        return _Finder(packed, find, buffers).load()
     finally:
         _catalogue.reset(token)
 
@@ -247,8 +272,8 @@ def using(catalogue: Catalogue | None) -> Iterator[None]:
 
 
 class _Finder(pickle.Unpickler):
-    def __init__(self, packed: bytes, find: Find) -> None:
-        super().__init__(BytesIO(packed))
+    def __init__(self, packed: bytes, find: Find, buffers: Buffers) -> None:
+        super().__init__(BytesIO(packed), buffers=buffers)
         self._find = find
 
     def find_class(self, module: str, name: str) -> Any:
@@ -326,6 +351,7 @@ def pack_for_hosts(classes: Iterable[type], buffer: BytesIO, reduce: Reduce) -> 
 
 
 _class_pickles: WeakKeyDictionary[type, bytes] = WeakKeyDictionary()
+_pickles_using: WeakKeyDictionary[type, tuple[frozenset[str], bytes]] = WeakKeyDictionary()
 _caller_classes: dict[Key, type] = {}
 _catalogue: ContextVar[Catalogue | None] = ContextVar("paxos_ray catalogue", default=None)
 _lock = threading.RLock()
@@ -342,6 +368,10 @@ def use(pickling: Any) -> None:
 def pack_in_parts(value: Any, keep: Callable[[pickle.PickleBuffer], object]) -> bytes:
     """The pickle of any value. Its buffers are given to `keep`, which returns whether one is to be
     copied into the pickle."""
+    if current_application() is not None:
+        buffer = BytesIO()
+        _packer(buffer, None, None, keep).dump(value)
+        return buffer.getvalue()
     packed: bytes = _pickling.dumps(value, protocol=5, buffer_callback=keep)
     return packed
 
@@ -360,17 +390,67 @@ def _reduce_annotated(reduce: Callable[[Any], Any], value: Any) -> Any:
 
 def code_in_pickles(value: Any, known: Catalogue | None) -> bytes:
     """The code that `pack` includes for a value, if that is a class whose name is not enough."""
-    if not (isinstance(value, type) and _is_sent_by_value(value)):
-        return b""
+    return (isinstance(value, type) and _code_of(value, known)) or b""
+
+
+def _code_of(cls: type, known: Catalogue | None) -> bytes | None:
+    """The last argument of `resolve` for a class; None for one that is installed."""
+    application = _application_for(cls, known)
+    if application is not None and application.owns(cls.__module__):
+        return (
+            outline_of(cls) if is_named(cls) or is_stand_in(cls) else _pack_using(cls, application)
+        )
+    if is_stand_in(cls):
+        return outline_of(cls)
+    if not _is_sent_by_value(cls):
+        return None
     # Release 0.2 does not know an object's own classes if their package is installed.
-    by_name = known is not None and value in known and is_user_module(value.__module__)
-    return b"" if by_name else pack_class(value)
+    if known is not None and cls in known and is_user_module(cls.__module__):
+        return b""
+    return pack_class(cls) if application is None else _pack_using(cls, application)
+
+
+def _application_for(value: Any, known: Catalogue | None) -> Application | None:
+    """The application of the reader or of the writer: if possible, that which has this value."""
+    of_reader = None if known is None else known.application
+    module = value.__name__ if type(value) is ModuleType else value.__module__
+    if of_reader is not None and of_reader.owns(module):
+        return of_reader
+    application = current_application() or of_reader
+    if application is None and type(module) is str and module.startswith(VERSION_PACKAGE):
+        return Application(module.split(".")[1:2])  # a thread has lost its context
+    return application
+
+
+def _pack_using(cls: type, application: Application) -> bytes:
+    """As `pack_class`, but all that the class uses of an application is pickled by name."""
+    packages, packed = _pickles_using.get(cls, (None, b""))
+    if packages != application.packages:
+        with _by_value():
+            buffer = BytesIO()
+            packer = _class_packer(buffer, protocol=5)
+            packer.application = application
+            packer.dump(cls)
+        packed = buffer.getvalue()
+        _pickles_using[cls] = application.packages, packed
+    return packed
+
+
+def _reduce_in(application: Application, value: Any) -> tuple[Any, ...] | None:
+    """The reduction of a class, a function or a module of an application; else None."""
+    if type(value) in by_name.KINDS:
+        return by_name.reduce_by_name(value, application.owns)
+    if isinstance(value, type) and application.owns(value.__module__) and is_named(value):
+        return resolve, (*key_of(value), outline_of(value))
+    return None
 
 
 def _packer_of(pickling: Any) -> Any:
     class Packer(pickling.Pickler):  # type: ignore[misc]
-        def __init__(self, buffer: BytesIO, known: Catalogue | None, reduce: Reduce | None) -> None:
-            super().__init__(buffer, protocol=5)
+        def __init__(
+            self, buffer: BytesIO, known: Catalogue | None, reduce: Reduce | None, keep: Any = None
+        ) -> None:
+            super().__init__(buffer, protocol=5, buffer_callback=keep)
             self._known_classes = known
             self._reduce = reduce
 
@@ -382,12 +462,15 @@ def _packer_of(pickling: Any) -> Any:
                 reduced = self._reduce(value)
                 if reduced is not None:
                     return reduced
-            if isinstance(value, type) and _is_sent_by_value(value):
-                if self._known_classes is None:
-                    _caller_classes[key_of(value)] = (
-                        value  # values that come back are of this class
-                    )
-                return resolve, (*key_of(value), code_in_pickles(value, self._known_classes))
+            known = self._known_classes
+            if isinstance(value, type):
+                if (code := _code_of(value, known)) is not None:
+                    if known is None and not is_outline(code):
+                        _caller_classes[key_of(value)] = value  # for the values that come back
+                    return resolve, (*key_of(value), code)
+            elif type(value) in by_name.KINDS and (application := _application_for(value, known)):
+                if reduced := _reduce_in(application, value):
+                    return reduced
             return _reduce_annotated(super().reducer_override, value)
 
     return Packer
@@ -395,10 +478,14 @@ def _packer_of(pickling: Any) -> Any:
 
 def _class_packer_of(pickling: Any) -> Any:
     class ClassPacker(pickling.Pickler):  # type: ignore[misc]
+        application: Application | None = None
+
         def reducer_override(self, value: Any) -> Any:
             """See `pickle.Pickler`. Needed for functions that functools wraps, which pickle
             refuses, or writes by name, so that they would have to be installed everywhere; and for
             `itertools.count` in Python 3.14."""
+            if self.application is not None and (reduced := _reduce_in(self.application, value)):
+                return reduced
             if type(value) is functools.cached_property:
                 attributes = {
                     name: attribute for name, attribute in vars(value).items() if name != "lock"
@@ -458,6 +545,8 @@ def resolve(module: str, name: str, packed: bytes) -> type:
 def class_of_caller(key: Key, packed: bytes, load: Callable[[bytes], type]) -> type:
     """As `resolve` without a catalogue. `load` makes the packed class."""
     module, name = key
+    if is_outline(packed):
+        return _class_for_outline(key, packed)
     local: Any = sys.modules.get(module)
     if local is None and not is_user_module(module):
         with suppress(ImportError):  # it is installed, and its class may be needed later
@@ -469,6 +558,18 @@ def class_of_caller(key: Key, packed: bytes, load: Callable[[bytes], type]) -> t
     if key not in _caller_classes:
         _caller_classes[key] = _same_class(load(packed))
     return _caller_classes[key]
+
+
+def _class_for_outline(key: Key, packed: bytes) -> type:
+    """The class of this name if the process uses its package, else a stand-in. So a command never
+    runs an application only because that is installed."""
+    module, name = key
+    with suppress(Exception):  # an import can raise anything
+        is_in_use = module.partition(".")[0] in sys.modules or current_application()
+        if is_in_use and isinstance(cls := by_name.named_member(module, name), type):
+            return cls
+    stand_in: type = pickle.loads(packed)
+    return stand_in
 
 
 def _same_class(arrived_class: type) -> type:

@@ -14,13 +14,22 @@ from collections.abc import Callable, Iterable, Sequence
 from contextlib import suppress
 from contextvars import ContextVar
 from enum import Flag
-from functools import reduce
+from functools import partial, reduce
 from io import BytesIO
 from operator import or_
 from typing import Any, Protocol
 
 from paxos_ray.machines.level import Feature
-from paxos_ray.machines.pickling.by_value import Catalogue, Find, Key, resolve, unpack, using
+from paxos_ray.machines.pickling.by_name import named_member
+from paxos_ray.machines.pickling.by_value import (
+    Buffers,
+    Catalogue,
+    Find,
+    Key,
+    resolve,
+    unpack,
+    using,
+)
 from paxos_ray.machines.pickling.layouts import Layout, layout_of, layouts_in
 from paxos_ray.machines.values.convert import DURABLE_COLLECTIONS
 from paxos_ray.machines.values.scalar_types import ATOMS
@@ -61,6 +70,8 @@ class FieldMatcher:
     """Whether it is a `Mismatch` in any class if one field is gone and another is new. Otherwise a
     plain `__dict__` keeps the old value for a migration, and the new field gets its default."""
 
+    buffers: Buffers = ()
+
     def __init__(
         self,
         catalogue: Catalogue | None = None,
@@ -80,7 +91,7 @@ class FieldMatcher:
         `Mismatch`, and whatever unpickling raises."""
         if self._fast:
             with suppress(_LayoutChanged):
-                return unpack(packed, self._catalogue, self._find_class)
+                return unpack(packed, self._catalogue, self._find_class, self.buffers)
         self._fast = False
         try:
             with using(self._catalogue):
@@ -127,6 +138,11 @@ class FieldMatcher:
     def _find_class(self, module: str, name: str) -> Any:
         if (module, name) == (resolve.__module__, resolve.__name__):
             return self._resolve
+        application = None if self._catalogue is None else self._catalogue.application
+        if application is not None:
+            if (module, name) == (named_member.__module__, named_member.__name__):
+                return partial(named_member, application=application)
+            return application.find(module, name)
         cls = None if self._find is None else self._find(module, name)
         if cls is not None:  # in place of an installed class
             installed = getattr(sys.modules.get(module), name, None)
@@ -358,7 +374,7 @@ class _FieldUnpickler(pickle._Unpickler):  # noqa: SLF001 - the one in C has no 
     metastack: list[list[Any]]
 
     def __init__(self, packed: bytes, loader: FieldMatcher) -> None:
-        super().__init__(BytesIO(packed))
+        super().__init__(BytesIO(packed), buffers=loader.buffers)
         self._loader = loader
         self._keys: dict[int, set[Any]] = {}  # by the id of a dict or a set
 

@@ -8,13 +8,18 @@ from io import BytesIO
 from typing import Any
 from weakref import WeakSet
 
+from paxos_ray.machines.pickling.applications import VERSION_PACKAGE, with_ordinary_names
+
 Key = tuple[str, str]
 """A class's module, and its qualified name there."""
 
 
 def key_of(cls: type) -> Key:
     """The name by which pickles refer to a class."""
-    return cls.__module__, cls.__qualname__
+    module = cls.__module__
+    if type(module) is str and VERSION_PACKAGE in module:
+        module = with_ordinary_names(module)
+    return module, cls.__qualname__
 
 
 class ClassLoader(pickle.Unpickler):

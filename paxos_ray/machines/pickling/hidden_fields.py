@@ -7,7 +7,7 @@ from functools import lru_cache
 from io import BytesIO
 from typing import Any, Final
 
-from paxos_ray.machines.pickling.layouts import _InertUnpickler, _Placeholder
+from paxos_ray.machines.pickling.layouts import OUTLINE_START, _InertUnpickler, _Placeholder
 
 _FIELD_TABLES: Final = (
     "__dataclass_fields__",
@@ -27,7 +27,11 @@ def hidden_fields(cls: type) -> tuple[str, ...]:
 def hidden_fields_in(packed: bytes) -> tuple[str, ...]:
     """The `hidden_fields` of the class in a pickle from `pack_class`. It neither runs nor imports
     any code. Raises whatever unpickling raises."""
-    return _hidden(_namespaces(_InertUnpickler(BytesIO(packed)).load()))
+    record = _InertUnpickler(BytesIO(packed)).load()
+    if packed.startswith(OUTLINE_START):
+        _version, _key, _layout, hidden, *_ = record.args
+        return tuple(hidden)
+    return _hidden(_namespaces(record))
 
 
 def _namespaces(record: object) -> Iterator[Mapping[str, Any]]:

@@ -16,10 +16,13 @@ from importlib import import_module
 from io import BytesIO
 from typing import Any, Literal, NamedTuple
 
-from paxos_ray.machines.pickling.by_value import CLASS_MAKERS, Key
+from paxos_ray.machines.pickling.class_loader import CLASS_MAKERS, Key
 from paxos_ray.machines.values.scalar_types import ATOMS
 
 Form = Literal["class", "dataclass", "attrs class", "pydantic model", "NamedTuple", "enum"]
+
+OUTLINE_START = pickle.GLOBAL + b"paxos_ray.machines.pickling.outlines\nstand_in\n"
+"""The first bytes of the pickle of a class that has only its outline."""
 
 
 class Layout(NamedTuple):
@@ -49,6 +52,9 @@ def layouts_in(packed: bytes) -> Mapping[Key, Layout]:
     pickled class. Raises whatever unpickling raises."""
     reader = _InertUnpickler(BytesIO(packed))
     pickled = reader.load()
+    if packed.startswith(OUTLINE_START):
+        _version, key, fields, *_ = pickled.args
+        return {key: Layout(*fields)}
     layouts: dict[Key, Layout] = {}
     for record in sorted(reader.classes, key=lambda each: each is not pickled):
         maker = record.origin[1]

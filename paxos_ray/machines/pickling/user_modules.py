@@ -12,14 +12,18 @@ from functools import lru_cache
 from importlib.util import find_spec
 from pathlib import Path
 
+from paxos_ray.machines.pickling.applications import current_application
+
 _OWN_PACKAGES = ("paxos_ray", "ray", "cloudpickle")
 
 
 def is_user_module(module: str | None) -> bool:
     """Whether a module is the user's own: neither part of Python, nor installed into site-packages,
     nor this package. The main program is the user's own, and so is a module that is not a file
-    here."""
+    here. For code that is deployed from source, so is all of its application."""
     if module is None or _is_user_module(module):
+        return True
+    if (application := current_application()) is not None and application.owns(module):
         return True
     included = _included_package.get()
     return included != "" and module.partition(".")[0] == included

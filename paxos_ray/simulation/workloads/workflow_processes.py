@@ -151,6 +151,7 @@ class _Runner:
         self.island: Any = SimpleNamespace(name=ISLAND)  # no simulated method asks it for handles
         self.functions = self.code.functions
         self.max_waiting = MAX_WAITING
+        self.application: Any = None
 
     def full(self) -> Mapping[str, int]:
         return {}

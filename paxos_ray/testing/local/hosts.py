@@ -11,7 +11,7 @@ from functools import partial
 from typing import TYPE_CHECKING, Any
 
 from paxos_ray.client.client import Client
-from paxos_ray.client.event_loop import shared_loop
+from paxos_ray.client.event_loop import in_thread, shared_loop
 from paxos_ray.client.interfaces import ProcessEnded
 from paxos_ray.durable.runtime.step_processes import ProcessSweeper
 from paxos_ray.durable.workflows.processes import Process
@@ -248,6 +248,8 @@ class LocalHosts:
 
     async def _serve(self, client: Client, name: str, id: str) -> None:
         from paxos_ray.durable.calling.port import ask_island, read_deployment
+        from paxos_ray.durable.data.deployment_fields import source_of
+        from paxos_ray.durable.source.loading import import_class
         from paxos_ray.testing.local.service import LocalService, disconnect
 
         error = None
@@ -255,6 +257,9 @@ class LocalHosts:
         with suppress(PaxosError):  # the actors were retired, or the island was shut down
             try:
                 deployment = await read_deployment(client, name)
+                if (source := source_of(deployment)) is not None:
+                    # The service finds it again. It cannot read files in this event loop.
+                    _imported = await in_thread(import_class, own, name, source)
                 service = LocalService(
                     own,
                     name,

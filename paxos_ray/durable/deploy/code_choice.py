@@ -1,0 +1,114 @@
+"""Decides whether a class is deployed from source or by value, and describes it."""
+
+from __future__ import annotations
+
+import logging
+from contextlib import suppress
+from typing import Any, NamedTuple
+
+from paxos_ray.client import feature_level
+from paxos_ray.client.client import Client
+from paxos_ray.durable.code import deployment
+from paxos_ray.durable.data.deployment_fields import Code, Deployment, source_of
+from paxos_ray.durable.source.describing import describe_source
+from paxos_ray.durable.source.options import Source
+from paxos_ray.durable.source.pieces import SourceFiles
+from paxos_ray.durable.source.selection import has_source, select_files
+from paxos_ray.machines.errors import InvalidClass, TooLarge
+from paxos_ray.machines.level import Feature
+from paxos_ray.wire.errors import InvalidArgument, UpgradeNeeded
+
+log = logging.getLogger("paxos_ray")
+
+_CHOSEN = "the actors %r are deployed from source, %s. Pass source=True to ask for that"
+
+
+class Described(NamedTuple):
+    """The `code` of a deployment, and its `files` if it is from source."""
+
+    code: Code
+    files: SourceFiles | None = None
+
+
+def checked_source(source: object) -> bool | Source | None:
+    """The option `source`. Raises `InvalidArgument`."""
+    if source is None or isinstance(source, bool | Source):
+        return source
+    raise InvalidArgument(f"source must be True, False or a paxos_ray.Source, not {source!r}")
+
+
+class CodeChoice(NamedTuple):
+    """A class and its constructor's arguments, for the actors called `name`. These have the
+    `current` deployment, unless they are new."""
+
+    client: Client
+    name: str
+    current: Deployment | None
+    cls: type
+    args: tuple[Any, ...]
+    kwargs: dict[str, Any]
+
+    def describe(self, source: bool | Source | None) -> Described:
+        """The code for this value of the option. Raises the errors of `Island.actors`."""
+        record = None if self.current is None else source_of(self.current)
+        stored = Source(record.include, record.exclude, record.shared) if record else Source()
+        if source is False:
+            return self._by_value()
+        if source is not None:
+            return self._from_source(stored if source is True else source)
+        return self._as_before(stored) if record else self._by_value(may_use_source=True)
+
+    def _by_value(self, may_use_source: bool = False) -> Described:
+        try:
+            return Described(deployment.describe_code(self.cls, self.args, self.kwargs))
+        except deployment.CannotPickle as error:
+            if may_use_source and has_source(self.cls):
+                with suppress(UpgradeNeeded):
+                    described = self._from_source(Source())
+                    log.warning(_CHOSEN, self.name, f"because {error}")
+                    return described
+            raise InvalidClass(
+                f"{error}. Deploy it with source=True, for which it must be at the top of a module "
+                "other than the main program. Or create what it needs in a method that is marked "
+                "with @paxos_ray.transient"
+            ) from error.__cause__
+
+    def _from_source(self, options: Source) -> Described:
+        deployment.check_class(self.cls, self.args, self.kwargs)
+        files = select_files(self.cls, options)
+        feature_level.require(self.client, Feature.SOURCE)
+        return Described(describe_source(self.cls, self.args, self.kwargs, options, files), files)
+
+    def _as_before(self, options: Source) -> Described:
+        """For a group that has source. The files of a program from before that are unknown, and
+        must not pass for a new release."""
+        assert self.current is not None
+        try:
+            described = self._from_source(options)
+        except (InvalidArgument, InvalidClass):
+            if (replaced := self._replaced_pickle()) is None:
+                raise
+            return replaced
+        if described.code["fingerprint"] == self.current["fingerprint"]:
+            return described
+        if (replaced := self._replaced_pickle()) is not None:
+            return replaced
+        log.warning(_CHOSEN, self.name, "as before")
+        return described
+
+    def _replaced_pickle(self) -> Described | None:
+        """The pickled code, if the group has had it before."""
+        assert self.current is not None
+        with suppress(InvalidClass, TooLarge):
+            described = self._by_value()
+            arguments = self.cls, self.args, self.kwargs
+            version = deployment.stored_version(self.current, described.code, *arguments)
+            if version in self.current["former"]:
+                log.warning(
+                    "the actors %r had this %s before they changed to source. If this program is "
+                    "a new release, pass source=True",
+                    self.name,
+                    self.cls.__qualname__,
+                )
+                return described
+        return None

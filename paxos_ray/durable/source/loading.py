@@ -1,0 +1,95 @@
+"""Gives a process the version of an application that a deployment has."""
+
+from __future__ import annotations
+
+import sys
+import traceback
+from functools import partial
+from types import ModuleType
+from typing import Final, NamedTuple
+
+from paxos_ray.client.client import Client
+from paxos_ray.durable.code.code_reader import unwrap
+from paxos_ray.durable.data.deployment_fields import SourceRecord
+from paxos_ray.durable.source.folders import Folder, unpacked
+from paxos_ray.durable.source.modules import MainVersion, UnpackedVersion, VersionBeside
+from paxos_ray.durable.source.transfer import download
+from paxos_ray.machines.errors import InvalidClass, format_error
+from paxos_ray.machines.pickling.applications import Application, member_of, with_ordinary_names
+from paxos_ray.wire.errors import StorageError
+
+_MAX_TRACEBACK_LENGTH: Final = 6_000
+
+
+class ImportFailed(InvalidClass):
+    """The files of a deployment cannot be unpacked or imported. A later attempt may succeed."""
+
+
+class _Deployed(NamedTuple):
+    digest: str
+    module: ModuleType
+
+
+_deployed: dict[tuple[str, str], _Deployed] = {}  # by the names of their classes
+
+
+def note_own(record: SourceRecord) -> None:
+    """This program has imported the files of this record. So its test islands and its checks of
+    runs use its own modules, with their mocks."""
+    _deployed[record.module, record.qualname] = _Deployed(record.digest, sys.modules[record.module])
+
+
+def install(client: Client, group: str, record: SourceRecord) -> None:
+    """Give this version the ordinary names, in a process that was started for it. Raises
+    `ImportFailed`."""
+    MainVersion(record, _unpack(client, group, record)).install()
+
+
+def import_class(client: Client, group: str, record: SourceRecord) -> tuple[Application, type]:
+    """The version of a record in this process, and its class. It blocks while the island is away.
+    Raises `ImportFailed`."""
+    application = _application_of(client, group, record)
+    try:
+        cls, _ = unwrap(member_of(application.module(record.module), record.qualname))
+    except BaseException as error:  # noqa: BLE001 - an import can raise anything
+        why = describe_failure(error, application)
+        raise ImportFailed(f"{record.qualname} cannot be imported: {why}") from None
+    return application, cls
+
+
+def describe_failure(error: BaseException, application: Application) -> str:
+    """The error of an import, followed by the user's part of its traceback."""
+    trace = traceback.TracebackException.from_exception(error)
+    own = __file__.rpartition("durable")[0]
+    trace.stack[:] = [
+        frame
+        for frame in trace.stack
+        if not frame.filename.startswith(own) and "importlib" not in frame.filename
+    ]
+    text = f"{format_error(error)}\n{''.join(trace.format())[-_MAX_TRACEBACK_LENGTH:]}"
+    if isinstance(application, UnpackedVersion):
+        text = text.replace(f"{application.folder.path}/", "")
+    if isinstance(error, ModuleNotFoundError | FileNotFoundError):
+        text += (
+            "If that is a part of the application, add it with "
+            "source=paxos_ray.Source(include=[…]). Libraries must be installed on the nodes"
+        )
+    return with_ordinary_names(text.strip())
+
+
+def _application_of(client: Client, group: str, record: SourceRecord) -> Application:
+    main = Application.of_process
+    if isinstance(main, MainVersion) and main.record.digest == record.digest:
+        return main
+    imported = record.digest, sys.modules.get(record.module)
+    if _deployed.get((record.module, record.qualname)) == imported:
+        return Application(record.packages)
+    return VersionBeside.of(record, partial(_unpack, client, group, record))
+
+
+def _unpack(client: Client, group: str, record: SourceRecord) -> Folder:
+    try:
+        return unpacked(record.digest, partial(download, client, group, record.digest))
+    except StorageError as error:
+        why = f"the files of {record.qualname} cannot be used: {error}"
+        raise ImportFailed(why) from None

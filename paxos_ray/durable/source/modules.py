@@ -1,0 +1,200 @@
+"""Imports the versions of an application.
+
+One version in a process has the ordinary names of its modules. Any other is imported beside it,
+below a package of its own, to which its `import` statements lead.
+"""
+
+from __future__ import annotations
+
+import builtins
+import importlib
+import logging
+import os
+import pkgutil
+import sys
+import threading
+from collections.abc import Callable, Sequence
+from functools import cache, partial, wraps
+from hashlib import blake2b
+from importlib.machinery import ModuleSpec, PathFinder, SourceFileLoader
+from importlib.util import module_from_spec
+from traceback import walk_stack
+from types import ModuleType
+from typing import Any
+from weakref import WeakValueDictionary
+
+from typing_extensions import override
+
+from paxos_ray.durable.data.deployment_fields import SourceRecord
+from paxos_ray.durable.source.folders import Folder
+from paxos_ray.machines.pickling.applications import (
+    VERSION_DIGITS,
+    VERSION_PACKAGE,
+    Application,
+    current_application,
+    with_ordinary_names,
+)
+
+_beside: WeakValueDictionary[str, VersionBeside] = WeakValueDictionary()  # by their packages
+_lock = threading.Lock()
+
+
+class UnpackedVersion(Application):
+    """The version of this `record`, whose files are in `folder`."""
+
+    def __init__(self, record: SourceRecord, folder: Folder) -> None:
+        super().__init__(record.packages)
+        self.record = record
+        self.folder = folder
+
+
+class MainVersion(UnpackedVersion):
+    """The version that has the ordinary names."""
+
+    def install(self) -> None:
+        """From now on, this process and its children import these files, and no other copy."""
+        path = str(self.folder.path)
+        for name in filter(self.owns, list(sys.modules)):  # a hook of Ray may have imported a copy
+            del sys.modules[name]
+        sys.meta_path.insert(0, self)
+        sys.path.insert(0, path)
+        os.environ["PYTHONPATH"] = os.pathsep.join(filter(None, (path, os.getenv("PYTHONPATH"))))
+        Application.of_process = self
+
+    def find_spec(self, name: str, path: Any, target: Any = None) -> ModuleSpec | None:
+        """For `sys.meta_path`. Ray and applications put other folders first on `sys.path`."""
+        if name not in self.packages:
+            return None
+        return PathFinder.find_spec(name, [str(self.folder.path)])
+
+
+class VersionBeside(UnpackedVersion):
+    """A version below a package of its own. Its shared modules are those with the ordinary names.
+    Its modules are dropped after this object."""
+
+    @classmethod
+    def of(cls, record: SourceRecord, unpack: Callable[[], Folder]) -> VersionBeside:
+        """The only one of this record in the process."""
+        identity = ascii((record.digest, sorted(record.shared))).encode()
+        package = VERSION_PACKAGE + blake2b(identity).hexdigest()[:VERSION_DIGITS]
+        if (known := _beside.get(package)) is not None:
+            return known
+        new = cls(record, unpack())
+        new.prefix = f"{package}."
+        spec = ModuleSpec(package, None, is_package=True)
+        spec.submodule_search_locations = [str(new.folder.path)]
+        with _lock:
+            _install_hooks()
+            _drop_unused_modules()
+            sys.modules.setdefault(package, module_from_spec(spec))
+            return _beside.setdefault(package, new)
+
+    @override
+    def module(self, name: str) -> ModuleType:
+        return importlib.import_module(self.prefix + name)
+
+
+def _drop_unused_modules() -> None:
+    for name in list(sys.modules):
+        if name.startswith(VERSION_PACKAGE) and name.partition(".")[0] not in _beside:
+            sys.modules.pop(name, None)
+
+
+class _BesideFinder:
+    """For `sys.meta_path`: finds the modules of each `VersionBeside`."""
+
+    def find_spec(self, name: str, path: Any, target: Any = None) -> ModuleSpec | None:
+        package, _, ordinary = name.partition(".")
+        if (version := _beside.get(package)) is None:
+            return None
+        spec = PathFinder.find_spec(name, path)
+        if spec is not None and version.record.shares(ordinary):
+            spec.loader = _SharingLoader(name, spec.origin or "")
+        elif spec is not None and isinstance(spec.loader, SourceFileLoader):
+            spec.loader = _BesideLoader(name, spec.loader.path)
+        return spec
+
+
+class _SharingLoader(SourceFileLoader):
+    @override
+    def exec_module(self, module: ModuleType) -> None:
+        sys.modules[self.name] = importlib.import_module(with_ordinary_names(self.name))
+
+
+class _BesideLoader(SourceFileLoader):
+    @override
+    def exec_module(self, module: ModuleType) -> None:
+        vars(module)["__builtins__"] = _Builtins(self.name.partition(".")[0])
+        super().exec_module(module)
+
+
+class _Builtins(dict[str, Any]):
+    """Python's builtins, with the `__import__` of a version's package."""
+
+    def __init__(self, package: str) -> None:
+        super().__init__(vars(builtins), __import__=partial(_import, package))
+
+    def __missing__(self, name: str) -> Any:
+        return vars(builtins)[name]  # it was added later, as by `gettext.install`
+
+
+def _import(
+    package: str,
+    name: str,
+    globals: Any = None,
+    locals: Any = None,
+    fromlist: Sequence[str] | None = (),
+    level: int = 0,
+) -> ModuleType:
+    top = name.partition(".")[0]
+    is_from_c = fromlist == []  # pickle, for one, then looks the name up in `sys.modules`
+    if level or is_from_c or top not in _beside[package].packages:
+        return builtins.__import__(name, globals, locals, fromlist, level)
+    module = builtins.__import__(f"{package}.{name}", globals, locals, fromlist)
+    return module if fromlist else sys.modules[f"{package}.{top}"]
+
+
+@cache
+def _install_hooks() -> None:
+    """Only a process that imports a version beside another one gets these."""
+    sys.meta_path.insert(0, _BesideFinder())
+    # Libraries have long imported `import_module`, which looks this function up in each call.
+    bootstrap: Any = importlib._bootstrap  # noqa: SLF001
+    import_by_name = bootstrap._gcd_import  # noqa: SLF001
+    get_data = pkgutil.get_data
+    get_logger = logging.Logger.manager.getLogger
+
+    def import_for_caller(name: str, package: str | None = None, level: int = 0) -> Any:
+        if level:
+            return import_by_name(name, package and _name_for_caller(package), level)
+        return import_by_name(_name_for_caller(name))
+
+    @wraps(get_data)
+    def get_data_for_caller(package: str, resource: str) -> bytes | None:
+        return get_data(_name_for_caller(package), resource)
+
+    def get_ordinary_logger(name: str) -> logging.Logger:
+        return get_logger(with_ordinary_names(name))
+
+    bootstrap._gcd_import = import_for_caller  # noqa: SLF001
+    pkgutil.get_data = get_data_for_caller
+    logging.Logger.manager.getLogger = get_ordinary_logger  # type: ignore[method-assign]
+
+
+def _name_for_caller(module: str) -> str:
+    """The name of a module in the version whose code asks for it, directly or through a library."""
+    top = module.partition(".")[0]
+    versions = [reference() for reference in _beside.valuerefs()]
+    owners = {each.prefix: each for each in versions if each and top in each.packages}
+    if not owners:
+        return module
+    ordinary = {package for each in owners.values() for package in each.packages}
+    for frame, _ in walk_stack(sys._getframe(1).f_back):  # noqa: SLF001 - it is documented
+        caller = str(frame.f_globals.get("__name__"))
+        package = caller.partition(".")[0]
+        if f"{package}." in owners:
+            return f"{package}.{module}"
+        if package in ordinary or caller in (__name__, Application.__module__):
+            return module
+    application = current_application()  # the function of a step can be that of a library
+    return application.prefix + module if application and application.prefix in owners else module

@@ -1,0 +1,66 @@
+"""Tries whether an application can be imported twice in one process, as its pinned runs will need.
+
+The trial has a process of its own, since modules can change the defaults of libraries.
+"""
+
+from __future__ import annotations
+
+import json
+import logging
+import subprocess
+import sys
+import tempfile
+from typing import Final
+
+from paxos_ray.durable.data.deployment_fields import SourceRecord
+from paxos_ray.durable.source.folders import unpacked
+from paxos_ray.durable.source.pieces import SourceFiles
+from paxos_ray.machines.errors import InvalidClass
+from paxos_ray.wire.errors import TimedOut
+
+log = logging.getLogger("paxos_ray")
+
+TIMEOUT_S: Final = 600.0
+"""How long the two imports may take together, by default."""
+
+_PROGRAM: Final = (
+    "import json, sys; sys.path[:] = json.loads(sys.argv.pop());"
+    "from paxos_ray.hosting.import_trial import main; main(sys.argv.pop(), sys.argv.pop())"
+)
+
+_passed: set[str] = set()  # each test deploys the same files again
+
+
+def check_second_import(record: SourceRecord, files: SourceFiles, limit_s: float | None) -> None:
+    """Raises `InvalidClass` if a module that is not shared cannot run twice, and `TimedOut`."""
+    description = json.dumps(record)
+    if description in _passed:
+        return
+    folder = unpacked(record.digest, lambda: files)
+    with tempfile.NamedTemporaryFile() as report:
+        arguments = description, report.name, json.dumps(list(map(str, sys.path)))
+        try:
+            ended = subprocess.run(
+                [sys.executable, "-c", _PROGRAM, *arguments],
+                stdin=subprocess.DEVNULL,
+                stdout=subprocess.DEVNULL,
+                stderr=subprocess.DEVNULL,
+                timeout=min(limit_s or TIMEOUT_S, 86_400),
+            )
+        except subprocess.TimeoutExpired as error:
+            raise TimedOut(
+                f"{record.qualname} was not deployed: importing {record.module} twice, as pinned "
+                f"runs need, takes more than {error.timeout:g} s. Raise timeout_s"
+            ) from None
+        crash = False, f"its process has ended with the code {ended.returncode}"
+        was_tried, problem = json.loads(report.read() or json.dumps(crash))
+    del folder  # it had to exist until now
+    if not was_tried:  # hosts can have other variables and packages, and report their own errors
+        log.warning("cannot try whether %s can be imported twice: %s", record.module, problem)
+    elif problem:
+        raise InvalidClass(
+            f"{record.qualname} has pinned workflows, so after the next release hosts will import "
+            f"this version beside the new one. But {problem}"
+        )
+    else:
+        _passed.add(description)

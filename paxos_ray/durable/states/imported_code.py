@@ -1,0 +1,98 @@
+"""The code of a deployment from source."""
+
+from __future__ import annotations
+
+import sys
+from collections.abc import Mapping
+from types import FunctionType
+from typing import Any
+
+from typing_extensions import override
+
+from paxos_ray.client.client import Client
+from paxos_ray.durable.code.class_survey import Survey, methods_in
+from paxos_ray.durable.code.deployment import ACTOR_CLASS
+from paxos_ray.durable.code.shared_values import GlobalValueWatch, SharedValueWatch
+from paxos_ray.durable.data.deployment_fields import SourceRecord
+from paxos_ray.durable.source.loading import import_class
+from paxos_ray.durable.states.loaded_code import LoadedCode
+from paxos_ray.durable.states.state_pickling import has_finalizer
+from paxos_ray.machines.pickling.by_value import Catalogue, Key, key_of, load_class, unpack
+from paxos_ray.machines.pickling.layouts import Layout, layout_of
+from paxos_ray.machines.pickling.outlines import is_outline
+
+
+class ImportedCode(LoadedCode):
+    """The application of this `record`, for the actors called `group`. Raises `ImportFailed`."""
+
+    def __init__(self, client: Client, group: str, record: SourceRecord) -> None:
+        self._application, self.cls = import_class(client, group, record)
+        self._module = record.module
+        self._classes: dict[Key, type] = {ACTOR_CLASS: self.cls}
+        self._arrived: dict[Key, type] = {}  # with their code, from outside the application
+        self.catalogue = Catalogue({}, self._application)
+        self.catalogue.find_successor = self._present_class
+        self.alarms = []
+        self.constants = {}
+        self.shared = SharedValueWatch(Survey(self.cls, [self.cls], [*methods_in(self.cls)], []))
+        self.globals = GlobalValueWatch(Survey(self.cls, [], [], []))
+        self.has_finalizers = has_finalizer(self.cls)
+
+    @override
+    def layouts(self) -> Mapping[Key, Layout]:
+        packages = tuple(f"{self._application.prefix}{p}." for p in self._application.packages)
+        modules = (m for name, m in sys.modules.copy().items() if f"{name}.".startswith(packages))
+        values = (each for module in modules for each in list(vars(module).values()))
+        classes = (each for each in values if issubclass(type(each), type))
+        own = (cls for cls in classes if self._application.owns(cls.__module__))
+        return {key_of(cls): layout_of(cls) for cls in own if layout_of(cls).form != "class"}
+
+    @override
+    def find_class(self, key: Key) -> type | None:
+        if key not in self._classes and isinstance(cls := self._application.find(*key), type):
+            self._classes[key] = cls
+        return self._classes.get(key)
+
+    @override
+    def known_class(self, key: Key) -> type | None:
+        return self.find_class(key) or self._arrived.get(key)
+
+    @override
+    def find_function(self, key: Key) -> FunctionType | None:
+        module, name = key
+        function = self._application.find(self._module if module == "__main__" else module, name)
+        is_same = type(function) is FunctionType and function.__code__.co_qualname == name
+        return function if is_same else None
+
+    @override
+    def has_namesake(self, cls: type) -> bool:
+        return False
+
+    @override
+    def reduce_for_step(self, value: Any) -> None:
+        """Its process imports the same files."""
+
+    @override
+    def load_function(self, packed: bytes) -> Any:
+        return unpack(packed, self.catalogue)
+
+    @override
+    def lend_names(self) -> None:
+        """Pickle finds imported code by itself."""
+
+    def _present_class(self, key: Key, packed: bytes) -> type:
+        """The class for one in a state or in arguments. Raises `LookupError`."""
+        module, name = key
+        cls = self._classes.get(key) or self.known_class(key)
+        if cls is None and (module == "__main__" or not packed):
+            cls = self.find_class((self._module, name))  # the group has begun as a script
+        if cls is not None:
+            return cls
+        if not packed or (is_outline(packed) and self._application.owns(module)):
+            raise LookupError(
+                f"the module {module if packed else self._module} lacks the class {name} in this "
+                "version. If the class has moved or was renamed, keep its old name as an alias "
+                "there, until no stored value has it"
+            )
+        cls = load_class(packed, self.known_class)
+        return cls if is_outline(packed) else self._arrived.setdefault(key, cls)

@@ -1,0 +1,52 @@
+"""What an `ActorClass` needs of the code of its deployment, whether that is pickled or imported."""
+
+from __future__ import annotations
+
+from collections.abc import Mapping
+from types import FunctionType
+from typing import Any, Protocol
+
+from paxos_ray.durable.code.shared_values import GlobalValueWatch, SharedValueWatch
+from paxos_ray.durable.states.class_table import UnequalConstant
+from paxos_ray.machines.pickling.by_value import Catalogue, Key
+from paxos_ray.machines.pickling.layouts import Layout
+
+
+class LoadedCode(Protocol):
+    """The code of one deployment in this process: a `PickledCode` or an `ImportedCode`."""
+
+    cls: Any
+    """The class of the actors."""
+    catalogue: Catalogue
+    """Finds the classes of states, arguments and the results of steps."""
+    alarms: list[str]
+    """The alarms that are known from the start."""
+    constants: Mapping[int, UnequalConstant]
+    """The constants that a state should not have, by their `id`."""
+    shared: SharedValueWatch
+    globals: GlobalValueWatch
+    has_finalizers: bool
+
+    def layouts(self) -> Mapping[Key, Layout]:
+        """The layouts of its classes that declare fields or members."""
+
+    def find_class(self, key: Key) -> type | None:
+        """Its class of this name, if it has one. This may import a module."""
+
+    def known_class(self, key: Key) -> type | None:
+        """Its class of this name, to replace one within the pickled code of another class."""
+
+    def find_function(self, key: Key) -> FunctionType | None:
+        """Its function of this name, to replace one whose code is in a pickle."""
+
+    def has_namesake(self, cls: type) -> bool:
+        """Whether the instances of this class would be loaded as those of an unrelated one."""
+
+    def reduce_for_step(self, value: Any) -> tuple[Any, ...] | None:
+        """A special reduction of a value, for the process of a detached step."""
+
+    def load_function(self, packed: bytes) -> Any:
+        """The function of a migration. Raises whatever unpickling raises."""
+
+    def lend_names(self) -> None:
+        """Let the standard pickle find this code. Only for a process that has no other."""

@@ -1,0 +1,188 @@
+"""The code of a deployment by value."""
+
+from __future__ import annotations
+
+import pickle
+from collections.abc import Callable, Mapping
+from contextlib import suppress
+from types import FunctionType
+from typing import Any
+
+from typing_extensions import override
+
+from paxos_ray.client.client import Client
+from paxos_ray.client.home import AtHome
+from paxos_ray.durable.code.class_survey import survey_of
+from paxos_ray.durable.code.deployment import ACTOR_CLASS
+from paxos_ray.durable.code.late_imports import changed_file_alarms
+from paxos_ray.durable.code.ray_ids import RayIds
+from paxos_ray.durable.code.shared_values import GlobalValueWatch, SharedValueWatch
+from paxos_ray.durable.data.deployment_fields import (
+    Deployed,
+    has_related,
+    imports_of,
+    layouts_of,
+)
+from paxos_ray.durable.states.class_table import ClassTable
+from paxos_ray.durable.states.loaded_code import LoadedCode
+from paxos_ray.durable.states.pickled_names import lend_names
+from paxos_ray.durable.states.state_pickling import (
+    has_finalizer,
+    named_functions,
+    reduce_named,
+)
+from paxos_ray.machines.classes.deployed_class import PYTHON
+from paxos_ray.machines.errors import (
+    InvalidClass,
+    format_error,
+)
+from paxos_ray.machines.pickling.by_value import (
+    Catalogue,
+    Key,
+    class_of_caller,
+    key_of,
+)
+from paxos_ray.machines.pickling.layouts import Layout
+from paxos_ray.machines.pickling.outlines import is_outline, is_stand_in
+from paxos_ray.machines.pickling.structural_digest import examine_class
+
+
+class PickledCode(LoadedCode):
+    """The pickles of a deployment, loaded. Raises `InvalidClass` if that fails."""
+
+    def __init__(self, client: Client, deployment: Deployed, warn: Callable[[str], None]) -> None:
+        self._deployment = deployment
+        name = deployment["class"]
+        if deployment["python"] != PYTHON:
+            raise InvalidClass(
+                f"{name} was compiled by Python {deployment['python']}, and the cluster runs "
+                f"{PYTHON}: deploy it again with island.actors. The states are kept"
+            )
+        imports = imports_of(deployment)
+        self.alarms = list(changed_file_alarms(imports, deployment.get("parts", {})))
+        label = f" (version {deployment['version']})" if deployment.get("is_earlier") else ""
+        self._table = ClassTable(imports, warn, label)
+        # A restored island has other handles in the same code, and its own further versions.
+        place = client.island, client.credentials.root, deployment["id"], deployment["version"]
+        self._ids = RayIds(repr(place).encode() + deployment["code"], label)
+        try:
+            with AtHome(client):
+                self.cls = self._table.load(deployment["code"], self._ids)
+                own = self._load_other_classes()
+        except BaseException as error:  # noqa: BLE001 - unpickling can raise anything
+            raise InvalidClass(f"{name} cannot be loaded: {format_error(error)}") from None
+        self.catalogue = Catalogue(own)
+        self.catalogue.find_successor = self._present_class
+        self._by_last_name = {name: cls for (_, name), cls in own.items()}
+        self._former_modules = {"__main__", *deployment["modules"]} - {module for module, _ in own}
+        survey = survey_of(self.cls)
+        self.shared = SharedValueWatch(survey)
+        self.globals = GlobalValueWatch(survey)
+        for value, label in survey.values:
+            self._table.add_constant(value, label)
+        self.constants = self._table.constants
+        self._named_functions = named_functions(survey.functions)
+        self.has_finalizers = any(map(has_finalizer, self._table.classes.values()))
+
+    @override
+    def layouts(self) -> Mapping[Key, Layout]:
+        return layouts_of(self._deployment)[-1].unpack()
+
+    @override
+    def find_class(self, key: Key) -> type | None:
+        return self._table.find(key)
+
+    @override
+    def known_class(self, key: Key) -> type | None:
+        return self._table.classes.get(key)
+
+    @override
+    def find_function(self, key: Key) -> FunctionType | None:
+        return self._named_functions.get(key)
+
+    @override
+    def has_namesake(self, cls: type) -> bool:
+        is_other = self._table.classes.get(key_of(cls), cls) is not cls
+        return is_other and not self._ids.is_of_other_code(cls)
+
+    @override
+    def reduce_for_step(self, value: Any) -> tuple[Any, ...] | None:
+        return reduce_named(value, self._named_functions)
+
+    @override
+    def load_function(self, packed: bytes) -> Any:
+        return self._table.load(packed)
+
+    @override
+    def lend_names(self) -> None:
+        lend_names(self._table.functions | self._table.classes, self._table.imports)
+
+    def _load_other_classes(self) -> dict[Key, type]:
+        """Add the deployment's classes to the table. Returns those that states refer to by name."""
+        deployment = self._deployment
+        table = self._table
+        _, covered = examine_class(self.cls)
+        own = _named(covered, deployment["names"])
+        table.classes.update(own)
+        for module, name, packed in deployment["companions"]:
+            with suppress(Exception):  # most have nothing to do with the actors
+                key = module, name
+                own.setdefault(key, table.load(packed, self._ids))
+                table.classes[key] = own[key]
+        if has_related(deployment):
+            for _module, _name, packed in deployment["related"]:
+                with suppress(Exception):  # then it arrives with its instances
+                    table.load(packed, self._ids)
+        return own
+
+    def _present_class(self, key: Key, packed: bytes) -> type:
+        """The present class for one in a state or in arguments. A module can have another name in
+        the next program, such as `__main__`."""
+        module, name = key
+        self._table.compare(key, packed)
+        cls = self.cls if key == ACTOR_CLASS else self.catalogue.get(key)
+        if cls is not None:
+            return cls
+        cls = self._by_last_name.get(name)
+        # Another module may have another class of that name.
+        if cls and (not packed or module in self._former_modules or cls.__module__ == "__main__"):
+            return cls
+        cls = self._table.find(key)
+        if cls is None and is_outline(packed):
+            return self._class_for_outline(key, packed)
+        if cls is None and not packed:
+            raise LookupError(
+                f"the module of {self._deployment['class']} no longer has the class {name}, which "
+                "it needs until no state has an instance"
+            )
+        if not cls:
+            cls = self._table.add(key, packed)
+        return cls
+
+    def _class_for_outline(self, key: Key, packed: bytes) -> type:
+        """The class for a value that code from source has pickled. If that was an earlier version
+        of these actors, a class without its methods would be wrong."""
+        cls = class_of_caller(key, packed, pickle.loads)
+        packages = {module.partition(".")[0] for module in self._deployment["modules"]}
+        if is_stand_in(cls) and cls.__module__.partition(".")[0] in packages:
+            raise LookupError(
+                f"the pickled code lacks the class {'.'.join(key)}: import it at the top of the "
+                f"module of {self._deployment['class']}, or deploy with source=True"
+            )
+        return cls
+
+
+def _named(classes: list[type], names: list[Key]) -> dict[Key, type]:
+    """Loaded classes by the `names` that they had in the program, where they were found in the same
+    order. Otherwise inner classes would be confused with each other."""
+    left = list(names)
+    named = dict[Key, type]()
+    for cls in classes:
+        for module, name in left:
+            last_part = name.rpartition(".")[2]
+            if module == cls.__module__ and last_part == cls.__name__:
+                left.remove((module, name))
+                cls.__qualname__ = name
+                break
+        named.setdefault(key_of(cls), cls)
+    return named

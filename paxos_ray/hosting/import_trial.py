@@ -1,0 +1,107 @@
+"""The process in which `durable.source.second_import` imports an application twice."""
+
+from __future__ import annotations
+
+import json
+import os
+import sys
+from contextlib import suppress
+from pathlib import Path
+from traceback import walk_tb
+from types import CodeType
+from typing import Any, NoReturn
+
+import ray
+
+from paxos_ray.durable.data.deployment_fields import SourceRecord
+from paxos_ray.durable.source.folders import unpacked
+from paxos_ray.durable.source.loading import describe_failure
+from paxos_ray.durable.source.modules import MainVersion, VersionBeside
+from paxos_ray.machines.pickling.applications import refuse_in_import, with_ordinary_names
+from paxos_ray.machines.pickling.bytecode import imported_by
+
+
+def main(report: str, description: str) -> NoReturn:
+    """Write to the file `report` whether the first import has succeeded, and the problem.
+    `description` is a `SourceRecord` as JSON."""
+    record = SourceRecord(*json.loads(description))
+    first = MainVersion(record, unpacked(record.digest, sys.exit))
+    first.install()
+    _keep_ray_from_starting()
+    try:
+        modules = _import_all(first)
+    except BaseException as error:  # noqa: BLE001 - an import can raise anything
+        result = False, describe_failure(error, first)
+    else:
+        Path(report).write_text(json.dumps((True, "the second import has ended its process")))
+        result = True, _problem_of(first, modules)
+    Path(report).write_text(json.dumps(result))
+    os._exit(0)  # a module may have started threads
+
+
+def _keep_ray_from_starting() -> None:
+    def init(*_: Any, ignore_reinit_error: bool = False, **__: Any) -> None:
+        if not ignore_reinit_error:  # otherwise it does nothing in a host
+            refuse_in_import("ray.init")
+
+    ray.init = init  # type: ignore[assignment]
+
+
+def _import_all(version: MainVersion) -> list[str]:
+    """Import the module of the class, and those that functions would import later. Returns their
+    names."""
+    names = [version.record.module]
+    version.module(version.record.module)
+    read: set[str] = set()
+    while unread := sorted(set(filter(version.owns, list(sys.modules))) - read):
+        read.update(unread)
+        for name in [late for module in unread for late in _late_imports(module)]:
+            if version.owns(name) and name not in sys.modules:
+                with suppress(BaseException):  # it is no module, or its function gets the error
+                    version.module(name)
+                    names.append(name)
+    return names
+
+
+def _late_imports(name: str) -> list[str]:
+    with suppress(Exception):  # it has no code
+        spec: Any = sys.modules[name].__spec__
+        inner = (each for each in spec.loader.get_code(name).co_consts if type(each) is CodeType)
+        return [module for code in inner for module in imported_by(code, spec.parent)]
+    return []
+
+
+def _problem_of(first: MainVersion, modules: list[str]) -> str:
+    """Says which modules cannot run twice; empty if all can."""
+    record = first.record
+    causes: dict[str, str] = {}
+    while failure := _failure_of(VersionBeside.of(record, lambda: first.folder), modules):
+        module, cause = failure
+        record = record._replace(shared=[*record.shared, module])
+        if record.shares(record.module) or module in causes:
+            return (
+                f"the module {module} cannot run twice in a process. Move the code that fails into "
+                "a module of its own, and name that in source=paxos_ray.Source(shared=[…]). The "
+                f"second import raises {cause}"
+            )
+        causes[module] = cause
+    if not causes:
+        return ""
+    return (
+        f"{' and '.join(causes)} cannot run twice in a process. Pass "
+        f"source=paxos_ray.Source(shared={record.shared}), so that all versions use the current "
+        f"one. The second import raises {next(iter(causes.values()))}"
+    )
+
+
+def _failure_of(second: VersionBeside, modules: list[str]) -> tuple[str, str] | None:
+    """The innermost module whose import raises, and its error."""
+    for module in modules:
+        try:
+            second.module(module)
+        except BaseException as error:  # noqa: BLE001 - an import can raise anything
+            frames = (frame for frame, _ in walk_tb(error.__traceback__))
+            names = (f.f_globals.get("__name__") for f in frames if f.f_code.co_name == "<module>")
+            culprit = [module, *filter(second.owns, names)][-1]
+            return with_ordinary_names(str(culprit)), describe_failure(error, second)
+    return None

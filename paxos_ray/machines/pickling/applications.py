@@ -1,0 +1,91 @@
+"""Applications that are deployed from source. Pickles have the names of their classes and
+functions, but neither their code nor their global variables."""
+
+from __future__ import annotations
+
+import re
+import sys
+import traceback
+from collections.abc import Iterable
+from functools import reduce
+from importlib import import_module
+from types import ModuleType
+from typing import Any, ClassVar, Final
+
+from paxos_ray.machines.context import current_context
+from paxos_ray.machines.errors import InvalidClass
+
+VERSION_PACKAGE: Final = "_paxos_ray_"
+VERSION_DIGITS: Final = 12
+"""An earlier version is imported below a package of that name, followed by so many hex digits."""
+
+_VERSION_PREFIX: Final = re.compile(rf"{VERSION_PACKAGE}[0-9a-f]{{{VERSION_DIGITS}}}\.")
+
+
+def with_ordinary_names(text: str) -> str:
+    """A module's name, or any text, without the packages of earlier versions."""
+    return _VERSION_PREFIX.sub("", text) if VERSION_PACKAGE in text else text
+
+
+class Application:
+    """The modules in these top-level `packages`, as this process imports them."""
+
+    of_process: ClassVar[Application | None] = None
+    """The application that this process was started for, as a host or for a detached step."""
+
+    prefix = ""
+    """The text before the ordinary names of its modules. Only an earlier version has one."""
+
+    def __init__(self, packages: Iterable[str]) -> None:
+        self.packages = frozenset(packages)
+
+    def owns(self, module: object) -> bool:
+        """Whether this is the name of one of its modules, in any version."""
+        if not isinstance(module, str):
+            return False
+        return with_ordinary_names(module).partition(".")[0] in self.packages
+
+    def module(self, name: str) -> ModuleType:
+        """The module with this ordinary name. Raises whatever its import raises."""
+        return import_module(name)
+
+    def find(self, module: str, qualname: str) -> Any:
+        """The member of one of its modules; None if either does not exist. Raises whatever the
+        import of the module raises."""
+        if not self.owns(module):
+            return None
+        name = with_ordinary_names(module)
+        try:
+            return member_of(self.module(name), qualname)
+        except ModuleNotFoundError as error:
+            if f"{name}.".startswith(f"{with_ordinary_names(error.name or '')}."):
+                return None
+            raise
+
+
+def current_application() -> Application | None:
+    """The application of the running method or step, if that is deployed from source."""
+    return getattr(current_context.get(), "_application", Application.of_process)
+
+
+def member_of(module: ModuleType | None, qualname: str) -> Any:
+    """The member of a module with this qualified name; None if there is none."""
+    return reduce(lambda owner, name: getattr(owner, name, None), qualname.split("."), module)
+
+
+def is_named(value: Any) -> bool:
+    """Whether the name of a class or a function leads to it."""
+    return member_of(sys.modules.get(value.__module__), value.__qualname__) is value
+
+
+def refuse_in_import(call: str) -> None:
+    """Raises `InvalidClass` if a deployed module makes this call while it is imported."""
+    application = Application.of_process
+    for frame, line in traceback.walk_stack(None) if application else ():
+        module = frame.f_globals.get("__name__")
+        if application and application.owns(module) and frame.f_code.co_name == "<module>":
+            raise InvalidClass(
+                f"line {line} of the module {with_ordinary_names(str(module))} calls {call}, but "
+                "each host imports that module. Move the call into a function that only your "
+                'program calls, or below `if __name__ == "__main__":`'
+            )
