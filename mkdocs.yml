@@ -70,6 +70,7 @@ nav:
       - actors.md
       - collections.md
       - workflows.md
+      - applications.md
       - ray-steps.md
       - many-runs.md
       - tenants.md

@@ -112,6 +112,18 @@ def test_islands_that_come_back(
 
 
 @pytest.mark.slow
+def test_the_application_of_its_guide(tmp_path: Path) -> None:
+    module, *others = programs("docs/applications.md")
+    (tmp_path / "shop").mkdir()
+    (tmp_path / "shop/orders.py").write_text(module)
+    program = "\n".join(["import paxos_ray.testing; island = paxos_ray.testing.island()", *others])
+    variables = {**os.environ, "PAYMENTS_URL": "http://127.0.0.1:9", "PAYMENTS_KEY": "key"}
+    command = [sys.executable, "-c", program]
+    printed = subprocess.check_output(command, cwd=tmp_path, env=variables, text=True, timeout=180)
+    assert not_printed(program, printed) == []
+
+
+@pytest.mark.slow
 def test_the_examples_for_testing_an_application(cluster: str, tmp_path: Path) -> None:
     """Write the examples to a test file, and run it with pytest on the Ray cluster that the tests
     share."""

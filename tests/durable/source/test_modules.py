@@ -141,6 +141,7 @@ def test_the_modules_of_unused_versions_are_dropped():
 
 @pytest.mark.slow
 def test_a_deployment_names_the_modules_that_cannot_run_twice(island, project, monkeypatch):
+    pytest.importorskip("prometheus_client")
     monkeypatch.setattr("prometheus_client.REGISTRY.register", lambda _: None)  # in this process
     counter = "import prometheus_client\nprometheus_client.Counter({!r}, '')".format
     shop = release(project, 1, metrics=counter("orders"), late=counter("late"))
