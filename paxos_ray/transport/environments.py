@@ -18,6 +18,7 @@ from paxos_ray.transport.ray_calls import as_remote, call_ray, create_named, fin
 from paxos_ray.transport.ray_internals import HEAD_RESOURCE, ray_client_id, upload_files
 from paxos_ray.transport.scheduling import preferring, reserving
 from paxos_ray.transport.starter import Connect, StarterActor
+from paxos_ray.transport.task_variables import without_version
 from paxos_ray.wire import legacy_texts
 from paxos_ray.wire.environments import FILES, PACKAGES, Environment, Origin, RuntimeEnv, layered
 from paxos_ray.wire.errors import InvalidArgument
@@ -36,7 +37,10 @@ def own_environment() -> Environment:
     def read() -> Environment:
         context = ray.get_runtime_context()
         space = "" if _ANONYMOUS.fullmatch(context.namespace) else context.namespace
-        return Environment(context.get_job_id(), space, dict(context.runtime_env))
+        fields = dict(context.runtime_env)
+        if fields.get("env_vars"):
+            fields["env_vars"] = without_version(fields["env_vars"])
+        return Environment(context.get_job_id(), space, fields)
 
     return call_ray(read)
 

@@ -7,6 +7,7 @@ undocumented behaviour that the package relies on.
 from __future__ import annotations
 
 import inspect
+import json
 import logging
 import os
 import re
@@ -14,15 +15,22 @@ import tempfile
 import threading
 import time
 from collections.abc import Callable, Mapping
-from functools import cache, update_wrapper
+from functools import cache, lru_cache, update_wrapper, wraps
 from pathlib import Path
 from traceback import walk_stack
 from typing import Any, NamedTuple, TypeVar, cast
 
 import ray
+from ray import cloudpickle
 from ray._common.ray_option_utils import actor_options
+from ray._private import ray_constants
 from ray._private.accelerators import get_all_accelerator_resource_names
+from ray._private.runtime_env.setup_hook import load_and_execute_setup_hook
 from ray._private.state import actors, state
+from ray._private.utils import get_runtime_env_info
+from ray.actor import ActorClass
+from ray.remote_function import RemoteFunction
+from ray.runtime_env import RuntimeEnv
 from ray.util import client, client_connect
 from ray.util.placement_group import PlacementGroup
 from ray.util.scheduling_strategies import NodeAffinitySchedulingStrategy
@@ -303,6 +311,72 @@ def upload_files(runtime_env: dict[str, Any]) -> dict[str, Any]:
     return runtime_env
 
 
+def pin_package(uri: str, archive: bytes, duration_s: int) -> None:
+    """Keep a zip file in Ray's control service for at least this time. Ray itself keeps one only
+    for a job or a detached actor."""
+    _gcs_client().pin_runtime_env_uri(uri, duration_s)
+    if not _gcs_client().internal_kv_exists(uri.encode(), None):
+        _gcs_client().internal_kv_put(uri.encode(), archive, True, None)
+
+
+def read_package(uri: str) -> bytes:
+    """The zip file of `pin_package`. Raises `FileNotFoundError`."""
+    archive: bytes | None = _gcs_client().internal_kv_get(uri.encode(), None)
+    if archive is None:
+        raise FileNotFoundError(f"Ray no longer has {uri}")
+    return archive
+
+
+SETUP_HOOK_VARIABLE: str = ray_constants.WORKER_PROCESS_SETUP_HOOK_ENV_VAR
+"""Names the setup hook of a worker. The public field of a `runtime_env` works only for a job."""
+
+
+def run_setup_hook(hook: str) -> None:
+    """Call the hook with this value of `SETUP_HOOK_VARIABLE`. Raises `RuntimeError`."""
+    if error := load_and_execute_setup_hook(hook):
+        raise RuntimeError(error)
+
+
+class Submission(NamedTuple):
+    """A new task or actor: the `module` of its function or class, and its own `runtime_env`."""
+
+    module: str
+    runtime_env: Mapping[str, Any]
+    is_detached: bool = False
+
+
+def wrap_submissions(choose: Callable[[Submission], Mapping[str, Any]]) -> None:
+    """Let a function choose the `runtime_env` of each task and actor that this process starts.
+    Otherwise, those of a library could only inherit that of the process."""
+    submit_task = RemoteFunction._remote  # noqa: SLF001
+    create_actor = ActorClass._remote  # noqa: SLF001
+
+    @lru_cache
+    def serialize(fields: str) -> Any:
+        runtime_env = RuntimeEnv(**json.loads(fields))
+        return get_runtime_env_info(runtime_env, is_job_runtime_env=False, serialize=True)
+
+    @wraps(submit_task)
+    def submit(self: Any, *arguments: Any, **options: Any) -> Any:
+        given = options.get("runtime_env") or self._runtime_env or {}
+        chosen = choose(Submission(self._function.__module__, given))
+        if chosen is not given:
+            options["serialized_runtime_env_info"] = serialize(json.dumps(chosen))
+        return submit_task(self, *arguments, **options)
+
+    @wraps(create_actor)
+    def create(self: Any, *arguments: Any, **options: Any) -> Any:
+        given = options.get("runtime_env") or {}
+        is_detached = options.get("lifetime") == "detached"
+        chosen = choose(Submission(type(self).__module__, given, is_detached))
+        if chosen is not given:
+            options["runtime_env"] = RuntimeEnv(**chosen)
+        return create_actor(self, *arguments, **options)
+
+    RemoteFunction._remote = submit  # type: ignore[method-assign]  # noqa: SLF001
+    ActorClass._remote = create  # type: ignore[method-assign]  # noqa: SLF001
+
+
 # -- log files --------------------------------------------------------------------------------
 # Ray's public way to read them needs the dashboard.
 
@@ -345,6 +419,19 @@ function of Ray's, as pickles encode it."""
 
 RAY_CLIENT_MARK = b"ray.util.client.common"
 """The module of Ray Client's object references and actor handles, as pickles name it."""
+
+
+def add_reducer(reduce: Callable[[Any], tuple[Any, ...] | None]) -> None:
+    """Let Ray pickle a value as `reduce` says, unless that returns None. Ray's public serializers
+    are not asked about functions. Subclasses of its pickler, which write states, stay as they are.
+    """
+    pickler: Any = cloudpickle.CloudPickler
+    usual = pickler.reducer_override
+
+    def reducer_override(self: Any, value: Any) -> Any:
+        return (type(self) is pickler and reduce(value)) or usual(self, value)
+
+    pickler.reducer_override = reducer_override
 
 
 def is_serializing_value() -> bool:

@@ -37,6 +37,7 @@ _FUNCTIONS: Final = {
     ("ray.actor", "ActorMethod._remote"): _RAY,
 }
 _FUNCTION_NAMES: Final = frozenset(name for _, name in _FUNCTIONS)
+_RAY_WRAPPERS: Final = "wrap_submissions."  # they pass on the calls of code from source
 
 _EXEMPT: Final = (
     *("logging.", "warnings.", "loguru._handler.", "structlog.", "opentelemetry.sdk."),
@@ -89,7 +90,8 @@ def _blame(innermost: FrameType, action: str, package: str) -> Effect | None:
             break
         if f"{module_of(frame)}.".startswith(_EXEMPT) or frame.f_code.co_name == "__del__":
             return None
-        stack.append(frame)
+        if not frame.f_code.co_qualname.startswith(_RAY_WRAPPERS):
+            stack.append(frame)
     may_be_guarded = any("is_replaying" in frame.f_code.co_names for frame in stack)
     place = "a task of the method"
     call = ""

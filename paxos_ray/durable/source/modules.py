@@ -18,6 +18,7 @@ from functools import cache, partial, wraps
 from hashlib import blake2b
 from importlib.machinery import ModuleSpec, PathFinder, SourceFileLoader
 from importlib.util import module_from_spec
+from inspect import currentframe
 from traceback import walk_stack
 from types import ModuleType
 from typing import Any
@@ -27,6 +28,13 @@ from typing_extensions import override
 
 from paxos_ray.durable.data.deployment_fields import SourceRecord
 from paxos_ray.durable.source.folders import Folder
+from paxos_ray.durable.source.startup.sitecustomize import (
+    FOLDER_VARIABLE,
+    OWN_FOLDER,
+    PACKAGES_VARIABLE,
+    PackageFinder,
+)
+from paxos_ray.machines.context import current_context
 from paxos_ray.machines.pickling.applications import (
     VERSION_DIGITS,
     VERSION_PACKAGE,
@@ -34,6 +42,10 @@ from paxos_ray.machines.pickling.applications import (
     current_application,
     with_ordinary_names,
 )
+
+before_import: set[Callable[[], None]] = set()
+"""These are called for each unpacked version. A host of pickled code, too, can get one: for a run
+that was pinned while its group had source."""
 
 _beside: WeakValueDictionary[str, VersionBeside] = WeakValueDictionary()  # by their packages
 _lock = threading.Lock()
@@ -46,6 +58,12 @@ class UnpackedVersion(Application):
         super().__init__(record.packages)
         self.record = record
         self.folder = folder
+        self.id = _id_of(record)
+        # They are listed now, before the application can write others there.
+        files = (path.relative_to(folder.path) for path in folder.path.rglob("*") if path.is_file())
+        self.file_names = [file.as_posix() for file in files if "__pycache__" not in file.parts]
+        for prepare in before_import:
+            prepare()
 
 
 class MainVersion(UnpackedVersion):
@@ -56,16 +74,13 @@ class MainVersion(UnpackedVersion):
         path = str(self.folder.path)
         for name in filter(self.owns, list(sys.modules)):  # a hook of Ray may have imported a copy
             del sys.modules[name]
-        sys.meta_path.insert(0, self)
+        os.environ[FOLDER_VARIABLE] = path
+        os.environ[PACKAGES_VARIABLE] = " ".join(self.record.packages)
+        paths = OWN_FOLDER, path, os.getenv("PYTHONPATH")
+        os.environ["PYTHONPATH"] = os.pathsep.join(filter(None, paths))
+        sys.meta_path.insert(0, PackageFinder())
         sys.path.insert(0, path)
-        os.environ["PYTHONPATH"] = os.pathsep.join(filter(None, (path, os.getenv("PYTHONPATH"))))
         Application.of_process = self
-
-    def find_spec(self, name: str, path: Any, target: Any = None) -> ModuleSpec | None:
-        """For `sys.meta_path`. Ray and applications put other folders first on `sys.path`."""
-        if name not in self.packages:
-            return None
-        return PathFinder.find_spec(name, [str(self.folder.path)])
 
 
 class VersionBeside(UnpackedVersion):
@@ -75,8 +90,7 @@ class VersionBeside(UnpackedVersion):
     @classmethod
     def of(cls, record: SourceRecord, unpack: Callable[[], Folder]) -> VersionBeside:
         """The only one of this record in the process."""
-        identity = ascii((record.digest, sorted(record.shared))).encode()
-        package = VERSION_PACKAGE + blake2b(identity).hexdigest()[:VERSION_DIGITS]
+        package = VERSION_PACKAGE + _id_of(record)
         if (known := _beside.get(package)) is not None:
             return known
         new = cls(record, unpack())
@@ -92,6 +106,39 @@ class VersionBeside(UnpackedVersion):
     @override
     def module(self, name: str) -> ModuleType:
         return importlib.import_module(self.prefix + name)
+
+
+def version_beside(id: str) -> VersionBeside | None:
+    """The version of this id, if the process has it below a package of its own."""
+    return _beside.get(VERSION_PACKAGE + id)
+
+
+def version_of_module(name: object) -> UnpackedVersion | None:
+    """The version that has imported the module of this name; None for a library."""
+    package = str(name).partition(".")[0]
+    main = Application.of_process
+    if isinstance(main, MainVersion) and package in main.packages:
+        return main
+    return _beside.get(package) if package.startswith(VERSION_PACKAGE) else None
+
+
+def calling_version(module: str) -> Application | None:
+    """The version of the running method or step. In a thread without a context, it is that of this
+    `module`, or else of the innermost code on the stack that belongs to one version only."""
+    application: Application | None = getattr(current_context.get(), "_application", None)
+    if application is not None or not _beside:
+        return application
+    callers = (str(frame.f_globals.get("__name__")) for frame, _ in walk_stack(currentframe()))
+    for name in (module, *callers):
+        version = version_of_module(name)
+        if version is not None and not version.record.shares(name):
+            return version
+    return None
+
+
+def _id_of(record: SourceRecord) -> str:
+    identity = ascii((record.digest, sorted(record.shared))).encode()
+    return blake2b(identity).hexdigest()[:VERSION_DIGITS]
 
 
 def _drop_unused_modules() -> None:

@@ -1,0 +1,34 @@
+"""Lets a child process import the same version of an application as its parent.
+
+`PYTHONPATH` is not enough: `python -m` looks in the working directory first, which may have another
+copy. Any Python that the application starts runs this file, so it uses only the standard library.
+"""
+
+import os
+import sys
+from importlib.machinery import ModuleSpec, PathFinder
+
+FOLDER_VARIABLE = "PAXOS_RAY_SOURCE_FOLDER"
+PACKAGES_VARIABLE = "PAXOS_RAY_SOURCE_PACKAGES"
+OWN_FOLDER = os.path.dirname(__file__)
+
+
+class PackageFinder:
+    """For `sys.meta_path`: finds the application's packages in its folder, whatever Ray or the
+    application put first on `sys.path`."""
+
+    def __init__(self) -> None:
+        self._folder = os.getenv(FOLDER_VARIABLE, "")
+        self._packages = os.getenv(PACKAGES_VARIABLE, "").split()
+
+    def find_spec(self, name: str, path: object, target: object = None) -> "ModuleSpec | None":
+        """The spec of a top-level package of the application; None for any other module."""
+        return PathFinder.find_spec(name, [self._folder]) if name in self._packages else None
+
+
+if __name__ == "sitecustomize":
+    sys.meta_path.insert(0, PackageFinder())
+    sys.path[:] = [path for path in sys.path if path != OWN_FOLDER]
+    if PathFinder.find_spec(__name__):  # this file has hidden another of its name
+        del sys.modules[__name__]
+        __import__(__name__)

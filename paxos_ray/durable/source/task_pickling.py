@@ -1,0 +1,59 @@
+"""Pickles the code of an application for Ray's tasks and actors, and for their results.
+
+A worker has one version, under the ordinary names, while a host can have several. So these pickles
+have ordinary names, and say which version has written them. They have no global variables.
+"""
+
+from __future__ import annotations
+
+import sys
+from contextlib import suppress
+from types import FunctionType, ModuleType
+from typing import Any
+
+from paxos_ray.durable.code.code_reader import unwrap
+from paxos_ray.durable.source.modules import version_beside, version_of_module
+from paxos_ray.machines.context import current_context
+from paxos_ray.machines.pickling.applications import member_of, with_ordinary_names
+from paxos_ray.machines.pickling.by_name import KINDS, named_member, reduce_by_name
+
+
+def reduce_for_task(value: Any) -> tuple[Any, ...] | None:
+    """The reduction of a class, a function or a module of an application; None for all else."""
+    kind = type(value)
+    if kind not in KINDS and not issubclass(kind, type):
+        return None
+    module = value.__name__ if kind is ModuleType else getattr(value, "__module__", "")
+    if version := version_of_module(module):
+        qualname = "" if kind is ModuleType else getattr(value, "__qualname__", "?")
+        if not qualname or _plain(member_of(sys.modules.get(module), qualname)) is value:
+            return member_in_version, (version.id, with_ordinary_names(module), qualname)
+    return _reduce_unnamed(value) if kind is FunctionType else None
+
+
+def member_in_version(writer: str, module: str, qualname: str) -> Any:
+    """A module or its member, in the version of the running method or step. Ray loads an awaited
+    result in a thread of its own, where the id of the `writer` decides. Pickles call this function
+    by its name, also in the files of Ray Tune."""
+    application = getattr(current_context.get(), "_application", None) or version_beside(writer)
+    return _plain(named_member(module, qualname, application))
+
+
+def _plain(member: Any) -> Any:
+    """The name of a class with `@ray.remote` leads to Ray's wrapper."""
+    return unwrap(member)[0] if hasattr(type(member), "__ray_actor_class__") else member
+
+
+def _reduce_unnamed(function: FunctionType) -> tuple[Any, ...] | None:
+    """For a lambda, an inner function, or one with `@ray.remote`."""
+    name = function.__globals__.get("__name__", "")
+    module = sys.modules.get(name)
+    version = version_of_module(name)
+    if version is None or getattr(module, "__dict__", None) is not function.__globals__:
+        return None
+    reduction: Any = reduce_by_name(function, version.owns)
+    create, _, (attributes, cells), *rest = reduction
+    attributes["__doc__"] = function.__doc__
+    with suppress(NameError):  # Python 3.14 evaluates them only now
+        attributes["__annotations__"] = function.__annotations__
+    return create, (module, function.__code__), (attributes, cells), *rest

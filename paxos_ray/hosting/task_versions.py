@@ -1,0 +1,171 @@
+"""Gives the Ray tasks and Ray actors of an application the version of the code that starts them.
+
+Each gets a `runtime_env` with a setup hook, and with a variable that names the version. So Ray
+never uses one worker for two versions. The hook reads the files from Ray's control service, and
+needs no access to the island.
+
+The process that uploads the files renews a pin on them until it ends, as its tasks then do. For a
+detached actor, Ray itself keeps them. It deletes them when the last pin and such actor are gone.
+"""
+
+from __future__ import annotations
+
+import json
+import os
+import sys
+import threading
+import time
+from contextlib import suppress
+from functools import cache, partial, wraps
+from io import BytesIO
+from typing import Final, NamedTuple
+from weakref import WeakKeyDictionary
+from zipfile import ZIP_DEFLATED, ZipFile
+
+import ray
+
+from paxos_ray.durable.data.deployment_fields import SourceRecord
+from paxos_ray.durable.source.folders import unpacked
+from paxos_ray.durable.source.modules import (
+    MainVersion,
+    UnpackedVersion,
+    calling_version,
+    version_beside,
+)
+from paxos_ray.durable.source.pieces import SourceFiles
+from paxos_ray.durable.source.task_pickling import reduce_for_task
+from paxos_ray.machines.pickling.applications import Application
+from paxos_ray.transport import ray_internals
+from paxos_ray.transport.ray_calls import call_ray
+from paxos_ray.transport.ray_internals import SETUP_HOOK_VARIABLE, Submission
+from paxos_ray.transport.task_variables import USER_HOOK_VARIABLE, VERSION_VARIABLE, without_version
+from paxos_ray.wire.environments import RuntimeEnv
+
+PIN_S: Final = 600
+_RENEWALS_PER_PIN: Final = 5
+
+_ARCHIVE_FOLDER: Final = "paxos-ray-source/"
+"""Ray puts the archive of a detached actor on `sys.path`, where nothing is to be found in it."""
+
+
+class _Upload(NamedTuple):
+    """The files of a version in Ray's control service."""
+
+    digest: str
+    """That of the version, unless the application has changed one of its files."""
+    record: SourceRecord
+
+    @property
+    def uri(self) -> str:
+        return f"gcs://_ray_pkg_paxos_ray_{self.digest}.zip"
+
+
+_uploads: dict[str, _Upload] = {}  # by the ids of their versions
+_lock = threading.Lock()
+_thread_versions: WeakKeyDictionary[threading.Thread, str] = WeakKeyDictionary()
+
+
+@cache
+def pass_versions_to_tasks() -> None:
+    """From now on, the tasks and actors that this process starts get their caller's version."""
+    ray_internals.wrap_submissions(_runtime_env_for)
+    ray_internals.add_reducer(reduce_for_task)
+    _follow_threads_of_ray_data()
+
+
+def set_up_worker() -> None:
+    """The setup hook. Ray calls it by its name, also when it restarts a detached actor."""
+    digest, fields = json.loads(os.environ[VERSION_VARIABLE])
+    upload = _Upload(digest, SourceRecord._make(fields))
+    version = MainVersion(upload.record, unpacked(digest, partial(_download, upload.uri)))
+    version.install()
+    _uploads[version.id] = upload
+    pass_versions_to_tasks()
+    if hook := os.getenv(USER_HOOK_VARIABLE):
+        ray_internals.run_setup_hook(hook)
+
+
+def _runtime_env_for(submission: Submission) -> RuntimeEnv:
+    given = submission.runtime_env
+    variables = without_version(given.get("env_vars") or {})
+    is_inherited = bool(os.getenv(VERSION_VARIABLE))
+    inherited_hook = os.getenv(USER_HOOK_VARIABLE if is_inherited else SETUP_HOOK_VARIABLE, "")
+    hook = variables.get(SETUP_HOOK_VARIABLE, inherited_hook)
+    package = submission.module.partition(".")[0]
+    serves_all = package == "paxos_ray" or (package == "ray" and submission.is_detached)
+    version = None if serves_all else _version_for(submission.module)
+    if not isinstance(version, UnpackedVersion):
+        variables |= {SETUP_HOOK_VARIABLE: hook, VERSION_VARIABLE: ""}
+        return {**given, "env_vars": variables} if is_inherited else given
+    upload = _uploads.get(version.id) or _upload(version)
+    variables[SETUP_HOOK_VARIABLE] = f"{__name__}.{set_up_worker.__name__}"
+    variables[USER_HOOK_VARIABLE] = hook
+    variables[VERSION_VARIABLE] = json.dumps(upload)
+    runtime_env = {**given, "env_vars": variables}
+    modules = list(given.get("py_modules") or ())
+    if submission.is_detached:
+        modules.append(upload.uri)
+    if modules:  # Ray would drop those of this process, which may have this package
+        modules += ray.get_runtime_context().runtime_env.get("py_modules") or ()
+        runtime_env["py_modules"] = list(dict.fromkeys(modules))
+    return runtime_env
+
+
+def _version_for(module: str) -> Application | None:
+    return (
+        calling_version(module)
+        or version_beside(_thread_versions.get(threading.current_thread(), ""))
+        or Application.of_process
+    )
+
+
+def _follow_threads_of_ray_data() -> None:
+    """Ray Data submits the tasks of each job in new threads, which lack the step's context."""
+    start = threading.Thread.start
+
+    @wraps(start)
+    def start_with_version(thread: threading.Thread) -> None:
+        caller = sys._getframe(1).f_globals.get("__name__")  # noqa: SLF001 - it is documented
+        version = _version_for("") if str(caller).startswith("ray.data.") else None
+        if isinstance(version, UnpackedVersion):
+            _thread_versions[thread] = version.id
+        start(thread)
+
+    threading.Thread.start = start_with_version  # type: ignore[method-assign, assignment]
+
+
+def _upload(version: UnpackedVersion) -> _Upload:
+    """The files come from the folder, since a detached step can outlast those in the store."""
+    with _lock:
+        if version.id not in _uploads:
+            files = SourceFiles(
+                {name: (version.folder.path / name).read_bytes() for name in version.file_names}
+            )
+            upload = _Upload(files.digest, version.record._replace(include=[], exclude=[]))
+            arguments = upload.uri, _archive_of(files)
+            call_ray(ray_internals.pin_package, *arguments, PIN_S)
+            threading.Thread(target=_renew_pin, args=arguments, daemon=True).start()
+            _uploads[version.id] = upload
+        return _uploads[version.id]
+
+
+def _renew_pin(uri: str, archive: bytes) -> None:
+    while True:
+        time.sleep(PIN_S / _RENEWALS_PER_PIN)
+        with suppress(Exception):  # Ray's control service is away
+            call_ray(ray_internals.pin_package, uri, archive, PIN_S)
+
+
+def _archive_of(files: SourceFiles) -> bytes:
+    buffer = BytesIO()
+    with ZipFile(buffer, "w", ZIP_DEFLATED) as archive:
+        for name, content in files.contents.items():
+            archive.writestr(_ARCHIVE_FOLDER + name, content)
+    return buffer.getvalue()
+
+
+def _download(uri: str) -> SourceFiles:
+    with ZipFile(BytesIO(ray_internals.read_package(uri))) as archive:
+        return SourceFiles(
+            {name.removeprefix(_ARCHIVE_FOLDER): archive.read(name) for name in archive.namelist()}
+        )

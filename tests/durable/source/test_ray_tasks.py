@@ -1,0 +1,165 @@
+"""The Ray tasks, Ray actors and child processes of a run have its version of the application."""
+
+import sys
+import traceback
+from textwrap import dedent
+
+import pytest
+import ray
+
+import paxos_ray
+
+pytestmark = [pytest.mark.slow, pytest.mark.filterwarnings("ignore::paxos_ray.FewCitizens")]
+
+LIMIT_S = 300
+
+WORK = """
+    import multiprocessing, os, subprocess, sys, tempfile, threading
+    from concurrent.futures import ThreadPoolExecutor
+    from dataclasses import dataclass
+    import ray
+
+    lock = threading.Lock()  # it cannot be pickled
+
+    @dataclass
+    class Quote:
+        price: int = 0
+
+    class Refused(Exception):
+        pass
+
+    def quote(request):
+        from shop.prices import PRICE
+        assert type(request) is Quote
+        return Quote(PRICE)
+
+    def price(result):
+        assert type(result) is Quote
+        return result.price
+
+    @ray.remote(num_cpus=0)
+    def task(request):
+        with lock:
+            return quote(request)
+
+    @ray.remote(num_cpus=0)
+    def refuse():
+        raise Refused("sold out")
+
+    @ray.remote(num_cpus=0)
+    class Clerk:
+        own_lock = threading.Lock()
+
+        def ask(self, request):
+            with lock, self.own_lock:
+                return ray.get(task.remote(request))
+
+        def pid(self):
+            return os.getpid()
+
+    def hire():
+        fresh = {"env_vars": {"TMPDIR": tempfile.mkdtemp(dir=os.environ["SCRATCH"])}}
+        options = {"name": "clerk", "namespace": "shop", "lifetime": "detached"}
+        retries = {"max_restarts": -1, "max_task_retries": -1, "get_if_exists": True}
+        return Clerk.options(**options, **retries, runtime_env=fresh).remote()
+
+    def in_actor(clerk):
+        return price(ray.get(clerk.ask.remote(Quote())))
+
+    async def awaited():
+        try:
+            await refuse.remote()
+        except Refused:
+            return price(await task.remote(Quote()))
+
+    def in_thread():
+        with ThreadPoolExecutor() as pool:
+            return price(pool.submit(ray.get, pool.submit(task.remote, Quote()).result()).result())
+
+    def in_children():
+        prices = [price(ray.get(task.remote(Quote())))]
+        sys.path.insert(0, os.getcwd())
+        for method in ("fork", "spawn"):
+            with multiprocessing.get_context(method).Pool(1) as pool:
+                prices += map(price, pool.map(quote, [Quote()]))
+        return [*prices, int(subprocess.check_output([sys.executable, "-m", "shop.tool"]))]
+
+    @ray.remote(num_cpus=0)
+    def version_of_helper():
+        from ray.util.queue import Queue
+        helper = Queue(actor_options={"lifetime": "detached"}).actor
+        read = eval("lambda _: os.getenv('PAXOS_RAY_SOURCE_FOLDER')", {"os": os})
+        try:
+            return ray.get(helper.__ray_call__.remote(read))
+        finally:
+            ray.kill(helper)
+"""
+
+ORDERS = """
+    import ray
+    from paxos_ray import context, step, workflow
+    from shop import work
+
+    class Order:
+        @workflow(pinned=True)
+        async def bill(self):
+            clerk = await step(work.hire)
+            await step(lambda: context().emit("hired"))
+            await context().receive("go")
+            return [
+                work.price(await step(work.task.remote, work.Quote())),
+                await step(work.awaited),
+                await step(work.in_thread),
+                await step(work.in_actor, clerk),
+                *await step.options(detached=True)(work.in_children),
+            ]
+
+        @workflow(pinned=True)
+        async def fail(self):
+            await context().receive("go")
+            await step(work.refuse.remote)
+
+        def quote(self):
+            return work.price(ray.get(work.task.remote(work.Quote())))
+
+        def version_of_helper(self):
+            return ray.get(work.version_of_helper.remote())
+"""
+
+FILES = {
+    "shop/work.py": WORK,
+    "shop/orders.py": ORDERS,
+    "shop/tool.py": "from shop.prices import PRICE; print(PRICE)",
+}
+
+
+def test_all_that_a_run_starts_has_its_version(name, project, tmp_path):
+    other = tmp_path / "other"
+    (other / "shop").mkdir(parents=True)
+    for file, text in {**FILES, "shop/__init__.py": "", "shop/prices.py": "PRICE = -1"}.items():
+        (other / file).write_text(dedent(text))
+    options = {"runtime_env": {"working_dir": str(other), "env_vars": {"SCRATCH": str(tmp_path)}}}
+    island = paxos_ray.launch(name, 1, parliament_floor=1)
+
+    def release(price):
+        cls = project.release({**FILES, "shop/prices.py": f"PRICE = {price}"}).Order
+        return island.actors(
+            "orders", cls, source=True, hosts=1, timeout_s=LIMIT_S, ray_options=options
+        )
+
+    orders = release(100)
+    failing = orders["b"].fail.start()
+    billing = orders["a"].bill.start()
+    next(billing.follow())
+    orders = release(250)
+    assert orders["c"].quote() == 250
+    billing.signal("go")
+    assert billing.result(LIMIT_S) == [100] * 8
+    ray.kill(ray.get_actor("clerk", "shop"))
+    failing.signal("go")
+    with pytest.raises(sys.modules["shop.work"].Refused) as raised:
+        failing.result(LIMIT_S)
+    text = "".join(traceback.format_exception(raised.value))
+    assert "in refuse" in text
+    assert "_paxos_ray_" not in text
+    assert orders["c"].version_of_helper() is None
