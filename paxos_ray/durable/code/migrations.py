@@ -9,17 +9,22 @@ from __future__ import annotations
 
 import logging
 from collections.abc import Callable, Collection, Mapping
+from contextlib import suppress
 from inspect import ismethod
 from types import FunctionType, MethodType
 from typing import Any, Final, NamedTuple
 
 from paxos_ray.durable.code.process_values import reduce_fresh
+from paxos_ray.durable.code.text_loading import TextMigration
+from paxos_ray.durable.code.text_packing import TextPacker
 from paxos_ray.durable.data.deployment_fields import (
+    ANY_PYTHON,
     Deployment,
     Migration,
     Withdrawal,
     Withdrawn,
     active_in,
+    source_of,
 )
 from paxos_ray.machines.actors.schema.rows import named, plain
 from paxos_ray.machines.classes.deployed_class import PYTHON
@@ -131,7 +136,10 @@ class MigrationPlan:
                 )
             if known.digest in self._withdrawn:
                 self._bring_back_with_predecessors(known)
-            self._correct_or_keep(known, new, given, is_new_code)
+            if self._differs_only_in_form(known, new, function):
+                self._replace(known, new)
+            else:
+                self._correct_or_keep(known, new, given, is_new_code)
 
     def warn_of_same_code(self) -> None:
         """For code that stays: nothing says whether a new migration was forgotten at first."""
@@ -206,11 +214,12 @@ class MigrationPlan:
     def _describe(self, name: str, function: Migrate, given: Given) -> Migration:
         """Raises `InvalidClass`."""
         has_own_name = name == migration_name(function)
-        if isinstance(type(function).__call__, FunctionType):  # its class is found by name
-            function = MethodType(type(function).__call__, function)
+        function = _with_code(function)
+        source = source_of(self._deployment)
+        packer = None if source is None else TextPacker(source.packages)
         try:
-            digest = self._digest_of(own_code(function) if ismethod(function) else function)
-            packed = pack_function(function, reduce_fresh)
+            digest = self._digest_for(function, packer)
+            packed = packer.pack(function) if packer else pack_function(function, reduce_fresh)
         except Exception as error:
             raise InvalidClass(f"migrate cannot be pickled: {format_error(error)}") from error
         # Digests identify migrations in the records, so two with the same code need different ones.
@@ -228,9 +237,25 @@ class MigrationPlan:
                 name,
                 twin,
             )
+        python = PYTHON if packer is None or packer.has_bytecode else ANY_PYTHON
         return Migration(
-            since=self._generation, name=name, digest=digest, python=PYTHON, packed=packed
+            since=self._generation, name=name, digest=digest, python=python, packed=packed
         )
+
+    def _digest_for(self, function: Migrate, packer: TextPacker | None) -> str:
+        if packer is not None:
+            return packer.digest(function)
+        return self._digest_of(own_code(function) if ismethod(function) else function)
+
+    def _differs_only_in_form(self, known: Migration, new: Migration, function: Migrate) -> bool:
+        """Whether the group has changed to source or back, and the migration is as it was."""
+        text = TextMigration.parse(known.packed)
+        if (text is None) != (TextMigration.parse(new.packed) is None):
+            with suppress(Exception):  # it can no longer be stored in that form
+                packer = None if text is None else TextPacker(text.packages)
+                digest = self._digest_for(_with_code(function), packer)
+                return known.digest in (digest, self._digest_of((new.name, digest)))
+        return False
 
     def _find(self, new: Migration) -> Migration | None:
         """The known migration that `new` is a version of. Earlier releases let several have one
@@ -253,7 +278,7 @@ class MigrationPlan:
                     new.name,
                     name,
                 )
-            elif name not in given.functions and self._has_same_code(known, new):
+            elif name not in given.functions and self._has_same_code(known, new, function):
                 if name == migration_name(function):
                     raise MigrationChanged(
                         f"the function of the migration {new.name} is known as {name}. Nothing was "
@@ -294,7 +319,7 @@ class MigrationPlan:
     ) -> None:
         """Let `new` replace the function of its name, if it is a correction. Raises
         `MigrationChanged`."""
-        if known.python != PYTHON:  # hosts cannot load a function that another Python has compiled
+        if known.python not in (PYTHON, ANY_PYTHON):  # hosts cannot load its bytecode
             self._correct(known, new)
             return
         if new.digest == known.digest:
@@ -314,7 +339,7 @@ class MigrationPlan:
             return
         if new.digest in former:  # this version was passed before
             return
-        if not self._has_same_code(known, new):
+        if not self._has_same_code(known, new, given.functions[new.name]):
             raise MigrationChanged(
                 f"the migration {new.name} was deployed before, with other code. Nothing was "
                 "deployed. If this is a further migration, give it another name. If it replaces "
@@ -334,6 +359,9 @@ class MigrationPlan:
             "were migrated already. Give a further migration another name",
             new.name,
         )
+        self._replace(known, new)
+
+    def _replace(self, known: Migration, new: Migration) -> None:
         old = known.digest
         former = self._deployment["former"]
         former[old] = self._generation
@@ -347,11 +375,22 @@ class MigrationPlan:
         ]
         self.store()  # for `active_in`
 
-    def _has_same_code(self, known: Migration, new: Migration) -> bool:
-        if known.python != PYTHON:
+    def _has_same_code(self, known: Migration, new: Migration, function: Migrate) -> bool:
+        if known.python not in (PYTHON, ANY_PYTHON):
             return False
+        function = _with_code(function)
         try:
-            digests = {self._digest_of(own_code(unpack(each.packed))) for each in (known, new)}
+            if text := TextMigration.parse(known.packed):
+                return text.own_digest == TextPacker(text.packages).own_digest(function)
+            if TextMigration.parse(new.packed) is None:
+                function = unpack(new.packed)
+            digests = {self._digest_of(own_code(each)) for each in (unpack(known.packed), function)}
         except Exception:  # noqa: BLE001 - this program may lack what the stored one needs
             return False
         return len(digests) == 1
+
+
+def _with_code(function: Migrate) -> Migrate:
+    """A callable object as its method, since its class is found by name."""
+    call = type(function).__call__
+    return MethodType(call, function) if isinstance(call, FunctionType) else function

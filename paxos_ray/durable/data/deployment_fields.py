@@ -161,6 +161,10 @@ class Deployed(Deployment, _Identity):
     """The span of a detached step if its run is traced: see `tracing.to_header`."""
 
 
+ANY_PYTHON: Final = "any"
+"""The `python` of a migration that has no bytecode: see `code.text_packing`."""
+
+
 class Migration(NamedTuple):
     """A pickled function that is active from the generation `since` on. `python` has compiled
     it."""

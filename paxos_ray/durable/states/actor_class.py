@@ -26,6 +26,7 @@ from paxos_ray.durable.code.task_errors import TASK_MARK, as_task_error
 from paxos_ray.durable.collections.base import DurableCollection, being_pickled
 from paxos_ray.durable.collections.owner import current_collections, touched_items
 from paxos_ray.durable.data.deployment_fields import (
+    ANY_PYTHON,
     Deployed,
     Migration,
     imports_of,
@@ -325,7 +326,7 @@ class ActorClass:
 
     def load_migration(self, migration: Migration) -> Callable[[Any], Any]:
         """The function of a migration. Raises whatever unpickling raises."""
-        if migration.python != PYTHON:
+        if migration.python not in (PYTHON, ANY_PYTHON):
             raise InvalidClass(
                 f"it was compiled by Python {migration.python}: pass it to island.actors again"
             )

@@ -4,6 +4,7 @@ from __future__ import annotations
 
 import sys
 from collections.abc import Mapping
+from functools import partial
 from types import FunctionType
 from typing import Any
 
@@ -13,6 +14,7 @@ from paxos_ray.client.client import Client
 from paxos_ray.durable.code.class_survey import Survey, methods_in
 from paxos_ray.durable.code.deployment import ACTOR_CLASS
 from paxos_ray.durable.code.shared_values import GlobalValueWatch, SharedValueWatch
+from paxos_ray.durable.code.text_loading import load_migration
 from paxos_ray.durable.data.deployment_fields import SourceRecord
 from paxos_ray.durable.source.loading import import_class
 from paxos_ray.durable.states.loaded_code import LoadedCode
@@ -74,7 +76,8 @@ class ImportedCode(LoadedCode):
 
     @override
     def load_function(self, packed: bytes) -> Any:
-        return unpack(packed, self.catalogue)
+        builtins = vars(self._application.module(self._module))["__builtins__"]
+        return load_migration(packed, partial(unpack, catalogue=self.catalogue), builtins)
 
     @override
     def lend_names(self) -> None:

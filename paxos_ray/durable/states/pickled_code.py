@@ -17,6 +17,7 @@ from paxos_ray.durable.code.deployment import ACTOR_CLASS
 from paxos_ray.durable.code.late_imports import changed_file_alarms
 from paxos_ray.durable.code.ray_ids import RayIds
 from paxos_ray.durable.code.shared_values import GlobalValueWatch, SharedValueWatch
+from paxos_ray.durable.code.text_loading import load_migration
 from paxos_ray.durable.data.deployment_fields import (
     Deployed,
     has_related,
@@ -111,7 +112,7 @@ class PickledCode(LoadedCode):
 
     @override
     def load_function(self, packed: bytes) -> Any:
-        return self._table.load(packed)
+        return load_migration(packed, self._table.load, self._table.builtins)
 
     @override
     def lend_names(self) -> None:

@@ -3,11 +3,14 @@ of it loads its own. `by_value` does the same for its classes."""
 
 from __future__ import annotations
 
+import marshal
+import sys
 from collections.abc import Callable
-from functools import cache
+from functools import cache, lru_cache
 from importlib import import_module
 from types import CellType, CodeType, FunctionType, ModuleType
-from typing import Any, Final
+from typing import Any, Final, cast
+from weakref import WeakKeyDictionary
 
 from paxos_ray.machines.pickling.applications import (
     current_application,
@@ -15,12 +18,19 @@ from paxos_ray.machines.pickling.applications import (
     member_of,
     with_ordinary_names,
 )
+from paxos_ray.machines.pickling.bytecode import assignments, global_names
+from paxos_ray.machines.pickling.function_text import NO_FILE, FunctionText, compiled, definition_of
 from paxos_ray.machines.pickling.structural_digest import ABSENT, cell_content
 
 KINDS: Final = frozenset((FunctionType, type(cache(len)), ModuleType))
 """The types of the values that `reduce_by_name` takes."""
 
 _ATTRIBUTES: Final = "__name__", "__qualname__", "__defaults__", "__kwdefaults__", "__dict__"
+
+_PYTHON: Final = "{}.{}".format(*sys.version_info)
+_MARSHAL_VERSION: Final = 2  # the bytes of later ones depend on reference counts
+
+_stored_code: WeakKeyDictionary[CodeType, tuple[Any, ...]] = WeakKeyDictionary()
 
 
 def reduce_by_name(value: Any, owns: Callable[[object], bool]) -> tuple[Any, ...] | None:
@@ -32,12 +42,47 @@ def reduce_by_name(value: Any, owns: Callable[[object], bool]) -> tuple[Any, ...
     if owns(value.__module__) and is_named(value):
         return named_member, (with_ordinary_names(value.__module__), value.__qualname__)
     module = getattr(value, "__globals__", {}).get("__name__", "")
-    if not owns(module):
+    if not owns(module) or "__spec__" not in value.__globals__:  # a migration has its own variables
         return None
-    arguments = _Module(with_ordinary_names(module)), value.__code__
+    code = value.__code__
+    read = (name for name in global_names(code) if name not in assignments(code).globals)
+    needs = [name for name in read if name in value.__globals__ and name.isidentifier()]
+    arguments = _Module(with_ordinary_names(module)), reduce_code(code)[1], needs
     attributes = {name: getattr(value, name) for name in _ATTRIBUTES}
-    state = attributes, list(map(cell_content, value.__closure__ or ()))
+    contents = map(cell_content, value.__closure__ or ())
+    state = attributes, dict(zip(code.co_freevars, contents, strict=True))
     return inner_function, arguments, state, None, None, fill_function
+
+
+def reduce_code(code: CodeType) -> tuple[Any, ...]:
+    """The reduction of code to its bytecode, and to its text for other Pythons."""
+    if (stored := _stored_code.get(code)) is None or stored[0] != code.co_qualname:
+        definition = definition_of(code)
+        text = "" if definition is None else FunctionText.of(code, definition).text
+        text = text or (stored[1] if stored else "")
+        bytecode = marshal.dumps(_without_file(code), _MARSHAL_VERSION)
+        stored = _stored_code[code] = code.co_qualname, text, code.co_freevars, _PYTHON, bytecode
+    return load_code, stored
+
+
+def _without_file(code: CodeType) -> CodeType:
+    constants = (_without_file(c) if type(c) is CodeType else c for c in code.co_consts)
+    file = code.co_filename if code.co_filename.startswith("<") else NO_FILE
+    return code.replace(co_filename=file, co_consts=tuple(constants))
+
+
+@lru_cache(maxsize=1024)
+def load_code(name: str, text: str, free: tuple[str, ...], python: str, packed: bytes) -> CodeType:
+    """The inverse of `reduce_code`. Pickles call this function by its name."""
+    if python != _PYTHON and not text:  # its bytecode could crash the process
+        raise ValueError(
+            f"{name} was stored as bytecode of Python {python}, and this is {_PYTHON}. Under that "
+            "Python, replace it with a function or a class from the top of a module"
+        )
+    code = marshal.loads(packed) if python == _PYTHON else compiled(FunctionText(name, text, free))
+    _stored_code.pop(code, None)  # an equal key may be freed with its version
+    _stored_code[code] = name, text, free, python, packed
+    return cast(CodeType, code)
 
 
 class _Module(str):
@@ -57,18 +102,25 @@ def named_member(module: str, qualname: str = "", application: Any = None) -> An
     return found
 
 
-def inner_function(module: ModuleType, code: CodeType) -> FunctionType:
+def inner_function(module: ModuleType, stored: tuple[Any, ...], needs: list[str]) -> FunctionType:
     """A lambda or an inner function, with the global variables of its module. Pickles call this
     function by its name."""
+    code = load_code(*stored)
+    if missing := [name for name in needs if name not in vars(module)]:
+        raise LookupError(
+            f"the stored function {code.co_qualname} uses `{missing[0]}`, which the module "
+            f"{with_ordinary_names(module.__name__)} no longer has. Keep that name, until no "
+            "stored value has the function"
+        )
     cells = tuple(CellType() for _ in code.co_freevars)
     return FunctionType(code, vars(module), closure=cells)
 
 
-def fill_function(function: FunctionType, state: tuple[dict[str, Any], list[Any]]) -> None:
+def fill_function(function: FunctionType, state: tuple[dict[str, Any], dict[str, Any]]) -> None:
     """Complete an `inner_function`. Pickles call this function by its name."""
     attributes, contents = state
     for name, value in attributes.items():
         setattr(function, name, value)
-    for cell, content in zip(function.__closure__ or (), contents, strict=True):
-        if content is not ABSENT:
-            cell.cell_contents = content
+    for name, cell in zip(function.__code__.co_freevars, function.__closure__ or (), strict=True):
+        if contents[name] is not ABSENT:
+            cell.cell_contents = contents[name]

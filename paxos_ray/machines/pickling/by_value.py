@@ -438,6 +438,8 @@ def _pack_using(cls: type, application: Application) -> bytes:
 
 def _reduce_in(application: Application, value: Any) -> tuple[Any, ...] | None:
     """The reduction of a class, a function or a module of an application; else None."""
+    if type(value) is CodeType:
+        return by_name.reduce_code(value)
     if type(value) in by_name.KINDS:
         return by_name.reduce_by_name(value, application.owns)
     if isinstance(value, type) and application.owns(value.__module__) and is_named(value):
@@ -468,6 +470,8 @@ def _packer_of(pickling: Any) -> Any:
                     if known is None and not is_outline(code):
                         _caller_classes[key_of(value)] = value  # for the values that come back
                     return resolve, (*key_of(value), code)
+            elif type(value) is CodeType and known is not None and known.application:
+                return by_name.reduce_code(value)
             elif type(value) in by_name.KINDS and (application := _application_for(value, known)):
                 if reduced := _reduce_in(application, value):
                     return reduced

@@ -1,0 +1,85 @@
+"""Loads a migration that is stored as text. Its pickle calls the functions here by their names."""
+
+from __future__ import annotations
+
+import pickle
+from collections.abc import Callable
+from contextvars import ContextVar
+from types import CellType, FunctionType, ModuleType
+from typing import Any, Final, NamedTuple
+
+from paxos_ray.machines.pickling.applications import current_application
+from paxos_ray.machines.pickling.by_name import fill_function, named_member
+from paxos_ray.machines.pickling.function_text import FunctionText, compiled
+
+_FORMAT: Final = b"text 1\n"
+
+_builtins: ContextVar[Any] = ContextVar("paxos_ray builtins")
+
+
+class TextMigration(NamedTuple):
+    """A `pickled` migration, the `packages` of its application, and a digest of its `own_code`."""
+
+    packages: list[str]
+    own_digest: str
+    pickled: bytes
+
+    def pack(self) -> bytes:
+        """The bytes for `Migration.packed`."""
+        return _FORMAT + pickle.dumps(tuple(self), 5)
+
+    @classmethod
+    def parse(cls, packed: bytes) -> TextMigration | None:
+        """The inverse of `pack`; None for a migration that is pickled by value."""
+        return cls(*pickle.loads(packed[len(_FORMAT) :])) if packed.startswith(_FORMAT) else None
+
+
+def load_migration(packed: bytes, unpickle: Callable[[bytes], Any], builtins: Any) -> Any:
+    """The function of any migration. `builtins` has the `__import__` of the actor's code."""
+    text = TextMigration.parse(packed)
+    token = _builtins.set(builtins)
+    try:
+        return unpickle(packed if text is None else text.pickled)
+    finally:
+        _builtins.reset(token)
+
+
+def make_function(*fields: Any) -> FunctionType:
+    """The function of a `FunctionText`, as yet without its variables."""
+    code = compiled(FunctionText(*fields))
+    cells = tuple(CellType() for _ in code.co_freevars)
+    return FunctionType(code, {"__builtins__": _builtins.get()}, closure=cells)
+
+
+def set_variables(function: FunctionType, state: tuple[Any, ...]) -> None:
+    """Complete the result of `make_function`."""
+    variables, attributes, cells = state
+    function.__globals__.update(variables)
+    function.__module__ = variables["__name__"]
+    application = current_application()
+    if application is not None and application.owns(variables["__package__"]):
+        function.__globals__["__package__"] = application.prefix + variables["__package__"]
+    fill_function(function, (attributes, cells))
+
+
+def evaluate(expression: str, variables: dict[str, Any]) -> Any:
+    """The value of an expression with these global variables."""
+    return eval(expression, dict(variables))
+
+
+def current(module: str, name: str) -> Any:
+    """A variable of the present release. Raises `LookupError` if it is gone."""
+    try:
+        return getattr(named_member(module), name)
+    except (ModuleNotFoundError, AttributeError) as error:
+        raise LookupError(
+            f"it uses {module}.{name}, which the present code lacks ({error}). Keep that name "
+            "until all actors have had the migration"
+        ) from None
+
+
+def module_with(name: str, members: dict[str, Any]) -> ModuleType:
+    """A module with these members, and otherwise with those of the present release."""
+    module = ModuleType(name)
+    vars(module).update(members, __getattr__=lambda each: getattr(named_member(name), each))
+    return module

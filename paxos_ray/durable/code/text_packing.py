@@ -1,0 +1,277 @@
+"""Stores a migration of a group from source, so that it outlives its release and its Python.
+
+The function, its plain helpers and the formulas of its constants are stored as text. Classes and
+all other global variables, such as settings and clients, are stored by name, and are those of the
+release that loads the actor. So no value of the application's variables is stored.
+"""
+
+from __future__ import annotations
+
+import ast
+import sys
+from collections.abc import Callable, Collection, Iterable
+from dataclasses import dataclass
+from enum import Enum
+from functools import partial
+from inspect import unwrap
+from types import CodeType, FunctionType, MethodType, ModuleType
+from typing import Any
+
+from paxos_ray.durable.code import text_loading
+from paxos_ray.durable.code.bindings import Namespace, count_bindings, formula_of, imported_from
+from paxos_ray.durable.code.code_reader import ActorCodeReader
+from paxos_ray.durable.code.process_values import reduce_fresh
+from paxos_ray.machines.pickling.applications import Application, is_named
+from paxos_ray.machines.pickling.by_value import Catalogue, key_of, pack
+from paxos_ray.machines.pickling.bytecode import assignments, global_names, nested_code
+from paxos_ray.machines.pickling.function_text import (
+    NO_FILE,
+    Definition,
+    FunctionText,
+    compiled,
+    definition_of,
+)
+from paxos_ray.machines.pickling.structural_digest import cell_content, examine_class
+from paxos_ray.machines.pickling.user_modules import is_user_module
+from paxos_ray.machines.values.scalar_types import ATOMS
+
+
+@dataclass(eq=False)
+class _Part:
+    """In place of a value: its `reduction` for the pickle, and its `identity` for the digest."""
+
+    reduction: tuple[Any, ...]
+    identity: Any
+
+
+class TextPacker:
+    """For a migration of the application with these `packages`. Its methods raise `ValueError`, and
+    whatever pickling raises."""
+
+    def __init__(self, packages: Iterable[str]) -> None:
+        self._application = Application(packages)
+        self._variables: dict[tuple[int, str], Any] = {}
+        self._homes = {
+            id(value): (vars(module), name)
+            for module_name, module in sorted(sys.modules.copy().items())
+            if self._application.owns(module_name) and module is not None
+            for name, value in vars(module).copy().items()
+            if type(value) not in ATOMS and type(value) is not tuple
+        }
+        self.has_bytecode = False
+        """Whether `pack` has met a class that the application lacks."""
+
+    def pack(self, migrate: Any) -> bytes:
+        """The bytes for `Migration.packed`."""
+        pickled = pack(self._root(migrate), Catalogue({}, self._application), self._reduce)
+        packages = sorted(self._application.packages)
+        return text_loading.TextMigration(packages, self.own_digest(migrate), pickled).pack()
+
+    def digest(self, migrate: Any) -> str:
+        """The digest of all that is stored."""
+        return examine_class(self._root(migrate), _PartReader(self._part_for))[0]
+
+    def own_digest(self, migrate: Any) -> str:
+        """The digest of the parts that `own_code` has of a pickled migration."""
+        return self.digest(self._own_parts(migrate))
+
+    def _own_parts(self, migrate: Any) -> Any:
+        migrate = unwrap(migrate)
+        if isinstance(migrate, partial):
+            return self._own_parts(migrate.func), migrate.args, migrate.keywords
+        if isinstance(migrate, MethodType):
+            return self._own_parts(migrate.__func__), migrate.__self__
+        return self._function(migrate).identity[0] if self._has_text(migrate) else migrate
+
+    def _root(self, migrate: Any) -> Any:
+        """A decorated migration is decorated again in the host."""
+        if isinstance(migrate, partial):
+            arguments = {"f": self._root(migrate.func), "a": migrate.args, "k": migrate.keywords}
+            return self._formula("partial(f, *a, **k)", {}, partial=partial, **arguments)
+        inner = unwrap(migrate)
+        if inner is migrate or not self._has_text(inner):
+            return migrate
+        decorators = getattr(_definition(inner), "decorator_list", ())
+        if not decorators or inner.__globals__.get(inner.__qualname__) is not migrate:
+            return migrate
+        calls = "".join(f"({ast.unparse(each)})(" for each in decorators)
+        text = f"{calls}_function_{')' * len(decorators)}"
+        return self._formula(text, inner.__globals__, _function_=inner)
+
+    def _reduce(self, value: Any) -> tuple[Any, ...] | None:
+        if isinstance(value, type) and self._is_users(value.__module__):
+            if not (self._application.owns(value.__module__) and is_named(value)):
+                self._check_class(value)
+                self.has_bytecode = True
+        self.has_bytecode |= type(value) is CodeType
+        part = self._part_for(value)
+        return reduce_fresh(value) if part is None else part.reduction
+
+    def _check_class(self, cls: type) -> None:
+        """A class that the application lacks is pickled with the values of its variables."""
+        methods = (unwrap(each) for base in cls.__mro__ for each in vars(base).values())
+        for method in filter(self._has_text, methods):
+            for name in global_names(method.__code__):
+                value = method.__globals__.get(name)
+                is_code = isinstance(value, type | ModuleType | FunctionType)
+                if value is not None and not is_code and not _is_literal(method.__globals__, name):
+                    raise ValueError(
+                        f"the class {cls.__qualname__} would be stored with the value of `{name}`. "
+                        "Move the class to the top of a module of the application"
+                    )
+
+    def _part_for(self, value: Any) -> _Part | None:
+        if type(value) is _Part:
+            return value
+        if self._has_text(value):
+            return self._function(value)
+        if type(value) is MethodType and self._has_text(value.__func__):
+            return _call(MethodType, value.__func__, value.__self__)
+        if isinstance(value, Enum) and value.name in type(value).__members__:
+            return _call(getattr, type(value), value.name)
+        is_code = isinstance(value, type | ModuleType | FunctionType)
+        if id(value) in self._homes and not is_code and type(value) not in (list, dict, set):
+            found = self._variable(*self._homes[id(value)], ())  # such as settings in a closure
+            return found if type(found) is _Part else None
+        return None
+
+    def _is_users(self, module: str | None) -> bool:
+        return self._application.owns(module) or is_user_module(module)
+
+    def _has_text(self, value: Any) -> bool:
+        return type(value) is FunctionType and self._is_users(value.__globals__.get("__name__"))
+
+    def _function(self, function: FunctionType) -> _Part:
+        namespace = function.__globals__
+        definition = _definition(function)
+        text = FunctionText.of(function.__code__, definition)
+        variables = self._variables_of(compiled(text), namespace)
+        cells = dict(zip(text.free, map(cell_content, function.__closure__ or ()), strict=True))
+        defaults: dict[str, Any] = {
+            "__defaults__": function.__defaults__,
+            "__kwdefaults__": function.__kwdefaults__,
+        }
+        if text.qualname.isidentifier():  # then its defaults use only global variables
+            arguments = definition.args
+            pairs = zip(arguments.kwonlyargs, arguments.kw_defaults, strict=True)
+            by_name = ", ".join(f"{a.arg!r}: {ast.unparse(value)}" for a, value in pairs if value)
+            in_order = "".join(f"{ast.unparse(each)}," for each in arguments.defaults)
+            defaults["__defaults__"] = self._formula(f"({in_order})", namespace)
+            defaults["__kwdefaults__"] = self._formula(f"{{{by_name}}}", namespace)
+        state = {**_place_of(namespace), **variables}, defaults, cells
+        make = text_loading.make_function
+        own = _structure(ast.parse(text.text)), defaults, cells
+        return _Part(
+            (make, tuple(text), state, None, None, text_loading.set_variables),
+            (own, function.__code__.co_name, variables),
+        )
+
+    def _formula(self, text: str, namespace: Namespace, **given: Any) -> _Part:
+        variables = self._variables_of(compile(text, NO_FILE, "eval"), namespace) | given
+        reduction = text_loading.evaluate, (text, {**_place_of(namespace), **variables})
+        return _Part(reduction, (_structure(ast.parse(text)), variables))
+
+    def _variables_of(self, code: CodeType, namespace: Namespace) -> dict[str, Any]:
+        attributes = {name for inner in nested_code(code) for name in inner.co_names}
+        names = (name for name in global_names(code) if name not in _place_of(namespace))
+        return {n: self._variable(namespace, n, attributes) for n in names if n in namespace}
+
+    def _variable(self, namespace: Namespace, name: str, attributes: Collection[str]) -> Any:
+        """What is stored for a global variable, for code that uses these `attributes`."""
+        value = namespace[name]
+        if isinstance(value, ModuleType):
+            if not self._is_users(value.__name__):
+                return value
+            used = sorted(vars(value).keys() & attributes)
+            members = {n: self._variable(vars(value), n, set(attributes) - {n}) for n in used}
+            return _call(text_loading.module_with, value.__name__, members)
+        key = id(namespace), name
+        if key not in self._variables:
+            # The first assignment ends a circle of imports.
+            self._variables[key] = _call(text_loading.current, namespace["__name__"], name)
+            self._variables[key] = self._substitute(namespace, name)
+        return self._variables[key]
+
+    def _substitute(self, namespace: Namespace, name: str) -> Any:
+        value = namespace[name]
+        module = namespace["__name__"]
+        is_deployed = self._application.owns(module)
+        reference = _call(text_loading.current, module, name)
+        bindings = count_bindings(namespace, name)
+        if bindings > 1 and is_deployed:
+            return reference
+        if bindings <= 1 and (origin := imported_from(namespace, name)):
+            home, member = origin
+            if self._is_users(home.__name__) and member in vars(home):
+                return self._variable(vars(home), member, ())
+            return _call(text_loading.current, home.__name__, member)
+        if isinstance(value, type):
+            return reference if is_deployed and key_of(value) != (module, name) else value
+        if self._has_text(value) and not (is_deployed and _is_tied(value, name)):
+            return value
+        is_registry = is_deployed and isinstance(value, list | dict | set) and not value
+        if bindings == 1 and not is_registry and (formula := formula_of(namespace, name)):
+            return self._formula(formula, namespace)
+        if is_deployed:
+            return reference
+        if self._has_text(unwrap(value)):
+            return self._root(value)
+        if id(value) in self._homes:
+            return self._variable(*self._homes[id(value)], ())
+        if type(value).__module__.startswith("paxos_ray."):  # a handle
+            return value
+        raise ValueError(
+            f"it uses `{name}` of the module {module}, which the hosts do not import. Move that "
+            "variable into the application. To store its value, bind it with functools.partial"
+        )
+
+
+class _PartReader(ActorCodeReader):
+    deep_classes = False
+
+    def __init__(self, part_for: Callable[[Any], _Part | None]) -> None:
+        super().__init__(cyclic=True, deep=True)
+        self._part_for = part_for
+
+    def _parts(self, value: Any) -> bytes:
+        part = self._part_for(value)
+        return super()._parts(value) if part is None else self.of(part.identity)
+
+
+def _call(function: Any, *arguments: Any) -> _Part:
+    return _Part((function, arguments), (function.__name__, *arguments))
+
+
+def _place_of(namespace: Namespace) -> Namespace:
+    """For relative imports and loggers. Digests leave it out, so that a migration can move."""
+    return {name: namespace.get(name) for name in ("__name__", "__package__")}
+
+
+def _definition(function: FunctionType) -> Definition:
+    if (definition := definition_of(function.__code__)) is None:
+        raise ValueError(f"no file has the source of {function.__qualname__}: define it in one")
+    return definition
+
+
+def _is_tied(function: FunctionType, name: str) -> bool:
+    """Whether the function in this variable has a state, or was made or chosen by other code."""
+    code = function.__code__
+    has_state = function.__closure__ or vars(function) or assignments(code).globals
+    return bool(has_state) or code.co_qualname != name
+
+
+def _is_literal(namespace: Namespace, name: str) -> bool:
+    formula = formula_of(namespace, name)
+    return formula is not None and not global_names(compile(formula, NO_FILE, "eval"))
+
+
+def _structure(node: Any) -> str:
+    """As `ast.dump`, but without the empty fields and strings in which Pythons differ."""
+    if isinstance(node, list):
+        return f"[{','.join(map(_structure, node))}]"
+    if isinstance(node, ast.JoinedStr):
+        return "f" + _structure([each for each in node.values if getattr(each, "value", 0) != ""])
+    if not isinstance(node, ast.AST):
+        return ascii(node)
+    fields = (f"{k}={_structure(v)}" for k, v in ast.iter_fields(node) if v not in (None, []))
+    return f"{type(node).__name__}({','.join(fields)})"
