@@ -18,6 +18,7 @@ from paxos_ray.cli.commands import (
     chaos,
     counters,
     data,
+    deploy,
     events,
     explore,
     islands,
@@ -113,6 +114,13 @@ registration.add(
     timeout="the search stopped at --limit",
 )
 registration.add(app, chaos.chaos, wrong="a check failed, or a fault never took place")
+registration.add(
+    app,
+    deploy.deploy,
+    cls=TakesNumbers,
+    wrong="the check failed; nothing was deployed",
+    refused="refused, or the code is outdated",
+)
 registration.add(app, data.objects)
 registration.add(app, data.call, cls=TakesNumbers)
 registration.add(

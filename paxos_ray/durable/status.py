@@ -104,6 +104,7 @@ class ActorsStatus:
     - `versions`: for each version that runs need, how many are `"open"`, and how many pinned ones
       have `"failed"`. Queued runs count only if they are pinned.
     - `retention`: the status of `"keep_runs_s"`, `"keep_failed_runs_s"` and `"keep_idle_actors_s"`.
+    - `source`: the digest of the current files if the class is deployed from source, else None.
     """
 
     name: str
@@ -125,6 +126,7 @@ class ActorsStatus:
     limits: dict[str, LimitStatus] = field(default_factory=dict, hash=False)
     versions: dict[int, dict[str, int]] = field(default_factory=dict, hash=False)
     retention: dict[str, RetentionStatus] = field(default_factory=dict, hash=False)
+    source: str | None = None
 
     @property
     def running_hosts(self) -> int:
@@ -161,6 +163,7 @@ def status_of(
         size_bytes=summary.get("size", 0),
         runs=summary.get("runs", {}),
         limits=limits_in(summary),
+        source=summary.get("source"),
         retention={
             setting: RetentionStatus(
                 keep_s=each.keep_s if 1000 * each.keep_s < MAX_KEEP_MS else None,

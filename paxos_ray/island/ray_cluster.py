@@ -63,7 +63,8 @@ def connected(address: str | None = None) -> AbstractContextManager[Cluster]:
 
     `address` is as for `ray.init`: `host:port`, `ray://…` or `auto`. By default it is the
     environment variable `RAY_ADDRESS`, else the cluster on this machine. If the process is already
-    connected, it keeps that connection, and `address` is ignored. Raises `NoCluster`.
+    connected, it keeps that connection, and `address` is ignored. A new connection has the
+    namespace in the variable `RAY_NAMESPACE`, if any. Raises `NoCluster`.
     """
     return _session(partial(_connect, address or os.environ.get("RAY_ADDRESS") or "auto"))
 
@@ -83,8 +84,9 @@ def _connect(address: str) -> None:
             "A token belongs in RAY_AUTH_TOKEN, with RAY_AUTH_MODE=token."
         )
     port_open = _check_port(address)
+    namespace = os.environ.get("RAY_NAMESPACE") or None  # of Ray itself, only Ray Client reads it
     try:
-        ray.init(address, logging_level=logging.ERROR, log_to_driver=False)
+        ray.init(address, namespace=namespace, logging_level=logging.ERROR, log_to_driver=False)
     except (OSError, RuntimeError, ValueError, RayError) as error:
         raise _no_cluster(address, error, port_open) from None
 

@@ -16,6 +16,7 @@ ON_RAY = [
     "autoscale",
     "quota",
     "renew",
+    "deploy",
     "status",
     "events",
     "shutdown",
@@ -34,7 +35,7 @@ ON_RAY += ["runs cancel", "runs retry", "runs delete"]
 ON_RAY += ["messages", "messages dead", "messages revive", "messages drop"]
 ON_RAY += ["storage", "storage ls", "storage check", "storage erase"]
 WITHOUT_RAY = ["archive", "replay", "swarm", "explore"]
-FAILING = {"demo", "replay", "swarm", "explore", "chaos", "storage check"}
+FAILING = {"demo", "deploy", "replay", "swarm", "explore", "chaos", "storage check"}
 
 
 def codes(page: str) -> list[int]:

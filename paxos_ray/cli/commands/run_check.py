@@ -2,30 +2,29 @@
 
 from __future__ import annotations
 
-import os
-import sys
 from collections import Counter
 from dataclasses import asdict
-from pkgutil import resolve_name
 from typing import TYPE_CHECKING, Annotated, Any
 
 import typer
 
 import paxos_ray
-from paxos_ray.cli import cluster
+from paxos_ray.cli import cluster, secret
+from paxos_ray.cli.commands import class_options
 from paxos_ray.cli.commands.actor_lookup import Group, find_actors, key_json
+from paxos_ray.cli.commands.class_options import imported, parse_keywords, source_with
 from paxos_ray.cli.commands.data import Exact, parse_argument
 from paxos_ray.cli.commands.run_output import status_json
-from paxos_ray.cli.exit_codes import CommandError, Exit
+from paxos_ray.cli.exit_codes import Exit
 from paxos_ray.cli.options import Address, IslandName, Json, number
-from paxos_ray.cli.output.render import print_json, print_row, say
+from paxos_ray.cli.output.render import print_json, print_row, reserve_output, say
 from paxos_ray.cli.ui import texts
 from paxos_ray.machines.values.reprs import last_exception
 
 if TYPE_CHECKING:
     from paxos_ray import RunCheck, RunStatus
 
-_ANSWER_TIMEOUT_S = 30.0
+ANSWER_TIMEOUT_S = 30.0
 _FATES = {"paused": "would pause", "failed": "would fail", "cancelled": "would be cancelled"}
 _UNCHECKED = "not checked"
 
@@ -33,23 +32,18 @@ _UNCHECKED = "not checked"
 def check(
     name: IslandName,
     group: Group,
-    cls: Annotated[
-        str, typer.Argument(metavar="MODULE:CLASS", help="The new class, such as orders:Order.")
-    ],
-    arguments: Annotated[
-        list[str] | None,
-        typer.Argument(metavar="ARGUMENTS…", help="For its constructor: text, unless --exact."),
-    ] = None,
-    migrate: Annotated[
-        str | None,
-        typer.Option(metavar="MODULE:NAME", help="A migration, or a list or a dict of them."),
-    ] = None,
-    correction: Annotated[
-        bool, typer.Option("--correction", help="The migration replaces the one of its name.")
+    cls: class_options.Class,
+    arguments: class_options.Arguments = None,
+    keywords: class_options.Keywords = None,
+    source: Annotated[
+        bool, typer.Option("--source", help="The class will be deployed from source.")
     ] = False,
-    downgrade: Annotated[
-        bool, typer.Option("--downgrade", help="The class was deployed before, and comes back.")
-    ] = False,
+    include: class_options.Include = None,
+    exclude: class_options.Exclude = None,
+    shared: class_options.Shared = None,
+    migrate: class_options.Migrate = None,
+    correction: class_options.Correction = False,
+    downgrade: class_options.Downgrade = False,
     state_bytes: Annotated[int | None, number("The new limit of an actor's state.")] = None,
     exact: Exact = False,
     address: Address = None,
@@ -63,20 +57,32 @@ def check(
 ) -> None:
     """List the runs, timers and messages that a new class would stop, without deploying it.
 
-    The module is imported from the working directory or from Python's path, and the runs are
-    replayed in this process. No step runs, and the island is not changed.
+    The module is imported from the working directory, from its folder `src`, or from Python's
+    path, and the runs are replayed in this process. No step runs, and the island is not changed.
+    --include, --exclude and --shared are as for `deploy`, and imply --source.
 
     A line has the run's key, id and method, what would become of it, and why. In place of an
     id, a timer or a schedule has its name, and a message has the word `message`.
     """
     args = [parse_argument(argument, exact) for argument in arguments or ()]
+    kwargs = parse_keywords(keywords, exact)
+    reserve_output()
     with cluster.running(address):  # first, since the module may import Ray, or print
-        new_class = _imported(cls)
-        migrations = None if migrate is None else _imported(migrate)
+        new_class = imported(cls)
+        migrations = None if migrate is None else imported(migrate)
+        actors = find_actors(name, group, ANSWER_TIMEOUT_S)
+        options = None
+        if source or include or exclude or shared:
+            from paxos_ray.durable.checking.release import Target
+
+            stored = Target(secret.attach(name), group).source
+            options = source_with(stored, include, exclude, shared)
         result = paxos_ray.check_runs(
-            find_actors(name, group, _ANSWER_TIMEOUT_S),
+            actors,
             new_class,
+            source=options,
             args=args,
+            kwargs=kwargs,
             migrate=migrations,
             correction=correction,
             downgrade=downgrade,
@@ -84,32 +90,15 @@ def check(
             timeout_s=timeout,
         )
     if as_json:
-        print_json({"island": name, "group": group, **_result_json(result)})
+        print_json({"island": name, "group": group, **result_json(result)})
     else:
-        _print_result(result)
+        print_result(result)
     if not result.has_passed:
         raise typer.Exit(Exit.WRONG)
 
 
-def _imported(name: str) -> Any:
-    """The value that `module:name` stands for. Raises `CommandError`."""
-    module, _, member = name.partition(":")
-    if not (module and member) or module.endswith(".py"):
-        raise CommandError(
-            f"{name!r} is not a module and a name: for Order in shop/orders.py, write "
-            "shop.orders:Order",
-            Exit.USAGE,
-        )
-    if os.getcwd() not in sys.path:  # as for `python -m`
-        sys.path.insert(0, os.getcwd())
-    try:
-        return resolve_name(name)
-    except (Exception, SystemExit) as error:  # an exit with 0 must not pass for a check
-        why = f"{type(error).__name__}: {error}"
-        raise CommandError(f"{name} cannot be imported: {why}", Exit.USAGE) from error
-
-
-def _result_json(result: RunCheck) -> dict[str, Any]:
+def result_json(result: RunCheck) -> dict[str, Any]:
+    """The result of a check as a JSON object."""
     return {
         "has_passed": result.has_passed,
         "checked": result.checked,
@@ -119,7 +108,8 @@ def _result_json(result: RunCheck) -> dict[str, Any]:
     }
 
 
-def _print_result(result: RunCheck) -> None:
+def print_result(result: RunCheck) -> None:
+    """Print a line for each problem that a check has found, and a summary."""
     rows: list[tuple[RunStatus, str]] = [(run, _FATES[run.state]) for run in result.problems]
     rows += [(run, _UNCHECKED) for run in result.unchecked]
     for run, fate in rows:

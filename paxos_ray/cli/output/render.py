@@ -7,6 +7,7 @@ of this module escape them, so commands print through nothing else.
 from __future__ import annotations
 
 import json
+import os
 import re
 import sys
 import time
@@ -56,6 +57,17 @@ def only_results(others: TextIO) -> Iterator[None]:
             yield
     finally:
         _output = before
+
+
+def reserve_output() -> None:
+    """Send all but results to standard error, until the process ends. This is for the modules of
+    users, which may also print from compiled code, in child processes, or at the exit."""
+    global _output
+    output = results()
+    if output is sys.__stdout__ and sys.__stderr__ is not None:
+        output.flush()
+        _output = os.fdopen(os.dup(output.fileno()), "w", encoding=output.encoding, closefd=False)
+        os.dup2(sys.__stderr__.fileno(), output.fileno())
 
 
 class _Console(Console):

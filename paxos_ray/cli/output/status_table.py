@@ -117,9 +117,10 @@ def runs_text(group: ActorsStatus) -> str:
 
 
 def group_notes(group: ActorsStatus) -> list[str]:
-    """The lines about the versions, limits and retention of a group."""
+    """The lines about the source, versions, limits and retention of a group."""
     retention = (f"{subject} of {group.name}: {text}" for subject, text in retention_texts(group))
-    return [*version_notes(group), *limit_notes(group), *retention]
+    source = [f"code of {group.name}: from source, version {group.version}"] if group.source else []
+    return [*source, *version_notes(group), *limit_notes(group), *retention]
 
 
 def version_notes(group: ActorsStatus) -> Iterator[str]:

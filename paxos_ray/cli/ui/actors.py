@@ -34,7 +34,7 @@ def group_sheet(request: Request, dead_after: int, runs_before: int) -> Sheet:
     status = viewer.status(group)
     activity = viewer.activity(status)
     facts = {
-        "Class": texts.plain(status.class_name),
+        "Class": texts.plain(status.class_name + (", from source" if status.source else "")),
         "Actors": f"{status.actors:,}",
         "Hosts": f"{status.running_hosts} of {status.wanted_hosts}",
         "Running turns": f"{sum(host.running for host in activity.values()):,}",

@@ -15,6 +15,7 @@ from paxos_ray.durable.checking.dry_runs import DryRuns
 from paxos_ray.durable.checking.stored_calls import StoredCall, stored_calls
 from paxos_ray.durable.checking.stored_runs import StoredRun, StoredRuns
 from paxos_ray.durable.code.migrations import Given
+from paxos_ray.durable.data.deployment_fields import Deployed
 from paxos_ray.durable.deploy.deploying import Wanted, planned
 from paxos_ray.durable.host.runs import not_a_workflow
 from paxos_ray.durable.host.slots import RunUpdate
@@ -150,7 +151,14 @@ def check_runs(
         source=source,
     )
     client = actors._client  # noqa: SLF001 - of this package
-    deployment = planned(client, actors.name, wanted)
+    return check_deployment(actors, planned(client, actors.name, wanted), limit_s, progress)
+
+
+def check_deployment(
+    actors: Actors[Any], deployment: Deployed, limit_s: float | None, progress: bool | None
+) -> RunCheck:
+    """The result of `check_runs` for a planned deployment."""
+    client = actors._client  # noqa: SLF001 - of this package
     if limit_s is None:
         limit_s = min(REPLAY_TIMEOUT_S, deployment.get("turn_timeout_s", REPLAY_TIMEOUT_S))
     with closing(DryRuns(client, actors.name, deployment, limit_s)) as dry_runs:

@@ -19,7 +19,7 @@ from paxos_ray.durable.data.deployment_fields import Code, Deployed, Deployment,
 from paxos_ray.durable.data.values import MESSAGE_BYTES
 from paxos_ray.durable.deploy.class_warnings import warn_of_arguments, warn_of_class
 from paxos_ray.durable.deploy.code_choice import CodeChoice, Described, checked_source
-from paxos_ray.durable.deploy.environment import portable_options, with_environment
+from paxos_ray.durable.deploy.environment import portable_options, with_environment, with_variables
 from paxos_ray.durable.deploy.retention import warn_of_shorter_times, with_inherited_times
 from paxos_ray.durable.handles import about
 from paxos_ray.durable.limits import GivenLimits
@@ -46,15 +46,34 @@ MAX_STATE_BYTES = 2 * MESSAGE_BYTES
 MIN_KEEP_RUNS_S = 10
 
 _RETENTION = "keep_failed_runs_s", "keep_idle_actors_s"
+_OUTDATED = (
+    "the actors %r have newer code than this program's %s, and keep it. To go back to this code, "
+    "pass downgrade=True"
+)
 
 
-class _Group(NamedTuple):
+class Plan(NamedTuple):
+    """The `code` and the `files` of a class, and the `new` deployment that they would make. There
+    is none if nothing would change, or if the code `is_outdated`."""
+
+    code: Code
+    files: SourceFiles | None
+    new: Deployment | None
+    is_outdated: bool
+
+
+class Group(NamedTuple):
     """A group of actors as its store has it."""
 
     id: str
     version: int
     deployment: Deployment
     summary: Summary
+
+    def after(self, plan: Plan) -> Deployed:
+        """The deployment that the hosts would get."""
+        version = self.version if plan.new is None else self.version + 1
+        return cast(Deployed, {**(plan.new or self.deployment), "id": self.id, "version": version})
 
 
 def checked_settings(given: Mapping[str, Any]) -> dict[str, Any]:
@@ -103,6 +122,8 @@ class Wanted(NamedTuple):
     settings: dict[str, Any]
     limits: GivenLimits | None = None
     source: bool | Source | None = None
+    variables: Mapping[str, str] | None = None
+    """Only the command `deploy` has them: see `with_variables`."""
 
 
 def deploy(
@@ -118,7 +139,7 @@ def deploy(
     settings = checked_settings({**wanted.settings, "ray_options": ray_options})
     wanted = wanted._replace(cls=cls, settings=settings)
     client.link.hosts.check_options(ray_options or {})
-    code, files = _describe(client, name, _read(client, name), wanted, limit_s)
+    code, files = _describe(client, name, read_group(client, name), wanted, limit_s)
     variables = _variables_of_hosts(client, ray_options or {})
     with AtHome(client):
         if files is None:
@@ -144,7 +165,7 @@ def deploy(
 
 def _without_deploying(client: Client, name: str, cls: type) -> Actors[Any]:
     """The group, for a pinned run that passes a class of its earlier version."""
-    if _read(client, name) is None:
+    if read_group(client, name) is None:
         raise InvalidClass(
             f"a run that is pinned to an earlier version cannot deploy {cls.__qualname__}: deploy "
             f"the actors {name!r} from your program"
@@ -153,7 +174,7 @@ def _without_deploying(client: Client, name: str, cls: type) -> Actors[Any]:
 
 
 def _describe(
-    client: Client, name: str, group: _Group | None, wanted: Wanted, limit_s: float | None
+    client: Client, name: str, group: Group | None, wanted: Wanted, limit_s: float | None
 ) -> Described:
     """The code of the class, once it has passed the checks that need no host."""
     cls = wanted.cls
@@ -219,7 +240,7 @@ def _update(
 ) -> tuple[int, bool]:
     """Write what differs from the store. Returns its version, and whether anything did. Raises
     `AlreadyDeployed` if another program has deployed meanwhile."""
-    group = _read(client, name)
+    group = read_group(client, name)
     cls = wanted.cls
     settings = dict(wanted.settings)
     hosts = settings.pop("hosts", None)
@@ -238,12 +259,17 @@ def _update(
         present_hosts = group.summary["wanted"]
         declared_hosts = group.summary["declared"]
         code = _with_stored_version(client, current, wanted, code)
-        if _keeps_newer_code(name, current, wanted, code):
+        if _keeps_newer_code(current, wanted, code):
+            log.warning(_OUTDATED, name, cls.__qualname__)
             return version, False
 
     with AtHome(client):
         new = deployment.successor(current, cls, code, settings, wanted.migrations, failed)
-    new = with_environment(client, name, current, new, wanted.adopt_environment, deadline)
+    adopt = wanted.adopt_environment
+    if wanted.variables is None:
+        new = with_environment(client, name, current, new, adopt, deadline)
+    else:
+        new = with_variables(client, name, current, new, wanted.variables, adopt, deadline)
     if new is not None and group is not None:
         new = with_inherited_times(new, group.summary, settings)
     # A program that passes the same number again does not undo a `scale`.
@@ -266,34 +292,40 @@ def _update(
 def planned(client: Client, name: str, wanted: Wanted) -> Deployed:
     """The deployment that `deploy` would give the hosts of an existing group. This writes nothing.
     Raises `UnknownObject`, and as `deploy` does."""
+    if (group := read_group(client, name)) is None:
+        raise UnknownObject(f"there are no durable actors named {name!r}")
+    plan = plan_of(client, name, group, wanted, limit_s=None)
+    if plan.is_outdated:
+        log.warning(_OUTDATED, name, plan.code["class"])
+    return group.after(plan)
+
+
+def plan_of(
+    client: Client, name: str, group: Group | None, wanted: Wanted, limit_s: float | None
+) -> Plan:
+    """What `deploy` would make of a group, apart from its hosts and their environment. This writes
+    nothing, and raises as `deploy` does."""
     cls, _ = unwrap(wanted.cls)
     settings = checked_settings(wanted.settings)
+    settings.pop("hosts", None)
     wanted = wanted._replace(cls=cls, settings=settings)
-    if (group := _read(client, name)) is None:
-        raise UnknownObject(f"there are no durable actors named {name!r}")
-    current = group.deployment
-    code = _describe(client, name, group, wanted, limit_s=None).code
-    code = _with_stored_version(client, current, wanted, code)
-    new = None
-    if not _keeps_newer_code(name, current, wanted, code):
+    code, files = _describe(client, name, group, wanted, limit_s)
+    current = None
+    failed: Collection[str] = ()
+    if group is not None:
+        current = group.deployment
         failed = group.summary["failed migrations"]
-        with AtHome(client):
-            new = deployment.successor(current, cls, code, settings, wanted.migrations, failed)
-    version = group.version if new is None else group.version + 1
-    return cast(Deployed, {**(new or current), "id": group.id, "version": version})
+        code = _with_stored_version(client, current, wanted, code)
+        if _keeps_newer_code(current, wanted, code):
+            return Plan(code, files, None, is_outdated=True)
+    with AtHome(client):
+        new = deployment.successor(current, cls, code, settings, wanted.migrations, failed)
+    return Plan(code, files, new, is_outdated=False)
 
 
-def _keeps_newer_code(name: str, current: Deployment, wanted: Wanted, code: Code) -> bool:
-    """Whether the code is outdated, and so is not deployed. Warns if so."""
-    if wanted.downgrade or not deployment.is_outdated(current, code):
-        return False
-    log.warning(
-        "the actors %r have newer code than this program's %s, and keep it. To go back to "
-        "this code, pass downgrade=True",
-        name,
-        wanted.cls.__qualname__,
-    )
-    return True
+def _keeps_newer_code(current: Deployment, wanted: Wanted, code: Code) -> bool:
+    """Whether the code is outdated, and so is not deployed."""
+    return not wanted.downgrade and deployment.is_outdated(current, code)
 
 
 def _declare_limits(client: Client, name: str, wanted: Wanted) -> None:
@@ -314,7 +346,7 @@ def _with_stored_version(client: Client, current: Deployment, wanted: Wanted, co
     return {**code, "fingerprint": version}
 
 
-def _read(client: Client, name: str) -> _Group | None:
+def read_group(client: Client, name: str) -> Group | None:
     """The group called `name`, if there is one. Raises `UpgradeNeeded`."""
     feature_level.require(client, Feature.DURABLE_ACTORS)
     try:
@@ -324,4 +356,4 @@ def _read(client: Client, name: str) -> _Group | None:
         return None
     id = fields.pop("id")
     version = fields.pop("version")
-    return _Group(id, version, cast(Deployment, fields), summary)
+    return Group(id, version, cast(Deployment, fields), summary)

@@ -2,14 +2,17 @@
 
 It does so with new code or new `ray_options`, or if it is asked to. Otherwise it only warns of
 differences: any program may pass the same class again, and must not change what the hosts see.
+
+The command `deploy` has no environment that is meant for hosts, so it only adds to theirs.
 """
 
 from __future__ import annotations
 
 import logging
 import time
-from collections.abc import Mapping
-from typing import Any, Final
+from collections.abc import Callable, Mapping
+from functools import partial
+from typing import Any, Final, TypeVar
 
 from paxos_ray.client.client import Client
 from paxos_ray.client.interfaces import CallFailed, Environments, ProcessEnded
@@ -18,10 +21,12 @@ from paxos_ray.durable.status import describe_lost_environment
 from paxos_ray.machines.pickling.by_value import unpack
 from paxos_ray.machines.values.paged_snapshot import Fields
 from paxos_ray.retry import Deadline
-from paxos_ray.wire.environments import Environment, Origin, RuntimeEnv, has_uploads
-from paxos_ray.wire.errors import TimedOut
+from paxos_ray.wire.environments import Environment, Origin, RuntimeEnv, has_uploads, layered
+from paxos_ray.wire.errors import InvalidArgument, TimedOut, UpgradeNeeded
 
 log = logging.getLogger("paxos_ray")
+
+T = TypeVar("T")
 
 ANSWER_TIMEOUT_S: Final = 5.0
 """If the coordinator or a starter takes longer, a program does not compare environments."""
@@ -52,8 +57,7 @@ def with_environment(
     following = new or current
     if environments is None or following is None:
         return new
-    override = unpack(following["ray_options"]).get("runtime_env") or {}
-    group = _GroupEnvironment(client, environments, name, override)
+    group = _GroupEnvironment(client, environments, name, _override_of(following))
     has_same_code_and_options = (
         current is not None
         and current["fingerprint"] == following["fingerprint"]
@@ -61,7 +65,54 @@ def with_environment(
     )
     if has_same_code_and_options and not group.must_change(environment_of(following), adopt):
         return new
-    record = group.capture(deadline, adopt)
+    return _with_record(following, new, group.capture(deadline, adopt))
+
+
+def with_variables(
+    client: Client,
+    name: str,
+    current: Deployment | None,
+    new: Deployment | None,
+    variables: Mapping[str, str],
+    reset: bool,
+    deadline: Deadline,
+) -> Deployment | None:
+    """Like `with_environment`, but the hosts keep their environment unless it is `reset`. That of
+    this job, and the `variables`, are added to it. Also raises as `changed_parts` does."""
+    environments = client.link.hosts.environments
+    following = new or current
+    if environments is None or following is None:
+        return new
+    group = _GroupEnvironment(client, environments, name, _override_of(following))
+    if not group.add(current, variables, reset, deadline):
+        return new
+    return _with_record(following, new, group.capture(deadline, adopt=True))
+
+
+def changed_parts(
+    client: Client,
+    name: str,
+    current: Deployment | None,
+    variables: Mapping[str, str],
+    reset: bool,
+    deadline: Deadline,
+) -> list[str]:
+    """The names of the parts that `with_variables` would change. Raises `InvalidArgument` if the
+    hosts would lack one, and `TimedOut`."""
+    if (environments := client.link.hosts.environments) is None:
+        return []
+    override = {} if current is None else _override_of(current)
+    group = _GroupEnvironment(client, environments, name, override)
+    return group.add(current, variables, reset, deadline)
+
+
+def _override_of(deployment: Deployment) -> RuntimeEnv:
+    return unpack(deployment["ray_options"]).get("runtime_env") or {}
+
+
+def _with_record(
+    following: Deployment, new: Deployment | None, record: Fields | None
+) -> Deployment | None:
     generation = following["generation"]
     if new is None:
         if record is None and environment_of(following) is None:
@@ -129,6 +180,52 @@ class _GroupEnvironment:
                 ", ".join(differences),
             )
 
+    def add(
+        self,
+        current: Deployment | None,
+        variables: Mapping[str, str],
+        reset: bool,
+        deadline: Deadline,
+    ) -> list[str]:
+        """Let `capture` leave the environment that `with_variables` describes. Returns the names of
+        the parts in which it differs from that of the hosts."""
+        if hidden := sorted(variables.keys() & (self._override.get("env_vars") or {}).keys()):
+            raise InvalidArgument(
+                f"--env cannot change {', '.join(hidden)}, which the ray_options of the actors "
+                f"{self._name!r} set. Remove that there first, with island.actors"
+            )
+        launcher = self._launcher(deadline)
+        if launcher is None:
+            raise UpgradeNeeded("the coordinator runs an earlier release: renew the island first")
+        record = None if current is None else environment_of(current)
+        origin = None
+        lost: list[str] = []
+        if record is not None:
+            ask = partial(self._environments.origin, record.starter)
+            origin = self._answer(ask, "their starter", deadline)
+            if origin is None:
+                lost = record.lost_with(launcher.parts(self._override))
+        hosts = launcher if origin is None else origin.environment
+        given = layered(self._own.runtime_env, {"env_vars": dict(variables)})
+        own = self._own._replace(runtime_env=given)
+        missing = [part for part in lost if part not in own.parts(self._override)]
+        if missing and not reset:
+            raise InvalidArgument(
+                f"the actors {self._name!r} have lost the environment of the job that deployed "
+                f"them, with {', '.join(missing)}. Pass each variable with --env, deploy from a "
+                "job that has the rest, or do without it by --reset-env"
+            )
+        self._own = own if reset or origin is None else own.over(origin.deployer)
+        namespace = own.namespace or ("" if reset else hosts.namespace)
+        wanted = self._own.over(launcher)._replace(namespace=namespace)
+        changed = list(dict.fromkeys([*lost, *wanted.differences(hosts, self._override)]))
+        if changed and current is not None and namespace != own.namespace:
+            raise InvalidArgument(  # only a job can pass a namespace on
+                f"with a new environment, the hosts of {self._name!r} would leave their Ray "
+                f"namespace. Set RAY_NAMESPACE={namespace} for this command"
+            )
+        return changed
+
     def capture(self, deadline: Deadline, adopt: bool) -> Fields | None:
         """Leave this program's environment on the cluster, and return its record. None if the hosts
         are to have the launcher's."""
@@ -156,16 +253,19 @@ class _GroupEnvironment:
 
     def _launcher(self, deadline: Deadline) -> Environment | None:
         """See `Environments.of_launcher`. Waits while Ray restarts the coordinator."""
+        process = f"the coordinator of island {self._client.island!r}"
+        return self._answer(self._environments.of_launcher, process, deadline)
+
+    def _answer(self, ask: Callable[[float], T], process: str, deadline: Deadline) -> T:
         while True:
             try:
-                return self._environments.of_launcher(ANSWER_TIMEOUT_S)
+                return ask(ANSWER_TIMEOUT_S)
             except CallFailed as error:
                 if isinstance(error, ProcessEnded):
                     self._client.follow()
                 self._client.check()
                 if deadline.expired:
                     raise TimedOut(
-                        f"the actors {self._name!r} were not deployed: the coordinator of island "
-                        f"{self._client.island!r} does not answer"
+                        f"the actors {self._name!r} were not deployed: {process} does not answer"
                     ) from None
             time.sleep(_RETRY_DELAY_S)

@@ -23,8 +23,12 @@ class Project:
         self._packages: set[str] = set()
 
     def release(self, files: dict[str, str | None], module: str = "shop.orders") -> ModuleType:
-        """Write these files, delete those that are None, and import a module as a new program
-        would."""
+        """`write` these files, and import a module as a new program would."""
+        self.write(files)
+        return importlib.import_module(module)
+
+    def write(self, files: dict[str, str | None]) -> None:
+        """Write these files, delete those that are None, and `forget` the modules."""
         self.forget()
         for name, text in files.items():
             path = self.folder / name
@@ -37,7 +41,6 @@ class Project:
             if path.suffix == ".py" and path.parent != self.folder:
                 (path.parent / "__init__.py").open("a").close()
         self.forget()
-        return importlib.import_module(module)
 
     def forget(self) -> None:
         """Drop the imported modules, and their caches."""

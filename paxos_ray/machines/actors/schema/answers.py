@@ -222,6 +222,7 @@ HostsSummary = TypedDict(
         "hosts": list[Fields],  # see `hosts_in`
         "settled": bool,
         "error": Fields | None,  # see `start_error_in`
+        "source": NotRequired[str],  # the digest of the files, if the code is from source
     },
 )
 _Contents = TypedDict(

@@ -21,6 +21,7 @@ from paxos_ray.machines.actors.schema.answers import (
 )
 from paxos_ray.machines.actors.schema.keys import SLOTS, slot_of
 from paxos_ray.machines.actors.schema.rows import SlotCommit, TurnName, plain
+from paxos_ray.machines.actors.schema.source_rows import root_of
 from paxos_ray.machines.actors.tables import Tables
 from paxos_ray.machines.actors.turns.kept_deployments import KeptDeployments
 from paxos_ray.machines.actors.turns.retention import Retention
@@ -254,7 +255,7 @@ class ActorHosts:
             and all(host.node and self._is_current(host.id) for host in hosts)
             and all(slot.host and slot.host == slot.assigned for slot in self.slots)
         )
-        return {
+        summary: HostsSummary = {
             "class": self.deployment["class"],
             "version": version,
             "wanted": self._wanted,
@@ -263,6 +264,9 @@ class ActorHosts:
             "settled": is_settled,
             "error": None if self._error is None else tuple(self._error),
         }
+        if (source := root_of(self.deployment)) is not None:
+            summary["source"] = source
+        return summary
 
     # -- for the coordinator ------------------------------------------------------------------
 

@@ -1,0 +1,93 @@
+"""The class and its options, as `deploy` and `runs check` take them."""
+
+from __future__ import annotations
+
+import os
+import sys
+from pathlib import Path
+from pkgutil import resolve_name
+from typing import TYPE_CHECKING, Annotated, Any
+
+import typer
+
+import paxos_ray
+from paxos_ray.cli.commands.data import parse_argument
+from paxos_ray.cli.exit_codes import CommandError, Exit
+
+if TYPE_CHECKING:
+    from paxos_ray import Source
+
+Class = Annotated[
+    str, typer.Argument(metavar="MODULE:CLASS", help="The new class, such as shop.orders:Order.")
+]
+Arguments = Annotated[
+    list[str] | None,
+    typer.Argument(metavar="ARGUMENTS…", help="For its constructor: text, unless --exact."),
+]
+Keywords = Annotated[
+    list[str] | None,
+    typer.Option("--kwarg", metavar="NAME=VALUE", help="A keyword argument of the constructor."),
+]
+Migrate = Annotated[
+    str | None,
+    typer.Option(metavar="MODULE:NAME", help="A migration, or a list or a dict of them."),
+]
+Correction = Annotated[
+    bool, typer.Option("--correction", help="The migration replaces the one of its name.")
+]
+Downgrade = Annotated[
+    bool, typer.Option("--downgrade", help="The class was deployed before, and comes back.")
+]
+Include = Annotated[
+    list[str] | None, typer.Option(metavar="PATTERN", help="A further module, file or folder.")
+]
+Exclude = Annotated[
+    list[str] | None, typer.Option(metavar="PATTERN", help="A file or folder to leave out.")
+]
+Shared = Annotated[
+    list[str] | None,
+    typer.Option(metavar="MODULE", help="A module that cannot run twice in a process."),
+]
+
+
+def parse_keywords(keywords: list[str] | None, exact: bool) -> dict[str, Any]:
+    """The keyword arguments of the constructor. Raises `BadParameter`."""
+    kwargs = {}
+    for keyword in keywords or ():
+        name, separator, value = keyword.partition("=")
+        if not separator or not name.isidentifier() or name in kwargs:
+            raise typer.BadParameter("write NAME=VALUE, once for each name.", param_hint="--kwarg")
+        kwargs[name] = parse_argument(value, exact)
+    return kwargs
+
+
+def source_with(
+    stored: Source, include: list[str] | None, exclude: list[str] | None, shared: list[str] | None
+) -> Source:
+    """The `stored` options, in which each given list replaces its own. An empty word clears it."""
+    return paxos_ray.Source(
+        include=filter(None, include or stored.include),
+        exclude=filter(None, exclude or stored.exclude),
+        shared=filter(None, shared or stored.shared),
+    )
+
+
+def imported(name: str) -> Any:
+    """The value that `module:name` stands for. Raises `CommandError`."""
+    module, _, member = name.partition(":")
+    if not (module and member) or module.endswith(".py"):
+        raise CommandError(
+            f"{name!r} is not a module and a name: for Order in shop/orders.py, write "
+            "shop.orders:Order",
+            Exit.USAGE,
+        )
+    # These come first, since an installed copy of the application may be of an earlier commit.
+    package = Path("src", module.partition(".")[0])
+    if package.is_dir() or package.with_suffix(".py").is_file():
+        sys.path.insert(0, os.path.abspath("src"))
+    sys.path.insert(0, os.getcwd())
+    try:
+        return resolve_name(name)
+    except (Exception, SystemExit) as error:  # an exit with 0 must not pass for a success
+        first, *more = f"{type(error).__name__}: {error}".splitlines()
+        raise CommandError(f"{name} cannot be imported: {first}", Exit.USAGE, *more) from error

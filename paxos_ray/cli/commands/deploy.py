@@ -1,0 +1,216 @@
+"""`paxos-ray deploy`: checks the open runs of a group, and deploys its class from source."""
+
+from __future__ import annotations
+
+import logging
+import os
+from collections.abc import Iterator
+from contextlib import contextmanager
+from enum import StrEnum
+from functools import partial
+from typing import TYPE_CHECKING, Annotated
+
+import typer
+
+import paxos_ray
+from paxos_ray.cli import cluster, secret
+from paxos_ray.cli.commands import class_options, run_check
+from paxos_ray.cli.commands.actor_lookup import Group, within
+from paxos_ray.cli.commands.class_options import imported, parse_keywords, source_with
+from paxos_ray.cli.commands.data import Exact, parse_argument
+from paxos_ray.cli.exit_codes import CommandError, Exit
+from paxos_ray.cli.options import Address, IslandName, Json, number
+from paxos_ray.cli.output.render import print_json, print_row, reserve_output, say
+
+if TYPE_CHECKING:
+    from paxos_ray import RunCheck
+    from paxos_ray.durable.checking.release import FileChanges, Release
+
+
+class Outcome(StrEnum):
+    """What has become of a release, or in a dry run would."""
+
+    CREATED = "created"  # the group is new
+    DEPLOYED = "deployed"
+    UNCHANGED = "unchanged"
+    BLOCKED = "blocked"  # by the check of the open runs
+    OUTDATED = "outdated"  # the group has had this code before its current one
+
+
+_REFUSALS = {
+    Outcome.BLOCKED: (
+        "nothing was deployed, since the check has failed. To deploy all the same, pass --force",
+        Exit.WRONG,
+    ),
+    Outcome.OUTDATED: (
+        "nothing was deployed: the group has had exactly this code before, and keeps its newer "
+        "code. To go back, as after a reverted commit, pass --downgrade",
+        Exit.REFUSED,
+    ),
+}
+
+
+def deploy(
+    name: IslandName,
+    group: Group,
+    cls: class_options.Class,
+    arguments: class_options.Arguments = None,
+    keywords: class_options.Keywords = None,
+    reset_args: Annotated[
+        bool, typer.Option("--reset-args", help="Drop the arguments that are not passed again.")
+    ] = False,
+    env: Annotated[
+        list[str] | None,
+        typer.Option(metavar="NAME", help="Give the hosts this variable, without storing it."),
+    ] = None,
+    reset_env: Annotated[
+        bool, typer.Option("--reset-env", help="Drop the environment of earlier deployments.")
+    ] = False,
+    include: class_options.Include = None,
+    exclude: class_options.Exclude = None,
+    shared: class_options.Shared = None,
+    hosts: Annotated[int | None, number("The number of hosts; at first 2.")] = None,
+    migrate: class_options.Migrate = None,
+    correction: class_options.Correction = False,
+    downgrade: class_options.Downgrade = False,
+    force: Annotated[bool, typer.Option("--force", help="Deploy even if the check fails.")] = False,
+    dry_run: Annotated[
+        bool, typer.Option("--dry-run", help="Check and list, but change nothing.")
+    ] = False,
+    exact: Exact = False,
+    address: Address = None,
+    timeout: Annotated[
+        float | None,
+        typer.Option(
+            min=0.1, metavar="SECONDS", help="The maximum time for one replay, and for the hosts."
+        ),
+    ] = None,
+    as_json: Json = False,
+) -> None:
+    """Deploy a class of durable actors from source, unless that would stop open runs.
+
+    The module is imported from the working directory, from its folder `src`, or from Python's
+    path. The command lists the files that differ, checks the runs as `runs check` does, deploys,
+    and waits for the hosts. A group that does not exist is created.
+
+    The group keeps its settings, and its hosts keep their environment. --env, --kwarg, --include,
+    --exclude and --shared can be repeated. Each of the last three replaces the list that the group
+    has, and '' clears it.
+    """
+    args = [parse_argument(argument, exact) for argument in arguments or ()]
+    kwargs = parse_keywords(keywords, exact)
+    variables = {variable: _value_of(variable) for variable in env or ()}
+    reserve_output()
+    with cluster.running(address), _each_warning_once():  # first, since the module may import Ray
+        from paxos_ray.durable.checking.release import Release, Target
+
+        new_class = imported(cls)
+        migrations = None if migrate is None else imported(migrate)
+        target = within(run_check.ANSWER_TIMEOUT_S, partial(Target, secret.attach(name), group))
+        if not reset_args and (dropped := target.dropped_arguments(args, kwargs)):
+            raise CommandError(
+                f"the constructor of {group!r} would lose these arguments: {', '.join(dropped)}. "
+                "Pass them again, after the class or with --kwarg, or pass --reset-args",
+                Exit.REFUSED,
+            )
+        release = Release(
+            target,
+            new_class,
+            source=source_with(target.source, include, exclude, shared),
+            args=args,
+            kwargs=kwargs,
+            migrate=migrations,
+            correction=correction,
+            downgrade=downgrade,
+            hosts=hosts,
+            variables=variables,
+            resets_environment=reset_env,
+            limit_s=timeout,
+        )
+        files = release.files()
+        check = _check(release, force)
+        if not as_json:
+            _print_findings(files, release.environment, check)
+        version = None if target.group is None else target.group.version
+        outcome = _outcome_of(release, None if force else check, is_new=version is None)
+        if not dry_run and outcome not in _REFUSALS:
+            version = release.deploy()  # also if unchanged: the hosts may still be starting
+    if as_json:
+        print_json(
+            {
+                "island": name,
+                "group": group,
+                "outcome": outcome,
+                "is_dry_run": dry_run,
+                "version": version,
+                "files": files._asdict(),
+                "environment": release.environment,
+                "check": None if check is None else run_check.result_json(check),
+            }
+        )
+    if outcome in _REFUSALS:
+        raise CommandError(*_REFUSALS[outcome])
+    if not as_json:
+        say(
+            f"{group}: would be {outcome}."
+            if dry_run
+            else f"{group}: {outcome}, version {version}."
+        )
+
+
+def _value_of(variable: str) -> str:
+    # The word is not quoted in an error, since it may be a secret in place of its name.
+    if not (value := os.environ.get(variable)):
+        raise typer.BadParameter(
+            "it takes only the name of a variable, which must be set here and not be empty.",
+            param_hint="--env",
+        )
+    return value
+
+
+@contextmanager
+def _each_warning_once() -> Iterator[None]:
+    """The plan of a release and its deployment have the same warnings."""
+    seen: set[str] = set()
+
+    def is_new(record: logging.LogRecord) -> bool:
+        was_seen = record.getMessage() in seen
+        seen.add(record.getMessage())
+        return not was_seen
+
+    log = logging.getLogger("paxos_ray")
+    log.addFilter(is_new)
+    try:
+        yield
+    finally:
+        log.removeFilter(is_new)
+
+
+def _check(release: Release, force: bool) -> RunCheck | None:
+    try:
+        return release.check()
+    except paxos_ray.PaxosError as error:
+        if not force:
+            raise
+        say(f"The open runs were not checked: {error}")
+        return None
+
+
+def _outcome_of(release: Release, check: RunCheck | None, is_new: bool) -> Outcome:
+    if release.is_outdated:
+        return Outcome.OUTDATED
+    if check is not None and not check.has_passed:
+        return Outcome.BLOCKED
+    if is_new:
+        return Outcome.CREATED
+    return Outcome.DEPLOYED if release.has_changes else Outcome.UNCHANGED
+
+
+def _print_findings(files: FileChanges, environment: list[str], check: RunCheck | None) -> None:
+    for change, names in files._asdict().items():
+        for name in names:
+            print_row(change, name)
+    if environment:
+        say(f"The environment of the hosts differs in {', '.join(environment)}.")
+    if check is not None:
+        run_check.print_result(check)

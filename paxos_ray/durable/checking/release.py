@@ -1,0 +1,139 @@
+"""A release by the command `deploy`: what it would change, its check, and its deployment."""
+
+from __future__ import annotations
+
+from collections.abc import Mapping, Sequence
+from typing import Any, NamedTuple
+
+from paxos_ray.durable.actors import HOSTS_TIMEOUT_S, Actors
+from paxos_ray.durable.checking.api import RunCheck, check_deployment
+from paxos_ray.durable.code.migrations import Given
+from paxos_ray.durable.data.deployment_fields import source_of
+from paxos_ray.durable.deploy.deploying import Wanted, deploy, plan_of, read_group
+from paxos_ray.durable.deploy.environment import changed_parts
+from paxos_ray.durable.inspection import load_without_code
+from paxos_ray.durable.island_actors import IslandActors, Migrations
+from paxos_ray.durable.source.options import Source
+from paxos_ray.durable.source.transfer import list_files
+from paxos_ray.machines.errors import AlreadyDeployed
+from paxos_ray.machines.values.checks import text
+from paxos_ray.retry import Deadline
+
+
+class FileChanges(NamedTuple):
+    """The sorted names of the files in which a release differs from the current code."""
+
+    added: list[str]
+    changed: list[str]
+    removed: list[str]
+
+
+class Target:
+    """The actors called `name`, which need not exist yet, as they are before a release."""
+
+    def __init__(self, island: IslandActors, name: str) -> None:
+        self.client = island._client  # noqa: SLF001 - of this package
+        self.name = text("the name of actors", name)
+        self.group = read_group(self.client, name)
+        self._record = None if self.group is None else source_of(self.group.deployment)
+
+    @property
+    def source(self) -> Source:
+        """The options of the current code."""
+        record = self._record
+        return Source(record.include, record.exclude, record.shared) if record else Source()
+
+    def file_digests(self) -> dict[str, str]:
+        """The digests of the current files by name. Pickled code has none."""
+        return list_files(self.client, self.name, self._record.digest) if self._record else {}
+
+    def dropped_arguments(self, args: Sequence[Any], kwargs: Mapping[str, Any]) -> list[str]:
+        """The numbers and names of the constructor's current arguments that these lack."""
+        if self.group is None:
+            return []
+        current = self.group.deployment
+        stored_args, stored_kwargs = load_without_code(current["arguments"], current)
+        numbers = range(len(args) + 1, len(stored_args) + 1)
+        return [*map(str, numbers), *sorted(stored_kwargs.keys() - kwargs.keys())]
+
+
+class Release:
+    """A class from source, with options as for `Island.actors`, whose errors it raises. The hosts
+    get the `variables` beside their environment, or with `resets_environment` in its place.
+
+    Only `deploy` changes the island."""
+
+    def __init__(
+        self,
+        target: Target,
+        cls: Any,
+        *,
+        source: Source,
+        args: Sequence[Any],
+        kwargs: Mapping[str, Any],
+        migrate: Migrations | None,
+        correction: bool,
+        downgrade: bool,
+        hosts: int | None,
+        variables: Mapping[str, str],
+        resets_environment: bool,
+        limit_s: float | None,
+    ) -> None:
+        self._target = target
+        self._limit_s = limit_s
+        self._wanted = Wanted(
+            cls,
+            args,
+            kwargs,
+            Given.checked(migrate, correction, downgrade),
+            downgrade,
+            adopt_environment=resets_environment,
+            settings={"hosts": hosts, "ray_options": None},
+            source=source,
+            variables=variables,
+        )
+        client = target.client
+        group = target.group
+        self._plan = plan_of(client, target.name, group, self._wanted, limit_s)
+        self.is_outdated = self._plan.is_outdated
+        """Whether the code was replaced by the current one, and so would not be deployed."""
+        current = None if group is None else group.deployment
+        deadline = Deadline(HOSTS_TIMEOUT_S if limit_s is None else limit_s)
+        self.environment = changed_parts(
+            client, target.name, current, variables, resets_environment, deadline
+        )
+        """The names of the parts of the hosts' environment that change."""
+        is_scaled = group is not None and hosts not in (None, group.summary["declared"])
+        self.has_changes = self._plan.new is not None or bool(self.environment) or is_scaled
+
+    def files(self) -> FileChanges:
+        """Compares the files with the current ones."""
+        assert self._plan.files is not None
+        old = self._target.file_digests()
+        new = self._plan.files.digests
+        return FileChanges(
+            added=sorted(new.keys() - old.keys()),
+            changed=sorted(name for name in new.keys() & old.keys() if new[name] != old[name]),
+            removed=sorted(old.keys() - new.keys()),
+        )
+
+    def check(self) -> RunCheck | None:
+        """The result of `check_runs`; None if the group is new, or keeps its code."""
+        target = self._target
+        if target.group is None or self._plan.new is None:
+            return None
+        actors: Actors[Any] = Actors(target.client, target.name)
+        return check_deployment(actors, target.group.after(self._plan), self._limit_s, None)
+
+    def deploy(self) -> int:
+        """Deploy, wait for the hosts, and return the group's version. Raises `AlreadyDeployed` if
+        the group then has other code."""
+        target = self._target
+        deploy(target.client, target.name, self._wanted, self._limit_s, progress=None)
+        group = read_group(target.client, target.name)
+        if group is None or group.deployment["fingerprint"] != self._plan.code["fingerprint"]:
+            raise AlreadyDeployed(
+                f"the actors {target.name!r} do not have the code that was checked: another "
+                "program has deployed them meanwhile, or the files have changed"
+            )
+        return group.version
