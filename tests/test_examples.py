@@ -145,3 +145,14 @@ def test_task_results() -> None:
     assert "boat: 1114\n" in out  # the first task, which waits until later ones are stored
     assert "mast: {'cost': 700, 'price': 1050}\n" in out
     assert "a keel is too dear" in out
+
+
+def test_the_shop_passes_its_own_tests() -> None:
+    done = subprocess.run(
+        [sys.executable, "-m", "pytest", "-p", "no:cacheprovider"],
+        cwd=ROOT / "examples" / "shop",
+        capture_output=True,
+        text=True,
+        timeout=LIMIT_S,
+    )
+    assert done.returncode == 0, done.stdout + done.stderr

@@ -1,0 +1,31 @@
+"""The table of invoices."""
+
+from sqlalchemy import create_engine
+from sqlalchemy.orm import DeclarativeBase, Mapped, mapped_column, sessionmaker
+from sqlalchemy.schema import CreateTable
+
+from shop.settings import settings
+
+engine = create_engine(settings.database_url)
+Session = sessionmaker(engine, expire_on_commit=False)
+
+
+class Base(DeclarativeBase):
+    """The base of all tables."""
+
+
+class Invoice(Base):
+    """An order that was paid."""
+
+    __tablename__ = "invoices"
+
+    payment: Mapped[str] = mapped_column(primary_key=True)
+    customer: Mapped[str]
+    cents: Mapped[int]
+
+
+def save(invoice: Invoice) -> Invoice:
+    """Store the invoice, and return its row. Saving it again adds no second row."""
+    with Session.begin() as session:
+        session.execute(CreateTable(Invoice.__table__, if_not_exists=True))
+        return session.merge(invoice)
