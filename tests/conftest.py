@@ -45,6 +45,7 @@ ERROR_LOG = pytest.StashKey[ErrorLog]()
 # Pytest explains failed assertions only in test files, and in the support modules named here.
 pytest.register_assert_rewrite(
     "tests.citizen.object_process.pairs",
+    "tests.citizen.only_voter",
     "tests.cluster.commands",
     "tests.core.busy_island",
     "tests.durable.checking.programs",

@@ -3,135 +3,23 @@
 from __future__ import annotations
 
 import pickle
-import shutil
 import sqlite3
 import threading
-from contextlib import closing, contextmanager
-from types import SimpleNamespace
+from contextlib import closing
 
 import pytest
 
 from paxos_ray import StorageError
-from paxos_ray.citizen import changed_rows, persistence, state_file
-from paxos_ray.citizen.endpoints import CitizenEndpoints
-from paxos_ray.machines import Replica, encode_batch, encode_open
-from paxos_ray.machines.operations import with_key
+from paxos_ray.citizen import changed_rows, state_file
+from paxos_ray.machines import Replica
 from paxos_ray.storage.disk import Disk
 from paxos_ray.storage.pairing import WRONG_TOTALS
 from paxos_ray.storage.state_file import SqliteTransaction
-from paxos_ray.wire.codec import seal
-from paxos_ray.wire.messages import DONE, WRITE, RelayedCall
-from paxos_ray.wire.reports import Identity
-from paxos_ray.wire.settings import Limits, Settings, TargetSize
+from paxos_ray.wire.messages import DONE
+from tests.citizen.only_voter import KEYS_PER_CALL
 from tests.support.soon import SOON_S, until
 
 pytestmark = pytest.mark.slow
-
-DAY_MS = 86_400_000
-KEYS_PER_CALL = 20
-
-
-class OnlyVoter:
-    """A citizen in this process. It makes checkpoints only when a test asks for them."""
-
-    def __init__(self, directory, started, returns=False):
-        self._directory = directory
-        self._started = started
-        identity = Identity("founder", "republic", "republic", founder=True, returns=returns)
-        settings = Settings(storage=str(directory), limits=Limits(cache_bytes=20_000))
-        self.endpoints = CitizenEndpoints(identity, settings, TargetSize(1, 1))
-        started.append(self)
-        self.state = self.endpoints.citizen.state
-        self.persistence = self.endpoints.citizen.persistence
-        self.persistence.checkpoint_if_due = lambda: None
-        self.calls = 0
-        self.results = []
-        self._keys = 0
-        if not returns:
-            self._write(encode_open(DAY_MS))
-            until(self.has_answered_all)
-            self._session = self.replica.applied
-
-    @property
-    def replica(self):
-        return self.state.applied_log.replica
-
-    def turn(self, calls=None):
-        result = self.endpoints.citizen.take_calls("coordinator", 0, calls)
-        self.results += result.results
-        return result
-
-    def has_answered_all(self):
-        self.turn()
-        return len(self.results) == self.calls
-
-    def _write(self, body):
-        self.calls += 1
-        self.turn(seal([RelayedCall(self.calls, WRITE, body)]))
-
-    def add_keys(self, calls=10):
-        for _ in range(calls):
-            keys = range(self._keys, self._keys + KEYS_PER_CALL)
-            batch = [with_key(("sold", "increment", (1,)), str(key), DAY_MS, b"") for key in keys]
-            self._write(encode_batch(self._session, self._keys + 1, self._keys, batch))
-            self._keys += KEYS_PER_CALL
-
-    def convert(self):
-        self.add_keys()
-        self.endpoints.save()
-        assert self.replica.is_in_file
-
-    def digest(self):
-        found = self.endpoints.portray(True).digest
-        assert found is not None
-        return found
-
-    @contextmanager
-    def held_up(self):
-        """The thread of the state file begins no job meanwhile."""
-        go_on = threading.Event()
-        self.state.state_file.submit(lambda: go_on.wait(SOON_S))
-        try:
-            yield
-        finally:
-            go_on.set()
-
-    def copy_files(self):
-        """Returns a directory with the files that a kill would leave now."""
-        copy = self._directory.with_name(f"{self._directory.name}+")
-        with self.persistence.disk._file_lock:
-            return shutil.copytree(self._directory, copy, ignore=shutil.ignore_patterns("*-shm"))
-
-    def restart_from(self, directory):
-        return OnlyVoter(directory, self._started, returns=True)
-
-    def killed_in_a_checkpoint(self, monkeypatch, owner, name):
-        """The citizen that starts after a kill just before the first call of this method."""
-        method = getattr(owner, name)
-        left = []
-
-        def copy_and_call(*arguments):
-            if not left:
-                left.append(self.copy_files())
-            return method(*arguments)
-
-        with monkeypatch.context() as patch:
-            patch.setattr(owner, name, copy_and_call)
-            self.endpoints.save()
-        return self.restart_from(*left)
-
-
-@pytest.fixture
-def voter(tmp_path, monkeypatch):
-    monkeypatch.setattr(persistence, "was_restarted", lambda: False)  # this is no actor
-    no_ray = SimpleNamespace(get_node_id=lambda: "node", worker=SimpleNamespace(mode=None))
-    monkeypatch.setattr("ray.get_runtime_context", lambda: no_ray)
-    monkeypatch.setattr("ray.util.get_node_ip_address", lambda: "127.0.0.1")
-    monkeypatch.setattr("paxos_ray.citizen.state.own_address", lambda: None)
-    started = []
-    yield OnlyVoter(tmp_path / "files", started)
-    for each in started:
-        each.state.state_file.maintain(None).result(SOON_S)
 
 
 def test_entries_wait_at_the_bound_of_the_changes_and_are_all_answered(voter, monkeypatch):
