@@ -206,7 +206,7 @@ class SqliteStateFile:
         with as_storage_error(self.path):
             db = self._take_connection()  # `connection` would take as long as the read
             try:
-                for some in _in_statements(keys):
+                for some in _in_statements(db, keys):
                     rows = db.execute(_lookup(len(some)), some).fetchall()
                     found.update(map(self.checked, rows))
                 self._check_changes()
@@ -384,7 +384,7 @@ class SqliteTransaction:
         """See `Transaction.delete`."""
         numbered = zip(self._new_numbers(len(keys)), keys, strict=True)
         self._insert("mark", [(number, key, key + b"\0") for number, key in numbered])
-        for some in _in_statements(keys):
+        for some in _in_statements(self._db, keys):
             self._db.execute(f"DELETE FROM row WHERE key IN ({_places(len(some))})", some)
 
     def put(self, rows: Sequence[Row]) -> None:
@@ -497,7 +497,7 @@ class SqliteTransaction:
         return range(first, first + amount)
 
     def _insert(self, table: str, rows: Sequence[tuple[Any, ...]]) -> None:
-        for some in _in_statements(rows):
+        for some in _in_statements(self._db, rows, len(rows[0]) if rows else 1):
             values = ", ".join([f"({_places(len(some[0]))})"] * len(some))
             self._db.execute(f"REPLACE INTO {table} VALUES {values}", [*chain.from_iterable(some)])
 
@@ -534,9 +534,13 @@ def _first_rows(cursor: sqlite3.Cursor, most: int) -> tuple[list[Any], bool]:
     return rows, len(rows) == most
 
 
-def _in_statements(values: Sequence[Any]) -> Iterator[Sequence[Any]]:
-    for start in range(0, len(values), ROWS_PER_STATEMENT):
-        yield values[start : start + ROWS_PER_STATEMENT]
+def _in_statements(
+    db: sqlite3.Connection, rows: Sequence[Any], columns: int = 1
+) -> Iterator[Sequence[Any]]:
+    """Split rows among statements. Before version 3.32, SQLite allows 999 variables in each."""
+    most = min(ROWS_PER_STATEMENT, db.getlimit(sqlite3.SQLITE_LIMIT_VARIABLE_NUMBER) // columns)
+    for start in range(0, len(rows), most):
+        yield rows[start : start + most]
 
 
 @cache

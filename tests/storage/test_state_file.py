@@ -548,3 +548,25 @@ def test_a_part_steps_over_a_bounded_number_of_removed_rows(path, monkeypatch):
         tables.drop("numbers")
         save(tables)
         assert read_part(file, state_copy.CopyPosition()).last <= 2_000
+
+
+def test_no_statement_needs_more_variables_than_an_old_sqlite_allows(path, monkeypatch):
+    connect = sqlite3.connect
+
+    def connect_with_limit(*arguments, **options):
+        db = connect(*arguments, **options)
+        db.setlimit(sqlite3.SQLITE_LIMIT_VARIABLE_NUMBER, 999)
+        return db
+
+    monkeypatch.setattr(sqlite3, "connect", connect_with_limit)
+    with (
+        closing(SqliteStateFile(path)) as file,
+        closing(SqliteStateFile(path.with_name("copy"), create=True)) as copy,
+    ):
+        write_part(copy, read_part(file, position_of(copy)))
+        with file.connection() as db:
+            keys = [key for (key,) in db.execute("SELECT key FROM row")]
+        assert len(copy.get(keys)) == 3_000
+        with copy.transaction() as transaction:
+            transaction.delete(keys)
+        assert not copy.get(keys)
