@@ -322,6 +322,17 @@ if not TYPE_CHECKING:  # they know what is public by `import … as …`
     __all__ = sorted(_MODULES)
 
 
+def _prepare_ray_for_source() -> None:
+    """For hosts, detached steps and test islands alike. Their own layers do not know Ray."""
+    if "ray" in sys.modules and sys.modules["ray"].is_initialized():
+        from paxos_ray.hosting.task_versions import pass_versions_to_tasks
+
+        pass_versions_to_tasks()
+
+
+import_module("paxos_ray.durable.source").before_import.append(_prepare_ray_for_source)
+
+
 def __getattr__(name: str) -> Any:
     """Import a public name when it is first used. So programs that only use the core do not import
     Ray."""

@@ -128,15 +128,12 @@ class Host:
         from paxos_ray.durable.runtime.service import HostService
         from paxos_ray.durable.runtime.turn_loop import use_asyncios_loops
         from paxos_ray.durable.source.loading import install
-        from paxos_ray.durable.source.modules import before_import
         from paxos_ray.hosting.step_actor import RayStepProcesses, own_process
-        from paxos_ray.hosting.task_versions import pass_versions_to_tasks
         from paxos_ray.retry import spawn
         from paxos_ray.transport.ray_internals import replace_exit_actor
         from paxos_ray.transport.registry import connect
 
         Client.is_in_host = True
-        before_import.add(pass_versions_to_tasks)
         replace_exit_actor(exit_actor)
         use_asyncios_loops()
         show_attributes()

@@ -76,11 +76,9 @@ class DetachedStep:
         """Once `run` has begun, a call of this waits for the end of the process."""
 
     def _run(self) -> None:
-        from paxos_ray.durable.data.deployment_fields import source_of
         from paxos_ray.durable.runtime.detached import AttemptProcess
         from paxos_ray.durable.runtime.log_records import show_attributes
         from paxos_ray.durable.runtime.turn_loop import use_asyncios_loops
-        from paxos_ray.hosting.task_versions import pass_versions_to_tasks
         from paxos_ray.transport.registry import connect
 
         island, credentials, job = self._arguments
@@ -89,8 +87,6 @@ class DetachedStep:
         _watch_descendants(credentials, job.name)
         system.keep_sockets_from_forks()  # such as the workers of a data loader
         show_attributes()
-        if source_of(job.deployment):
-            pass_versions_to_tasks()
         place = own_process()
         process = AttemptProcess(connect(island, credentials), place, job, self._end, POLL_S)
         asyncio.run_coroutine_threadsafe(

@@ -36,7 +36,7 @@ from paxos_ray.durable.source.pieces import SourceFiles
 from paxos_ray.durable.source.task_pickling import reduce_for_task
 from paxos_ray.machines.pickling.applications import Application
 from paxos_ray.transport import ray_internals
-from paxos_ray.transport.ray_calls import call_ray
+from paxos_ray.transport.ray_calls import call_ray, connection_id
 from paxos_ray.transport.ray_internals import SETUP_HOOK_VARIABLE, Submission
 from paxos_ray.transport.task_variables import USER_HOOK_VARIABLE, VERSION_VARIABLE, without_version
 from paxos_ray.wire.environments import RuntimeEnv
@@ -60,7 +60,7 @@ class _Upload(NamedTuple):
         return f"gcs://_ray_pkg_paxos_ray_{self.digest}.zip"
 
 
-_uploads: dict[str, _Upload] = {}  # by the ids of their versions
+_uploads: dict[tuple[str, str], _Upload] = {}  # by the ids of the connection and the version
 _lock = threading.Lock()
 _thread_versions: WeakKeyDictionary[threading.Thread, str] = WeakKeyDictionary()
 
@@ -79,8 +79,7 @@ def set_up_worker() -> None:
     upload = _Upload(digest, SourceRecord._make(fields))
     version = MainVersion(upload.record, unpacked(digest, partial(_download, upload.uri)))
     version.install()
-    _uploads[version.id] = upload
-    pass_versions_to_tasks()
+    _uploads[connection_id(), version.id] = upload
     if hook := os.getenv(USER_HOOK_VARIABLE):
         ray_internals.run_setup_hook(hook)
 
@@ -97,7 +96,7 @@ def _runtime_env_for(submission: Submission) -> RuntimeEnv:
     if not isinstance(version, UnpackedVersion):
         variables |= {SETUP_HOOK_VARIABLE: hook, VERSION_VARIABLE: ""}
         return {**given, "env_vars": variables} if is_inherited else given
-    upload = _uploads.get(version.id) or _upload(version)
+    upload = _upload_once(version)
     variables[SETUP_HOOK_VARIABLE] = f"{__name__}.{set_up_worker.__name__}"
     variables[USER_HOOK_VARIABLE] = hook
     variables[VERSION_VARIABLE] = json.dumps(upload)
@@ -134,10 +133,11 @@ def _follow_threads_of_ray_data() -> None:
     threading.Thread.start = start_with_version  # type: ignore[method-assign, assignment]
 
 
-def _upload(version: UnpackedVersion) -> _Upload:
+def _upload_once(version: UnpackedVersion) -> _Upload:
     """The files come from the folder, since a detached step can outlast those in the store."""
+    key = connection_id(), version.id
     with _lock:
-        if version.id not in _uploads:
+        if key not in _uploads:
             files = SourceFiles(
                 {name: (version.folder.path / name).read_bytes() for name in version.file_names}
             )
@@ -145,8 +145,8 @@ def _upload(version: UnpackedVersion) -> _Upload:
             arguments = upload.uri, _archive_of(files)
             call_ray(ray_internals.pin_package, *arguments, PIN_S)
             threading.Thread(target=_renew_pin, args=arguments, daemon=True).start()
-            _uploads[version.id] = upload
-        return _uploads[version.id]
+            _uploads[key] = upload
+        return _uploads[key]
 
 
 def _renew_pin(uri: str, archive: bytes) -> None:

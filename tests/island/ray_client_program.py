@@ -4,6 +4,7 @@ from __future__ import annotations
 
 import os
 import sys
+from importlib import import_module
 from pathlib import Path
 
 import pytest
@@ -14,6 +15,21 @@ from paxos_ray import Island
 from paxos_ray.island.recovery import marker
 
 LIMIT_S = 90.0
+
+TILL = """
+import ray
+
+class Receipt:
+    pass
+
+@ray.remote(num_cpus=0)
+def print_receipt():
+    return Receipt()
+
+class Till:
+    def sell(self):
+        return ray.get(print_receipt.remote())
+"""
 
 
 def use_handles(island: Island) -> None:
@@ -40,6 +56,15 @@ def use_handles(island: Island) -> None:
     assert island.actors("clerks", Clerk, hosts=1)["ann"].greet(timeout_s=LIMIT_S) == "hello"
 
 
+def deploy_from_source(island: Island, folder: Path) -> None:
+    folder.mkdir()
+    (folder / "till.py").write_text(TILL)
+    sys.path.append(str(folder))
+    till = import_module("till")
+    tills = island.actors("tills", till.Till, source=True, hosts=1)
+    assert type(tills["a"].sell(timeout_s=LIMIT_S)) is till.Receipt
+
+
 def main(address: str, name: str, directory: str) -> None:
     storage, backup = Path(directory, "islands"), Path(directory, "backup")
     with ray.init(address, log_to_driver=False):
@@ -48,6 +73,7 @@ def main(address: str, name: str, directory: str) -> None:
         # Without lines, as for a client that cannot reach the nodes.
         island = paxos_ray.launch(f"{name}-a", 1, storage=storage, lines=False, session_ms=600_000)
         use_handles(island)
+        deploy_from_source(island, Path(directory, "project"))
         island.scale(2)
         assert len(island.status().citizens) == 2
         island.backup(backup)

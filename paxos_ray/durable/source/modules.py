@@ -27,6 +27,7 @@ from weakref import WeakValueDictionary
 from typing_extensions import override
 
 from paxos_ray.durable.data.deployment_fields import SourceRecord
+from paxos_ray.durable.source import before_import
 from paxos_ray.durable.source.folders import Folder
 from paxos_ray.durable.source.startup.sitecustomize import (
     FOLDER_VARIABLE,
@@ -42,10 +43,6 @@ from paxos_ray.machines.pickling.applications import (
     current_application,
     with_ordinary_names,
 )
-
-before_import: set[Callable[[], None]] = set()
-"""These are called for each unpacked version. A host of pickled code, too, can get one: for a run
-that was pinned while its group had source."""
 
 _beside: WeakValueDictionary[str, VersionBeside] = WeakValueDictionary()  # by their packages
 _lock = threading.Lock()

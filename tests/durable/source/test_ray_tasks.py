@@ -1,13 +1,18 @@
 """The Ray tasks, Ray actors and child processes of a run have its version of the application."""
 
 import sys
+import time
 import traceback
 from textwrap import dedent
 
 import pytest
 import ray
+from ray.experimental.internal_kv import _internal_kv_del, _internal_kv_list
 
 import paxos_ray
+from paxos_ray import testing
+from paxos_ray.transport.ray_internals import SETUP_HOOK_VARIABLE
+from tests.support.soon import until
 
 pytestmark = [pytest.mark.slow, pytest.mark.filterwarnings("ignore::paxos_ray.FewCitizens")]
 
@@ -42,6 +47,14 @@ WORK = """
         with lock:
             return quote(request)
 
+    @ray.remote(num_cpus=0, runtime_env={"env_vars": {"OWN": "own"}})
+    def variables():
+        return os.getenv("OWN"), os.getenv("HOOKED")
+
+    def hook():
+        from shop.prices import PRICE
+        os.environ["HOOKED"] = str(PRICE)
+
     @ray.remote(num_cpus=0)
     def refuse():
         raise Refused("sold out")
@@ -54,8 +67,6 @@ WORK = """
             with lock, self.own_lock:
                 return ray.get(task.remote(request))
 
-        def pid(self):
-            return os.getpid()
 
     def hire():
         fresh = {"env_vars": {"TMPDIR": tempfile.mkdtemp(dir=os.environ["SCRATCH"])}}
@@ -119,6 +130,18 @@ ORDERS = """
             await context().receive("go")
             await step(work.refuse.remote)
 
+        @workflow(pinned=True)
+        async def quote_later(self):
+            await step(lambda: context().emit("begun"))
+            await context().receive("go")
+            return await step(work.awaited)
+
+        def variables(self):
+            return ray.get(ray.remote(lambda: ray.get(work.variables.remote())).remote())
+
+        def hire(self):
+            return work.in_actor(work.hire())
+
         def quote(self):
             return work.price(ray.get(work.task.remote(work.Quote())))
 
@@ -138,7 +161,8 @@ def test_all_that_a_run_starts_has_its_version(name, project, tmp_path):
     (other / "shop").mkdir(parents=True)
     for file, text in {**FILES, "shop/__init__.py": "", "shop/prices.py": "PRICE = -1"}.items():
         (other / file).write_text(dedent(text))
-    options = {"runtime_env": {"working_dir": str(other), "env_vars": {"SCRATCH": str(tmp_path)}}}
+    variables = {"SCRATCH": str(tmp_path), SETUP_HOOK_VARIABLE: "shop.work.hook"}  # as of a job
+    options = {"runtime_env": {"working_dir": str(other), "env_vars": variables}}
     island = paxos_ray.launch(name, 1, parliament_floor=1)
 
     def release(price):
@@ -153,6 +177,7 @@ def test_all_that_a_run_starts_has_its_version(name, project, tmp_path):
     next(billing.follow())
     orders = release(250)
     assert orders["c"].quote() == 250
+    assert orders["c"].variables() == ("own", "250")
     billing.signal("go")
     assert billing.result(LIMIT_S) == [100] * 8
     ray.kill(ray.get_actor("clerk", "shop"))
@@ -163,3 +188,38 @@ def test_all_that_a_run_starts_has_its_version(name, project, tmp_path):
     assert "in refuse" in text
     assert "_paxos_ray_" not in text
     assert orders["c"].version_of_helper() is None
+
+
+def test_ray_keeps_the_files_only_while_something_can_need_them(name, project, tmp_path):
+    def packages():
+        return set(_internal_kv_list("gcs://_ray_pkg_paxos_ray_"))
+
+    prices = "from paxos_ray.hosting import task_versions; task_versions.PIN_S = 5; PRICE = 7"
+    cls = project.release(
+        {**FILES, "shop/prices.py": prices, "shop/__init__.py": "import shop.prices"}
+    ).Order
+    options = {"runtime_env": {"env_vars": {"SCRATCH": str(tmp_path)}}}
+    island = paxos_ray.launch(name, 1, parliament_floor=1)
+    orders = island.actors(
+        "orders", cls, source=True, hosts=1, timeout_s=LIMIT_S, ray_options=options
+    )
+    others = packages()
+    assert orders["a"].hire() == 7
+    (package,) = packages() - others
+    _internal_kv_del(package)
+    until(lambda: package in packages())  # the host renews it
+    island.shutdown()
+    time.sleep(6)  # the last pin ends
+    assert package in packages()
+    ray.kill(ray.get_actor("clerk", "shop"))
+    until(lambda: package not in packages())
+
+
+def test_a_test_island_gives_tasks_an_earlier_version(cluster, project):
+    with testing.island() as island:
+        cls = project.release({**FILES, "shop/prices.py": "PRICE = 1"}).Order
+        run = island.actors("orders", cls, source=True)["a"].quote_later.start()
+        next(run.follow())
+        island.actors("orders", project.release({"shop/prices.py": "PRICE = 2"}).Order)
+        run.signal("go")
+        assert run.result(LIMIT_S) == 1
