@@ -34,7 +34,7 @@ from paxos_ray.durable.source.modules import (
 )
 from paxos_ray.durable.source.pieces import SourceFiles
 from paxos_ray.durable.source.task_pickling import reduce_for_task
-from paxos_ray.machines.pickling.applications import Application
+from paxos_ray.machines.pickling.applications import Application, with_ordinary_names
 from paxos_ray.transport import ray_internals
 from paxos_ray.transport.ray_calls import call_ray, connection_id
 from paxos_ray.transport.ray_internals import SETUP_HOOK_VARIABLE, Submission
@@ -80,6 +80,7 @@ def set_up_worker() -> None:
     version = MainVersion(upload.record, unpacked(digest, partial(_download, upload.uri)))
     version.install()
     _uploads[connection_id(), version.id] = upload
+    ray_internals.rename_loaded_modules(with_ordinary_names)
     if hook := os.getenv(USER_HOOK_VARIABLE):
         ray_internals.run_setup_hook(hook)
 

@@ -377,6 +377,26 @@ def wrap_submissions(choose: Callable[[Submission], Mapping[str, Any]]) -> None:
     ActorClass._remote = create  # type: ignore[method-assign]  # noqa: SLF001
 
 
+def rename_loaded_modules(rename: Callable[[str], str]) -> None:
+    """A worker gives each remote function and class the `__module__` that it has had in the caller.
+    From now on, this one passes that name through `rename`."""
+    manager: Any = ray._private.worker.global_worker.function_actor_manager  # noqa: SLF001
+    fetch_function = manager.fetch_registered_method
+    load_class = manager._load_actor_class_from_gcs  # noqa: SLF001
+
+    def fetch(*arguments: Any, **options: Any) -> Any:
+        found = fetch_function(*arguments, **options)
+        return found._replace(module=rename(found.module)) if found and found.module else found
+
+    def load(*arguments: Any) -> Any:
+        cls = load_class(*arguments)
+        cls.__module__ = rename(cls.__module__)
+        return cls
+
+    manager.fetch_registered_method = fetch
+    manager._load_actor_class_from_gcs = load  # noqa: SLF001
+
+
 # -- log files --------------------------------------------------------------------------------
 # Ray's public way to read them needs the dashboard.
 

@@ -8,7 +8,7 @@ from __future__ import annotations
 
 import sys
 from contextlib import suppress
-from types import FunctionType, ModuleType
+from types import CellType, CodeType, FunctionType, ModuleType
 from typing import Any
 
 from paxos_ray.durable.code.code_reader import unwrap
@@ -39,6 +39,11 @@ def member_in_version(writer: str, module: str, qualname: str) -> Any:
     return _plain(named_member(module, qualname, application))
 
 
+def function_in_module(module: ModuleType, code: CodeType) -> FunctionType:
+    """Unlike a stored function, this one keeps its file for tracebacks. Pickles call it by name."""
+    return FunctionType(code, vars(module), closure=tuple(CellType() for _ in code.co_freevars))
+
+
 def _plain(member: Any) -> Any:
     """The name of a class with `@ray.remote` leads to Ray's wrapper."""
     return unwrap(member)[0] if hasattr(type(member), "__ray_actor_class__") else member
@@ -52,8 +57,8 @@ def _reduce_unnamed(function: FunctionType) -> tuple[Any, ...] | None:
     if version is None or getattr(module, "__dict__", None) is not function.__globals__:
         return None
     reduction: Any = reduce_by_name(function, version.owns)
-    create, _, (attributes, cells), *rest = reduction
+    _, _, (attributes, cells), *rest = reduction
     attributes["__doc__"] = function.__doc__
     with suppress(NameError):  # Python 3.14 evaluates them only now
         attributes["__annotations__"] = function.__annotations__
-    return create, (module, function.__code__), (attributes, cells), *rest
+    return function_in_module, (module, function.__code__), (attributes, cells), *rest

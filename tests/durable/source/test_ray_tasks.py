@@ -36,6 +36,7 @@ WORK = """
     def quote(request):
         from shop.prices import PRICE
         assert type(request) is Quote
+        assert quote.__module__ == "shop.work"
         return Quote(PRICE)
 
     def price(result):
@@ -64,6 +65,7 @@ WORK = """
         own_lock = threading.Lock()
 
         def ask(self, request):
+            assert type(self).__module__ == "shop.work"
             with lock, self.own_lock:
                 return ray.get(task.remote(request))
 
@@ -81,7 +83,7 @@ WORK = """
         try:
             await refuse.remote()
         except Refused:
-            return price(await task.remote(Quote()))
+            return price(await ray.remote(quote).remote(Quote()))
 
     def in_thread():
         with ThreadPoolExecutor() as pool:
@@ -115,6 +117,8 @@ ORDERS = """
         @workflow(pinned=True)
         async def bill(self):
             clerk = await step(work.hire)
+            await step(work.task.remote, work.Quote())  # the next release replays these
+            await step(clerk.ask.remote, work.Quote())
             await step(lambda: context().emit("hired"))
             await context().receive("go")
             return [
@@ -122,6 +126,7 @@ ORDERS = """
                 await step(work.awaited),
                 await step(work.in_thread),
                 await step(work.in_actor, clerk),
+                await step(lambda: work.in_actor(work.Clerk.remote())),
                 *await step.options(detached=True)(work.in_children),
             ]
 
@@ -179,7 +184,7 @@ def test_all_that_a_run_starts_has_its_version(name, project, tmp_path):
     assert orders["c"].quote() == 250
     assert orders["c"].variables() == ("own", "250")
     billing.signal("go")
-    assert billing.result(LIMIT_S) == [100] * 8
+    assert billing.result(LIMIT_S) == [100] * 9
     ray.kill(ray.get_actor("clerk", "shop"))
     failing.signal("go")
     with pytest.raises(sys.modules["shop.work"].Refused) as raised:
