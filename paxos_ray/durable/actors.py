@@ -482,7 +482,7 @@ class Actors(Messages, Generic[T]):
         return TimedOut(
             f"the hosts of {self.name!r} are still starting: {state}. Check that the "
             "cluster has free resources and the labels for their ray_options, or raise timeout_s "
-            "if Ray is still installing their runtime_env"
+            "if Ray is still installing their runtime_env, or their modules take long to import"
         )
 
     def _check_start(self, summary: Summary, version: int | None) -> None:

@@ -34,6 +34,7 @@ from paxos_ray.coordinator.membership import placement
 from paxos_ray.coordinator.membership.membership import Membership
 from paxos_ray.coordinator.relaying.router import Router
 from paxos_ray.durable.activity import STALL_S
+from paxos_ray.durable.data.deployment_fields import source_of
 from paxos_ray.durable.runtime.step_processes import ProcessSweeper
 from paxos_ray.durable.status import ActorsStatus, status_of
 from paxos_ray.hosting.host_actor import LINGER_S, HostIntroduction
@@ -83,6 +84,10 @@ SWEEP_INTERVAL_S = 1.0
 
 _SILENT = "its process does not answer"
 _UNKNOWN_TO_RAY = "Ray no longer has its process"
+_DIES_IN_IMPORT = (
+    "its process keeps ending while it starts. A module of the application may crash it, or need "
+    "too much memory: see Ray's logs"
+)
 _BEFORE_RECOVERY = "it ran before the recovery"
 
 
@@ -351,11 +356,19 @@ class HostSupervisor:
             if has_joined:
                 self._events.on_lost(name, id, "Ray cannot reach its process")
             backoff.next_s()
-            return self.environments.explain(name, error)
+            why = self.environments.explain(name, error)
+            if why is None and not has_joined and backoff.failures >= self._most_deaths(name):
+                query = name, "actors.deployment", (["source", "fingerprint"],)
+                return _DIES_IN_IMPORT if source_of(await self._ask(query, True)) else None
+            return why
         finally:
             introducing.cancel()
             peer.close()
         return None
+
+    def _most_deaths(self, name: str) -> int:
+        """The loss of a node can end all starting hosts of a group at once, but hardly thrice."""
+        return 2 * sum(not host.outdated for host in self._groups[name].hosts) + 1
 
     def _note_answer(self, id: str, activity: Fields | None) -> None:
         self._answered_at[id] = time.monotonic()

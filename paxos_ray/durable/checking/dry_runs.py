@@ -115,6 +115,7 @@ class DryRuns:
         self._earlier = EarlierCode(client, self._runner, make)
         cache_bytes = deployment["cache_bytes"]
         self._activations = _DryActivations(self._runner, self._earlier.runner_of, cache_bytes)
+        self._activations.needs_import = self._earlier.needs_import
         self.workflows = self._runner.code.workflows
 
     def close(self) -> None:

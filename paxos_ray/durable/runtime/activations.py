@@ -26,6 +26,7 @@ from paxos_ray.durable.data.values import MESSAGE_BYTES
 from paxos_ray.durable.host.runs import not_a_workflow, paused, with_misfit
 from paxos_ray.durable.host.slots import STARTS, Outcome, RunDelivery, RunUpdate, Turn, TurnKind
 from paxos_ray.durable.runtime.checked_replay import CheckedReplay
+from paxos_ray.durable.runtime.import_waits import ImportPending
 from paxos_ray.durable.runtime.interfaces import WorkflowRunner
 from paxos_ray.durable.runtime.loaded_run import LoadedRun, check_guard, moving_value
 from paxos_ray.durable.runtime.misuse import encode_raised, for_user
@@ -56,6 +57,7 @@ from paxos_ray.machines.actors.schema.run_rows import (
 from paxos_ray.machines.classes.results import failure_of, raised
 from paxos_ray.machines.errors import InvalidArguments, NestedCall, TooLarge, format_error
 from paxos_ray.machines.level import Feature
+from paxos_ray.machines.pickling.applications import turn_imports
 from paxos_ray.wire.errors import PaxosError, UpgradeNeeded
 
 MAX_CONTINUATIONS: Final = 100
@@ -89,6 +91,8 @@ class Activations:
         self._most_bytes = cache_bytes // CACHE_SHARE
         self.host: journal.PackedProcess | None = None
         """The process that runs them."""
+        self.needs_import: Callable[[int], bool] = lambda _: False
+        """See `EarlierCode.needs_import`."""
 
     def run(self, turn: Turn) -> Outcome:
         """Run any turn."""
@@ -129,7 +133,10 @@ class Activations:
 
     def _create_actor(self, turn: Turn, version: int) -> Outcome:
         """For the retry of a pinned run whose actor was deleted. Raises `Misfit`."""
-        return self._run_with(self._runner_for(turn, version), turn)
+        try:
+            return self._run_with(self._needed_runner(turn, version), turn)
+        except ImportPending as pending:
+            return Outcome(NO_RESULT, _describe(pending))
 
     def _handle_failure(self, turn: Turn) -> Outcome:
         """Give the failure of a pinned run to that run's code, if it can still have the actor.
@@ -138,7 +145,10 @@ class Activations:
         version = pinned_version(self._runner.id, turn.message_id)
         if version not in (0, self._runner.version):
             with suppress(Misfit, PaxosError):  # its code goes with the run, which may be deleted
-                return self._run_with(self._pinned_runner(turn, version), turn)
+                try:
+                    return self._run_with(self._pinned_runner(turn, version), turn)
+                except ImportPending as pending:
+                    return Outcome(NO_RESULT, _describe(pending))
         return self._runner.run(turn)
 
     def _run_with(self, runner: WorkflowRunner, turn: Turn) -> Outcome:
@@ -152,6 +162,14 @@ class Activations:
             return self._runner
         with moving_value(turn):
             return self._runner_of(version)
+
+    def _needed_runner(self, turn: Turn, version: int) -> WorkflowRunner:
+        """As `_runner_for`, for a turn that must wait if that version's import fails."""
+        try:
+            return self._runner_for(turn, version)
+        except ImportPending as pending:
+            turn_imports.failure = _describe(pending)
+            raise
 
     def _started(self, turn: Turn, outcome: Outcome) -> Outcome:
         """The runner has only created or migrated the actor. The method begins with the stored
@@ -224,13 +242,13 @@ class Activations:
             return False
         try:
             self._pinned_runner(turn, turn.journal.version.version)
-        except Misfit:
-            return True
+        except Misfit as misfit:
+            return not isinstance(misfit, ImportPending)
         return False
 
     def _pinned_runner(self, turn: Turn, version: int) -> WorkflowRunner:
         """The runner of a version. Raises `Misfit` if that cannot have the turn's actor."""
-        runner = self._runner_for(turn, version)
+        runner = self._needed_runner(turn, version)
         if guard := runner.code.import_guard():
             check_guard(guard, reads_files=True)
         if turn.actor.version > runner.code.generation:  # rule "old code reads old states"
@@ -358,7 +376,8 @@ class Activations:
 
     def _complete(self, turn: Turn, history: History, loaded: LoadedRun) -> None:
         loaded.execution.attempts.level = self._runner.level()
-        CheckedReplay(turn, history, loaded, self._runner_of).complete(self._runner.now_ms())
+        replay = CheckedReplay(turn, history, loaded, self._runner_of, self.needs_import)
+        replay.complete(self._runner.now_ms())
 
     def _load(self, turn: Turn, history: History, runner: WorkflowRunner) -> LoadedRun:
         return LoadedRun(runner, turn, history.entries[0])
@@ -464,7 +483,7 @@ class Activations:
 
 
 def _describe(error: BaseException) -> str:
-    why = str(error) if type(error) is Misfit else format_error(error)
+    why = str(error) if type(error) in (Misfit, ImportPending) else format_error(error)
     return why[:_MAX_NOTE_LENGTH]
 
 

@@ -21,7 +21,7 @@ from paxos_ray.machines.errors import InvalidArguments, MigrationFailed, Unknown
 
 class CheckedReplay:
     """For a run that was `loaded` in this `turn`, and is active. `runner_of` returns the runner of
-    an earlier version, and raises `Misfit`."""
+    an earlier version, and raises `Misfit`. `needs_import` is that of `EarlierCode`."""
 
     def __init__(
         self,
@@ -29,12 +29,14 @@ class CheckedReplay:
         history: History,
         loaded: LoadedRun,
         runner_of: Callable[[int], WorkflowRunner],
+        needs_import: Callable[[int], bool],
     ) -> None:
         assert turn.journal is not None
         self._turn = turn
         self._history = history
         self._loaded = loaded
         self._runner_of = runner_of
+        self._needs_import = needs_import
         self._known = known = turn.journal.version
         # Unless a run is pinned, the store forgets its version when it fails.
         self._has_lost_code = history.entries[-1].kind == journal.RETRY and not known.is_pinned
@@ -90,8 +92,16 @@ class CheckedReplay:
         """The runner of the code with which the run has last fitted, if it can be loaded."""
         if not self._has_lost_code:
             with suppress(Misfit, UnknownObject), moving_value(self._turn), outside_workflow():
-                return self._runner_of(self._known.version)
+                if self._may_import() or not self._needs_import(self._known.version):
+                    return self._runner_of(self._known.version)
         return None
+
+    def _may_import(self) -> bool:
+        """A second import could reset a library's defaults, and only pinning asks for one. Without
+        the earlier code the check is stricter, except for the journals of earlier releases."""
+        loaded = self._loaded
+        has_pinning = self._known.is_pinned or bool(loaded.runner.code.pinned)
+        return has_pinning or loaded.execution.version < Version.FUNCTIONS
 
     def _rehearse_earlier(self, is_recording: bool = False) -> Execution | None:
         """None if the earlier code cannot replay the run."""

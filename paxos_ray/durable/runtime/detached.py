@@ -22,6 +22,7 @@ from paxos_ray.durable.host.permits import START_S
 from paxos_ray.durable.runtime.attempt_reports import AttemptReports, claim, is_claimed_by
 from paxos_ray.durable.runtime.attempt_watch import AttemptWatch, name_of
 from paxos_ray.durable.runtime.callee_waits import await_callees, read_detached_callees
+from paxos_ray.durable.runtime.import_waits import FIRST_DELAY_S
 from paxos_ray.durable.runtime.loaded_run import check_guard
 from paxos_ray.durable.runtime.log_records import add_attributes
 from paxos_ray.durable.runtime.process_waits import report_waits
@@ -29,7 +30,7 @@ from paxos_ray.durable.runtime.runner import Runner
 from paxos_ray.durable.runtime.spans import flush_spans
 from paxos_ray.durable.runtime.step_processes import StepJob, StepProcesses
 from paxos_ray.durable.runtime.step_runner import StepRunner
-from paxos_ray.durable.source.loading import install
+from paxos_ray.durable.source.loading import ImportFailed, install
 from paxos_ray.durable.workflows.execution import Misfit
 from paxos_ray.durable.workflows.journal import FAILED_ATTEMPT, PROGRESS, STARTED, Entry, name_in
 from paxos_ray.durable.workflows.processes import Process
@@ -37,15 +38,20 @@ from paxos_ray.durable.workflows.steps import Attempt, Step, StepOptions, Target
 from paxos_ray.machines.actors.schema.step_rows import AttemptRecord, AttemptView, Callee
 from paxos_ray.machines.context import current_context
 from paxos_ray.machines.errors import InvalidArguments, NoContext, format_error
+from paxos_ray.machines.pickling.applications import turn_imports
 from paxos_ray.machines.standard.backlog import OVER_QUOTA
-from paxos_ray.retry import spawn
+from paxos_ray.retry import Backoff, spawn
 from paxos_ray.wire.errors import PaxosError
 
 _STEP_FIELDS: Final = "is_new", "failures", "restarts", "redone", "seed", "holds"
 _RETRY_DELAY_S: Final = 1.0
+_MAX_IMPORT_DELAY_S: Final = 300.0  # each attempt takes a process, and entries of the journal
 
 _OTHER_FILES: Final = "paxos_ray.other_files"
 """The `error_type` of an attempt that has not begun, since its node lacks the pinned code."""
+
+_NO_IMPORT: Final = "paxos_ray.no_import"
+"""The `error_type` of an attempt that has not begun, since its application cannot be imported."""
 
 
 class DetachedSteps:
@@ -111,6 +117,12 @@ class DetachedSteps:
                 is_refused = entry.error_type == _OTHER_FILES and not attempt.is_adopted
                 if is_refused and (guard := attempt.step.variables.get(import_guard)):
                     guard.refusal = entry.error
+                if entry.error_type == _NO_IMPORT:
+                    delay_s = Backoff(FIRST_DELAY_S, _MAX_IMPORT_DELAY_S).delay_s(
+                        attempt.number - 1
+                    )
+                    attempt.pause_ms = int(1000 * delay_s)
+                    self._runner.alarm_soon(f"a detached step has had to wait: {entry.error}")
                 self._report(attempt, entry)
             return
 
@@ -186,6 +198,8 @@ class AttemptProcess:
     def run(self, owns_process: bool = False) -> None:
         """Claim the attempt, and call its function in this thread. Returns after `end`. On a test
         island, the attempt does not own its process."""
+        # The time limits of a step begin with the claim, and an import can take long.
+        loaded = self._load(owns_process) if source_of(self._job.deployment) else None
         place = self._process.address, self._process.pid
         operation = claim(self._job.group, self._job.name, self._claimant, *place)
         claiming = asyncio.run_coroutine_threadsafe(ask_island(self._client, operation), self._loop)
@@ -196,7 +210,9 @@ class AttemptProcess:
             self._end(False)
             return
         asyncio.run_coroutine_threadsafe(self._send_reports(), self._loop)
-        if (entry := self._call(owns_process)) is not None:
+        loaded = loaded or self._load(owns_process)
+        entry = loaded if isinstance(loaded, Entry) else self._call(loaded)
+        if entry is not None:
             self._report(self._attempt, entry)
         elif self._steps is not None:
             self._steps.serve(self._attempt)  # only the main thread can install signal handlers
@@ -206,7 +222,9 @@ class AttemptProcess:
         """See `AttemptReports.drain`."""
         self._reports.drain(deadline_ms, has_room_elsewhere)
 
-    def _call(self, owns_process: bool) -> Entry | None:
+    def _load(self, owns_process: bool) -> Runner | Entry:
+        """Load the code and the step's call. Returns the attempt's outcome if that fails."""
+        turn_imports.failure = ""
         job = self._job
         step = self._attempt.step
         try:
@@ -234,10 +252,17 @@ class AttemptProcess:
                 error_type=_OTHER_FILES,
             )
         except BaseException as error:  # noqa: BLE001 - unpickling can raise anything
+            if why := str(error) if isinstance(error, ImportFailed) else turn_imports.failure:
+                lost = Entry(FAILED_ATTEMPT, step.key, error=why, is_restart=True, is_lost=True)
+                return lost._replace(error_type=_NO_IMPORT)
             why = (
                 f"the process of the step {step.target.name} cannot load it: {format_error(error)}"
             )
             return error_entry(step, InvalidArguments(why), is_final=True)
+        return runner
+
+    def _call(self, runner: Runner) -> Entry | None:
+        step = self._attempt.step
         self._steps = StepRunner(self._client, runner, self._report, has_own_thread=False)
         if step.options.limit:
             report = partial(self._report, self._attempt, Entry(STARTED))

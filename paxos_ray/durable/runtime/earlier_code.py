@@ -3,8 +3,10 @@
 from __future__ import annotations
 
 import threading
+import time
 from collections.abc import Callable
 from functools import lru_cache
+from math import inf
 from typing import Final
 from weakref import WeakValueDictionary
 
@@ -12,29 +14,63 @@ from paxos_ray.client.client import Client
 from paxos_ray.durable.calling.large_values import with_patience
 from paxos_ray.durable.code.late_imports import outdated_imports
 from paxos_ray.durable.data.deployment_fields import Deployed, source_of
+from paxos_ray.durable.runtime.import_waits import FIRST_DELAY_S, ImportPending
 from paxos_ray.durable.runtime.runner import Runner
+from paxos_ray.durable.source.loading import ImportFailed
 from paxos_ray.durable.workflows.execution import Misfit
 from paxos_ray.handles.messages import TIMEOUT_S
-from paxos_ray.machines.errors import InvalidClass
+from paxos_ray.machines.errors import InvalidClass, format_error
+from paxos_ray.machines.pickling.applications import turn_imports
 
 KEPT_VERSIONS: Final = 16
 """So many stay loaded although no run in memory has them."""
 
+IMPORT_WAIT_S: Final = 15.0
+"""The turns of a host wait for so long after an import has begun. Then their runs pause."""
+
 _ADVICE: Final = "Move the run to the current code, with move_runs or `paxos-ray runs move`"
+
+
+class _Import(threading.Thread):
+    """Calls `load`, and ends with a `runner` or an `error`."""
+
+    def __init__(self, load: Callable[[], Runner]) -> None:
+        super().__init__(name="paxos_ray import", daemon=True)
+        self._load = load
+        self.began = time.monotonic()
+        self.repeat_at = inf
+        self.runner: Runner | None = None
+        self.error = ""
+
+    def run(self) -> None:
+        try:
+            self.runner = self._load()
+        except Exception as error:  # noqa: BLE001 - the waiting runs show it
+            self.error = str(error) if isinstance(error, ImportFailed) else format_error(error)
 
 
 class EarlierCode:
     """For the actors of the `current` runner. `make` returns the runner of a deployment. For any
-    thread."""
+    thread, which waits up to `wait_s` for an import."""
 
-    def __init__(self, client: Client, current: Runner, make: Callable[[Deployed], Runner]) -> None:
+    def __init__(
+        self,
+        client: Client,
+        current: Runner,
+        make: Callable[[Deployed], Runner],
+        wait_s: float = threading.TIMEOUT_MAX,
+    ) -> None:
         self._client = client
+        self._wait_s = wait_s
+        self._imports: dict[int, _Import] = {}
         self._current = current
         self._make = make
         self._loaded: WeakValueDictionary[int, Runner] = WeakValueDictionary()
         self._lock = threading.Lock()
         self.runner_of = lru_cache(KEPT_VERSIONS)(self._find)
         """The runner of a version. It blocks while the island is away. Raises `Misfit`."""
+        self.needs_import = lru_cache(KEPT_VERSIONS)(self._has_other_source)
+        """Whether a version has other source files than the current one. It blocks likewise."""
 
     def close(self) -> None:
         """See `Runner.close`."""
@@ -46,13 +82,45 @@ class EarlierCode:
         if (runner := self._loaded.get(version)) is not None:
             return runner
         with self._lock:  # a new host may replay a thousand runs of one version at once
-            return self._loaded.get(version) or self._loaded.setdefault(
-                version, self._load(version)
-            )
+            if (runner := self._loaded.get(version)) is not None:
+                return runner
+            job = self._imports.get(version)
+            if job is None or time.monotonic() >= job.repeat_at:
+                earlier = self._read(version)
+                if source_of(earlier) is None:
+                    return self._loaded.setdefault(version, self._load(version, earlier))
+                job = self._imports[version] = _Import(lambda: self._load(version, earlier))
+                job.start()
+        return self._await_import(version, job)
 
-    def _load(self, version: int) -> Runner:
+    def _await_import(self, version: int, job: _Import) -> Runner:
+        job.join(self._wait_s - (time.monotonic() - job.began))
+        subject = f"it waits for the import of version {version}"
+        if job.is_alive():
+            turn_imports.failure = f"{subject}, and then goes on by itself"
+            raise ImportPending(turn_imports.failure)
+        if job.runner is None:
+            job.repeat_at = min(job.repeat_at, time.monotonic() + FIRST_DELAY_S)
+            raise ImportPending(
+                f"{subject}, which has failed, and is tried again. {_ADVICE}; or give the hosts "
+                "what it needs. If a module cannot run twice in a process, deploy with "
+                f"source=paxos_ray.Source(shared=[…]). {job.error}"
+            )
+        with self._lock:
+            self._imports.pop(version, None)
+            return self._loaded.setdefault(version, job.runner)
+
+    def _has_other_source(self, version: int) -> bool:
+        earlier = source_of(self._read(version))
+        present = source_of(self._current.deployment)
+        return earlier is not None and (present is None or present.digest != earlier.digest)
+
+    def _read(self, version: int) -> Deployed:
         query = self._current.name, "actors.deployment_of", (version,)
         earlier: Deployed = with_patience(lambda: self._client.read(query).result(TIMEOUT_S))
+        return earlier
+
+    def _load(self, version: int, earlier: Deployed) -> Runner:
         current = self._current.deployment
         subject = f"it is pinned to version {version}"
         if modules := list(outdated_imports(earlier, current)):
@@ -74,6 +142,8 @@ class EarlierCode:
             earlier = {**earlier, "source": {earlier["fingerprint"]: tuple(source)}}
         try:
             runner = self._make({**earlier, **settings})  # type: ignore[typeddict-item]
+        except ImportFailed:
+            raise
         except InvalidClass as error:
             why = str(error).partition(": deploy it again")[0]
             raise Misfit(

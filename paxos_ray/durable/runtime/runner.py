@@ -123,6 +123,7 @@ class Runner:
         self.deployment = deployment
         self.version = deployment["version"]
         self.read_items = read_items
+        self.alarm_soon = self._notices.alarm_soon
         self.report_unread = self._notices.unread_signals
         self.report_mistake = self._notices.run_mistake
         self.report_overtaken = self._notices.overtaken

@@ -30,8 +30,9 @@ from paxos_ray.durable.runtime.attempt_watch import name_of
 from paxos_ray.durable.runtime.awaited_runs import admit_awaited
 from paxos_ray.durable.runtime.circles import SUSPECT_AFTER_S, circle_error, find_circle
 from paxos_ray.durable.runtime.detached import DetachedSteps
-from paxos_ray.durable.runtime.earlier_code import EarlierCode
+from paxos_ray.durable.runtime.earlier_code import IMPORT_WAIT_S, EarlierCode
 from paxos_ray.durable.runtime.hints import Hints
+from paxos_ray.durable.runtime.import_waits import ImportWaits, untimed
 from paxos_ray.durable.runtime.log_records import add_attributes
 from paxos_ray.durable.runtime.monitor import activity_of
 from paxos_ray.durable.runtime.own_limits import OwnLimits
@@ -53,6 +54,7 @@ from paxos_ray.machines.actors.schema.step_rows import AttemptName
 from paxos_ray.machines.classes.decorators import is_concurrent, is_query
 from paxos_ray.machines.errors import NoContext, TurnCancelled
 from paxos_ray.machines.level import Feature
+from paxos_ray.machines.pickling.applications import turn_imports
 from paxos_ray.machines.values.paged_snapshot import Fields
 from paxos_ray.retry import spawn
 from paxos_ray.wire.errors import EventsGone, PaxosError
@@ -108,7 +110,8 @@ class HostService:
         self._failed_migrations: dict[str, None] = {}
         self._circle_checks: dict[Turn | ActiveRun, _CircleCheck] = {}
         self._runner = self._runner_for(deployment)
-        self._earlier = EarlierCode(client, self._runner, self._runner_for)
+        self._earlier = EarlierCode(client, self._runner, self._runner_for, IMPORT_WAIT_S)
+        self._import_waits = ImportWaits(client, name, self._runner.alarm_soon)
         self._steps = StepRunner(client, self._runner, self._report)
         self._detached = DetachedSteps(
             client, self._runner, processes, self._observe, self._report, self._add, self._note
@@ -118,6 +121,7 @@ class HostService:
         port = ClientPort(client, self._wake.from_loop, self._lock)
         self.host = Host(name, id, port, settings, self._hosted_code())
         self._activations = activations(self._runner, self._earlier.runner_of, settings.cache_bytes)
+        self._activations.needs_import = self._earlier.needs_import
         turns = self.host.turns
         lanes = Lane(turns, self._run_turn), Lane(turns.runs.steps, self._run_step)
         self._workers = Workers(*lanes, self._lock, self._wake)
@@ -135,6 +139,7 @@ class HostService:
         try:
             self._has_joined = await ask_island(self._client, join)
             tasks.append(spawn(self._follow_events()))
+            tasks.append(spawn(self._import_waits.resume_runs()))
             tasks.append(spawn(self._own_limits.watch()))
             while self._has_joined and self.host.ended is None and not self._client.closed:
                 with self._lock:
@@ -279,9 +284,14 @@ class HostService:
 
     def _run_turn(self, turn: Turn) -> Outcome:
         turn.timed_from = time.monotonic()  # the other turns of its batch do not count
+        turn_imports.failure = ""
+        turn_imports.untimed = partial(untimed, turn)
         # The thread's own context would pass the variables of one actor on to the next.
         outcome = Context().run(self._activations.run, turn)
         turn.timed_from = inf
+        del turn_imports.untimed
+        if turn_imports.failure:
+            return self._import_waits.put_off(turn, outcome, turn_imports.failure)
         return outcome
 
     def _run_step(self, attempt: Attempt) -> Entry | None:
@@ -354,7 +364,7 @@ class HostService:
                 watch.close()
 
     def _on_failed_migration(self, digest: str, error: str) -> None:
-        if digest not in self._failed_migrations:
+        if digest not in self._failed_migrations and not turn_imports.failure:
             self._failed_migrations[digest] = None
             note = self._name, "actors.note_failed_migration", (digest, error)
             with suppress(Exception):  # the caller gets the error in any case

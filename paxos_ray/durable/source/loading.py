@@ -2,9 +2,11 @@
 
 from __future__ import annotations
 
+import asyncio
 import sys
+import threading
 import traceback
-from functools import partial
+from functools import cache, partial
 from types import ModuleType
 from typing import Final, NamedTuple
 
@@ -14,7 +16,7 @@ from paxos_ray.durable.data.deployment_fields import SourceRecord
 from paxos_ray.durable.source.folders import Folder, unpacked
 from paxos_ray.durable.source.modules import MainVersion, UnpackedVersion, VersionBeside
 from paxos_ray.durable.source.transfer import download
-from paxos_ray.machines.errors import InvalidClass, format_error
+from paxos_ray.machines.errors import InvalidClass, UnknownObject, format_error
 from paxos_ray.machines.pickling.applications import Application, member_of, with_ordinary_names
 from paxos_ray.wire.errors import StorageError
 
@@ -30,6 +32,7 @@ class _Deployed(NamedTuple):
     module: ModuleType
 
 
+_loop_for_imports = cache(asyncio.new_event_loop)
 _deployed: dict[tuple[str, str], _Deployed] = {}  # by the names of their classes
 
 
@@ -49,6 +52,7 @@ def import_class(client: Client, group: str, record: SourceRecord) -> tuple[Appl
     """The version of a record in this process, and its class. It blocks while the island is away.
     Raises `ImportFailed`."""
     application = _application_of(client, group, record)
+    _provide_event_loop()
     try:
         cls, _ = unwrap(member_of(application.module(record.module), record.qualname))
     except BaseException as error:  # noqa: BLE001 - an import can raise anything
@@ -74,7 +78,18 @@ def describe_failure(error: BaseException, application: Application) -> str:
             "If that is a part of the application, add it with "
             "source=paxos_ray.Source(include=[…]). Libraries must be installed on the nodes"
         )
+    elif trace.stack and trace.stack[-1].name == "signal":
+        text += "A host cannot have signal handlers. Set them in a function that your program calls"
     return with_ordinary_names(text.strip())
+
+
+def _provide_event_loop() -> None:
+    """A module may ask for the event loop, which Python makes only for the main thread."""
+    if threading.current_thread() is not threading.main_thread():
+        try:
+            asyncio.get_event_loop()
+        except RuntimeError:
+            asyncio.set_event_loop(_loop_for_imports())
 
 
 def _application_of(client: Client, group: str, record: SourceRecord) -> Application:
@@ -90,6 +105,6 @@ def _application_of(client: Client, group: str, record: SourceRecord) -> Applica
 def _unpack(client: Client, group: str, record: SourceRecord) -> Folder:
     try:
         return unpacked(record.digest, partial(download, client, group, record.digest))
-    except StorageError as error:
+    except (StorageError, UnknownObject) as error:
         why = f"the files of {record.qualname} cannot be used: {error}"
         raise ImportFailed(why) from None

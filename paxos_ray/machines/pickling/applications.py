@@ -3,28 +3,46 @@ functions, but neither their code nor their global variables."""
 
 from __future__ import annotations
 
+import inspect
 import re
 import sys
+import threading
 import traceback
-from collections.abc import Iterable
+from collections.abc import Callable, Iterable
+from contextlib import AbstractContextManager, nullcontext
 from functools import reduce
 from importlib import import_module
 from types import ModuleType
 from typing import Any, ClassVar, Final
 
 from paxos_ray.machines.context import current_context
-from paxos_ray.machines.errors import InvalidClass
+from paxos_ray.machines.errors import InvalidClass, format_error
 
 VERSION_PACKAGE: Final = "_paxos_ray_"
 VERSION_DIGITS: Final = 12
 """An earlier version is imported below a package of that name, followed by so many hex digits."""
 
+_MAX_ERROR_LENGTH: Final = 2_000
 _VERSION_PREFIX: Final = re.compile(rf"{VERSION_PACKAGE}[0-9a-f]{{{VERSION_DIGITS}}}\.")
 
 
 def with_ordinary_names(text: str) -> str:
     """A module's name, or any text, without the packages of earlier versions."""
     return _VERSION_PREFIX.sub("", text) if VERSION_PACKAGE in text else text
+
+
+class _TurnImports(threading.local):
+    """Connects a host's turn with the imports that its values need. An exception would not get
+    through, since the code between them turns errors into values."""
+
+    failure = ""
+    """Says which import the turn has to wait for, if any."""
+
+    untimed: Callable[[], AbstractContextManager[None]] = nullcontext
+    """Suspends the turn's time limit."""
+
+
+turn_imports: Final = _TurnImports()
 
 
 class Application:
@@ -49,6 +67,17 @@ class Application:
         """The module with this ordinary name. Raises whatever its import raises."""
         return import_module(name)
 
+    def module_for_value(self, name: str) -> ModuleType:
+        """As `module`, for a value that is being loaded: see `turn_imports`."""
+        try:
+            with turn_imports.untimed():
+                return self.module(name)
+        except BaseException as error:
+            if not _is_missing(name, error):
+                why = with_ordinary_names(format_error(error))[:_MAX_ERROR_LENGTH]
+                turn_imports.failure = f"the module {name} cannot be imported: {why}"
+            raise
+
     def find(self, module: str, qualname: str) -> Any:
         """The member of one of its modules; None if either does not exist. Raises whatever the
         import of the module raises."""
@@ -56,11 +85,16 @@ class Application:
             return None
         name = with_ordinary_names(module)
         try:
-            return member_of(self.module(name), qualname)
+            return member_of(self.module_for_value(name), qualname)
         except ModuleNotFoundError as error:
-            if f"{name}.".startswith(f"{with_ordinary_names(error.name or '')}."):
+            if _is_missing(name, error):
                 return None
             raise
+
+
+def _is_missing(module: str, error: BaseException) -> bool:
+    missing = error.name if isinstance(error, ModuleNotFoundError) else None
+    return f"{module}.".startswith(f"{with_ordinary_names(missing or '')}.")
 
 
 def current_application() -> Application | None:
@@ -81,7 +115,7 @@ def is_named(value: Any) -> bool:
 def refuse_in_import(call: str) -> None:
     """Raises `InvalidClass` if a deployed module makes this call while it is imported."""
     application = Application.of_process
-    for frame, line in traceback.walk_stack(None) if application else ():
+    for frame, line in traceback.walk_stack(inspect.currentframe()) if application else ():
         module = frame.f_globals.get("__name__")
         if application and application.owns(module) and frame.f_code.co_name == "<module>":
             raise InvalidClass(

@@ -95,7 +95,7 @@ def named_member(module: str, qualname: str = "", application: Any = None) -> An
     this function by its name."""
     application = application or current_application()
     is_own = application is not None and application.owns(module)
-    imported = application.module(module) if is_own else import_module(module)
+    imported = application.module_for_value(module) if is_own else import_module(module)
     found = member_of(imported, qualname) if qualname else imported
     if found is None:
         raise LookupError(f"the module {module} no longer has {qualname}")

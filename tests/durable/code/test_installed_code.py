@@ -164,18 +164,18 @@ def test_a_run_that_is_not_pinned_takes_the_new_package(app):
 @pytest.mark.parametrize("is_moved", [False, True])
 def test_other_files_on_the_node_of_a_detached_step_pause_the_run(app, is_recorded, is_moved):
     run = app.begin(is_recorded, detached=True)
-    call = AttemptProcess._call
+    load = AttemptProcess._load
 
-    def call_on_other_node(*args):
+    def load_on_other_node(*args):
         app.install(2500)
         app.forget()
-        entry = call(*args)
+        entry = load(*args)
         app.install(100)
         app.forget()
         importlib.import_module("installed_shop.orders")
         return entry
 
-    with mock.patch.object(AttemptProcess, "_call", call_on_other_node):
+    with mock.patch.object(AttemptProcess, "_load", load_on_other_node):
         pauses(run)
     if is_moved:
         app.restart_with(2500)

@@ -1,14 +1,17 @@
 """A migration of a group from source outlives its release, and stores no variable's value."""
 
 import runpy
+import sys
 
 import pytest
 
-from paxos_ray import InvalidClass, MigrationChanged, MigrationFailed
+from paxos_ray import InvalidClass, MigrationChanged, MigrationFailed, testing
+from paxos_ray.machines.pickling import user_modules
+from tests.durable.runs import reaches
 from tests.durable.source.projects import stored_bytes
 
 ORDERS = """
-import enum
+import enum, paxos_ray
 from collections import defaultdict
 START = {release}
 
@@ -20,6 +23,9 @@ class Order:
         self.notes = []
     def read(self):
         return ["small" if each is Size.SMALL else each for each in self.notes]
+    @paxos_ray.workflow
+    async def wait(self):
+        await paxos_ray.context().receive("go")
     def begin(self):
         self.counts, self.other = defaultdict(lambda: START), defaultdict(lambda: -1)
     def count(self, key):
@@ -94,7 +100,11 @@ def noting(expression):
     return f"def change(order):\n    log.debug('runs')\n    order.notes += [{expression}]"
 
 
-def test_it_outlives_its_module_helpers_and_constants(release):
+@pytest.mark.parametrize("is_installed", [False, True])
+def test_it_outlives_its_module_helpers_and_constants(release, project, monkeypatch, is_installed):
+    if is_installed:
+        folders = *user_modules._installed(), project.folder
+        monkeypatch.setattr(user_modules, "_installed", lambda: folders)
     release(2, noting("RATE, times(2), rates.times(3), shop.rates.RATE, *TABLE.values()"))
     orders = release(3, files={"shop/changes.py": None, "shop/rates.py": None})
     assert orders["a"].read() == [10, 20, 30, 10, "small", 10]
@@ -152,6 +162,21 @@ def test_a_group_changes_to_source_or_back_with_it(release, source, rate):
     orders = release(3, text, {"shop/rates.py": RATES.replace("2 * 5", rate)}, source=not source)
     assert orders["a"].read() == orders["b"].read() == [10, "small"]
     assert release(4, text, source=source)["b"].read() == [10, "small"]
+
+
+def test_going_back_withdraws_it(release):
+    assert release(2, noting("RATE"))["a"].read() == [10]
+    assert release(1, files={"shop/changes.py": None}, downgrade=True)["b"].read() == []
+    orders = release(3, noting("RATE"))
+    assert orders["a"].read() == orders["b"].read() == [10]
+
+
+def test_a_check_of_runs_tries_it(island, release, project):
+    reaches(release(1)["a"].wait.start(), "waiting")
+    files = {"shop/changes.py": CHANGES + noting("int(settings.key[:5])")}
+    change = project.release(files, "shop.changes").change
+    check = testing.check_runs(island, "orders", sys.modules["shop.orders"].Order, migrate=change)
+    assert "with base 10: 'first'" in str(check)
 
 
 def test_it_may_be_in_the_deploying_script(island, release, tmp_path):

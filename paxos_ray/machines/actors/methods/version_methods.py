@@ -44,6 +44,15 @@ class VersionMethods(StoreBase):
             self._runs.send(context, key, id, RESUME_RUN)
         return row.version
 
+    @since(Feature.SOURCE)
+    @change(runs=RUN_KEYS)
+    def resume_runs(self, context: Context, runs: Sequence[RunKey]) -> None:
+        """Have runs replayed that their host has paused, or is about to pause, for an import."""
+        for key, id in runs:
+            run = self._runs.get(key, id)
+            if run is not None and run.state in BEGUN:
+                self._runs.send(context, key, id, RESUME_RUN)
+
     @_for_pinned_runs
     @change(runs=RUN_KEYS)
     def move_runs(self, context: Context, runs: Sequence[RunKey]) -> None:

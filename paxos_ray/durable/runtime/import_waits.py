@@ -1,0 +1,84 @@
+"""Lets work wait for the import of an application's module, which may be slow or fail for a time.
+
+A run is paused meanwhile, so it has an alarm, takes no thread, and can be moved. Its host resumes
+it at intervals, as the next owner of its slot would. A message stays in its mailbox.
+"""
+
+from __future__ import annotations
+
+import asyncio
+import time
+from collections.abc import Callable, Iterator
+from contextlib import contextmanager, suppress
+from math import inf
+from typing import Final
+
+from paxos_ray.client.client import Client
+from paxos_ray.client.event_loop import shared_loop
+from paxos_ray.durable.calling.port import ask_island
+from paxos_ray.durable.host.runs import paused, with_misfit
+from paxos_ray.durable.host.slots import CALLS, Outcome, Turn, TurnKind
+from paxos_ray.durable.workflows.execution import Misfit
+from paxos_ray.machines.actors.schema.run_rows import PAUSED, RunKey
+from paxos_ray.retry import Backoff
+from paxos_ray.wire.errors import PaxosError
+
+FIRST_DELAY_S: Final = 1.0
+MAX_DELAY_S: Final = 30.0
+"""The time between two attempts at an import doubles from the first to this."""
+
+_RUNS_PER_CALL: Final = 100
+
+
+class ImportPending(Misfit):
+    """The import of an earlier version has failed, or has not ended yet."""
+
+
+@contextmanager
+def untimed(turn: Turn) -> Iterator[None]:
+    """The time within this does not count towards the limit of a turn."""
+    used_s = time.monotonic() - turn.timed_from
+    turn.timed_from = inf
+    try:
+        yield
+    finally:
+        turn.timed_from = time.monotonic() - used_s
+
+
+class ImportWaits:
+    """The waiting work of a host of the actors called `name`."""
+
+    def __init__(self, client: Client, name: str, alarm: Callable[[str], None]) -> None:
+        self._client = client
+        self._name = name
+        self._alarm = alarm
+        self._runs = asyncio.Queue[RunKey]()
+
+    def put_off(self, turn: Turn, outcome: Outcome, why: str) -> Outcome:
+        """The outcome of a turn that has lacked a module. For the turn's thread."""
+        if turn.kind is TurnKind.ACTIVATION:
+            shared_loop().call_soon_threadsafe(self._runs.put_nowait, (turn.actor.key, turn.run_id))
+            is_paused = outcome.run is not None and outcome.run.state == PAUSED
+            # Its method may have got the error in place of a value, so nothing is recorded.
+            return outcome if is_paused else with_misfit(turn, paused(why))
+        if outcome.error is None or turn.kind in CALLS:
+            return outcome
+        self._alarm(f"a message has had to wait: {why}")
+        return outcome._replace(retry=True)
+
+    async def resume_runs(self) -> None:
+        """Resume the paused runs, for ever. Those that still lack their module come back."""
+        backoff = Backoff(FIRST_DELAY_S, MAX_DELAY_S)
+        clock = asyncio.get_running_loop().time
+        while True:
+            idle_since = clock()
+            runs = [await self._runs.get()]
+            if clock() - idle_since > MAX_DELAY_S:
+                backoff.reset()
+            await asyncio.sleep(backoff.next_s())
+            runs += [self._runs.get_nowait() for _ in range(self._runs.qsize())]
+            runs = sorted(set(runs))
+            for start in range(0, len(runs), _RUNS_PER_CALL):
+                some = runs[start : start + _RUNS_PER_CALL]
+                with suppress(PaxosError):  # the actors were retired, or the host ends
+                    await ask_island(self._client, (self._name, "actors.resume_runs", (some,)))
