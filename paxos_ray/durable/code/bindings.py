@@ -70,14 +70,21 @@ def count_bindings(namespace: Namespace, name: str) -> int:
 def formula_of(namespace: Namespace, name: str) -> str | None:
     """The expression that was assigned to a variable, if it makes an equal value again, and calls
     nothing that could have an effect."""
+    if (value := assigned_to(namespace, name)) is not None:
+        text = ast.unparse(value)
+        with suppress(Exception):  # it compares the user's values
+            is_plain = all(_is_plain(each, namespace) for each in ast.walk(value))
+            if is_plain and eval(text, dict(namespace)) == namespace[name]:
+                return text
+    return None
+
+
+def assigned_to(namespace: Namespace, name: str) -> ast.expr | None:
+    """The first expression that a module assigns to a variable."""
     for node in _top_level(_syntax(namespace)):
         for target, value in _assignments(node):
             if isinstance(target, ast.Name) and target.id == name:
-                text = ast.unparse(value)
-                with suppress(Exception):  # it compares the user's values
-                    is_plain = all(_is_plain(each, namespace) for each in ast.walk(value))
-                    if is_plain and eval(text, dict(namespace)) == namespace[name]:
-                        return text
+                return value
     return None
 
 

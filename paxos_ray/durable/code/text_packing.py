@@ -18,7 +18,13 @@ from types import CodeType, FunctionType, MethodType, ModuleType
 from typing import Any
 
 from paxos_ray.durable.code import text_loading
-from paxos_ray.durable.code.bindings import Namespace, count_bindings, formula_of, imported_from
+from paxos_ray.durable.code.bindings import (
+    Namespace,
+    assigned_to,
+    count_bindings,
+    formula_of,
+    imported_from,
+)
 from paxos_ray.durable.code.code_reader import ActorCodeReader
 from paxos_ray.durable.code.process_values import reduce_fresh
 from paxos_ray.machines.pickling.applications import Application, is_named
@@ -76,6 +82,10 @@ class TextPacker:
         return self.digest(self._own_parts(migrate))
 
     def _own_parts(self, migrate: Any) -> Any:
+        if (call := self._making_of(migrate)) is not None:  # its values may be secrets
+            function = unwrap(getattr(migrate, "func", getattr(migrate, "__func__", migrate)))
+            text = self._function(function).identity[0][0] if self._has_text(function) else ""
+            return call.identity[0], text
         migrate = unwrap(migrate)
         if isinstance(migrate, partial):
             return self._own_parts(migrate.func), migrate.args, migrate.keywords
@@ -83,8 +93,27 @@ class TextPacker:
             return self._own_parts(migrate.__func__), migrate.__self__
         return self._function(migrate).identity[0] if self._has_text(migrate) else migrate
 
+    def _making_of(self, migrate: Any) -> _Part | None:
+        """The call by which the top of a module of the application has made a migration."""
+        if isinstance(migrate, MethodType):
+            return self._making_of(migrate.__self__) if migrate.__name__ == "__call__" else None
+        if id(migrate) not in self._homes:
+            return None
+        namespace, name = self._homes[id(migrate)]
+        seen = set()
+        while (origin := imported_from(namespace, name)) and origin not in seen:
+            seen.add(origin)
+            namespace, name = vars(origin[0]), origin[1]
+        call = assigned_to(namespace, name)
+        if isinstance(call, ast.Call) and count_bindings(namespace, name) == 1:
+            return self._formula(ast.unparse(call), namespace)
+        return None
+
     def _root(self, migrate: Any) -> Any:
-        """A decorated migration is decorated again in the host."""
+        """A migration that a call or a decorator has made is made again in the host."""
+        if (call := self._making_of(migrate)) is not None:
+            is_method = isinstance(migrate, MethodType)
+            return _call(MethodType, migrate.__func__, call) if is_method else call
         if isinstance(migrate, partial):
             arguments = {"f": self._root(migrate.func), "a": migrate.args, "k": migrate.keywords}
             return self._formula("partial(f, *a, **k)", {}, partial=partial, **arguments)
@@ -208,7 +237,7 @@ class TextPacker:
         if isinstance(value, type):
             return reference if is_deployed and key_of(value) != (module, name) else value
         if self._has_text(value) and not (is_deployed and _is_tied(value, name)):
-            return value
+            return self._root(value)
         is_registry = is_deployed and isinstance(value, list | dict | set) and not value
         if bindings == 1 and not is_registry and (formula := formula_of(namespace, name)):
             return self._formula(formula, namespace)

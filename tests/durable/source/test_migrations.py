@@ -5,7 +5,7 @@ import sys
 
 import pytest
 
-from paxos_ray import InvalidClass, MigrationChanged, MigrationFailed, testing
+from paxos_ray import InvalidClass, MigrationChanged, MigrationFailed, check_runs
 from paxos_ray.machines.pickling import user_modules
 from tests.durable.runs import reaches
 from tests.durable.source.projects import stored_bytes
@@ -122,6 +122,8 @@ def test_it_outlives_its_module_helpers_and_constants(release, project, monkeypa
         "async def change(order, *, key=KEY): order.notes += [len(key)]",
         "@with_key(KEY)\ndef change(order, key): order.notes += [len(key)]",
         "change = functools.partial(lambda s, order: order.notes.append(len(s.key)), settings)",
+        "change = functools.partial(lambda key, order: order.notes.append(len(key)), KEY)",
+        "def make(key): return lambda order: order.notes.append(len(key))\nchange = make(KEY)",
         "def change(order):\n from .config import KEY\n order.notes += [len(KEY)]",
         "class C:\n __n = 0\n def __call__(self, o): o.notes += [LENGTH + self.__n]\nchange = C()",
     ],
@@ -164,6 +166,14 @@ def test_a_group_changes_to_source_or_back_with_it(release, source, rate):
     assert release(4, text, source=source)["b"].read() == [10, "small"]
 
 
+def test_a_callable_object_keeps_its_arguments(release):
+    text = "class Add(set):\n def __call__(self, order): order.notes += self\nchange = Add([%d])"
+    release(2, text % 1)
+    with pytest.raises(MigrationChanged):
+        release(3, text % 2)
+    assert release(3)["a"].read() == [1]
+
+
 def test_going_back_withdraws_it(release):
     assert release(2, noting("RATE"))["a"].read() == [10]
     assert release(1, files={"shop/changes.py": None}, downgrade=True)["b"].read() == []
@@ -175,7 +185,7 @@ def test_a_check_of_runs_tries_it(island, release, project):
     reaches(release(1)["a"].wait.start(), "waiting")
     files = {"shop/changes.py": CHANGES + noting("int(settings.key[:5])")}
     change = project.release(files, "shop.changes").change
-    check = testing.check_runs(island, "orders", sys.modules["shop.orders"].Order, migrate=change)
+    check = check_runs(island.actors("orders"), sys.modules["shop.orders"].Order, migrate=change)
     assert "with base 10: 'first'" in str(check)
 
 
