@@ -161,6 +161,16 @@ def pinned_runs(json: Json = None, versions: int = 50, releases: int = 500) -> N
 
 
 @app.command()
+def source(json: Json = None, modules: int = 500, releases: int = 200, trials: int = 15) -> None:
+    """An application of many `--modules` from source: calls and steps compared with pickled code,
+    the size of a release, and a host's memory after many `--releases`."""
+    from benchmarks.source import measure
+
+    console = Console(file=sys.stdout)  # still prints while the output of Ray is hidden
+    _finish(measure(console, modules, releases, trials), console, json)
+
+
+@app.command()
 def search(json: Json = None, runs: int = 1_000_000, trials: int = 15) -> None:
     """The first page of a search among many `--runs` in a state file, compared with 10,000."""
     from benchmarks.search import measure
