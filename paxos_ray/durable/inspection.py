@@ -326,6 +326,8 @@ class _StandIn(StoredObject, metaclass=_Name):
             self.fields.update(zip(names, state, strict=True))
         else:
             self.values.extend(state if is_sequence else [state])
+        # SQLAlchemy's bookkeeping has the row again, and would crowd out its columns.
+        self.fields.pop("_sa_instance_state", None)
         self._hide()
 
     def _hide(self) -> None:
