@@ -4,6 +4,8 @@ from __future__ import annotations
 
 import os
 import re
+import shutil
+import socket
 import subprocess
 import sys
 from pathlib import Path
@@ -11,6 +13,7 @@ from pathlib import Path
 import pytest
 import ray
 
+import paxos_ray
 from tests.support.lean_node import LEAN_PYTHON
 from tests.support.logged_errors import python_path
 
@@ -156,3 +159,26 @@ def test_the_shop_passes_its_own_tests() -> None:
         timeout=LIMIT_S,
     )
     assert done.returncode == 0, done.stdout + done.stderr
+
+
+@pytest.mark.filterwarnings("ignore::paxos_ray.FewCitizens")
+def test_the_readme_of_the_shop(cluster: str, name: str, tmp_path: Path) -> None:
+    project = shutil.copytree(ROOT / "examples" / "shop", tmp_path / "project")
+    section = (project / "README.md").read_text().partition("## Deploy it")[2]
+    script = "\n".join(re.findall(r"^    (.*)", section, re.MULTILINE))
+    script = script.replace("--env", "--env SHOP_PAYMENTS_URL --env", 1)  # for a free port
+    paxos_ray.launch(name, 1)
+    with socket.create_server(("127.0.0.1", 0)) as unused:
+        url = f"http://127.0.0.1:{unused.getsockname()[1]}"
+    path = f"{Path(sys.executable).parent}:{os.environ['PATH']}"
+    script = "trap 'kill $!' ERR\n" + script.replace(" shop ", f" {name} ")
+    done = subprocess.run(
+        ["timeout", "280", "bash", "-ec", script],  # which also ends the payment server
+        cwd=project,
+        env={**os.environ, "PATH": path, "RAY_ADDRESS": cluster, "SHOP_PAYMENTS_URL": url},
+        capture_output=True,
+        text=True,
+    )
+    assert done.returncode == 0, done.stdout + done.stderr
+    for expected in ["charged ann 100", *re.findall("# (.*)", script)]:
+        assert expected in done.stdout.replace("\t", " ")
