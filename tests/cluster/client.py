@@ -33,23 +33,23 @@ class NoConnection(Exception):
 
 
 class Client:
-    """The test's handle of such a process. Until the process is connected, `waiting` is called
-    repeatedly. Raises `NoConnection`."""
+    """The test's handle of such a process. The command `python` runs Python on its machine. Until
+    the process is connected, `waiting` is called repeatedly. Raises `NoConnection`."""
 
     def __init__(
         self,
         machine: int,
-        inside: list[str],
+        python: list[str],
         environment: dict[str, str],
         ray: str,
         waiting: Callable[[], None],
     ) -> None:
         self.machine = machine
         self._line, theirs = Pipe()
-        command = [sys.executable, "-m", "tests.cluster.client", str(theirs.fileno())]
+        command = ["-m", "tests.cluster.client", str(theirs.fileno())]
         command += [ray, address(machine)]
         self._process = subprocess.Popen(
-            [*inside, *command],
+            [*python, *command],
             env=environment,
             pass_fds=(theirs.fileno(),),
             stdin=subprocess.DEVNULL,

@@ -15,7 +15,8 @@ import signal
 import subprocess
 import sys
 import time
-from collections.abc import Mapping, Sequence
+from collections.abc import Iterator, Mapping, Sequence
+from contextlib import contextmanager
 from pathlib import Path
 from typing import NamedTuple
 
@@ -68,10 +69,12 @@ class Cluster:
     def __init__(self, network: Network) -> None:
         self.network = network
         self.directory = Path("/tmp") / network.identity
+        self.python = sys.executable
         self.clients: list[Client] = []
         self._started: dict[int, subprocess.Popen[bytes]] = {}
         self._storage: subprocess.Popen[bytes] | None = None
         self._kinds: dict[int, NodeKind] = {}  # of the machines that a test has changed
+        self._is_replaced = False
 
     @classmethod
     def up(cls, nodes: int, more: Mapping[str, str] | None = None) -> Cluster:
@@ -157,7 +160,7 @@ class Cluster:
         mounts = f"{binds} && mount -t tmpfs tmpfs /dev/shm"
         shell = ["sh", "-c", mounts + ' && exec "$@"', "sh"]
         environment = self.environment
-        if machine == HEAD and not environment.keys() & ON_DISK.keys():
+        if machine == HEAD and not self._is_replaced and not environment.keys() & ON_DISK.keys():
             environment.update(storage.environment(self.directory))
         with (place / "log").open("wb") as log:
             started = subprocess.Popen(
@@ -189,6 +192,25 @@ class Cluster:
                 self._kinds[machine] = kind
                 self.start(machine)
         self.await_nodes([machine for machine in self.machines if self._runs(machine)])
+
+    @contextmanager
+    def replaced(self, nodes: int, python: str) -> Iterator[None]:
+        """A context with a new Ray on this `python`, which knows nothing of the present one. After
+        it, all machines are dead until `restore`."""
+        for machine in self.machines:
+            self.kill(machine)
+        self.python = python
+        self._is_replaced = True
+        try:
+            for machine in range(nodes + 1):
+                self.start(machine)
+            self.await_nodes(range(nodes + 1))
+            yield
+        finally:
+            self.python = sys.executable
+            self._is_replaced = False
+            for machine in self.machines:
+                self.kill(machine)
 
     def freeze(self, machine: int) -> None:
         """Suspend all processes of that machine until `thaw`."""
@@ -260,7 +282,7 @@ class Cluster:
             try:
                 client = Client(
                     machine,
-                    self.inside(machine),
+                    [*self.inside(machine), self.python],
                     self.environment,
                     self.address,
                     lambda: self._start_again(machine),
@@ -306,7 +328,7 @@ class Cluster:
         return dict(json.loads(kept.read_text())) if kept.exists() else {}
 
     def _ray(self) -> list[str]:
-        return [sys.executable, "-m", "ray.scripts.scripts"]
+        return [self.python, "-m", "ray.scripts.scripts"]
 
 
 def living_addresses() -> list[str]:

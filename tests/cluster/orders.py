@@ -1,0 +1,67 @@
+"""What `test_shop.py` does with `examples/shop`, in a client that lacks its code."""
+
+from __future__ import annotations
+
+import os
+import signal
+import sys
+from contextlib import suppress
+from importlib.util import find_spec
+from typing import Any
+
+import ray
+
+import paxos_ray
+from tests.support.soon import until
+
+
+def _orders(island: str) -> Any:
+    return paxos_ray.attach(island).actors("orders")
+
+
+def has_application() -> bool:
+    """Whether this process or a worker of Ray could import the shop."""
+    return bool(find_spec("shop") or ray.get(ray.remote(lambda: find_spec("shop")).remote()))
+
+
+def python_of_workers() -> tuple[int, int]:
+    return ray.get(ray.remote(lambda: sys.version_info[:2]).remote())
+
+
+def place(island: str, customer: str, count: int = 1) -> str:
+    """Order ropes, and return the quote."""
+    run = _orders(island)[customer].place.options(run_id="order").start("rope", count)
+    return next(run.follow()).value
+
+
+def approve(island: str, customer: str) -> None:
+    _orders(island).run(customer, "order").signal("approval", True)
+
+
+def outcome(island: str, customer: str) -> int | str:
+    """The cents that the order has billed, or its error."""
+    run = _orders(island).run(customer, "order")
+    until(lambda: run.status().state in ("completed", "failed", "paused"), run.status)
+    return run.status().error or run.result()
+
+
+def attributes(island: str, customer: str) -> dict[str, Any]:
+    """The attributes of an actor, once the current code has loaded and stored it."""
+    run = _orders(island)[customer].place.start("rope", 1)
+    run.signal("approval", False)
+    run.result()
+    return _orders(island).inspect(customer).attributes
+
+
+def kill_hosts(island: str) -> None:
+    for host in _orders(island).status().hosts:
+        if host.pid is not None:
+            with suppress(ProcessLookupError):
+                os.kill(host.pid, signal.SIGKILL)
+
+
+def address_of_host(island: str) -> str:
+    """The address of a node that has a host."""
+    hosts = until(lambda: [host for host in _orders(island).status().hosts if host.node_id])
+    (node,) = (node for node in ray.nodes() if node["NodeID"] == hosts[0].node_id)
+    return node["NodeManagerAddress"]
