@@ -26,7 +26,7 @@ from paxos_ray.machines.pickling.by_value import (
 from paxos_ray.machines.pickling.changed_classes import FieldMatcher
 from paxos_ray.machines.pickling.converted import reduce_converted
 from paxos_ray.machines.pickling.layouts import OUTLINE_START
-from paxos_ray.machines.pickling.outlines import is_stand_in
+from paxos_ray.machines.pickling.outlines import error_stand_in, is_outline, is_stand_in
 
 _OUTLINE = re.compile(re.escape(OUTLINE_START))  # a memoryview has no `find`
 
@@ -66,6 +66,8 @@ class AnswerLoader:
 
     def _find(self, key: Key, packed: bytes) -> type:
         cls = self._code.find_class(key) or self._others.get(key)
+        if cls is None and is_outline(packed):
+            cls = error_stand_in(packed, self._code.find_class)
         if cls is None:
             load = partial(load_class, known=self._code.known_class)
             with using(None):

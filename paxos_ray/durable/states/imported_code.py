@@ -21,7 +21,7 @@ from paxos_ray.durable.states.loaded_code import LoadedCode
 from paxos_ray.durable.states.state_pickling import has_finalizer
 from paxos_ray.machines.pickling.by_value import Catalogue, Key, key_of, load_class, unpack
 from paxos_ray.machines.pickling.layouts import Layout, layout_of
-from paxos_ray.machines.pickling.outlines import is_outline
+from paxos_ray.machines.pickling.outlines import error_stand_in, is_outline
 
 
 class ImportedCode(LoadedCode):
@@ -68,7 +68,8 @@ class ImportedCode(LoadedCode):
 
     @override
     def has_namesake(self, cls: type) -> bool:
-        return False
+        is_local = "<locals>" in cls.__qualname__ and self._application.owns(cls.__module__)
+        return is_local and self.known_class(key_of(cls)) is not cls
 
     @override
     def reduce_for_step(self, value: Any) -> None:
@@ -89,6 +90,8 @@ class ImportedCode(LoadedCode):
         cls = self._classes.get(key) or self.known_class(key)
         if cls is None and (module == "__main__" or not packed):
             cls = self.find_class((self._module, name))  # the group has begun as a script
+        if cls is None and is_outline(packed):
+            cls = error_stand_in(packed, self.find_class)
         if cls is not None:
             return cls
         if not packed or (is_outline(packed) and self._application.owns(module)):

@@ -44,7 +44,7 @@ from paxos_ray.machines.pickling.by_value import (
     key_of,
 )
 from paxos_ray.machines.pickling.layouts import Layout
-from paxos_ray.machines.pickling.outlines import is_outline, is_stand_in
+from paxos_ray.machines.pickling.outlines import error_stand_in, is_outline, is_stand_in
 from paxos_ray.machines.pickling.structural_digest import examine_class
 
 
@@ -150,7 +150,7 @@ class PickledCode(LoadedCode):
             return cls
         cls = self._table.find(key)
         if cls is None and is_outline(packed):
-            return self._class_for_outline(key, packed)
+            return error_stand_in(packed, self.find_class) or self._class_for_outline(key, packed)
         if cls is None and not packed:
             raise LookupError(
                 f"the module of {self._deployment['class']} no longer has the class {name}, which "

@@ -104,7 +104,19 @@ def current_application() -> Application | None:
 
 def member_of(module: ModuleType | None, qualname: str) -> Any:
     """The member of a module with this qualified name; None if there is none."""
-    return reduce(lambda owner, name: getattr(owner, name, None), qualname.split("."), module)
+    member = reduce(lambda owner, name: getattr(owner, name, None), qualname.split("."), module)
+    return _generated_class(module, qualname) if member is None and module else member
+
+
+def _generated_class(module: ModuleType, qualname: str) -> type | None:
+    """The only class of this name that a module has under another name, as from a factory; or
+    that pydantic has made from one of its generic models, as for `Page[int]`."""
+    values = list(vars(module).values())
+    if isinstance(generic := vars(module).get(qualname.partition("[")[0]), type):
+        values += type.__subclasses__(generic)
+    classes = (each for each in values if issubclass(type(each), type))
+    found = {c for c in classes if c.__qualname__ == qualname and c.__module__ == module.__name__}
+    return found.pop() if len(found) == 1 else None
 
 
 def is_named(value: Any) -> bool:

@@ -52,7 +52,14 @@ from paxos_ray.machines.pickling.class_loader import was_sent as was_sent
 from paxos_ray.machines.pickling.code_observers import observed
 from paxos_ray.machines.pickling.fingerprint import fingerprint
 from paxos_ray.machines.pickling.host_packer import host_packer_of
-from paxos_ray.machines.pickling.outlines import is_outline, is_stand_in, outline_of
+from paxos_ray.machines.pickling.outlines import (
+    error_stand_in,
+    generic_model,
+    generic_parts,
+    is_outline,
+    is_stand_in,
+    outline_of,
+)
 from paxos_ray.machines.pickling.user_modules import is_user_module
 from paxos_ray.released_names import keep_names
 
@@ -396,18 +403,24 @@ def code_in_pickles(value: Any, known: Catalogue | None) -> bytes:
 def _code_of(cls: type, known: Catalogue | None) -> bytes | None:
     """The last argument of `resolve` for a class; None for one that is installed."""
     application = _application_for(cls, known)
-    if application is not None and application.owns(cls.__module__):
-        return (
-            outline_of(cls) if is_named(cls) or is_stand_in(cls) else _pack_using(cls, application)
-        )
     if is_stand_in(cls):
-        return outline_of(cls)
+        return outline_of(cls, pack)
+    if application is not None and application.owns(cls.__module__):
+        return _outline_in(application, cls) or _pack_using(cls, application)
     if not _is_sent_by_value(cls):
         return None
     # Release 0.2 does not know an object's own classes if their package is installed.
     if known is not None and cls in known and is_user_module(cls.__module__):
         return b""
     return pack_class(cls) if application is None else _pack_using(cls, application)
+
+
+def _outline_in(application: Application, cls: type) -> bytes | None:
+    """The outline of a class of this application; None if a reader could not find the class."""
+    parts = generic_parts(cls)
+    if not is_named(parts[0] if parts else cls):
+        return None
+    return outline_of(cls, lambda value: pack(value, Catalogue({}, application)))
 
 
 def _application_for(value: Any, known: Catalogue | None) -> Application | None:
@@ -442,8 +455,9 @@ def _reduce_in(application: Application, value: Any) -> tuple[Any, ...] | None:
         return by_name.reduce_code(value)
     if type(value) in by_name.KINDS:
         return by_name.reduce_by_name(value, application.owns)
-    if isinstance(value, type) and application.owns(value.__module__) and is_named(value):
-        return resolve, (*key_of(value), outline_of(value))
+    if isinstance(value, type) and application.owns(value.__module__):
+        if outline := _outline_in(application, value):
+            return resolve, (*key_of(value), outline)
     return None
 
 
@@ -541,6 +555,10 @@ def resolve(module: str, name: str, packed: bytes) -> type:
     its name."""
     key = (module, name)
     catalogue = _catalogue.get()
+    if "[" in name and is_outline(packed):
+        is_pickled = catalogue is not None and not catalogue.application and catalogue.get(key)
+        if not is_pickled and (model := generic_model(packed)) is not None:
+            return model
     if catalogue is not None:
         return catalogue.find(key, packed)
     return class_of_caller(key, packed, pickle.loads)
@@ -550,7 +568,7 @@ def class_of_caller(key: Key, packed: bytes, load: Callable[[bytes], type]) -> t
     """As `resolve` without a catalogue. `load` makes the packed class."""
     module, name = key
     if is_outline(packed):
-        return _class_for_outline(key, packed)
+        return _class_in_use(key) or error_stand_in(packed, _class_in_use) or pickle.loads(packed)
     local: Any = sys.modules.get(module)
     if local is None and not is_user_module(module):
         with suppress(ImportError):  # it is installed, and its class may be needed later
@@ -564,16 +582,15 @@ def class_of_caller(key: Key, packed: bytes, load: Callable[[bytes], type]) -> t
     return _caller_classes[key]
 
 
-def _class_for_outline(key: Key, packed: bytes) -> type:
-    """The class of this name if the process uses its package, else a stand-in. So a command never
+def _class_in_use(key: Key) -> type | None:
+    """The class of this name if the process uses its package, else None. So a command never
     runs an application only because that is installed."""
     module, name = key
     with suppress(Exception):  # an import can raise anything
         is_in_use = module.partition(".")[0] in sys.modules or current_application()
         if is_in_use and isinstance(cls := by_name.named_member(module, name), type):
             return cls
-    stand_in: type = pickle.loads(packed)
-    return stand_in
+    return None
 
 
 def _same_class(arrived_class: type) -> type:
