@@ -12,9 +12,16 @@ from collections.abc import Iterable, Mapping
 from hashlib import blake2b
 from typing import Final
 
-from paxos_ray.durable.data.deployment_fields import INSTALLED_PART, Code, Deployment, Parts
+from paxos_ray.durable.data.deployment_fields import (
+    INSTALLED_PART,
+    Code,
+    Deployment,
+    Parts,
+    source_of,
+)
 
 _SUFFIX: Final = "+"
+_MAX_SELECTIONS: Final = 4
 
 
 def version_of(current: Deployment, fingerprints: list[str], parts: Parts) -> str:
@@ -57,6 +64,10 @@ def with_code(current: Deployment, code: Code) -> Deployment:
     new: Deployment = {**current, **code}
     earlier = [each for each in current.get("outlines", []) if each not in code["outlines"]]
     new["outlines"] = earlier + code["outlines"]
+    if (source := source_of(code)) is not None:
+        selection = [source.include, source.exclude]
+        others = [each for each in current.get("selections", []) if each != selection]
+        new["selections"] = [*others, selection][-_MAX_SELECTIONS:]
     version = code["fingerprint"]
     recorded = current.get("parts by version", {})
     parts = code["parts"]

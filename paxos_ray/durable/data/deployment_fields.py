@@ -35,6 +35,7 @@ _Versions = TypedDict(
         "related to": str,  # the version that `related`, `imports` and `parts` are of
         # The `INSTALLED_PART` of each version that a release before 0.14 has deployed without it.
         "installed": "dict[str, Parts]",
+        "selections": "list[list[list[str]]]",  # the `include` and `exclude` of the latest sources
     },
     total=False,
 )

@@ -9,11 +9,12 @@ from typing import Any, NamedTuple
 from paxos_ray.client import feature_level
 from paxos_ray.client.client import Client
 from paxos_ray.durable.code import deployment
-from paxos_ray.durable.data.deployment_fields import Code, Deployment, source_of
+from paxos_ray.durable.data.deployment_fields import Code, Deployment, SourceRecord, source_of
 from paxos_ray.durable.source.describing import describe_source
 from paxos_ray.durable.source.options import Source
 from paxos_ray.durable.source.pieces import SourceFiles
 from paxos_ray.durable.source.selection import has_source, select_files
+from paxos_ray.durable.source.transfer import list_files
 from paxos_ray.machines.errors import InvalidClass, TooLarge
 from paxos_ray.machines.level import Feature
 from paxos_ray.wire.errors import InvalidArgument, UpgradeNeeded
@@ -54,6 +55,8 @@ class CodeChoice(NamedTuple):
         stored = Source(record.include, record.exclude, record.shared) if record else Source()
         if source is False:
             return self._by_value()
+        if record and not isinstance(source, Source) and (old := self._replaced_source(record)):
+            return old
         if source is not None:
             return self._from_source(stored if source is True else source)
         return self._as_before(stored) if record else self._by_value(may_use_source=True)
@@ -95,6 +98,22 @@ class CodeChoice(NamedTuple):
             return replaced
         log.warning(_CHOSEN, self.name, "as before")
         return described
+
+    def _replaced_source(self, current: SourceRecord) -> Described | None:
+        """The code, if the group has had it with another choice of files. With the present choice,
+        an old program would pass for a new release."""
+        assert self.current is not None
+        for include, exclude in self.current.get("selections", [])[:-1]:
+            with suppress(InvalidArgument, InvalidClass, TooLarge):
+                files = select_files(self.cls, Source(include, exclude), warns=False)
+                options = Source(include, exclude, current.shared)
+                code = describe_source(self.cls, self.args, self.kwargs, options, files)
+                if code["fingerprint"] in self.current["former"]:
+                    # A new release may differ only in files that the earlier choice leaves out.
+                    deployed = list_files(self.client, self.name, current.digest)
+                    if any(deployed.get(name, own) != own for name, own in files.digests.items()):
+                        return Described(code, files)
+        return None
 
     def _replaced_pickle(self) -> Described | None:
         """The pickled code, if the group has had it before."""

@@ -50,9 +50,13 @@ def describe_source(
     check_size(name, len(arguments))
     outline = _digest_of(files.digest, module, name)
     fingerprint = _digest_of(outline, digest)
+    description = describe_methods(cls, fingerprint)
+    for _, defaults in description["signatures"].values():
+        for parameter in [each for each in defaults if _may_be_secret(defaults[each], files)]:
+            del defaults[parameter]
     note_own(record)
     return {
-        **describe_methods(cls, fingerprint),
+        **description,
         "source": {fingerprint: tuple(record)},
         "arguments": arguments,
         "ray_actors": list(reader.ray_actors),
@@ -66,6 +70,12 @@ def describe_source(
         "parts": {},
         "names": [],
     }
+
+
+def _may_be_secret(default: object, files: SourceFiles) -> bool:
+    """Whether the default of a parameter is a string that is written in none of the files."""
+    text = default.encode(errors="replace") if isinstance(default, str) else default
+    return isinstance(text, bytes) and not any(text in each for each in files.contents.values())
 
 
 def _digest_of(*texts: str) -> str:

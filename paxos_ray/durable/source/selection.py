@@ -29,7 +29,7 @@ def has_source(cls: type) -> bool:
     return _why_no_source(cls) is None
 
 
-def select_files(cls: type, options: Source) -> SourceFiles:
+def select_files(cls: type, options: Source, *, warns: bool = True) -> SourceFiles:
     """The files that `Source` describes. Raises `InvalidClass`, `InvalidArgument`, `TooLarge`."""
     if (reason := _why_no_source(cls)) is not None:
         raise InvalidClass(f"{cls.__qualname__} cannot be deployed from source: {reason}")
@@ -43,7 +43,8 @@ def select_files(cls: type, options: Source) -> SourceFiles:
             f"a file of {cls.__qualname__} cannot be read: {error}. If hosts do not need it, leave "
             "it out with source=Source(exclude=[...])"
         ) from None
-    if left_out := sorted(selection.search.left_out - files.contents.keys()):
+    left_out = sorted(selection.search.left_out - files.contents.keys())
+    if left_out and warns:
         log.warning(
             "%s is deployed without these databases, possible secrets, or links that lead outside: "
             "%.1000s. Name such a file in Source(include=[...]) to store it in the island, or in "

@@ -99,6 +99,7 @@ class _HostedCode:
         self._copies: dict[object, _Copy] = {}
         self._bridge = bridge
         self._methods: dict[str, Any] = {}
+        self._imported: dict[str, Any] = {}  # the members behind the methods, for code from source
         self._is_earlier = False
 
     def note_loaded(self, packed: bytes, objects: Mapping[int, Any]) -> None:
@@ -126,11 +127,17 @@ class _HostedCode:
         """Apply the first patches, now that the runner has examined its code."""
         self._bridge.actor_class = runner.code.cls
         self._methods = runner.code.functions
+        if runner.application is not None:
+            self._imported = dict.fromkeys(runner.deployment["methods"]) | self._methods
         self._is_earlier = runner.deployment.get("is_earlier", False)
         self.apply()
 
     def apply(self) -> None:
         """Follow the variables that have changed since the last call."""
+        for name, before in self._imported.items():
+            if (member := getattr_static(self._bridge.actor_class, name, before)) is not before:
+                self._imported[name] = member
+                self._methods[name] = _as_function(member)
         for copy in self._copies.values():
             live = copy.original.live.copy()
             seen = copy.seen

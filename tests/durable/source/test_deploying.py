@@ -99,6 +99,17 @@ def test_the_mock_of_a_test_is_called(island, project, is_early):
     assert orders.status().version == 1
 
 
+@pytest.mark.parametrize("autospec", [None, True])
+def test_a_mock_of_the_actors_own_method_is_called(island, project, autospec):
+    shop = project.release({"shop/orders.py": "class Order:\n def pay(self): return 'real'"})
+    order = island.actors("orders", shop.Order, source=True)[1]
+    with mock.patch.object(shop.Order, "pay", return_value="mock", autospec=autospec):
+        assert order.pay() == "mock"
+        island.kill_hosts()
+        assert order.pay() == "mock"
+    assert order.pay() == "real"
+
+
 SECRETS = """
 import collections, dataclasses, os, paxos_ray
 from paxos_ray import context, step
@@ -134,7 +145,7 @@ class Order:
         self.counts = collections.defaultdict(lambda: len(KEY))
         self.function = local
 
-    def note(self, item):
+    def note(self, item, key=KEY):
         self.item = item
         return self.counts[len(self.counts)], self.items[1].sign()
 
@@ -262,6 +273,22 @@ def test_an_old_program_does_not_put_its_code_back(island, project, first_way, c
     assert through_a_kill(island, orders[1].place.start()) == 2
     island.actors("orders", old, source=first_way, downgrade=True)
     assert through_a_kill(island, orders[1].place.start()) == 1
+
+
+@pytest.mark.parametrize("options", [Source(exclude="*.txt"), Source(include="new.yaml")])
+def test_an_old_program_is_known_after_the_choice_of_files_has_changed(island, project, options):
+    project.write({"shop/notes.txt": "", "new.yaml": ""})
+    island.actors("orders", one_step(project, 1).Order, source=True)
+    island.actors("orders", one_step(project, 2).Order, source=options)
+    project.write({"new.yaml": None})
+    assert island.actors("orders", one_step(project, 1).Order, source=True).status().version == 2
+
+
+def test_a_change_of_only_an_included_file_is_a_release(island, project):
+    for version, source in enumerate([True, Source(include="new.yaml"), True], 1):
+        project.write({"new.yaml": str(version)})
+        orders = island.actors("orders", one_step(project, 1).Order, source=source)
+        assert orders.status().version == version
 
 
 def test_a_group_keeps_its_choice_of_files(island, project):
