@@ -174,7 +174,7 @@ def check_size(name: str, size: int) -> None:
         raise TooLarge(
             f"{name} has {size:,} bytes with its global variables and "
             f"arguments, and the limit is {MESSAGE_BYTES:,}: load large values in a method that is "
-            "marked with @paxos_ray.transient"
+            "marked with @paxos_ray.transient, or at the top of a module with source=True"
         )
 
 

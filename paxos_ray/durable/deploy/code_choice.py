@@ -11,12 +11,14 @@ from paxos_ray.client.client import Client
 from paxos_ray.durable.code import deployment
 from paxos_ray.durable.data.deployment_fields import Code, Deployment, SourceRecord, source_of
 from paxos_ray.durable.source.describing import describe_source
+from paxos_ray.durable.source.loading import note_own
 from paxos_ray.durable.source.options import Source
 from paxos_ray.durable.source.pieces import SourceFiles
 from paxos_ray.durable.source.selection import has_source, select_files
 from paxos_ray.durable.source.transfer import list_files
 from paxos_ray.machines.errors import InvalidClass, TooLarge
 from paxos_ray.machines.level import Feature
+from paxos_ray.machines.pickling.applications import current_application
 from paxos_ray.wire.errors import InvalidArgument, UpgradeNeeded
 
 log = logging.getLogger("paxos_ray")
@@ -51,6 +53,12 @@ class CodeChoice(NamedTuple):
 
     def describe(self, source: bool | Source | None) -> Described:
         """The code for this value of the option. Raises the errors of `Island.actors`."""
+        described = self._choose(source)
+        if (record := source_of(described.code)) is not None:
+            note_own(self.name, record)
+        return described
+
+    def _choose(self, source: bool | Source | None) -> Described:
         record = None if self.current is None else source_of(self.current)
         stored = Source(record.include, record.exclude, record.shared) if record else Source()
         if source is False:
@@ -59,6 +67,9 @@ class CodeChoice(NamedTuple):
             return old
         if source is not None:
             return self._from_source(stored if source is True else source)
+        running = current_application()
+        if self.current is None and running and running.owns(self.cls.__module__):
+            return self._from_source(stored)  # a pickle would store the application's variables
         return self._as_before(stored) if record else self._by_value(may_use_source=True)
 
     def _by_value(self, may_use_source: bool = False) -> Described:

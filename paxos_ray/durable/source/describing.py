@@ -13,7 +13,6 @@ from paxos_ray.durable.code.deployment import (
     reduce_argument,
 )
 from paxos_ray.durable.data.deployment_fields import Code, SourceRecord
-from paxos_ray.durable.source.loading import note_own
 from paxos_ray.durable.source.options import Source
 from paxos_ray.durable.source.pieces import SourceFiles
 from paxos_ray.machines.classes.deployed_class import PYTHON
@@ -54,7 +53,6 @@ def describe_source(
     for _, defaults in description["signatures"].values():
         for parameter in [each for each in defaults if _may_be_secret(defaults[each], files)]:
             del defaults[parameter]
-    note_own(record)
     return {
         **description,
         "source": {fingerprint: tuple(record)},

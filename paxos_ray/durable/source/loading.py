@@ -33,13 +33,14 @@ class _Deployed(NamedTuple):
 
 
 _loop_for_imports = cache(asyncio.new_event_loop)
-_deployed: dict[tuple[str, str], _Deployed] = {}  # by the names of their classes
+_deployed: dict[tuple[str, str, str], _Deployed] = {}  # by group, module and class
 
 
-def note_own(record: SourceRecord) -> None:
+def note_own(group: str, record: SourceRecord) -> None:
     """This program has imported the files of this record. So its test islands and its checks of
     runs use its own modules, with their mocks."""
-    _deployed[record.module, record.qualname] = _Deployed(record.digest, sys.modules[record.module])
+    module = sys.modules[record.module]
+    _deployed[group, record.module, record.qualname] = _Deployed(record.digest, module)
 
 
 def install(client: Client, group: str, record: SourceRecord) -> None:
@@ -97,7 +98,7 @@ def _application_of(client: Client, group: str, record: SourceRecord) -> Applica
     if isinstance(main, MainVersion) and main.record.digest == record.digest:
         return main
     imported = record.digest, sys.modules.get(record.module)
-    if _deployed.get((record.module, record.qualname)) == imported:
+    if _deployed.get((group, record.module, record.qualname)) == imported:
         return Application(record.packages)
     return VersionBeside.of(record, partial(_unpack, client, group, record))
 

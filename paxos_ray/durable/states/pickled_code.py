@@ -71,7 +71,8 @@ class PickledCode(LoadedCode):
                 self.cls = self._table.load(deployment["code"], self._ids)
                 own = self._load_other_classes()
         except BaseException as error:  # noqa: BLE001 - unpickling can raise anything
-            raise InvalidClass(f"{name} cannot be loaded: {format_error(error)}") from None
+            advice = "" if label else ". If a global variable is the cause, deploy with source=True"
+            raise InvalidClass(f"{name} cannot be loaded: {format_error(error)}{advice}") from None
         self.catalogue = Catalogue(own)
         self.catalogue.find_successor = self._present_class
         self._by_last_name = {name: cls for (_, name), cls in own.items()}

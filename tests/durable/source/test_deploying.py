@@ -99,6 +99,16 @@ def test_the_mock_of_a_test_is_called(island, project, is_early):
     assert orders.status().version == 1
 
 
+def test_a_mock_reaches_a_group_whose_class_has_other_files_in_another(island, project):
+    shop = one_step(project, "charge()", "def charge(): raise AssertionError")
+    orders = island.actors("orders", shop.Order, source=True)
+    (project.folder / "shop/notes.txt").touch()
+    island.actors("others", shop.Order, source=True)
+    island.kill_hosts()
+    with mock.patch("shop.orders.charge", return_value="paid"):
+        assert through_a_kill(island, orders[1].place.start()) == "paid"
+
+
 @pytest.mark.parametrize("autospec", [None, True])
 def test_a_mock_of_the_actors_own_method_is_called(island, project, autospec):
     shop = project.release({"shop/orders.py": "class Order:\n def pay(self): return 'real'"})
@@ -186,6 +196,27 @@ def test_no_stored_value_has_a_global_variable(island, project, monkeypatch):
     assert order.note(Special()) == (9, 9)
     assert b"Declined" in stored_bytes(island)
     assert b"sk-secret" not in stored_bytes(island)
+
+
+def test_an_application_deploys_its_new_groups_from_source(island, project, monkeypatch):
+    monkeypatch.setenv("SHOP_KEY", "sk-secret")
+    top = "import os\nKEY = os.environ['SHOP_KEY']\nclass Mail:\n def sign(self): return len(KEY)"
+    shop = one_step(project, "paxos_ray.context().island.actors('mail', Mail)[1].sign()", top)
+    run = island.actors("orders", shop.Order, source=True)[1].place.start()
+    assert through_a_kill(island, run) == 9
+    assert b"sk-secret" not in stored_bytes(island)
+
+
+@pytest.mark.parametrize(
+    "top",
+    ["it = bytes(5 << 20)", "import httpx; it = httpx.HTTPStatusError('', request=0, response=0)"],
+)
+def test_a_pickle_that_is_too_large_or_does_not_load_names_the_option(island, project, top):
+    shop = one_step(project, "id(it)", top)
+    with pytest.raises((InvalidClass, paxos_ray.TooLarge), match="source=True"):
+        island.actors("orders", shop.Order)
+    run = island.actors("orders", shop.Order, source=True)[1].place.start()
+    assert through_a_kill(island, run) == id(shop.it)
 
 
 def test_only_files_and_arguments_make_a_version(island, project, monkeypatch):
