@@ -33,6 +33,7 @@ class _Deployed(NamedTuple):
 
 
 _loop_for_imports = cache(asyncio.new_event_loop)
+_loop_lock = threading.Lock()  # a second loop would be dropped without being closed
 _deployed: dict[tuple[str, str, str], _Deployed] = {}  # by group, module and class
 
 
@@ -90,7 +91,8 @@ def _provide_event_loop() -> None:
         try:
             asyncio.get_event_loop()
         except RuntimeError:
-            asyncio.set_event_loop(_loop_for_imports())
+            with _loop_lock:
+                asyncio.set_event_loop(_loop_for_imports())
 
 
 def _application_of(client: Client, group: str, record: SourceRecord) -> Application:

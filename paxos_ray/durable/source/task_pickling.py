@@ -8,6 +8,7 @@ from __future__ import annotations
 
 import sys
 from contextlib import suppress
+from operator import getitem
 from types import CellType, CodeType, FunctionType, ModuleType
 from typing import Any
 
@@ -16,6 +17,7 @@ from paxos_ray.durable.source.modules import version_beside, version_of_module
 from paxos_ray.machines.context import current_context
 from paxos_ray.machines.pickling.applications import member_of, with_ordinary_names
 from paxos_ray.machines.pickling.by_name import KINDS, named_member, reduce_by_name
+from paxos_ray.machines.pickling.outlines import generic_parts
 
 
 def reduce_for_task(value: Any) -> tuple[Any, ...] | None:
@@ -25,6 +27,8 @@ def reduce_for_task(value: Any) -> tuple[Any, ...] | None:
         return None
     module = value.__name__ if kind is ModuleType else getattr(value, "__module__", "")
     if version := version_of_module(module):
+        if issubclass(kind, type) and (parts := generic_parts(value)):
+            return getitem, parts  # the reader may not have made this model yet
         qualname = "" if kind is ModuleType else getattr(value, "__qualname__", "?")
         if not qualname or _plain(member_of(sys.modules.get(module), qualname)) is value:
             return member_in_version, (version.id, with_ordinary_names(module), qualname)

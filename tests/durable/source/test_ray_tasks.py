@@ -22,13 +22,17 @@ WORK = """
     import multiprocessing, os, subprocess, sys, tempfile, threading
     from concurrent.futures import ThreadPoolExecutor
     from dataclasses import dataclass
-    import ray
+    from typing import Generic, TypeVar
+    import pydantic, ray
 
     lock = threading.Lock()  # it cannot be pickled
 
     @dataclass
     class Quote:
         price: int = 0
+
+    class Page(pydantic.BaseModel, Generic[TypeVar("T")]):
+        pass
 
     class Refused(Exception):
         pass
@@ -80,6 +84,7 @@ WORK = """
         return price(ray.get(clerk.ask.remote(Quote())))
 
     async def awaited():
+        assert type(await ray.remote(lambda page: page).remote(Page[Quote]())) is Page[Quote]
         try:
             await refuse.remote()
         except Refused:
