@@ -74,8 +74,9 @@ class StateLoader(FieldMatcher):
         return super()._find_class(module, name)
 
     def _deployed_member(self, module: str, name: str = "") -> Any:
-        """For pickled code that has followed code from source."""
-        return self._find_function((module, name)) or named_member(module, name)
+        """For pickled code that has followed code from source. It may be a script."""
+        function = self._find_function((module, name)) or self._find_function(("__main__", name))
+        return function or named_member(module, name)
 
     def _make_function(self, make: Any, code: CodeType, namespace: Any, *rest: Any) -> Any:
         known = self._find_function((namespace.get("__name__"), code.co_qualname))

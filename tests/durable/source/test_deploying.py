@@ -1,6 +1,8 @@
 """An application deploys as it is: its modules run, and their variables are not stored."""
 
 import pickle
+import sys
+from types import ModuleType
 from unittest import mock
 
 import pytest
@@ -275,6 +277,16 @@ def test_states_and_runs_get_the_new_classes(island, project, ways):
     island.actors("carts", second.Cart, source=ways[1])
     assert carts[1].read() == 2
     assert through_a_kill(island, run) == (True, 2)
+
+
+def test_a_group_goes_back_to_the_script_that_began_it(island, project, monkeypatch):
+    monkeypatch.setitem(sys.modules, "__main__", script := ModuleType("__main__"))
+    exec(CART.format("small", "large", 1), vars(script))
+    assert island.actors("carts", script.Cart)[1].read() == 1
+    shop = project.release({"shop/orders.py": CART.format("large", "small", 2)})
+    assert island.actors("carts", shop.Cart, source=True)[1].read() == 2
+    project.remove()
+    assert island.actors("carts", script.Cart, downgrade=True)[1].read() == 1
 
 
 def test_a_moved_class_needs_its_old_name(island, project):
