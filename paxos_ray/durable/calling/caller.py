@@ -8,7 +8,6 @@ import pickle
 import secrets
 from collections import deque
 from collections.abc import Iterator, Mapping
-from contextlib import suppress
 from dataclasses import replace
 from functools import partial
 from typing import Any
@@ -34,19 +33,21 @@ from paxos_ray.durable.data.protocol import (
     Request,
     decode_reply,
 )
-from paxos_ray.handles.messages import TIMEOUT_S
 from paxos_ray.machines.actors.schema.run_rows import FAILED, RunRecord
 from paxos_ray.machines.context import current_context
-from paxos_ray.machines.errors import UnknownObject, WrongKind
 from paxos_ray.machines.pickling.applications import Application
 from paxos_ray.machines.pickling.by_value import Catalogue
-from paxos_ray.retry import spawn
+from paxos_ray.retry import Deadline, spawn
+from paxos_ray.wire.errors import PaxosError
 
 CHECK_INTERVAL_S = 0.05
 """How often unanswered calls are checked."""
 
 SUPERVISE_INTERVAL_S = 5.0
 """While calls have no host, the coordinator is reminded of the actors at this interval."""
+
+SOURCE_TIMEOUT_S = 10.0
+"""How long a process that was passed a handle waits to learn whether its group has source."""
 
 
 class ActorCaller:
@@ -59,7 +60,8 @@ class ActorCaller:
         """The methods that have `query(waits=False)`, once they are known."""
         self.workflows: frozenset[str] = frozenset()
         """Likewise, the workflows."""
-        self._source_fields: Mapping[str, Any] | None = None  # while `about` is unknown
+        self._source_read: Response[Mapping[str, Any]] | None = None  # while `about` is unknown
+        self._source_deadline = Deadline(0)
         self._client = client
         self._name = name
         self._loop = shared_loop()
@@ -87,13 +89,23 @@ class ActorCaller:
         client = self._client
         is_callback = in_event_loop() and asyncio.get_running_loop() is self._loop
         may_ask = not (client.is_in_host or is_callback or current_context.get())
-        if may_ask and not (self.about or self._source_fields):
-            with suppress(UnknownObject, WrongKind):  # the call itself deals with that
-                query = self._name, "actors.deployment", (["source", "fingerprint"],)
-                self._source_fields = client.read(query).result(TIMEOUT_S)
-        fields = self.about or self._source_fields
+        fields = self.about or (self._read_source() if may_ask else None)
         source = source_of(fields) if fields else None
         return None if source is None else Catalogue({}, Application(source.packages))
+
+    def _read_source(self) -> Mapping[str, Any] | None:
+        """The fields that `source_of` needs. An outage fails no call, and delays only the first."""
+        read = self._source_read
+        try:
+            if read is None:
+                query = self._name, "actors.deployment", (["source", "fingerprint"],)
+                self._source_deadline = Deadline(SOURCE_TIMEOUT_S)
+                read = self._source_read = self._client.read(query, SOURCE_TIMEOUT_S)
+            return read.result(self._source_deadline.left_s())
+        except PaxosError:
+            if read is not None and read.done():
+                self._source_read = None  # the group may not exist yet
+            return None
 
     def add(self, call: Call) -> None:
         """Make a call that flow control has admitted. For any thread."""

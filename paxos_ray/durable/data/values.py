@@ -14,7 +14,6 @@ from paxos_ray.machines.errors import InvalidArguments, TooLarge, format_error
 from paxos_ray.machines.pickling.by_value import Catalogue, pack
 from paxos_ray.machines.pickling.converted import reduce_converted
 from paxos_ray.machines.values.scalar_types import ATOMS
-from paxos_ray.wire.errors import IslandShutDown, TimedOut
 
 MESSAGE_BYTES = 4 * ARGUMENT_BYTES
 """The limit for the pickled arguments of a call, for its result, and for all that it sends."""
@@ -60,8 +59,6 @@ def pack_arguments(
         else:
             with AtHome(client):
                 payload = plain_pickle(arguments) or pack(arguments, known(), reduce_converted)
-    except (IslandShutDown, TimedOut):
-        raise
     except Exception as error:
         why = f"the arguments of {method} cannot be pickled: {format_error(error)}"
         raise InvalidArguments(why) from error

@@ -2,6 +2,7 @@
 
 import pickle
 import sys
+from decimal import Decimal
 from types import ModuleType
 from unittest import mock
 
@@ -419,3 +420,15 @@ def test_a_program_without_the_application_reads_values_and_passes_them_on(proje
     passed_on = pack(values)
     shop = project.release({"shop/orders.py": VALUES})
     assert pickle.loads(passed_on) == shop.VALUES
+
+
+def test_the_first_call_of_a_passed_handle_outlasts_an_outage(island):
+    class Account:
+        def double(self, amount):
+            return 2 * amount
+
+    double = island.actors("accounts", Account)[1].double
+    island._client.callers["accounts"].about = None  # as in a task that has got only this handle
+    with island.without_quorum():
+        response = double.remote(Decimal(2))
+    assert response.result(SOON_S) == 4
