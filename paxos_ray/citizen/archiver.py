@@ -8,7 +8,7 @@ import threading
 import time
 import uuid
 from collections.abc import Callable
-from contextlib import AbstractContextManager, suppress
+from contextlib import AbstractContextManager, closing, suppress
 from datetime import UTC, datetime, timedelta
 from typing import Any
 
@@ -25,6 +25,7 @@ from paxos_ray.retry import Backoff
 from paxos_ray.serving.applied_log import AppliedLog
 from paxos_ray.serving.pauses import Pacer
 from paxos_ray.storage.archive_writer import ArchiveWriter
+from paxos_ray.storage.copy_totals import PassingParts, WrongTotals
 from paxos_ray.storage.state_copy import END_OF_PARTS, CopyPart, CopyPosition
 from paxos_ray.wire.codec import seal_into
 from paxos_ray.wire.errors import IslandError, StorageError
@@ -382,9 +383,16 @@ def _write_rows(source: RowSource, file: _YieldingWriter, copies: list[object]) 
         return replica.applied
 
     position = CopyPosition()
-    while isinstance(found := source.next(position, freeze), CopyPart):
-        file.write(found.framed())
-        position = found.after
+    with closing(PassingParts()) as parts:
+        while isinstance(found := source.next(position, freeze), CopyPart):
+            file.write(parts.add(found).framed())
+            position = found.after
+        try:
+            parts.check(Pacer())
+        except WrongTotals as error:
+            assert source.file is not None
+            source.file.end_damaged(error.why)  # so another citizen writes the archive
+            raise
     file.write(END_OF_PARTS)
     return found
 

@@ -22,6 +22,7 @@ from paxos_ray.core import Entry, Position
 from paxos_ray.machines import ClassNeeded, InvalidSnapshot
 from paxos_ray.machines.classes.recorded_failures import FailuresByEntry
 from paxos_ray.machines.values.reprs import escaped_lines
+from paxos_ray.storage.copy_totals import WrongTotals
 from paxos_ray.storage.state_copy import CopyPart
 from paxos_ray.system import free_memory_bytes
 from paxos_ray.wire.errors import InvalidArgument, StorageError
@@ -30,6 +31,7 @@ from paxos_ray.wire.signing import recovery_count, root_of
 
 log = logging.getLogger("paxos_ray")
 
+_HOW_TO_ACCEPT = "pass accept_loss=True (--accept-loss)"
 _MEMORY_PER_BYTE = 2  # of a state file whose rows are read into memory
 
 
@@ -127,7 +129,7 @@ def _restore(state: CitizenState, initial: InitialState) -> None:
         elif state.state_file is None:
             _restore_into_memory(state, reader)
         else:
-            _copy_rows(reader.rows(), state.state_file)
+            _copy_rows(state, reader.rows(), state.state_file)
             reader.restore(state.applied_log.replica)
         state.applied_log.restart()
         if initial.has_rows:
@@ -148,15 +150,26 @@ def _replay(state: CitizenState, entries: Sequence[Entry], outcomes: FailuresByE
     state.applied_log.replica.check(entries)
     for difference in state.applied_log.replay(entries, outcomes):
         if not state.identity.accepts_loss:
-            how_to_accept = "pass accept_loss=True (--accept-loss)"
-            raise StorageError("the log", explain_difference(difference, how_to_accept))
+            raise StorageError("the log", explain_difference(difference, _HOW_TO_ACCEPT))
         log.warning("%s", escaped_lines(str(difference)))
 
 
-def _copy_rows(parts: Iterable[CopyPart], file: OwnStateFile) -> None:
+def _copy_rows(state: CitizenState, parts: Iterable[CopyPart], file: OwnStateFile) -> None:
     file.unfinished_copy()
     for part in parts:
         file.write_part(part)
+    try:
+        file.check_copy()
+    except WrongTotals as error:
+        loss = f"it was copied from a damaged file: {error.why}"
+        if not state.identity.accepts_loss:
+            advice = f"To go on with the rows that are left, {_HOW_TO_ACCEPT}"
+            raise StorageError("the state", f"{loss}. {advice}") from None
+        log.warning("the state is incomplete, since %s", escaped_lines(loss))
+        file.add_up_copy().accept(file.file)
+        tables = state.applied_log.replica.stored
+        assert tables is not None
+        tables.has_lost_rows = True
 
 
 def _write_changes(state: CitizenState) -> None:
@@ -183,9 +196,9 @@ def _restore_into_memory(state: CitizenState, reader: SnapshotReader) -> None:
 
     with TemporaryDirectory(prefix="paxos-ray-") as folder:
         file = OwnStateFile(Path(folder, "restored"), sync=False, cache_bytes=0)
-        _copy_rows(map(fitting, reader.rows()), file)
         replica = state.applied_log.replica = new_replica(file)
         state.maintenance.adopt(replica)
+        _copy_rows(state, map(fitting, reader.rows()), file)
         reader.restore(replica)
         assert replica.stored is not None
         replica.stored.read_all()

@@ -16,6 +16,7 @@ from paxos_ray.machines.stored.file import Scan, UnreadableState
 from paxos_ray.machines.stored.tables import Checkpoint, StoredTables
 from paxos_ray.serving.applied_log import end_process
 from paxos_ray.storage import state_copy
+from paxos_ray.storage.copy_totals import RowSums
 from paxos_ray.storage.disk import NoRoom
 from paxos_ray.storage.disk_space import usable_bytes
 from paxos_ray.storage.file import size_on_disk
@@ -66,6 +67,7 @@ class OwnStateFile:
         self._cleared: list[int] = []  # the ranges whose rows reads may still have to step over
         self._written = 0  # rows and marks, by the last transaction
         self._sort_bytes = 0  # of the keys that a copy has received, and not sorted yet
+        self._sums: RowSums | None = None  # of a copy that has its index, if they are known
         self._scrub: Generator[None, None, Any] | None = None
         self._tables: StoredTables | None = None  # those whose rows the file has
 
@@ -117,12 +119,13 @@ class OwnStateFile:
 
     def _fail(self, error: StorageError) -> NoReturn:
         if is_damage(error):
-            self._end_damaged(error.why)
+            self.end_damaged(error.why)
         log.critical("this process ends, because it cannot use its state file: %s", error)
         end_process()
         raise error
 
-    def _end_damaged(self, why: str) -> None:
+    def end_damaged(self, why: str) -> None:
+        """End the process, and keep the citizen from starting from this file again."""
         log.critical("this citizen ends for good, because %s is damaged: %s", self.path, why)
         note_damage(self._citizen_file, why)
         end_process()
@@ -218,6 +221,7 @@ class OwnStateFile:
             if self._file is not None:
                 self._file.close()
                 self._file = None
+            self._sums = None
             SqliteStateFile.delete(self.path)
             forget_damage(self._citizen_file)
 
@@ -268,7 +272,31 @@ class OwnStateFile:
                 raise self._no_room()
             on_step()
 
+        sums = self._sums if part.before.last else None
+        self._sums = None  # in case of an error
+        if sums is not None:
+            sums.add_part(self.file, part)
         self._sort_bytes += state_copy.write_part(self.file, part, step)
+        self._sums = sums
+        if part.builds_index:
+            self.add_up_copy(on_step)
+
+    def add_up_copy(self, on_step: Callable[[], object] = bool) -> RowSums:
+        """The sums of a copy that has its index. The first call reads all rows, and `write_part`
+        then keeps the sums up to date: at the end of a copy, its snapshot cannot wait that long."""
+        if self._sums is None:
+            sums = RowSums()
+            try:
+                sums.add_file(self.file, on_step)
+            except StorageError:
+                self.delete_unused()  # or each further attempt would go on with a damaged copy
+                raise
+            self._sums = sums
+        return self._sums
+
+    def check_copy(self) -> None:
+        """Raise `WrongTotals` unless the rows of a complete copy add up to its totals."""
+        self.add_up_copy().check(next(self.head()))
 
     # -- the thread ---------------------------------------------------------------------------
 
@@ -311,12 +339,22 @@ class OwnStateFile:
     def _look_for_damage(self, tables: StoredTables) -> float:
         """Read the next rows. Returns the pause until the next call."""
         began = time.monotonic()
-        self._scrub = self._scrub or tables.damage()
+        self._scrub = self._scrub or self._scanning(tables)
         try:
             next(self._scrub)
         except StopIteration as done:
             if done.value:
-                self._end_damaged(WRONG_TOTALS)
+                self.end_damaged(WRONG_TOTALS)
             self._scrub = None
             return SCRUB_PAUSE_S
+        except StorageError as error:
+            self._fail(error)
         return (time.monotonic() - began) / SCRUB_SHARE
+
+    def _scanning(self, tables: StoredTables) -> Generator[None, None, object]:
+        last = self.file.numbers().last
+        number: int | None = 0
+        while number is not None and number < last:
+            _, number = self.file.checked_rows_after(number)
+            yield
+        return (yield from tables.damage())

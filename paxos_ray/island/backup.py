@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import logging
 import time
 from collections.abc import Callable, Iterable, Iterator
 from contextlib import ExitStack
@@ -29,16 +30,20 @@ from paxos_ray.island.events import tell_coordinator
 from paxos_ray.island.large_values import retained, save_values, warn_of_missing
 from paxos_ray.island.state_copy import ANSWER_TIMEOUT_S, copy_state, fetch_state, with_rows
 from paxos_ray.machines.level import Feature
+from paxos_ray.machines.values.reprs import escaped
 from paxos_ray.retry import Deadline
 from paxos_ray.storage.backup import KIND, Backup, save
+from paxos_ray.storage.copy_totals import WrongTotals
 from paxos_ray.storage.locations import new_backup_url, url_of, writing
 from paxos_ray.storage.paths import PathName
 from paxos_ray.storage.state_copy import CopyPosition
-from paxos_ray.wire.errors import TimedOut, UpgradeNeeded
+from paxos_ray.wire.errors import StorageError, TimedOut, UpgradeNeeded
 from paxos_ray.wire.events import counted, event_now
 from paxos_ray.wire.large_values import REFERENCES_MAP, Content, by_content, split_key
 from paxos_ray.wire.reports import Holdings
 from paxos_ray.wire.urls import redact_url
+
+log = logging.getLogger("paxos_ray")
 
 _MAX_COPY_ATTEMPTS = 5  # to copy the state of an earlier release while no large map changes
 
@@ -51,6 +56,7 @@ def write_backup(
     deadline = Deadline(timeout_s)
     with writing(url) as path, display(f"backup of island {name!r}", progress) as report:
         most_bytes = 0
+        damaged: dict[str, str] = {}
 
         def on_progress(text: str) -> None:
             """The time limit begins again whenever an attempt gets further than all before."""
@@ -61,10 +67,17 @@ def write_backup(
 
         while True:
             list_objects(client)  # a read, after which `seen` is past all acknowledged writes
-            donor, holdings = _find_donor(client, client.seen or NOTHING, deadline)
+            donor, holdings = _find_donor(client, client.seen or NOTHING, deadline, damaged)
             try:
                 backup, lost = _write_files(path, url, client, donor, holdings, on_progress)
                 break
+            except WrongTotals as error:
+                damaged[donor.id] = f"the state file of {donor.id} is damaged: {error.why}"
+                log.warning(
+                    "the backup needs another citizen, since %s", escaped(damaged[donor.id])
+                )
+                most_bytes = 0
+                deadline.at = Deadline(timeout_s).at
             except (CallFailed, RayError, TimedOut) as error:  # the donor has ended meanwhile
                 if deadline.expired:
                     reason = error if isinstance(error, TimedOut) else type(error).__name__
@@ -81,10 +94,11 @@ def write_backup(
 
 
 def _find_donor(
-    client: Client, min_position: Position, deadline: Deadline
+    client: Client, min_position: Position, deadline: Deadline, damaged: dict[str, str]
 ) -> tuple[Member, Holdings]:
     """A citizen that has applied the log up to `min_position`, and its holdings. The leader is
-    chosen only if there is no other. Raises `TimedOut`."""
+    chosen only if there is no other. `damaged` describes the citizens to leave out, by their ids.
+    Raises `TimedOut`, and `StorageError` if all are damaged."""
     control = Control(client)
     while True:
         government = control.progress(deadline).government
@@ -92,7 +106,9 @@ def _find_donor(
         if government is not None and government.leader in ready:
             ready.remove(government.leader)
             ready.append(government.leader)
-        for id in ready:
+        if ready and all(id in damaged for id in ready):
+            raise StorageError(f"island {client.island!r}", "; ".join(damaged.values()))
+        for id in (id for id in ready if id not in damaged):
             member = look_up(client.island, id, client.credentials)
             try:
                 holdings = member and member.citizen.testify.remote(None).get(ANSWER_TIMEOUT_S)

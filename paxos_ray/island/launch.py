@@ -118,7 +118,8 @@ def launch(
       its state. See `restore`.
     - `at`: the moment of that archive to bring back.
     - `accept_loss`: restore that archive even if calls in its log fail that originally succeeded,
-      for example because a module has changed. Otherwise that raises `StorageError`.
+      for example because a module has changed; or a backup that lacks rows, because it was copied
+      from a damaged file. Otherwise these raise `StorageError`.
     - `hold`: whether the restored island runs no hosts, timers and messages. See `restore`.
     - `timeout_s`: how long to wait, in seconds. A stored island waits that long for nodes that have
       its files. Time to read a stored or restored state is added, according to its size. The time

@@ -54,6 +54,7 @@ from paxos_ray.island.state_copy import ANSWER_TIMEOUT_S, copy_state, with_rows
 from paxos_ray.machines.values.checks import Duration, native
 from paxos_ray.released_names import keep_names
 from paxos_ray.retry import Deadline
+from paxos_ray.storage.copy_totals import WrongTotals
 from paxos_ray.storage.directory import delete_unfinished
 from paxos_ray.storage.file import file_name
 from paxos_ray.storage.inventory import plan_restart
@@ -132,7 +133,7 @@ def recover(
     survivors' combined logs. `prospect` says beforehand what may be lost.
 
     - `accept_loss`: recover even if acknowledged entries may be lost, or calls in the stored log
-      have other outcomes than before.
+      have other outcomes than before, or the state file of the only survivor has lost rows.
     - `abandon_silent`: treat citizens that do not answer as lost, though Ray does not know them to
       be dead. They are killed if that is possible.
     - `secret`: the secret of the island, which it keeps. By default the environment variable
@@ -271,7 +272,7 @@ def _relaunch(
     donor, target = retired[str(most_advanced(retired))], _next_target(retired)
     identity = first_identity(republic, accept_loss)
     settings = _settings_of(retired, selector)
-    content = _content_of(members[donor.identity.id], credentials, report)
+    content = _content_of(members[donor.identity.id], credentials, report, len(retired) > 1)
     limit = installed_by.at
     with _files_deleted_on_error(identity, settings):
         first = launch_first(
@@ -304,15 +305,23 @@ def _files_deleted_on_error(first: Identity, settings: Settings) -> Iterator[Non
 
 
 def _content_of(
-    donor: Member, credentials: Credentials, report: Callable[[str], None]
+    donor: Member, credentials: Credentials, report: Callable[[str], None], has_others: bool
 ) -> Iterator[bytes | memoryview]:
-    """The rows and the snapshot of a donor with a state file. Raises `TimedOut`."""
+    """The rows and the snapshot of a donor with a state file. Raises `TimedOut`. If the island
+    `has_others` among its survivors, those may have rows that the donor has lost. Such a loss then
+    raises `StorageError`, even with `accept_loss`."""
     # The new citizen reads nothing while it builds the index of its rows.
     fetcher = RowFetcher(donor.citizen, CopyPosition(), streamed=False)
     try:
         yield from with_rows(
-            fetcher.parts(), lambda: SnapshotReader(fetcher.pieces(), credentials).pieces, report
+            fetcher.parts(),
+            lambda: SnapshotReader(fetcher.pieces(), credentials).pieces,
+            report,
+            has_others,
         )
+    except WrongTotals as error:
+        advice = "Move its files away, and recover the island from the other survivors"
+        raise StorageError(f"the state file of {donor.id}", f"{error.why}. {advice}") from None
     except (RayError, CallFailed) as error:
         raise TimedOut(f"{donor.id} does not send its state: {type(error).__name__}") from None
 

@@ -11,6 +11,7 @@ from ray.exceptions import RayError, RayTaskError
 from paxos_ray.citizen.snapshots.rows import await_pieces
 from paxos_ray.client.interfaces import CallFailed
 from paxos_ray.coordinator.relaying.members import Member
+from paxos_ray.storage.copy_totals import PassingParts
 from paxos_ray.storage.state_copy import END_OF_PARTS, CopyPart, CopyProgress
 from paxos_ray.wire.errors import TimedOut
 
@@ -51,11 +52,15 @@ def with_rows(
     parts: Iterable[CopyPart],
     snapshot: Callable[[], Iterable[memoryview]],
     report: Callable[[str], None],
+    is_checked: bool = True,
 ) -> Iterator[bytes | memoryview]:
-    """The content of a backup of format 2: these parts, and then the pieces of the snapshot."""
+    """The content of a backup of format 2: these parts, and then the pieces of the snapshot. If it
+    `is_checked`, it can end with `WrongTotals`."""
     progress = CopyProgress()
-    for part in parts:
-        yield part.framed()
-        report(progress.add(part))
-    yield END_OF_PARTS
-    yield from snapshot()
+    with contextlib.closing(PassingParts()) as passing:
+        for part in map(passing.add, parts) if is_checked else parts:
+            yield part.framed()
+            report(progress.add(part))
+        yield END_OF_PARTS
+        yield from snapshot()  # first, since it would expire
+        passing.check(lambda: report("adding up the rows"))

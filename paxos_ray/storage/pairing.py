@@ -106,6 +106,7 @@ def check_rows(file: CitizenFile) -> None:
     try:
         with closing(SqliteStateFile(state_path(file.path))) as state_file:
             state_file.check_structure()
+            state_file.numbers()
             damaged = run_steps(StoredTables(state_file, 0).load().damage())
     except StorageError as error:
         raise _unusable(file, error.why) from None

@@ -99,7 +99,7 @@ def is_up_to_date(file: SqliteStateFile, position: CopyPosition) -> bool:
     """Whether a copy at this position has all that the file has."""
     with file.connection() as db:
         numbers = numbers_in(db)
-    return position.source.endswith(numbers.id) and position.last == numbers.last
+    return position.source[-ID_BYTES:] == numbers.id and position.last == numbers.last
 
 
 def read_part(file: SqliteStateFile, position: CopyPosition, sender: str = "") -> CopyPart:
@@ -107,7 +107,7 @@ def read_part(file: SqliteStateFile, position: CopyPosition, sender: str = "") -
     positions of the copy have the name of the `sender`."""
     with file.connection() as db:
         db.execute("BEGIN")
-        numbers = numbers_in(db)
+        numbers = file.checked_numbers_in(db)
         source = sender.encode() + numbers.id
         # A mark from before the copy began concerns no row that the copy has got.
         if position.source != source or numbers.purged > max(position.last, position.began):

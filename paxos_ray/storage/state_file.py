@@ -60,6 +60,9 @@ CREATE TABLE numbers (id BLOB, last INTEGER, purged INTEGER, source BLOB, began 
 # A row lies in a `cleared` range with a higher number only until it is purged.
 _IS_LIVE: Final = """NOT EXISTS (SELECT 1 FROM cleared
     WHERE cleared.number > row.number AND start <= key AND key < stop)"""
+# It has no result in a file without a head, whose rows are committed before their `Numbers`.
+_HIGHEST_NUMBERS: Final = """SELECT (SELECT max(number) FROM row), (SELECT max(number) FROM mark)
+    WHERE (SELECT count(*) FROM head) > 1"""
 
 
 class Numbers(NamedTuple):
@@ -251,6 +254,31 @@ class SqliteStateFile:
         cursor = db.execute(f"{query} ORDER BY number LIMIT ?", (number, ROWS_PER_STATEMENT))
         return _first_rows(cursor, ROWS_PER_STATEMENT)
 
+    def checked_rows_after(self, number: int) -> tuple[list[Row], int | None]:
+        """The first rows with numbers above this one, and the number to go on from, if any. `scan`
+        takes its keys from the index, while this reads those of the table, as a copy does."""
+        with self.connection() as db:
+            found, may_have_more = self.rows_after(db, number)
+        rows = [self.checked(row) for row in found if row[0] != b""]
+        return rows, found[-1][-1] if may_have_more else None
+
+    def numbers(self) -> Numbers:
+        """The file's `Numbers`, if they fit its rows and marks."""
+        with self.connection() as db:
+            db.execute("BEGIN")
+            return self.checked_numbers_in(db)
+
+    def checked_numbers_in(self, db: sqlite3.Connection) -> Numbers:
+        """As `numbers`, in this connection's transaction. They have no checksum. With too low a
+        `last`, a copy would end early, and new rows would replace others."""
+        rows = db.execute("SELECT * FROM numbers").fetchall()
+        if [tuple(map(type, row)) for row in rows] == [(bytes, int, int, bytes, int)]:
+            numbers = Numbers(*rows[0])
+            highest = db.execute(_HIGHEST_NUMBERS).fetchone() or ()
+            if all((number or 0) <= numbers.last for number in (numbers.purged, *highest)):
+                return numbers
+        raise _Damaged(self.path, "the numbers of its rows are damaged")
+
     def checked(self, row: Sequence[Any]) -> Row:
         """The key and the value at the beginning of a row, if the checksum after them fits."""
         key, value, checksum, *_ = row
@@ -286,6 +314,7 @@ class SqliteStateFile:
             self._empty_wal(db)
             db.execute(f"PRAGMA cache_size = -{_WRITE_CACHE_KIB}")
             db.execute("BEGIN IMMEDIATE")
+            self.checked_numbers_in(db)
             transaction = SqliteTransaction(db)
             if self._written not in (None, transaction.numbers):
                 raise _Damaged(self.path, _REPLACED)

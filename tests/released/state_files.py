@@ -25,6 +25,7 @@ from paxos_ray.machines.stored.tables import StoredTables
 from paxos_ray.retry import Deadline
 from paxos_ray.storage import archive_search, backup, state_copy, state_file
 from paxos_ray.storage.backup import BackupFile
+from paxos_ray.storage.copy_totals import PassingParts
 from paxos_ray.storage.file import SUFFIX, CitizenFile
 from paxos_ray.storage.pairing import check_rows, state_path
 from paxos_ray.storage.state_file import SqliteStateFile
@@ -61,8 +62,10 @@ def open_backup(source: Path, scratch: Path) -> Opened:
         assert file.has_rows
         reader = PieceReader(map(memoryview, list(file.content())))
     rows = SqliteStateFile(scratch / "rows", create=True, sync=False)
-    for part in reader.rows():
-        state_copy.write_part(rows, part)
+    with closing(PassingParts()) as parts:
+        for part in reader.rows():
+            state_copy.write_part(rows, parts.add(part))
+        parts.check()
     replica = Replica(stored=StoredTables(rows, 0))
     reader.restore(replica)
     return replica, list(reader.following())

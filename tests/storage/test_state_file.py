@@ -16,7 +16,8 @@ from paxos_ray.machines.paging.paged_map import Pages
 from paxos_ray.machines.stored.file import UnreadableState
 from paxos_ray.machines.stored.tables import Outdated, StoredTables
 from paxos_ray.machines.values.digest import hash_entry, run_steps
-from paxos_ray.storage import state_copy, state_file
+from paxos_ray.storage import copy_totals, state_copy, state_file
+from paxos_ray.storage.copy_totals import PassingParts, RowSums, WrongTotals
 from paxos_ray.storage.state_copy import is_up_to_date, position_of, read_part, write_part
 from paxos_ray.storage.state_file import SqliteStateFile
 from tests.core.harness import plant
@@ -40,6 +41,8 @@ class Trial:
         self.saved = {"one": Pages(), "other": Pages()}
         self.saved_head = []
         self.copies = 0
+        self.passing = PassingParts()
+        self.sums = None
         self.reopen()
 
     def new_file(self):
@@ -56,6 +59,7 @@ class Trial:
         finally:
             self.file.close()
             self.copy.close()
+            self.passing.close()
 
     @property
     def both(self):
@@ -185,9 +189,17 @@ class Trial:
             return
         position = position_of(self.copy)
         if not is_up_to_date(self.file, position):
-            write_part(self.copy, read_part(self.file, position))
+            part = self.passing.add(read_part(self.file, position))
+            if 0 < part.before.last >= part.before.began:
+                self.sums.add_part(self.copy, part)
+            write_part(self.copy, part)
+            if part.builds_index:
+                self.sums = RowSums()
+                self.sums.add_file(self.copy, bool)
             return
         self.check_saved(StoredTables(self.copy, 0).load())
+        self.passing.check()
+        self.sums.check(next(self.copy.head()))
         completed = StoredTables(self.copy, 0).load(
             pickle.loads(pickle.dumps(self.tables.pending()))
         )
@@ -212,6 +224,7 @@ def small_steps(monkeypatch):
     monkeypatch.setattr(state_file, "FIRST_COMMIT_BYTES", 100)
     monkeypatch.setattr(state_file, "_PURGES_PER_TRANSACTION", 1)
     monkeypatch.setattr(state_copy, "PART_BYTES", 700)
+    monkeypatch.setattr(copy_totals, "KEYS_PER_PASS", 100)
 
 
 @pytest.mark.usefixtures("small_steps")
@@ -265,7 +278,7 @@ def test_a_planted_bug_is_found(bug, tmp_path, monkeypatch):
         for seed in SEEDS:
             Trial(seed, tmp_path).run(2_000)
 
-    with pytest.raises(AssertionError):
+    with pytest.raises((AssertionError, WrongTotals)):
         run_all()
 
 
@@ -570,3 +583,44 @@ def test_no_statement_needs_more_variables_than_an_old_sqlite_allows(path, monke
         with copy.transaction() as transaction:
             transaction.delete(keys)
         assert not copy.get(keys)
+
+
+def test_a_page_that_counts_too_few_cells_spoils_no_backup(path):
+    content = bytearray(path.read_bytes())
+    page_bytes = int.from_bytes(content[16:18])
+    pages = range(100 * page_bytes, len(content), page_bytes)
+    leaf = next(offset for offset in pages if content[offset] == 13)  # the type of a table's leaf
+    content[leaf + 4] -= 1
+    path.write_bytes(content)
+    with closing(SqliteStateFile(path)) as file, closing(PassingParts()) as parts:
+        parts.add(read_part(file, state_copy.CopyPosition()))
+        with pytest.raises(WrongTotals, match="the table numbers lacks 1 of 3,000 rows"):
+            parts.check()
+
+
+def test_a_backup_goes_on_without_room_for_adding_it_up(path, monkeypatch, caplog):
+    monkeypatch.setattr(copy_totals, "usable_bytes", lambda _: 0)
+    with closing(SqliteStateFile(path)) as file, closing(PassingParts()) as parts:
+        parts.add(read_part(file, state_copy.CopyPosition()))
+        parts.check()
+    assert "are not added up" in caplog.text
+
+
+def test_a_snapshot_is_counted_again_after_a_loss_was_accepted(path):
+    damage(path, "DELETE FROM row WHERE number IN (8, 9)")
+    with closing(SqliteStateFile(path)) as file:
+        tables = StoredTables(file, 0).load()
+        tables.open("numbers").remove(7)
+        pending = pickle.loads(pickle.dumps(tables.pending()))
+        sums = RowSums()
+        sums.add_file(file, bool)
+        sums.accept(file)
+        tables.has_lost_rows = True
+        assert len(tables.load(pending).open("numbers")) == 2_998
+        assert run_steps(tables.damage()) == []
+
+
+def test_too_low_a_last_number_lets_no_new_row_replace_another(path):
+    damage(path, "UPDATE numbers SET last = 7")
+    with closing(SqliteStateFile(path)) as file, pytest.raises(StorageError, match="the numbers"):
+        put(file, b"value")

@@ -22,12 +22,14 @@ from paxos_ray.citizen.state_file import OwnStateFile
 from paxos_ray.core import Entry, Position
 from paxos_ray.machines import Replica
 from paxos_ray.machines.values.reprs import escaped
+from paxos_ray.retry import Deadline
 from paxos_ray.serving.applied_log import AppliedLog
+from paxos_ray.storage.copy_totals import WrongTotals
 from paxos_ray.storage.disk import CheckpointWriter
-from paxos_ray.storage.state_copy import CopyPosition, CopyProgress
+from paxos_ray.storage.state_copy import CopyPosition, CopyProgress, position_of
 from paxos_ray.transport.peer import Peer
 from paxos_ray.transport.ray_calls import find_named
-from paxos_ray.wire.errors import TimedOut
+from paxos_ray.wire.errors import StorageError, TimedOut
 from paxos_ray.wire.reports import InstallProgress
 from paxos_ray.wire.settings import CITIZEN
 from paxos_ray.wire.signing import Credentials
@@ -39,6 +41,11 @@ MAX_LOCKED_S = 0.02
 
 ROUNDS_PER_DOUBLING = 50
 """If the log grows as fast as it is applied, `MAX_LOCKED_S` is doubled after this many rounds."""
+
+AVOID_DONOR_S = 60.0
+"""A donor whose rows did not add up is ignored for this time, while the Legislator names others."""
+
+_NEXT_DONOR_DELAY_S = 0.2
 
 _INSTALLS = "installs the state"
 _COPIES_ROWS = "copies the state file"
@@ -89,6 +96,7 @@ class SnapshotInstaller:
         self._sorting_steps = 0  # they count as bytes, to show that the copy advances
         self._reader: SnapshotReader | None = None
         self._stalled_at: CopyPosition | None = None  # where the last copy of rows has failed
+        self._avoided: dict[str, Deadline] = {}  # by the id of the donor
         self._failures = 0
         self._last_error = ""
 
@@ -122,6 +130,9 @@ class SnapshotInstaller:
         try:
             with ExitStack() as on_failure:
                 if (address := rows_address_in(references)) is not None:
+                    if address.donor in self._avoided and not self._avoided[address.donor].expired:
+                        time.sleep(_NEXT_DONOR_DELAY_S)
+                        return
                     references = self._copy_rows(address)
                 replica = new_replica(self._state_file)
                 on_failure.callback(replica.discard)
@@ -160,6 +171,8 @@ class SnapshotInstaller:
             self._sorting_steps += 1
             fetcher.remind_donor()
 
+        if 0 < position.began <= position.last:
+            file.add_up_copy(on_sorting)
         for part in fetcher.parts():
             file.write_part(part, on_sorting)
             self._activity = f"{_COPIES_ROWS}: {progress.add(part)}"
@@ -169,6 +182,18 @@ class SnapshotInstaller:
         self._activity = _INSTALLS
         return fetcher.pieces()
 
+    def _check_rows(self) -> None:
+        """Raise `StorageError`, and drop the copy, unless its rows add up to its totals."""
+        file = self._state_file
+        assert file is not None
+        try:
+            file.check_copy()
+        except WrongTotals as error:
+            donor = position_of(file.file).sender
+            self._avoided[donor] = Deadline(AVOID_DONOR_S)
+            file.delete_unused()
+            raise StorageError(f"the state file of {donor}", error.why) from None
+
     def _read(self, replica: Replica, references: list[Any]) -> Sequence[Entry]:
         copy = self._begin_copy()
         write = None if copy is None else copy.write
@@ -177,6 +202,8 @@ class SnapshotInstaller:
         self._reader = reader
         reader.restore(replica)
         entries = reader.following()
+        if replica.is_in_file:
+            self._check_rows()
         if copy is not None:
             self.copied = copy, entries[-1].position if entries else replica.applied
         return entries

@@ -108,7 +108,7 @@ def restore(
         typer.Option(
             "--accept-loss",
             help="Continue even if archived calls that once succeeded fail now, for example "
-            "because a module has changed.",
+            "because a module has changed, or if the backup lacks rows.",
         ),
     ] = False,
     hold: Annotated[

@@ -60,7 +60,7 @@ class StoredTables:
 
     __slots__ = (
         *("_checked", "_file", "_last_frozen", "_last_table", "_last_written", "_tables"),
-        *("_is_committing", "_totals", "cache", "is_in_file"),
+        *("_is_committing", "_totals", "cache", "has_lost_rows", "is_in_file"),
     )
 
     def __init__(self, file: StateFile, cache_bytes: int) -> None:
@@ -68,6 +68,8 @@ class StoredTables:
         self.cache = RowCache(cache_bytes)
         self.is_in_file = False
         """Whether snapshots leave out the rows that the file has."""
+        self.has_lost_rows = False
+        """Whether the file lacks rows that a snapshot counts, so that `load` must count again."""
         self._last_frozen = 0
         self._last_written = 0
         self._last_table = 0
@@ -90,7 +92,10 @@ class StoredTables:
         for name, number, count, layers in tables:
             in_file = self._totals.get(number, Totals()).rows
             self._tables[name] = StoredRows(FileRows(self._file, number), in_file, self.cache)
-            self._tables[name].restore_pending([Changes().load(each) for each in layers], count)
+            changes = [Changes().load(each) for each in layers]
+            if self.has_lost_rows:
+                count = _run(self._applying(self._tables[name], changes, None), bool).rows
+            self._tables[name].restore_pending(changes, count)
             self.cache.changed_bytes += sum(len(part) for each in layers for part in each)
         self.is_in_file = True
         return self
