@@ -37,7 +37,7 @@ from paxos_ray.storage.file import (
     file_name,
     size_on_disk,
 )
-from paxos_ray.storage.pairing import finish_checkpoint, new_label
+from paxos_ray.storage.pairing import check_if_suspect, finish_checkpoint, new_label
 from paxos_ray.transport.worker_process import was_restarted
 from paxos_ray.wire.codec import VERSION, seal, seal_into
 from paxos_ray.wire.errors import StorageError
@@ -68,6 +68,7 @@ class Persistence:
         if self.is_restart:
             file = CitizenFile(path, sync=sync, wait_s=_FILE_LOCK_TIMEOUT_S)
             finish_checkpoint(file)  # before `Disk` deletes its pieces
+            check_if_suspect(file)
         else:
             proof = state.credentials.under(identity.republic).sign(PROOF, b"")
             options = seal((state.settings, state.target), version=VERSION)
@@ -208,6 +209,7 @@ class Persistence:
             "checkpoint": disk.checkpoint,
             "storage_writes": disk.writes,
             "state_file_bytes": file_bytes,
+            "scanned_at": self._state_file.scanned_at,
             "conversion": min((file_bytes or 0) / moving_bytes, 0.99) if moving_bytes else None,
         }
 

@@ -5,12 +5,12 @@ from __future__ import annotations
 import logging
 import threading
 import time
-from collections.abc import Callable, Generator, Iterator, Sequence
+from collections.abc import Callable, Iterator, Sequence
 from concurrent.futures import Future
 from contextlib import contextmanager, suppress
 from pathlib import Path
 from queue import Empty, SimpleQueue
-from typing import Any, NoReturn, TypeVar
+from typing import NoReturn, TypeVar
 
 from paxos_ray.machines.stored.file import Scan, UnreadableState
 from paxos_ray.machines.stored.tables import Checkpoint, StoredTables
@@ -20,13 +20,21 @@ from paxos_ray.storage.copy_totals import RowSums
 from paxos_ray.storage.disk import NoRoom
 from paxos_ray.storage.disk_space import usable_bytes
 from paxos_ray.storage.file import size_on_disk
-from paxos_ray.storage.pairing import WRONG_TOTALS, forget_damage, note_damage, state_path
+from paxos_ray.storage.pairing import (
+    forget_damage,
+    note_damage,
+    note_suspicion,
+    state_path,
+)
+from paxos_ray.storage.scan import DamageScan
 from paxos_ray.storage.state_copy import CopyPart, CopyPosition
 from paxos_ray.storage.state_file import (
+    Damaged,
     SqliteStateFile,
     SqliteTransaction,
     is_damage,
     is_lack_of_space,
+    may_be_damage,
 )
 from paxos_ray.wire.errors import StorageError
 
@@ -68,7 +76,7 @@ class OwnStateFile:
         self._written = 0  # rows and marks, by the last transaction
         self._sort_bytes = 0  # of the keys that a copy has received, and not sorted yet
         self._sums: RowSums | None = None  # of a copy that has its index, if they are known
-        self._scrub: Generator[None, None, Any] | None = None
+        self._scrub: DamageScan | None = None
         self._tables: StoredTables | None = None  # those whose rows the file has
 
     def new_tables(self) -> StoredTables:
@@ -86,6 +94,12 @@ class OwnStateFile:
     def size_bytes(self) -> int:
         """Its size on the disk, with its journal."""
         return size_on_disk(self.path)
+
+    @property
+    def scanned_at(self) -> float | None:
+        """When the last scan for damage ended, in seconds since 1970."""
+        scrub = self._scrub
+        return None if scrub is None else scrub.ended_at
 
     # -- for tables, see `StateFile` ----------------------------------------------------------
 
@@ -120,6 +134,8 @@ class OwnStateFile:
     def _fail(self, error: StorageError) -> NoReturn:
         if is_damage(error):
             self.end_damaged(error.why)
+        if may_be_damage(error):
+            note_suspicion(self._citizen_file)
         log.critical("this process ends, because it cannot use its state file: %s", error)
         end_process()
         raise error
@@ -173,7 +189,8 @@ class OwnStateFile:
         def begin() -> None:
             if tables is not self._tables:
                 self._tables = tables
-                self._scrub = None
+                with self._writing():
+                    self._scrub = None if tables is None else DamageScan(self.file, tables)
 
         return self.submit(begin)
 
@@ -206,6 +223,8 @@ class OwnStateFile:
             # The thread has no time for this while one checkpoint follows another.
             for _ in range(self._written // self.file.rows_per_purge):
                 self._purge()
+            if self._scrub is not None:
+                self._scrub.save()
         with suppress(StorageError):  # else the next transaction frees that room
             self.file.truncate_wal()
 
@@ -231,6 +250,8 @@ class OwnStateFile:
             catalogue = next(self.head())
             with self.transaction() as transaction:
                 transaction.set_head([catalogue, label])
+        with suppress(StorageError):  # as after a checkpoint, the file then needs no journal
+            self.file.truncate_wal()
 
     # -- copies -------------------------------------------------------------------------------
 
@@ -311,7 +332,7 @@ class OwnStateFile:
                 if self._tables is not None and (self._cleared or time.monotonic() >= purge_at):
                     purge_at = self._purge() + time.monotonic()
                 if self._tables is not None and time.monotonic() >= scrub_at:
-                    scrub_at = self._look_for_damage(self._tables) + time.monotonic()
+                    scrub_at = self._look_for_damage() + time.monotonic()
             except (Exception, UnreadableState):
                 log.critical("this process ends, because of its state file", exc_info=True)
                 end_process()
@@ -336,25 +357,15 @@ class OwnStateFile:
             self._cleared = []
         return bool(self._cleared)
 
-    def _look_for_damage(self, tables: StoredTables) -> float:
+    def _look_for_damage(self) -> float:
         """Read the next rows. Returns the pause until the next call."""
+        assert self._scrub is not None
         began = time.monotonic()
-        self._scrub = self._scrub or self._scanning(tables)
         try:
-            next(self._scrub)
-        except StopIteration as done:
-            if done.value:
-                self.end_damaged(WRONG_TOTALS)
-            self._scrub = None
+            goes_on = self._scrub.step()
+        except Damaged as error:
+            self.end_damaged(error.why)
             return SCRUB_PAUSE_S
         except StorageError as error:
             self._fail(error)
-        return (time.monotonic() - began) / SCRUB_SHARE
-
-    def _scanning(self, tables: StoredTables) -> Generator[None, None, object]:
-        last = self.file.numbers().last
-        number: int | None = 0
-        while number is not None and number < last:
-            _, number = self.file.checked_rows_after(number)
-            yield
-        return (yield from tables.damage())
+        return (time.monotonic() - began) / SCRUB_SHARE if goes_on else SCRUB_PAUSE_S

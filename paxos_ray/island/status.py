@@ -59,6 +59,7 @@ class CitizenStatus:
     - `state_file_bytes`: the part of `storage_bytes` that its state file takes; None while its
       whole state is in memory.
     - `conversion`: while it moves its tables from memory to that file, the share that is done.
+    - `scanned_at`: when it last ended a scan of that file for damage, in seconds since 1970.
     """
 
     id: str
@@ -103,6 +104,7 @@ class CitizenStatus:
     disk_bytes: int | None = None
     free_disk_bytes: int | None = None
     conversion: float | None = None
+    scanned_at: float | None = None
 
 
 @dataclass(frozen=True, slots=True)

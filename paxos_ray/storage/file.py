@@ -35,6 +35,7 @@ from paxos_ray.storage.tables import (
     has_tables_of,
     with_checksum,
 )
+from paxos_ray.storage.wal import SPARE, WalGuard, rewrite_wal
 from paxos_ray.system import sync_to_disk
 from paxos_ray.wire.codec import VERSION, seal, unseal
 from paxos_ray.wire.errors import StorageError
@@ -81,7 +82,7 @@ def size_on_disk(path: Path) -> int:
     size = 0
     for member in path.parent.glob(f"{path.name}*"):
         with suppress(FileNotFoundError):  # a journal goes when another process closes the file
-            size += member.stat().st_size
+            size += 0 if member.name.endswith(SPARE) else member.stat().st_size
     return size
 
 
@@ -161,6 +162,7 @@ class CitizenFile:
         seconds."""
         self.path = path
         self._name = bytes(path)
+        self._wal = WalGuard(path)
         self._edits = LogEdits(Vote())
         self._last_checkpoint = 0  # the number of the latest checkpoint, whole or not
         self._first_needed = (
@@ -196,7 +198,10 @@ class CitizenFile:
         self._db.execute("PRAGMA fullfsync = ON")  # or macOS leaves commits in the drive's cache
         if owner is not None:
             self._create(owner)
+        elif sync:
+            rewrite_wal(self.path)
         self._format = self._check()
+        self._wal.begin()
 
     def _create(self, owner: FileOwner) -> None:
         self._db.execute(f"PRAGMA application_id = {_APPLICATION_ID}")
@@ -236,6 +241,7 @@ class CitizenFile:
 
     def close(self) -> None:
         """Close the file."""
+        self._wal.end()
         self._db.close()
 
     def delete(self) -> None:
@@ -254,6 +260,7 @@ class CitizenFile:
                 self._convert()
             for statement, values in self._edits.transaction(changes):
                 self._cursor.execute(statement, values)
+            self._wal.check()
 
     def store_options(self, settings: Settings, target: TargetSize) -> None:
         """Store these in `FileOwner.about`, unless the file has newer ones. A recovery from the
@@ -268,6 +275,7 @@ class CitizenFile:
             self._db.execute("BEGIN")
             self._replace_row("citizen", owner)
             self._db.execute("COMMIT")
+            self._wal.check()
 
     def truncate_wal(self) -> None:
         """Move all changes from SQLite's journal into the file itself."""
@@ -288,6 +296,7 @@ class CitizenFile:
         with as_storage_error(self.path):
             row = checkpoint, number, content, crc32(content)
             self._db.execute("INSERT INTO piece VALUES (?, ?, ?, ?)", row)
+            self._wal.check()
 
     def adopt(self, checkpoint: int, reflected: Position, minimum: Position) -> bool:
         """Replace the current checkpoint by this one, all of whose pieces are written. `reflected`
@@ -309,6 +318,7 @@ class CitizenFile:
             self._db.execute("BEGIN")
             self._replace_row("checkpoint", row)
             self._db.execute("COMMIT")
+            self._wal.check()
             return True
 
     def release_entries(self, minimum: Position) -> None:

@@ -40,6 +40,10 @@ def _damage_path(citizen_file: Path) -> Path:
     return citizen_file.with_name(f"{citizen_file.name}-damaged")
 
 
+def _suspicion_path(citizen_file: Path) -> Path:
+    return citizen_file.with_name(f"{citizen_file.name}-suspect")
+
+
 def new_label(reflected: Position) -> bytes:
     """A label for a checkpoint at this position, unlike any other."""
     return dumps((*reflected, os.urandom(16)))
@@ -49,6 +53,26 @@ def note_damage(citizen_file: Path, why: str) -> None:
     """Record that the state file is damaged, so that the citizen does not start from it again."""
     with suppress(OSError):
         _damage_path(citizen_file).write_text(why)
+
+
+def note_suspicion(citizen_file: Path) -> None:
+    """Record that a read of the state file has failed, so that the next start checks all of it."""
+    with suppress(OSError):
+        _suspicion_path(citizen_file).touch()
+
+
+def check_if_suspect(file: CitizenFile) -> None:
+    """After `note_suspicion`, read the whole state file. If that fails, too, it counts as damaged,
+    and this raises `StorageError`."""
+    if _suspicion_path(file.path).exists():
+        try:
+            check_rows(file)
+        except StorageError:
+            note_damage(file.path, "a read has failed, and so has the check after it")
+            raise
+        finally:
+            with suppress(OSError):
+                _suspicion_path(file.path).unlink()
 
 
 def forget_damage(citizen_file: Path) -> None:

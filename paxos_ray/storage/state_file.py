@@ -21,6 +21,7 @@ from zlib import crc32
 
 from paxos_ray.machines.stored.file import Row, Scan
 from paxos_ray.storage.file import as_storage_error
+from paxos_ray.storage.wal import SPARE, WalGuard, rewrite_wal
 from paxos_ray.system import sync_to_disk
 from paxos_ray.wire.errors import StorageError
 
@@ -34,6 +35,9 @@ ROWS_PER_STATEMENT: Final = 1_000
 """Also the most rows that the removal of a range deletes at once. `purge` deletes the others."""
 
 ID_BYTES: Final = 16
+
+SCAN: Final = "-scan"
+"""The suffix of the record of `scan.DamageScan`."""
 
 FIRST_COMMIT_BYTES: Final = 32 << 20
 """A file without a head has nothing to lose. Its transaction is committed in parts of this size,
@@ -77,13 +81,18 @@ class Numbers(NamedTuple):
     began: int = 0
 
 
-class _Damaged(StorageError):
+class Damaged(StorageError):
     """A checksum does not fit."""
 
 
 def is_damage(error: StorageError) -> bool:
     """Whether this error of a state file would come again after a restart."""
-    return isinstance(error, _Damaged) or _sqlite_name(error).startswith(_DAMAGE)
+    return isinstance(error, Damaged)
+
+
+def may_be_damage(error: StorageError) -> bool:
+    """Whether SQLite could not read a page. It reports a passing error of the disk as damage."""
+    return _sqlite_name(error).startswith(_DAMAGE)
 
 
 def is_lack_of_space(error: StorageError) -> bool:
@@ -102,6 +111,7 @@ class SqliteStateFile:
     def __init__(self, path: Path, create: bool = False, sync: bool = True) -> None:
         self.path = path
         self._sync = sync
+        self._wal = WalGuard(path)
         self._idle: deque[sqlite3.Connection] = deque()
         self._write_lock = threading.Lock()
         self._written: Numbers | None = None  # by the last transaction
@@ -115,6 +125,11 @@ class SqliteStateFile:
             if create:
                 self._create()
             self._check()
+            if sync and self.wal_bytes:
+                with self.connection() as db:
+                    db.execute("BEGIN IMMEDIATE")
+                    rewrite_wal(path)
+            self._wal.begin()
             self._changes = self._check_changes()
         except BaseException:
             self.close()
@@ -125,7 +140,7 @@ class SqliteStateFile:
         """Delete a file that is not open, and its journal."""
         with as_storage_error(path):
             # In this order: without its journal, a file could seem whole though it is not.
-            for suffix in ("", "-journal", "-wal", "-shm"):
+            for suffix in ("", "-journal", "-wal", "-shm", SPARE, SCAN):
                 path.with_name(path.name + suffix).unlink(missing_ok=True)
 
     def _create(self) -> None:
@@ -157,11 +172,12 @@ class SqliteStateFile:
         least = self._changes  # first, since another thread may raise both
         changes = os.pread(self._descriptor, *_CHANGE_COUNTER)
         if changes < least:
-            raise _Damaged(self.path, _REPLACED)
+            raise Damaged(self.path, _REPLACED)
         return changes
 
     def close(self) -> None:
         """Close the file. No thread may be using it."""
+        self._wal.end()
         while self._idle:
             self._idle.pop().close()
         if self._descriptor >= 0:
@@ -187,15 +203,17 @@ class SqliteStateFile:
             return self._connect()
 
     def _connect(self) -> sqlite3.Connection:
+        self._wal.check()  # or SQLite would give this connection an empty log of its own
         existing = f"{self.path.absolute().as_uri()}?mode=rw"
         db = sqlite3.connect(existing, isolation_level=None, check_same_thread=False, uri=True)
         try:
             if not os.path.samestat(os.stat(self.path), os.fstat(self._descriptor)):
-                raise _Damaged(self.path, _REPLACED)
+                raise Damaged(self.path, _REPLACED)
             db.execute("PRAGMA wal_autocheckpoint = 0")  # see `_empty_wal`
             db.execute("PRAGMA secure_delete = OFF")  # Debian's SQLite overwrites by default
             db.execute(f"PRAGMA synchronous = {'FULL' if self._sync else 'OFF'}")
             db.execute("PRAGMA fullfsync = ON")  # or macOS leaves commits in the drive's cache
+            self._wal.check()
         except BaseException:
             db.close()
             raise
@@ -239,12 +257,12 @@ class SqliteStateFile:
         with closing(db.execute("SELECT content, sum FROM head ORDER BY place")) as pieces:
             for place, (content, checksum) in enumerate(pieces):
                 if checksum != _checksum(b"%d" % place, content or b""):
-                    raise _Damaged(self.path, "its head is damaged")
+                    raise Damaged(self.path, "its head is damaged")
                 has_ended = content is None
                 if not has_ended:
                     yield content
         if not has_ended:
-            raise _Damaged(self.path, "its head is damaged")
+            raise Damaged(self.path, "its head is damaged")
 
     def rows_after(self, db: sqlite3.Connection, number: int) -> tuple[list[Any], bool]:
         """The key, value, checksum and number of the first rows with numbers above this one, and
@@ -277,13 +295,13 @@ class SqliteStateFile:
             highest = db.execute(_HIGHEST_NUMBERS).fetchone() or ()
             if all((number or 0) <= numbers.last for number in (numbers.purged, *highest)):
                 return numbers
-        raise _Damaged(self.path, "the numbers of its rows are damaged")
+        raise Damaged(self.path, "the numbers of its rows are damaged")
 
     def checked(self, row: Sequence[Any]) -> Row:
         """The key and the value at the beginning of a row, if the checksum after them fits."""
         key, value, checksum, *_ = row
         if type(key) is not bytes or type(value) is not bytes or checksum != _checksum(key, value):
-            raise _Damaged(self.path, "a row of the state is damaged")
+            raise Damaged(self.path, "a row of the state is damaged")
         return key, value
 
     def check_structure(self) -> None:
@@ -291,7 +309,7 @@ class SqliteStateFile:
         with self.connection() as db:
             (verdict,) = db.execute("PRAGMA integrity_check(1)").fetchone()
         if verdict != "ok":
-            raise _Damaged(self.path, f"it is damaged: {' '.join(str(verdict).split())}")
+            raise Damaged(self.path, f"it is damaged: {' '.join(str(verdict).split())}")
 
     def has_garbage(self, needed_after: int | None) -> bool:
         """Whether `purge` has work to do."""
@@ -310,6 +328,9 @@ class SqliteStateFile:
         with self._write_lock, as_storage_error(self.path), closing(self._connect()) as db:
             if use_wal:
                 db.execute("PRAGMA journal_mode = WAL")
+                if not self._wal.is_active:
+                    self._check()  # after this read, an idle connection keeps the log open
+                    self._wal.begin()
             # SQLite does not wait for reads by itself, so with many its journal grows for ever.
             self._empty_wal(db)
             db.execute(f"PRAGMA cache_size = -{_WRITE_CACHE_KIB}")
@@ -317,7 +338,7 @@ class SqliteStateFile:
             self.checked_numbers_in(db)
             transaction = SqliteTransaction(db)
             if self._written not in (None, transaction.numbers):
-                raise _Damaged(self.path, _REPLACED)
+                raise Damaged(self.path, _REPLACED)
             yield transaction
             db.execute(f"PRAGMA user_version = {FORMAT}")  # this raises the change counter
             db.execute(
@@ -326,6 +347,7 @@ class SqliteStateFile:
             )
             db.execute("COMMIT")
             self._written = transaction.numbers
+            self._wal.check()
 
     @property
     def rows_per_purge(self) -> int:
@@ -380,6 +402,7 @@ class SqliteStateFile:
             self._empty_wal(db)
 
     def _empty_wal(self, db: sqlite3.Connection) -> None:
+        self._wal.check()
         self._check_changes()  # afterwards an earlier copy would have the current header
         db.execute("PRAGMA wal_checkpoint(TRUNCATE)")
         self._changes = self._check_changes()

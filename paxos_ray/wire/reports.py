@@ -204,6 +204,7 @@ class CitizenReport(NamedTuple):
     disk_bytes: int | None = None
     free_disk_bytes: int | None = None
     conversion: float | None = None
+    scanned_at: float | None = None
 
 
 class StateSize(NamedTuple):

@@ -92,7 +92,7 @@ class OnlyVoter:
 
     def copy_files(self):
         """Returns a directory with the files that a kill would leave now."""
-        copy = self._directory.with_name(f"{self._directory.name}+")
+        copy = self._directory.with_name(f"{self._directory.name}+{len(self._started)}")
         with self.persistence.disk._file_lock:
             return shutil.copytree(self._directory, copy, ignore=shutil.ignore_patterns("*-shm"))
 

@@ -52,7 +52,7 @@ def scan_step(voter):
     """Returns whether the scan goes on."""
     own = voter.state.state_file
     own.submit(bool).result()
-    return own._look_for_damage(voter.replica.stored) != state_file.SCRUB_PAUSE_S
+    return own._look_for_damage() != state_file.SCRUB_PAUSE_S
 
 
 def scan(voter):
@@ -84,3 +84,74 @@ def test_the_scan_and_a_copy_find_damage(voter, own, damage, use):
         use(voter)
     with pytest.raises(StorageError, match=r"its state file .* cannot be used"):
         voter.restart_from(voter.copy_files())
+
+
+def delete_journals(own):
+    log, state = own.path.parent.glob("*-wal")
+    log.unlink()
+    state.unlink()
+
+
+def test_deleted_journals_lose_nothing(voter, own):
+    for write in (voter.add_keys, voter.persistence._try_checkpoint, voter.add_keys):
+        voter.add_keys(1)
+        voter.persistence.disk.flush()
+        own.file.purge()
+        delete_journals(own)
+        write()
+        assert voter.has_answered_all()
+        voter.persistence.disk.flush()
+        assert voter.restart_from(voter.copy_files()).digest() == voter.digest()
+
+
+def test_a_journal_that_is_deleted_during_a_transaction_loses_nothing(voter, own):
+    own.get([b"key"])  # without a reader, the end of a transaction empties the journal
+    with own.transaction() as transaction:
+        transaction.put([(b"key", b"value")])
+        delete_journals(own)
+    with closing(state_file.SqliteStateFile(voter.copy_files() / own.path.name)) as left:
+        assert left.get([b"key"])
+
+
+def test_a_journal_that_cannot_be_put_back_fails_the_write(own):
+    for path in own.path.parent.glob("*-state-*"):
+        path.unlink()
+    with pytest.raises(StorageError, match="-wal was deleted or replaced"):
+        own.file.purge()
+
+
+def test_damage_that_sqlite_reports_again_after_a_restart_is_final(voter, own):
+    with own.path.open("r+b") as file:
+        file.seek(4_096)  # the root of the rows
+        file.write(b"\xff")
+    with own.file.connection() as db:
+        db.execute("PRAGMA shrink_memory")
+    with pytest.raises(Ended):
+        scan(voter)
+    left = voter.copy_files()
+    with pytest.raises(StorageError, match="cannot be used"):
+        voter.restart_from(left)
+    assert list(left.glob("*-damaged"))
+
+
+@pytest.mark.usefixtures("own")
+@pytest.mark.parametrize("is_record_stale", [False, True])
+def test_the_scan_goes_on_after_a_restart(voter, monkeypatch, is_record_stale):
+    monkeypatch.setattr("paxos_ray.machines.stored.file_rows.PAGE", 20)
+    steps = scan(voter)
+    for _ in range(steps // 3):
+        assert scan_step(voter)
+    voter.add_keys(1)
+    voter.endpoints.save()
+    if is_record_stale:
+        voter.add_keys(1)
+        restarted = voter.killed_in_a_checkpoint(
+            monkeypatch, state_file.OwnStateFile, "_purge_cleared"
+        )
+    else:
+        restarted = voter.restart_from(voter.copy_files())
+    restarted.endpoints.save()
+    ended_at = voter.endpoints.portray(False).scanned_at
+    assert restarted.endpoints.portray(False).scanned_at == ended_at
+    assert (scan(restarted) >= steps) == is_record_stale
+    assert restarted.endpoints.portray(False).scanned_at > ended_at

@@ -39,7 +39,9 @@ def shut_down(island, folder, name):
 def test_a_backup_takes_another_donor_until_none_is_left(name, tmp_path):
     island, ledgers = launch_filled(name, tmp_path / "first")
     status = island.status()
-    *followers, leader = sorted(status.citizens, key=lambda each: each.id == status.government.leader)
+    *followers, leader = sorted(
+        status.citizens, key=lambda each: each.id == status.government.leader
+    )
     for citizen in followers:
         lose_a_row(citizen.storage_file, ledgers)
     backup = island.backup(tmp_path / "backup")

@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import time
 from collections.abc import Iterable, Iterator
 from dataclasses import asdict
 from typing import TYPE_CHECKING, Any
@@ -247,7 +248,7 @@ def state_size(status: IslandStatus) -> str:
 
 
 def usage_of(status: IslandStatus, node_id: str) -> Iterator[str]:
-    """A line on the memory that the citizens on a node use, and one on their disk."""
+    """A line on the memory that the citizens on a node use, and others on their disk."""
     citizens = [each for each in status.citizens if each.node_id == node_id]
     free_memory = [
         each.free_memory_bytes for each in citizens if each.free_memory_bytes is not None
@@ -264,6 +265,10 @@ def usage_of(status: IslandStatus, node_id: str) -> Iterator[str]:
         state_files = sum(each.state_file_bytes or 0 for each in citizens)
         part = f" ({byte_size(state_files)} by state files)" if state_files else ""
         yield f"disk {byte_size(files)} used{part}{room[0] if room else ''}"
+    scans = [each.scanned_at or 0 for each in citizens if each.state_file_bytes]
+    if oldest := min(scans, default=0):
+        ended = time.strftime("%Y-%m-%d %H:%M", time.localtime(oldest))
+        yield f"the last scan for damage ended at {ended}"
 
 
 def _placement(status: IslandStatus) -> str:

@@ -214,21 +214,32 @@ class StoredTables:
             raise Outdated
         return totals
 
-    def damage(self) -> Generator[None, None, list[TableName]]:
+    @property
+    def checked(self) -> Checked | None:
+        """How far `damage` has come in the file as it is now."""
+        return self._checked
+
+    def damage(self, start: Checked | None = None) -> Generator[None, None, list[TableName]]:
         """Read all rows in short steps, between which checkpoints may be written. Returns the
-        tables whose rows do not add up to their totals: rule "damage is found". Raises
-        `UnreadableState`."""
-        damaged = []
-        for name, rows in list(self._tables.items()):
+        first table whose rows do not add up to its totals, if any: rule "damage is found". To go on
+        after a restart, pass `checked` as the `start`. Raises `UnreadableState`."""
+        self._checked = start  # at once, since a checkpoint may come before the first step
+        return self._damage(0 if start is None else start.number)
+
+    def _damage(self, first: int) -> Generator[None, None, list[TableName]]:
+        for name, rows in sorted(self._tables.items(), key=lambda each: each[1].in_file.number):
             number = rows.in_file.number
-            self._checked = Checked(number)
+            if number < first:
+                continue
+            if self._checked is None or self._checked.number != number:
+                self._checked = Checked(number)
             while rows.in_file.check_next(self._checked):
                 yield
             found = Totals(self._checked.rows, self._checked.hashes)
             self._checked = None
             if self._tables.get(name) is rows and found != self._totals.get(number, Totals()):
-                damaged.append(name)
-        return damaged
+                return [name]
+        return []
 
 
 def _run(steps: Generator[None, None, Totals], on_step: Callable[[], object]) -> Totals:

@@ -125,6 +125,60 @@ def state_file():
     cut_power_everywhere(check_state_file)
 
 
+def failed_sync_of_the_log():
+    def fail():
+        voter = OnlyVoter(FOLDER, [])
+        os.environ["FAILING_SYNC"] = f"{voter.persistence.disk.file.path}-wal"
+        sell(voter, 1)
+
+    def go_on():
+        voter = OnlyVoter(FOLDER, [], returns=True)
+        voter.open_session()
+        sell(voter, 2)
+        return voter
+
+    assert not succeeds(fail)
+    assert succeeds(go_on)
+    cut_power_everywhere(check_citizen)
+
+
+def failed_sync_of_the_state_file():
+    path = FOLDER / "a-state"
+
+    def fail():
+        file = SqliteStateFile(path, create=True)
+        commit(file, 0)
+        file.get(KEYS)
+        with file.transaction() as transaction:
+            transaction._db.execute("PRAGMA cache_size = 1")  # the journal begins before the fault
+            transaction.put([(key, b"\1" * 1_000) for key in KEYS])
+            transaction.set_head([b"\1"])
+            os.environ["FAILING_SYNC"] = f"{path}-wal"
+
+    def go_on():
+        file = SqliteStateFile(path)
+        assert list(file.head()) == [b"\1"]
+        acknowledge(TRACE, 1)  # a citizen would now adopt this checkpoint
+        return file
+
+    assert not succeeds(fail)
+    assert succeeds(go_on)
+    cut_power_everywhere(check_state_file)
+
+
+def failed_read():
+    def fail():
+        own = write_citizen().state.state_file
+        with own.file.connection() as db:
+            db.execute("PRAGMA shrink_memory")
+        os.environ["FAILING_READ"] = str(own.path)
+        own.get(KEYS)
+
+    assert not succeeds(fail)
+    assert succeeds(check_citizen, FOLDER, 100)
+    assert not list(FOLDER.glob("*-suspect"))
+
+
 def weaken_sync(suffix, value):
     class Weakened(sqlite3.Connection):
         def execute(self, statement, *values):

@@ -65,3 +65,12 @@ def test_no_power_cut_loses_an_acknowledged_write(run, program):
 )
 def test_a_weaker_sync_is_noticed(run, program, suffix, synchronous):
     assert "a power cut has lost data" in run(program, suffix, synchronous).stderr
+
+
+@pytest.mark.may_log("this process ends")
+@pytest.mark.parametrize(
+    "program", ["failed_sync_of_the_log", "failed_sync_of_the_state_file", "failed_read"]
+)
+def test_a_file_is_sound_after_a_passing_error_of_its_disk(run, program):
+    result = run(program)
+    assert result.returncode == 0, result.stderr

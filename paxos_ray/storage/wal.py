@@ -1,0 +1,87 @@
+"""Protects the write-ahead log of an SQLite database, its file `-wal`."""
+
+from __future__ import annotations
+
+import errno
+import logging
+import os
+from contextlib import suppress
+from pathlib import Path
+
+from paxos_ray.system import sync_to_disk
+from paxos_ray.wire.errors import StorageError
+
+log = logging.getLogger("paxos_ray")
+
+SPARE = "-spare"
+"""The suffix of the second name of a write-ahead log."""
+
+_REWRITE_BYTES = 1 << 20
+_NOT_WRITABLE = errno.ENOENT, errno.EACCES, errno.EROFS, errno.ENOSPC, errno.EDQUOT
+
+
+class WalGuard:
+    """Puts the write-ahead log of an open `database` back if it is deleted. SQLite would go on
+    writing to a file without a name. So the log has a second name, as a hard link."""
+
+    def __init__(self, database: Path) -> None:
+        self._database = database
+        self._wal = f"{database}-wal"
+        self._spare = f"{database}{SPARE}"
+        self._inode: int | None = None
+
+    @property
+    def is_active(self) -> bool:
+        """Whether `begin` has found a log."""
+        return self._inode is not None
+
+    def begin(self) -> None:
+        """Guard the log, if there is one. A connection must keep it open until `end`."""
+        self.end()
+        with suppress(OSError):  # without hard links, `check` still notices the loss
+            self._inode = os.stat(self._wal).st_ino
+            os.link(self._wal, self._spare)
+
+    def end(self) -> None:
+        """Delete the second name, also that from an earlier process."""
+        self._inode = None
+        with suppress(OSError):
+            os.unlink(self._spare)
+
+    def check(self) -> None:
+        """Put the log back if it is missing. Raises `StorageError` if that is impossible."""
+        if self._inode is None or self._is_at(self._wal) or not self._database.exists():
+            return
+        if self._is_at(self._spare):
+            with suppress(FileExistsError):
+                os.link(self._spare, self._wal)
+                log.warning("%s was deleted while it was in use, and is put back", self._wal)
+            sync_to_disk(self._database.parent)
+        if not self._is_at(self._wal):
+            why = f"{self._database.name}-wal was deleted or replaced while it was in use"
+            raise StorageError(self._database, why)
+
+    def _is_at(self, path: str) -> bool:
+        try:
+            return os.stat(path).st_ino == self._inode
+        except FileNotFoundError:
+            return False
+
+
+def rewrite_wal(database: Path) -> None:
+    """Make durable all that an earlier process has left in the log. The caller has SQLite's lock
+    for writing. Raises `OSError`.
+
+    After a failed sync, Linux keeps the pages in its cache, but no later sync writes them. A power
+    loss would then leave a hole in the log, and SQLite ignores all commits behind a hole."""
+    path = Path(f"{database}-wal")
+    try:
+        with path.open("r+b", buffering=0) as file:
+            offset = 0
+            while content := os.pread(file.fileno(), _REWRITE_BYTES, offset):
+                offset += os.pwrite(file.fileno(), content, offset)
+        if offset:
+            sync_to_disk(path)
+    except OSError as error:
+        if error.errno not in _NOT_WRITABLE:  # a file on such a disk must stay readable
+            raise
