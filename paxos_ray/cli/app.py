@@ -164,6 +164,8 @@ def main(arguments: Sequence[str] | None = None) -> NoReturn:
     except Exception as error:  # noqa: BLE001 - users get a message, not a traceback
         if isinstance(error, paxos_ray.NoCluster):  # its line breaks are not from users' data
             code = _report_error(Exit.NO_CLUSTER, *_with_address(str(error)).split("\n"))
+        elif isinstance(error, paxos_ray.InvalidClass):  # it can have the traceback of an import
+            code = _report_error(Exit.REFUSED, *_with_address(str(error)).split("\n"))
         elif isinstance(error, paxos_ray.PaxosError):
             code = _report_error(_exit_code(error), _with_address(str(error)))
         else:

@@ -288,7 +288,8 @@ def describe_lost_environment(name: str, lost: list[str]) -> str:
     return (
         f"the actors {name!r} have lost the environment of the job that deployed them, with "
         f"{', '.join(lost)}. New hosts get that of the job that launched the island: deploy the "
-        "class with adopt_environment=True from a job that has the right one"
+        "class with adopt_environment=True from a job that has the right one, or run "
+        "`paxos-ray deploy` with --env"
     )
 
 

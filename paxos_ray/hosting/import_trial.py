@@ -89,8 +89,8 @@ def _problem_of(first: MainVersion, modules: list[str]) -> str:
         return ""
     return (
         f"{' and '.join(causes)} cannot run twice in a process. Pass "
-        f"source=paxos_ray.Source(shared={record.shared}), so that all versions use the current "
-        f"one. The second import raises {next(iter(causes.values()))}"
+        f"source=paxos_ray.Source(shared={record.shared}), or --shared to a command, so that all "
+        f"versions use the current one. The second import raises {next(iter(causes.values()))}"
     )
 
 

@@ -4,7 +4,10 @@ from __future__ import annotations
 
 import decimal
 import logging
+import re
 from collections.abc import Collection, Iterable, Iterator, Mapping, Sequence
+from contextlib import suppress
+from pathlib import Path
 from typing import Any
 
 from paxos_ray.durable.code.class_survey import Survey, survey_of
@@ -23,6 +26,8 @@ from paxos_ray.machines.values.reprs import escaped
 
 log = logging.getLogger("paxos_ray")
 
+_DOTENV_NAME = re.compile(r"^ *(?:export +)?(\w+) *= *[^=\s]", re.MULTILINE)
+
 
 def warn_of_class(
     name: str, cls: type, code: Code, variables: Collection[str], migrations: Given
@@ -36,6 +41,19 @@ def warn_of_class(
 def warn_of_arguments(name: str, args: Sequence[Any], kwargs: Mapping[str, Any]) -> None:
     """Log the warnings for the constructor's arguments, however the class is deployed."""
     _log(name, argument_secret_warnings(args, kwargs))
+
+
+def warn_of_dotenv(name: str, variables: Collection[str]) -> None:
+    """Warn if a file `.env` has settings beyond the `variables` that hosts from source get."""
+    with suppress(OSError):
+        text = Path(".env").read_text("utf-8-sig", "replace")
+        if missing := sorted(set(_DOTENV_NAME.findall(text)).difference(variables)):
+            warning = (
+                f"the file .env is not deployed, so the hosts lack {', '.join(missing)}, unless "
+                "their nodes have these. Put them into the job's runtime_env, or pass them to "
+                "`paxos-ray deploy` with --env"
+            )
+            _log(name, [warning])
 
 
 def _log(name: str, warnings: Iterable[str]) -> None:

@@ -17,7 +17,7 @@ from paxos_ray.durable.code.code_reader import unwrap
 from paxos_ray.durable.code.migrations import Given
 from paxos_ray.durable.data.deployment_fields import Code, Deployed, Deployment, source_of
 from paxos_ray.durable.data.values import MESSAGE_BYTES
-from paxos_ray.durable.deploy.class_warnings import warn_of_arguments, warn_of_class
+from paxos_ray.durable.deploy.class_warnings import warn_of_arguments, warn_of_class, warn_of_dotenv
 from paxos_ray.durable.deploy.code_choice import CodeChoice, Described, checked_source
 from paxos_ray.durable.deploy.environment import portable_options, with_environment, with_variables
 from paxos_ray.durable.deploy.retention import warn_of_shorter_times, with_inherited_times
@@ -139,8 +139,12 @@ def deploy(
     settings = checked_settings({**wanted.settings, "ray_options": ray_options})
     wanted = wanted._replace(cls=cls, settings=settings)
     client.link.hosts.check_options(ray_options or {})
-    code, files = _describe(client, name, read_group(client, name), wanted, limit_s)
+    group = read_group(client, name)
+    code, files = _describe(client, name, group, wanted, limit_s)
     variables = _variables_of_hosts(client, ray_options or {})
+    is_first_source = files is not None and not (group and source_of(group.deployment))
+    if is_first_source and client.link.hosts.environments is not None:
+        warn_of_dotenv(name, variables.union(wanted.variables or ()))
     with AtHome(client):
         if files is None:
             warn_of_class(name, cls, code, variables, wanted.migrations)

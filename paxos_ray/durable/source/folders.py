@@ -23,7 +23,7 @@ from paxos_ray import system
 from paxos_ray.durable.source.pieces import MAX_BYTES, SourceFiles
 from paxos_ray.wire.errors import StorageError
 
-_PREFIX: Final = "paxos-ray-source-"
+FOLDER_PREFIX: Final = "paxos-ray-source-"
 
 _FILE_MODE: Final = 0o700
 """All files are executable, so that scripts work. Their real modes are no part of a version, since
@@ -43,8 +43,8 @@ def unpacked(digest: str, fetch: Callable[[], SourceFiles], parent: Path | None 
     """A private folder with the files of this digest, in `parent` or among the temporary files.
     It calls `fetch` unless there is one already. Raises `StorageError`, and as `fetch` does."""
     parent = Path(parent or tempfile.gettempdir()).resolve()
-    prefix = f"{_PREFIX}{digest[:16]}-"
-    paths = sorted(parent.glob(f"{_PREFIX}*"))
+    prefix = f"{FOLDER_PREFIX}{digest[:16]}-"
+    paths = sorted(parent.glob(f"{FOLDER_PREFIX}*"))
     folder = _reuse([path for path in paths if path.name.startswith(prefix)], digest)
     for path in paths:
         _remove_if_unused(path)

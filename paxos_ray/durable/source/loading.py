@@ -78,7 +78,8 @@ def describe_failure(error: BaseException, application: Application) -> str:
     if isinstance(error, ModuleNotFoundError | FileNotFoundError):
         text += (
             "If that is a part of the application, add it with "
-            "source=paxos_ray.Source(include=[…]). Libraries must be installed on the nodes"
+            "source=paxos_ray.Source(include=[…]) or --include. Libraries must be installed on the "
+            "nodes"
         )
     elif trace.stack and trace.stack[-1].name == "signal":
         text += "A host cannot have signal handlers. Set them in a function that your program calls"

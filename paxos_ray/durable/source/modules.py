@@ -29,6 +29,7 @@ from typing_extensions import override
 from paxos_ray.durable.data.deployment_fields import SourceRecord
 from paxos_ray.durable.source import before_import
 from paxos_ray.durable.source.folders import Folder
+from paxos_ray.durable.source.guards import refuse_second_receivers, refuse_temporary_databases
 from paxos_ray.durable.source.startup.sitecustomize import (
     FOLDER_VARIABLE,
     OWN_FOLDER,
@@ -59,6 +60,7 @@ class UnpackedVersion(Application):
         # They are listed now, before the application can write others there.
         files = (path.relative_to(folder.path) for path in folder.path.rglob("*") if path.is_file())
         self.file_names = [file.as_posix() for file in files if "__pycache__" not in file.parts]
+        refuse_temporary_databases()
         for prepare in before_import:
             prepare()
 
@@ -96,6 +98,7 @@ class VersionBeside(UnpackedVersion):
         spec.submodule_search_locations = [str(new.folder.path)]
         with _lock:
             _install_hooks()
+            refuse_second_receivers()
             _drop_unused_modules()
             sys.modules.setdefault(package, module_from_spec(spec))
             return _beside.setdefault(package, new)

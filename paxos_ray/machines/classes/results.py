@@ -128,7 +128,7 @@ def value_of(reply: Reply) -> Any:
         why = (
             f"the call has succeeded, but its result cannot be read here: "
             f"{format_error(error)}. Perhaps "
-            "this program has older classes than the object"
+            "this program has older classes than the object, or lacks them"
         )
         raise OperationFailed(why) from error
 

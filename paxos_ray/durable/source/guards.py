@@ -1,0 +1,85 @@
+"""Refuses two ordinary things that would damage data in a host's copy of an application."""
+
+from __future__ import annotations
+
+import os
+import sqlite3
+import sys
+from collections.abc import Callable
+from functools import cache, wraps
+from traceback import walk_stack
+from typing import Any, Final
+from urllib.parse import unquote, urlsplit
+
+from paxos_ray.durable.source.folders import FOLDER_PREFIX
+from paxos_ray.machines.pickling.applications import VERSION_PACKAGE, member_of
+
+_CONNECTORS: Final = (
+    ("django.dispatch", "Signal", "connect"),
+    ("blinker", "Signal", "connect"),
+    ("sqlalchemy", "event", "listen"),
+    ("sqlalchemy", "event.api", "listen"),
+)
+"""The functions that add a receiver to their first argument: a module, its member, and a name."""
+
+
+@cache
+def refuse_temporary_databases() -> None:
+    """A path such as Django's `BASE_DIR / "db.sqlite3"` would give each release a new database."""
+    connect = sqlite3.connect
+
+    @wraps(connect)
+    def checked(database: Any, *args: Any, **kwargs: Any) -> Any:
+        path = os.fsdecode(database)
+        if path.startswith("file:"):
+            path = unquote(urlsplit(path).path)
+        if FOLDER_PREFIX in path and not os.path.exists(path):
+            raise sqlite3.OperationalError(
+                f"the database {os.path.basename(path)} would be created in a temporary copy of "
+                "the application. Give it a path that does not depend on __file__"
+            )
+        return connect(database, *args, **kwargs)
+
+    sqlite3.connect = sqlite3.dbapi2.connect = checked
+
+
+def refuse_second_receivers() -> None:
+    """From now on, the import of an earlier version fails if it adds a receiver to a signal that
+    all versions have in common. Each event would have its effect twice."""
+    for module, member, name in _CONNECTORS:
+        if (owner := member_of(sys.modules.get(module), member)) is not None:
+            _check_receivers_of(owner, name)
+
+
+@cache
+def _check_receivers_of(owner: Any, name: str) -> None:
+    connect: Callable[..., Any] = getattr(owner, name)
+
+    @wraps(connect)
+    def checked(*args: Any, **kwargs: Any) -> Any:
+        receiver = next(filter(_is_earlier_function, (*args[1:], *kwargs.values())), None)
+        is_unique = kwargs.get("dispatch_uid")  # Django then keeps the first receiver
+        if receiver and args and not is_unique and _is_importing() and _is_common(args[0]):
+            raise RuntimeError(
+                f"{getattr(receiver, '__name__', receiver)} would be called once for each version"
+            )
+        return connect(*args, **kwargs)
+
+    setattr(owner, name, checked)
+
+
+def _is_earlier_function(value: Any) -> bool:
+    return callable(value) and str(getattr(value, "__module__", "")).startswith(VERSION_PACKAGE)
+
+
+def _is_importing() -> bool:
+    frames = (each for each, _ in walk_stack(sys._getframe()))  # noqa: SLF001 - it is documented
+    modules = (each.f_globals for each in frames if each.f_code.co_name == "<module>")
+    return any(str(each.get("__name__")).startswith(VERSION_PACKAGE) for each in modules)
+
+
+def _is_common(signal: object) -> bool:
+    """Whether a library, or the current version, has this value in a global variable."""
+    modules = (m for name, m in sys.modules.copy().items() if not name.startswith(VERSION_PACKAGE))
+    scopes = (getattr(module, "__dict__", {}) for module in modules)
+    return any(value is signal for scope in scopes for value in list(scope.values()))
