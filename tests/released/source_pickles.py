@@ -21,6 +21,7 @@ def main() -> None:
     catalogue = Catalogue({}, Application(["boutique"]))
     (FOLDER / "values").write_bytes(pack(boutique.values(3), catalogue))
     (FOLDER / "generated").write_bytes(pack(boutique.generated(), catalogue))
+    (FOLDER / "derived").write_bytes(pack(boutique.derived(), catalogue))
 
 
 if __name__ == "__main__":

@@ -40,6 +40,13 @@ def test_values_open_and_can_be_stored_again(boutique):
         assert (counts["a"], step(), local.total()) == (10, 3, 13)
 
 
+def test_a_generic_model_and_an_unknown_error_keep_their_bases(boutique):
+    del boutique.Expired
+    page, error = unpack((FOLDER / "derived").read_bytes())
+    assert type(page) is boutique.Page[boutique.Size]
+    assert isinstance(error, boutique.Declined)
+
+
 def test_code_without_text_opens_only_under_its_python(boutique):
     packed = (FOLDER / "generated").read_bytes()
     if sys.version_info[:2] == (3, 11):

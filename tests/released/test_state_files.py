@@ -16,7 +16,8 @@ from paxos_ray.machines import Replica
 from paxos_ray.machines.actors.schema.run_rows import ENDED, STATES, RunRecord, RunsWithOutput
 from paxos_ray.machines.actors.schema.search_rows import Found, RunFilter
 from paxos_ray.machines.classes.deployed_class import PYTHON
-from paxos_ray.storage.state_file import FORMAT
+from paxos_ray.storage.scan import DamageScan
+from paxos_ray.storage.state_file import FORMAT, SCAN
 from tests.released.shop import HERE, shop_module
 from tests.released.state_files import NAME, OPENERS, PIPELINES
 
@@ -47,6 +48,17 @@ def test_each_row_is_read_as_it_was_written(source: Path, tmp_path: Path) -> Non
     in_memory = Replica()
     in_memory.restore(pickle.loads(pickle.dumps(replica.snapshot())))
     assert in_memory.digest() == expected, "this digest does not use the hashes in the file"
+
+
+def test_a_scan_goes_on_from_its_record(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
+    monkeypatch.setattr("paxos_ray.machines.stored.file_rows.PAGE", 2)
+    replica, _ = OPENERS["stored"](FOLDERS[0] / "stored", tmp_path)
+    file = replica.stored._file
+    shutil.copy(HERE / "scan-1/record", f"{file.path}{SCAN}")
+    scan = DamageScan(file, replica.stored)
+    assert scan.ended_at is not None
+    rest, whole = (sum(iter(scan.step, False)) for _ in range(2))
+    assert 0 < rest < whole
 
 
 @each_source

@@ -5,6 +5,9 @@ import os
 import threading
 from collections import defaultdict
 from dataclasses import dataclass
+from typing import Generic, TypeVar
+
+from pydantic import BaseModel
 
 RATE = 2 * 5
 LOCK = threading.Lock()
@@ -42,3 +45,22 @@ def generated():
         number: int
 
     return Row(1)
+
+
+T = TypeVar("T")
+
+
+class Page(BaseModel, Generic[T]):
+    first: T
+
+
+class Declined(Exception):
+    pass
+
+
+class Expired(Declined):
+    pass
+
+
+def derived():
+    return Page[Size](first=Size.SMALL), Expired("card")
