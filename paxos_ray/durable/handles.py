@@ -330,6 +330,8 @@ class ActorMethod(ObjectMethod):
                 args, kwargs = await waiter.resolve((args, kwargs), self.patience_s or None)
             except ArgumentFailed as failed:
                 raise failed.error from None
+        if not isinstance(waiter, Blocking):
+            await ActorCaller.of(self._client, self._object).learn_source(waiter)
         payload = pack_arguments(
             self._client, self._method, args, kwargs, self._known_classes, may_be_large=True
         )

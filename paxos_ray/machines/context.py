@@ -368,6 +368,8 @@ class Reading:
 
     __slots__ = ("position", "stamp")
 
+    _application = None  # see `current_application`
+
     def __init__(self, position: Position, stamp: int) -> None:
         self.position = position
         self.stamp = stamp

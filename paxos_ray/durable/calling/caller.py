@@ -23,6 +23,7 @@ from paxos_ray.durable.calling.large_values import RunName, content_of, expand
 from paxos_ray.durable.calling.pending_calls import Call, PendingCalls
 from paxos_ray.durable.calling.port import ClientPort
 from paxos_ray.durable.calling.run_waiting import ended_run, reply_in, taken_run
+from paxos_ray.durable.calling.waiters import Blocking, Waiter, finish
 from paxos_ray.durable.data.deployment_fields import About, source_of
 from paxos_ray.durable.data.protocol import (
     NO_RESULT,
@@ -60,7 +61,8 @@ class ActorCaller:
         """The methods that have `query(waits=False)`, once they are known."""
         self.workflows: frozenset[str] = frozenset()
         """Likewise, the workflows."""
-        self._source_read: Response[Mapping[str, Any]] | None = None  # while `about` is unknown
+        self._source_fields: Mapping[str, Any] | None = None  # while `about` is unknown
+        self._source_read: Response[Any] | None = None
         self._source_deadline = Deadline(0)
         self._client = client
         self._name = name
@@ -85,27 +87,30 @@ class ActorCaller:
 
     def known_classes(self) -> Catalogue | None:
         """The application of actors that are deployed from source. Arguments must not have its
-        code, whose global variables may be secret. A host knows its own, and never asks."""
-        client = self._client
-        is_callback = in_event_loop() and asyncio.get_running_loop() is self._loop
-        may_ask = not (client.is_in_host or is_callback or current_context.get())
-        fields = self.about or (self._read_source() if may_ask else None)
+        code, whose global variables may be secret. This can block, except after `learn_source`."""
+        if self.about is None:
+            is_callback = in_event_loop() and asyncio.get_running_loop() is self._loop
+            if not is_callback:
+                finish(self.learn_source(Blocking(self._client)))
+        fields = self.about or self._source_fields
         source = source_of(fields) if fields else None
         return None if source is None else Catalogue({}, Application(source.packages))
 
-    def _read_source(self) -> Mapping[str, Any] | None:
-        """The fields that `source_of` needs. An outage fails no call, and delays only the first."""
+    async def learn_source(self, waiter: Waiter) -> None:
+        """Ask whether the actors have source, unless that is known. An outage fails no call, and
+        delays only the first. A host knows its own application, and never asks."""
+        if self.about or self._source_fields or self._client.is_in_host or current_context.get():
+            return
         read = self._source_read
         try:
             if read is None:
                 query = self._name, "actors.deployment", (["source", "fingerprint"],)
                 self._source_deadline = Deadline(SOURCE_TIMEOUT_S)
-                read = self._source_read = self._client.read(query, SOURCE_TIMEOUT_S)
-            return read.result(self._source_deadline.left_s())
+                read = self._source_read = await waiter.read(query, SOURCE_TIMEOUT_S)
+            self._source_fields = await waiter.result(read, self._source_deadline.left_s())
         except PaxosError:
             if read is not None and read.done():
                 self._source_read = None  # the group may not exist yet
-            return None
 
     def add(self, call: Call) -> None:
         """Make a call that flow control has admitted. For any thread."""

@@ -54,6 +54,7 @@ from paxos_ray.machines.operations import Operation
 from paxos_ray.machines.values.checks import Duration, flag, text
 from paxos_ray.machines.values.paged_snapshot import Fields
 from paxos_ray.machines.values.reprs import escaped
+from paxos_ray.machines.values.scalar_types import ATOMS
 from paxos_ray.retry import Deadline
 from paxos_ray.wire.errors import (
     InvalidArgument,
@@ -177,9 +178,11 @@ class RunRequests:
         key = IdempotencyKey.checked(idempotency_key, None)
         if key is not None and sending_context(self._client) is None:
             await self._waiter.require(Feature.WORKFLOWS)  # its digest depends on the level
-        known = ActorCaller.of(self._client, self._name.group).known_classes
+        caller = ActorCaller.of(self._client, self._name.group)
+        if type(value) not in ATOMS:
+            await caller.learn_source(self._waiter)
         packed_value = pack_arguments(
-            self._client, "signal", (value,), {}, known, may_be_large=True
+            self._client, "signal", (value,), {}, caller.known_classes, may_be_large=True
         )
         step = current_step.get()
         if key is None and step is not None:  # the step may run again

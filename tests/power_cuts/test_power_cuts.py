@@ -34,11 +34,11 @@ def run(recorder, tmp_path):
     }
 
     def run(*arguments):
-        command = [sys.executable, "-m", "tests.citizen.power_cuts.programs", *arguments]
+        command = [sys.executable, "-m", "tests.power_cuts.programs", *arguments]
         return subprocess.run(
             command,
             env=variables,
-            cwd=HERE.parents[2],
+            cwd=HERE.parents[1],
             stderr=subprocess.PIPE,
             text=True,
             check=False,

@@ -20,7 +20,7 @@ from paxos_ray.storage.disk import Disk
 from paxos_ray.storage.pairing import check_rows
 from paxos_ray.storage.state_file import SqliteStateFile
 from tests.citizen.only_voter import OnlyVoter, do_without_ray
-from tests.citizen.power_cuts.disk_model import DiskModel, Kind, acknowledge, events_in
+from tests.power_cuts.disk_model import DiskModel, Kind, acknowledge, events_in
 
 FOLDER = Path(os.environ["RECORDED_FOLDER"])
 TRACE = Path(os.environ["RECORDED_TRACE"])
