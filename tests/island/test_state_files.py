@@ -218,7 +218,9 @@ def test_a_citizen_that_refuses_its_files_says_why_without_a_crash_dump(name, tm
 
     def refusals():
         texts = ((path, path.read_text(errors="replace")) for path in logs.glob("worker-*.err"))
-        return [path for path, text in texts if f"{citizen.storage_file}: its state file" in text]
+        # The coordinator quotes the reason, too.
+        refusal = f"this citizen cannot start: {citizen.storage_file}: its state file"
+        return [path for path, text in texts if refusal in text]
 
     path, *_ = until(refusals)  # the citizen is started again and again
     until(lambda: not Path("/proc", path.stem.rpartition("-")[2], "fd", "2").exists())
