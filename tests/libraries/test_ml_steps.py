@@ -1,5 +1,6 @@
 """Ordinary code for machine learning does the same in a detached step as in a Ray task."""
 
+import signal
 from importlib import import_module
 from pickle import PicklingError
 
@@ -31,8 +32,14 @@ def jobs(island):
 
 
 def test_pools_loaders_and_saved_models_work_as_in_a_ray_task(jobs):
+    def everything():
+        # A worker of a pool would inherit Ray's handler. Python drops a handled signal that comes
+        # right after the fork, so `Pool.terminate` could wait for ever.
+        signal.signal(signal.SIGTERM, signal.SIG_DFL)
+        return work.everything()
+
     run = jobs["all"].run.start("everything")
-    in_task = ray.get(ray.remote(max_calls=1)(work.everything).remote())
+    in_task = ray.get(ray.remote(max_calls=1)(everything).remote(), timeout=LIMIT_S)
     assert run.result(LIMIT_S) == in_task
     assert in_task["pool"] == in_task["spawned_pool"] == ([14], [9], True)
     assert in_task["save_and_load"] == (True, True, True, True)
