@@ -52,7 +52,7 @@ class _Upload(NamedTuple):
     """The files of a version in Ray's control service."""
 
     digest: str
-    """That of the version, unless the application has changed one of its files."""
+    """The digest of the version, unless the application has changed one of its files."""
     record: SourceRecord
 
     @property

@@ -21,7 +21,7 @@ class SourceMethods(StoreBase):
     @since(Feature.SOURCE)
     @query(digests=list_of(TEXT))
     def missing_pieces(self, digests: list[str]) -> list[str]:
-        """Those of the digests whose pieces the store lacks."""
+        """The given digests whose pieces the store lacks."""
         return [digest for digest in digests if digest not in self._tables.source_uses]
 
     @since(Feature.SOURCE)
