@@ -75,7 +75,7 @@ class RunCopier:
             ended._replace(slot=slot_of(key), key=key, id=self._new_id(), entries=self._journal())
             for key in keys
         ]
-        commit = Commit(host, slots, states, [], [], [], [], [], []).plain()
+        commit = Commit(host, [*slots], states, [], [], [], [], [], []).plain()
         arguments: tuple[Any, ...] = commit, [], [each.plain() for each in runs]
         operation = "accounts", "actors.commit_with_items", arguments
         accepted, *_ = self._client.write(operation).result(LIMIT_S)

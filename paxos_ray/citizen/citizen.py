@@ -393,8 +393,9 @@ class Citizen:
         donor = None if legislator.stateful or self.snapshots.installer.busy else legislator.donor
         top, republic = legislator.top, self.state.identity.republic
         disk_full = self._disk is not None and self._disk.full
+        alarms = disk_full, self.state.applied_log.replica.needs_audit
         return TurnResult(
-            results, number, news, wakeup_ms, urgent, donor, top, bundle, republic, disk_full
+            results, number, news, wakeup_ms, urgent, donor, top, bundle, republic, *alarms
         )
 
     def _wakeup_ms(self) -> int | None:

@@ -20,7 +20,7 @@ from paxos_ray.durable.status import (
 from paxos_ray.machines.values.reprs import byte_size
 from paxos_ray.wire.events import counted, sentence
 from paxos_ray.wire.labels import MARKET, selects
-from paxos_ray.wire.reports import CitizenReport, Divergence, IslandReport
+from paxos_ray.wire.reports import CitizenReport, IslandReport
 
 Health = Literal["healthy", "degraded", "down"]
 
@@ -118,7 +118,7 @@ def alarms_in(island: str, report: IslandReport) -> dict[str, str]:
     citizens = [reports[id] for id in order if id in reports]
     alarms = (
         *_stuck_alarms(citizens),
-        *_divergence_alarms(report.divergences),
+        *_divergence_alarms(report),
         *_quota_alarms(island, report),
         *_disk_alarms(citizens),
         *_node_memory_alarms(citizens),
@@ -154,12 +154,21 @@ def _stuck_alarms(citizens: Iterable[CitizenReport]) -> Iterator[Alarm]:
             yield f"a method that does not return on {citizen.id}", line
 
 
-def _divergence_alarms(divergences: Iterable[Divergence]) -> Iterator[Alarm]:
+def _divergence_alarms(report: IslandReport) -> Iterator[Alarm]:
     """An alarm for each object whose replicas have disagreed."""
-    latest = {divergence.object: divergence.position for divergence in divergences}
+    latest = {divergence.object: divergence for divergence in report.divergences}
     if len(latest) > 1:
         latest.pop("", None)  # sessions keep the answers of methods, so they differ with an object
-    for name, position in latest.items():
+    has_only_groups = all(name in report.groups for name in latest)
+    for name, (position, _, citizens, _) in latest.items():
+        if has_only_groups:  # citizens run no methods of durable actors
+            line = (
+                f"the copy of {name!r} at {', '.join(citizens)} is damaged: it differed from the "
+                f"others at {position}, and acknowledged calls can be lost. Check the disk and the "
+                "memory of its node"
+            )
+            yield f"a damaged copy of {name!r}", line
+            continue
         method = f"a method of {name!r}" if name else "the answer or timer of a method"
         line = (
             f"{method} is not deterministic: replicas disagreed at {position}, and acknowledged "

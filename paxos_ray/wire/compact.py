@@ -106,9 +106,9 @@ def _encode_rows(rows: Sequence[Any], kind: type[RelayedCall | CallResult]) -> l
 
 
 def _encode_turn(turn: TurnResult) -> Any:
-    results, number, government, wakeup_ms, urgent, donor, top, bundle, republic, full = turn
+    results, number, government, wakeup_ms, urgent, donor, top, bundle, republic, *alarms = turn
     rows = _encode_rows(results, CallResult) if results else []
-    if government is not None or rows is None or full:
+    if government is not None or rows is None or any(alarms):
         return None
     return (
         4,
@@ -135,6 +135,7 @@ def _decode_turn(flat: tuple[Any, ...]) -> TurnResult:
         None if top is None else _new(Position, top),
         None if bundle is None else _new(Bundle, bundle),
         republic,
+        False,
         False,
     )
     return _new(TurnResult, fields)

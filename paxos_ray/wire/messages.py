@@ -137,7 +137,8 @@ class TurnResult(NamedTuple):
     The citizen needs its next turn in `wakeup_ms`, unless that is None, and at once if `urgent`.
     `donor` is the citizen whose snapshot it needs, `top` the end of its log, and `bundle` its next
     pulse. A relay of another cluster id (`republic`) only relays the bundle. `disk_full` says that
-    the citizen's disk is nearly full: its process ends when a write fails.
+    the citizen's disk is nearly full: its process ends when a write fails. For `needs_audit`, see
+    `Replica.needs_audit`.
     """
 
     results: tuple[CallResult, ...]
@@ -150,6 +151,7 @@ class TurnResult(NamedTuple):
     bundle: Bundle | None
     republic: str
     disk_full: bool = False
+    needs_audit: bool = False
 
 
 class EventRequest(NamedTuple):

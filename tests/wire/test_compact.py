@@ -35,6 +35,7 @@ OTHERS: list[Any] = [
     messages.Refused(Ballot(9, "c"), TOP, REPORT),
     TURN._replace(government=GOVERNMENT),
     TURN._replace(disk_full=True),
+    TURN._replace(needs_audit=True),
     TURN._replace(results=(CallResult(1, "refused", WrongSecret("no")),)),
     [RelayedCall(1, "embark", GOVERNMENT.citizens["a"])],
     [1],

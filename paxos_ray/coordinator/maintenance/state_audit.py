@@ -3,8 +3,8 @@
 Regularly, if anything was written, the coordinator writes an entry that asks each citizen for
 digests of its state at that entry. The digest that more than half of them have wins. Without such a
 majority the leader's wins, because callers got its answers. A citizen with another digest has
-diverged, because a method of an object was not deterministic. It is killed, and replaced from a
-winning copy.
+diverged, because a method of an object was not deterministic, or its state file is damaged. It is
+killed, and replaced from a winning copy. A citizen that sees a difference gets an audit at once.
 """
 
 from __future__ import annotations
@@ -83,7 +83,8 @@ class StateAudit:
         """Run audits for ever. Returns at once if `every_s` is 0."""
         pause_s = self._every_s
         while self._every_s > 0:
-            await asyncio.sleep(pause_s)
+            with contextlib.suppress(TimeoutError):
+                await asyncio.wait_for(self._router.audit_needed.wait(), pause_s)
             took_s = 0.0
             try:
                 leader = self._router.leader
@@ -93,6 +94,7 @@ class StateAudit:
                 pass  # the next audit covers the same entries
             except Exception:
                 log.exception("island %s: an audit failed", self._router.island)
+            self._router.audit_needed.clear()  # a citizen that still needs one says so again
             pause_s = max(self._every_s, PAUSE_FACTOR * took_s)
 
     async def _audit(self) -> float:

@@ -85,6 +85,7 @@ class Router:
         self.leader_history: deque[tuple[int, str]] = deque(maxlen=HISTORY_LENGTH)
         self.changed = ChangeCounter()  # counts changes of the government and the living citizens
         self.log_grew = ChangeCounter()  # counts reports of a longer log
+        self.audit_needed = asyncio.Event()  # see `Replica.needs_audit`
         self.owner = uuid.uuid4().hex[:12]  # identifies this relay to citizens
         self.known = 0  # number of the latest government
         self.level = FIRST  # a lower bound of the island's feature level
@@ -305,6 +306,8 @@ class Router:
         if member.disk_full != turn.disk_full:
             member.disk_full = turn.disk_full
             self._check_disks()
+        if turn.needs_audit:
+            self.audit_needed.set()
         if turn.results:
             if not self.queue.take_results(turn.results, member.id):
                 self._on_leader_lost()

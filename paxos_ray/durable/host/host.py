@@ -9,6 +9,8 @@ rules make each call and message change its actor exactly once:
 - *Gapless commits.* The commits of an epoch are numbered, and only the next one is accepted: the
   end of a session may lose some while later ones arrive. A host that does not know the outcome of a
   commit forgets the slot, and claims it again.
+- *Checked states.* The first commit after an actor was read has a checksum of that state. A replica
+  with another state refuses it, so a damaged one cannot make a host overwrite the others.
 - *Output commit.* Nothing leaves before its commit: no reply, and no message.
 - *Atomic acknowledgement.* A message is removed by the commit of the turn that has handled it.
 - *Numbered calls.* A caller numbers its calls to a slot, and the host admits only the next one. One

@@ -47,7 +47,7 @@ class MessageRouter:
 
     __slots__ = (
         *("_alarms", "_keys", "clock", "extra_calls", "is_held", "quota", "sent", "stores"),
-        *("uploads", "values", "waiting"),
+        *("needs_audit", "uploads", "values", "waiting"),
     )
 
     def __init__(
@@ -58,6 +58,7 @@ class MessageRouter:
         self.clock: ClockSetting | None = None
         self.extra_calls = 0
         self.is_held = False
+        self.needs_audit = False
         self.quota = Quota()
         self.sent: deque[Message] = deque()
         """The messages of the present entry. It is empty between entries."""

@@ -168,6 +168,8 @@ class Replica:
             self._objects.messages.quota = Quota(*decoded)
         elif isinstance(decoded, SetStored):
             keys.is_island_stored = decoded.is_stored
+        elif isinstance(decoded, Pass) and decoded.audit:
+            self._objects.messages.needs_audit = False
         messages = self._objects.messages
         if messages.sent or messages.waiting.was_used:
             self._objects.deliver_messages(stamp, contexts or self._hook_contexts(events))
@@ -308,6 +310,11 @@ class Replica:
     def extra_calls(self) -> int:
         """See `IslandServices.extra_calls`."""
         return self._objects.messages.extra_calls
+
+    @property
+    def needs_audit(self) -> bool:
+        """Whether a commit since the last audit has shown that another replica differs."""
+        return self._objects.messages.needs_audit
 
     def due(self) -> int | None:
         """The least stamp (ms of log time) at which any entry would trigger something: an alarm, or

@@ -86,6 +86,8 @@ class ActorIsland:
         entry = Entry(Position(1, last.entry + 1), last, self.clock.now, body)
         applied = self.replica.apply(entry)
         assert applied is not None
+        if self.replica.needs_audit:
+            raise Violation(STATE, "a host has built on another state than the store has")
         if self._twin is not None:
             self._twin.apply(entry)
         if self._stored_twin is not None:

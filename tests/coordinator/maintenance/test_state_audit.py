@@ -55,6 +55,7 @@ def test_an_audit_in_an_outage_is_repeated_without_a_traceback(
 ) -> None:
     errors = [NoQuorum("away"), TimedOut("late"), asyncio.CancelledError()]
     audit = Mock(_every_s=0.001, _audit=AsyncMock(side_effect=errors))
+    audit._router.audit_needed = asyncio.Event()
     with pytest.raises(asyncio.CancelledError):
         asyncio.run(StateAudit.run(audit))
     assert not caplog.records

@@ -7,10 +7,17 @@ from typing import Any
 
 import pytest
 
-from paxos_ray.machines import InvalidArguments, InvalidSnapshot, Replica, UnknownMethod, value_of
+from paxos_ray.machines import (
+    InvalidArguments,
+    InvalidSnapshot,
+    Replica,
+    UnknownMethod,
+    encode_pass,
+    value_of,
+)
 from paxos_ray.machines.actors.methods.answer_size import LOAD_BYTES
 from paxos_ray.machines.actors.schema.keys import SLOTS, encode_key
-from paxos_ray.machines.actors.schema.rows import AFTER, DEAD, HANDLED
+from paxos_ray.machines.actors.schema.rows import ABSENT, AFTER, DEAD, HANDLED, checksum_of
 from paxos_ray.machines.actors.store import ActorStore
 from paxos_ray.machines.errors import AlreadyDeployed, TooManyMessages, UnknownObject
 from paxos_ray.machines.operations import encode_clock, encode_close
@@ -371,3 +378,22 @@ def test_alarms_are_few_survive_a_snapshot_and_end_with_their_deployment(store: 
     assert store.ask("summary")["alarms"] == []
     store.change("note_alarm", 2, "new")
     assert store.ask("summary")["alarms"] == ["new"]
+
+
+@pytest.mark.parametrize("read", [ABSENT, checksum_of(b"100", b""), checksum_of(b"1000", b"timer")])
+def test_a_commit_on_another_state_is_refused_and_asks_for_an_audit(log: Any, read: int) -> None:
+    store = Store(Shop(log)).start()
+    host, epoch = store.fetch("epoch", SLOT)
+
+    def commit(number: int, checksum: int, state: bytes) -> Any:
+        slots = [(SLOT, epoch, number, {KEY: checksum})]
+        return store.change("commit", host, slots, [(SLOT, KEY, state, 1, b"")], *[[]] * 6)[0]
+
+    assert commit(1, ABSENT, b"100") == commit(2, checksum_of(b"100", b""), b"1000") == [SLOT]
+    needed = [store.shop.replica.needs_audit]
+    assert commit(3, read, b"5") == commit(4, checksum_of(b"1000", b""), b"6") == []
+    assert store.fetch("state", KEY)[0] == b"1000"
+    for audit in (False, True):
+        log.append(encode_pass(audit=audit))
+        needed.append(store.shop.replica.needs_audit)
+    assert needed == [False, True, False]

@@ -25,6 +25,9 @@ class IslandServices(Protocol):
     is_held: bool
     """See `Replica.hold`."""
 
+    needs_audit: bool
+    """See `Replica.needs_audit`. It is no part of the state."""
+
     stores: dict[str, Any]
     """The `ActorStore` of each group, by name."""
 

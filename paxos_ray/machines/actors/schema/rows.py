@@ -11,6 +11,7 @@ from __future__ import annotations
 from collections.abc import Container, Iterable
 from itertools import repeat
 from typing import Any, Final, NamedTuple, Self, TypeVar
+from zlib import crc32
 
 from paxos_ray.machines.operations import Operation
 from paxos_ray.machines.values.argument_kinds import PLAIN, ArgumentKind, rows_of
@@ -71,6 +72,25 @@ class SlotCommit(NamedTuple):
     slot: int
     epoch: int
     number: int
+
+
+class CheckedSlotCommit(NamedTuple):
+    """A `SlotCommit` with the first turns of actors that its host has `loaded`. That has the
+    `checksum_of` each state as the host has read it, by the actor's key."""
+
+    slot: int
+    epoch: int
+    number: int
+    loaded: dict[str, int]
+
+
+ABSENT: Final = -1
+"""In place of the checksum of an actor that does not exist."""
+
+
+def checksum_of(state: bytes, timers: bytes) -> int:
+    """That of a `StoredState`. It is part of `Feature.CHECKED_STATES`."""
+    return crc32(timers, crc32(state)) if state else ABSENT
 
 
 class StateRow(NamedTuple):
@@ -154,7 +174,7 @@ class Commit(NamedTuple):
     """The arguments of `ActorStore.commit`: the outcomes of a host's turns in some slots."""
 
     host: str
-    slots: list[SlotCommit]
+    slots: list[SlotCommit | CheckedSlotCommit]
     states: list[StateRow]
     replies: list[RepliesRow]
     handled: list[AttemptRow]
@@ -195,6 +215,19 @@ def _are_replies(row: RepliesRow) -> bool:
 def _is_message(row: SentRow) -> bool:
     return PLAIN.fits(row.arguments) and row.delay_ms >= 0 and row.size >= 0
 
+
+def _are_slot_commits(rows: Any) -> bool:
+    if _SLOT_ROWS.fits(rows):
+        return True
+    return _CHECKED_SLOT_ROWS.fits(rows) and {str}.issuperset(
+        [type(key) for row in named(CheckedSlotCommit, rows) for key in row.loaded]
+    )
+
+
+_SLOT_ROWS = rows_of(SlotCommit)
+_CHECKED_SLOT_ROWS = rows_of(CheckedSlotCommit)
+SLOT_COMMITS: Final = ArgumentKind(_SLOT_ROWS.description, _are_slot_commits)
+"""Either all rows are checked, or none."""
 
 _REPLIES_ROWS = rows_of(RepliesRow)
 _SENT_ROWS = rows_of(SentRow)

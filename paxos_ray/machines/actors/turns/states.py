@@ -2,7 +2,7 @@
 
 from __future__ import annotations
 
-from paxos_ray.machines.actors.schema.rows import StateRow, StoredState
+from paxos_ray.machines.actors.schema.rows import ABSENT, StateRow, StoredState, checksum_of
 from paxos_ray.machines.actors.tables import Tables
 from paxos_ray.machines.actors.turns.items import ActorItems
 from paxos_ray.machines.standard.base import first
@@ -20,6 +20,14 @@ class ActorStates:
     def get(self, key: str) -> StoredState | None:
         """That of an actor, if it has one."""
         return self._states.get(key)
+
+    def has_all(self, checksums: dict[str, int]) -> bool:
+        """Whether the actors with these keys have states with these checksums."""
+        for key, checksum in checksums.items():
+            stored = self._states.get(key)
+            if checksum != (ABSENT if stored is None else checksum_of(stored.state, stored.timers)):
+                return False
+        return True
 
     def keys(self, start: str, end: str | None, most: int) -> list[str]:
         """The first `most` keys from `start` on and below `end`."""
