@@ -11,7 +11,7 @@ from paxos_ray import Limit, context, step, workflow
 from paxos_ray.durable import status
 from paxos_ray.durable.host.permits import CALLED_S, START_S, Permits
 from paxos_ray.durable.workflows.steps import Attempt
-from paxos_ray.machines.actors.runs import records
+from paxos_ray.machines.actors.runs import blocked
 from paxos_ray.machines.level import LEVEL, Feature
 from paxos_ray.machines.operations import encode_clock
 from tests.durable import gated_jobs
@@ -197,7 +197,7 @@ def test_a_stop_is_shown_and_outlasts_a_deployment_and_a_kill(island, name, capl
 
 @pytest.mark.parametrize("max_runs", [math.inf, 100])
 def test_resuming_wakes_all_runs_without_a_further_write(island, max_runs, monkeypatch):
-    monkeypatch.setattr(records, "_WOKEN_PER_ENTRY", 1)
+    monkeypatch.setattr(blocked, "_WOKEN_PER_ENTRY", 1)
     jobs = deploy(island, "max_runs", max_runs)
     jobs.stop_admission()
     runs = start(island, "max_runs", "-1 -2 -3 -4")

@@ -9,7 +9,7 @@ from paxos_ray.durable.runtime import activations
 from paxos_ray.durable.workflows import journal
 from paxos_ray.durable.workflows.history import History
 from paxos_ray.durable.workflows.journal import Entry
-from paxos_ray.machines.actors.runs import records as runs
+from paxos_ray.machines.actors.runs import unused_messages
 from tests.durable import outside
 from tests.durable.ballast import fill
 from tests.durable.runs import ignores_unheard_errors, reaches
@@ -34,7 +34,7 @@ def test_signals_do_not_pile_up_in_a_run_that_has_ended(island, start, monkeypat
     island.advance(0)
     island.actors("tickers", Ticker, hosts=1)["t"].begin(run)
     if kept:
-        monkeypatch.setattr(runs, "MAX_LATE_SIGNALS", kept)
+        monkeypatch.setattr(unused_messages, "MAX_LATE_SIGNALS", kept)
     else:
         fill(island)
     island.advance(5_000)

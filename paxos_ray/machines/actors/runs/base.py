@@ -1,0 +1,183 @@
+"""The parts of `ActorRuns`, their snapshot, and the reads of runs."""
+
+from __future__ import annotations
+
+from collections.abc import Iterator
+from heapq import merge
+from sys import maxsize
+from typing import Any
+
+from paxos_ray.machines.actors.limits.admission import AdmissionQueue
+from paxos_ray.machines.actors.limits.permits import ActorPermits
+from paxos_ray.machines.actors.limits.requests import StepRequests
+from paxos_ray.machines.actors.limits.run_limit import RunLimit
+from paxos_ray.machines.actors.runs.attributes import Attributes
+from paxos_ray.machines.actors.runs.dependencies import Dependencies
+from paxos_ray.machines.actors.runs.expiry import RunExpiry
+from paxos_ray.machines.actors.runs.failures import Failures
+from paxos_ray.machines.actors.runs.families import Families
+from paxos_ray.machines.actors.runs.island_services import IslandServices
+from paxos_ray.machines.actors.runs.journals import Journals
+from paxos_ray.machines.actors.runs.retained import RetainedRuns
+from paxos_ray.machines.actors.runs.search import RunSearch
+from paxos_ray.machines.actors.runs.shared_places import SharedPlaces
+from paxos_ray.machines.actors.runs.steps import ActorSteps
+from paxos_ray.machines.actors.runs.timer_runs import TimerRuns
+from paxos_ray.machines.actors.runs.versions import RunVersions
+from paxos_ray.machines.actors.schema.family_rows import ParentId
+from paxos_ray.machines.actors.schema.holders import (
+    RUN_HOLDER_LENGTH,
+    TAG_LENGTH,
+    holder_of_run,
+    tag_of,
+)
+from paxos_ray.machines.actors.schema.limit_rows import MAX_RUNS
+from paxos_ray.machines.actors.schema.run_rows import (
+    BLOCKED,
+    PAUSED,
+    QUEUED,
+    STATES,
+    RunRecord,
+)
+from paxos_ray.machines.actors.tables import Tables
+from paxos_ray.machines.actors.turns.hosts import ActorHosts
+from paxos_ray.machines.actors.turns.items import ActorItems
+from paxos_ray.machines.actors.turns.mail import ActorMail
+from paxos_ray.machines.standard.base import natural
+
+
+class RunsBase:
+    """It changes no run. The store sets the `island`, and the name of the `group`."""
+
+    __slots__ = (
+        *("_expiry", "_hosts", "_last", "_mail", "_of_timers", "_places", "_runs", "_tables"),
+        *("families", "island", "journals", "requests", "retained", "steps", "versions"),
+        *("_limit", "_permits", "admission", "attributes", "failures", "group", "search"),
+        "dependencies",
+    )
+
+    island: IslandServices
+    group: str
+
+    def __init__(
+        self,
+        tables: Tables,
+        hosts: ActorHosts,
+        mail: ActorMail,
+        items: ActorItems,
+        permits: ActorPermits,
+    ) -> None:
+        self._tables = tables
+        self._runs = tables.runs
+        self._hosts = hosts
+        self._mail = mail
+        self._expiry = RunExpiry(tables, hosts)
+        self._of_timers = TimerRuns(tables)
+        self._places = SharedPlaces(tables)
+        self._last = 0  # the number of the latest run
+        self.attributes = Attributes(tables)
+        self.families = Families(tables)
+        self.journals = Journals(tables, items)
+        self.admission = AdmissionQueue(tables, permits)
+        self.requests = StepRequests(tables, permits, self.admission)
+        self.retained = RetainedRuns(tables)
+        self.search = RunSearch(tables)
+        self.steps = ActorSteps(tables, permits)
+        self.versions = RunVersions(tables, hosts)
+        self.failures = Failures(hosts, self.versions)
+        self.dependencies = Dependencies(tables, hosts, mail, self.families, self.failures)
+        self._permits = permits
+        self._limit = RunLimit(tables, permits, self.admission)
+
+    @property
+    def blocked_count(self) -> int:
+        """The number of runs that wait for `max_runs`."""
+        return self._tables.runs_per_state.get(BLOCKED, 0)
+
+    @property
+    def last_number(self) -> int:
+        """The number of the latest run."""
+        return self._last
+
+    def get(self, key: str, id: str) -> RunRecord | None:
+        """A run, if it is known."""
+        return self._runs.get((key, id))
+
+    def active(self, key: str) -> str:
+        """The id of the actor's run that has begun and not ended; empty if there is none."""
+        _, id = self._tables.active_runs.get(key) or ("", "")
+        return id
+
+    def blocked_run(self, key: str) -> RunRecord | None:
+        """The actor's run, if that waits for `max_runs`."""
+        run = self.get(key, self.active(key))
+        return run if run is not None and run.state == BLOCKED else None
+
+    def paused_ahead(self, queued: RunRecord) -> RunRecord | None:
+        """A paused run without which this one cannot begin: that of its actor, or the latest of
+        those that fill `max_runs`."""
+        ahead = self.get(queued.key, self.active(queued.key))
+        if ahead is None or ahead.state != BLOCKED:
+            return ahead if ahead is not None and ahead.state == PAUSED else None
+        paused = self._tables.runs_per_state.get(PAUSED, 0)
+        if not 0 < self._permits.bounds_of(MAX_RUNS).at_once <= paused:
+            return None
+        return next(self.listed([PAUSED], before=maxsize), None)
+
+    def unread(self, run: RunRecord) -> int:
+        """The number of signals that a run has accepted, and that its method has not taken. Those
+        that are still on their way do not count."""
+        count = self._tables.unread_signals.get((run.key, run.id))
+        return (0 if count is None else count.value) + len(run.signals)
+
+    def holder(self, key: str, id: str) -> str:
+        """The holder that stands for a run."""
+        return holder_of_run(self._hosts.group_id, key, id)
+
+    def parent_id(self, run: RunRecord) -> ParentId:
+        """That by which the children of a run know it."""
+        return self._hosts.group_id, run.number
+
+    def is_open(self, holder: str) -> bool:
+        """Whether the run of a holder is one of these, and can go on or be retried."""
+        has_run = holder[TAG_LENGTH:RUN_HOLDER_LENGTH] in self._tables.open_runs
+        return has_run and holder[:TAG_LENGTH] == tag_of(self._hosts.group_id)
+
+    def counts(self) -> dict[str, int]:
+        """The number of runs in each state that has any."""
+        counts: dict[str, int] = {}
+        for state in STATES:
+            count = self._tables.runs_per_state.get(state, 0)
+            if state == QUEUED:
+                count += self.blocked_count
+            if count:
+                counts[state] = count
+        return counts
+
+    def listed(self, states: list[str], before: int) -> Iterator[RunRecord]:
+        """The runs in these states with numbers below `before`, the latest first."""
+
+        def numbered(state: str) -> Iterator[tuple[int, tuple[str, str]]]:
+            rows = self._tables.runs_by_state.items((state, 0), (state, before), reverse=True)
+            return ((number, name) for (_, number), name in rows)
+
+        if QUEUED in states:
+            states = [*states, BLOCKED]
+        by_state = [numbered(state) for state in dict.fromkeys(states)]
+        for _, name in merge(*by_state, reverse=True):
+            yield self._runs[name]
+
+    def snapshot(self) -> dict[str, Any]:
+        """Its part of the head."""
+        head = {"last run": self._last, **self.families.snapshot(), **self._expiry.snapshot()}
+        head |= self.versions.snapshot() | self.failures.snapshot()
+        return head
+
+    def load(self, head: Any) -> None:
+        """See `Standard.load`."""
+        self._last = natural(head.get("last run", 0))
+        self.admission.rebuild()
+        self.families.load(head)
+        self._expiry.load(head)
+        self.versions.load(head)
+        self.failures.load(head)

@@ -1,0 +1,81 @@
+"""Decides which runs wait for `max_runs`, and wakes the runs and steps whose limits have room."""
+
+from __future__ import annotations
+
+from collections import deque
+from collections.abc import Sequence
+from itertools import islice
+from typing import Final
+
+from paxos_ray.machines.actors.runs.transitions import RunTransitions
+from paxos_ray.machines.actors.runs.wall_clock import wall_ms
+from paxos_ray.machines.actors.schema.family_rows import PlaceOwner
+from paxos_ray.machines.actors.schema.limit_rows import MAX_RUNS
+from paxos_ray.machines.actors.schema.run_rows import (
+    BEGUN,
+    FAILED,
+    FINAL,
+    OFFER,
+    RESUME_RUN,
+    RUNNING,
+    RunRecord,
+)
+from paxos_ray.machines.context import Context
+
+_WOKEN_PER_ENTRY: Final = 200
+
+
+class BlockedRuns(RunTransitions):
+    """A base of `ActorRuns`."""
+
+    __slots__ = ()
+
+    def admit(self, context: Context, keys: Sequence[str]) -> None:
+        """Let the runs of these actors begin if they wait for `max_runs`, and then their guests."""
+        waiting = deque(keys)
+        while waiting:
+            if (run := self.blocked_run(waiting.popleft())) is not None:
+                admitted = run._replace(state=RUNNING, note="", changed_ms=wall_ms(context))
+                self._replace(context, run, admitted)
+                self.send(context, run.key, run.id, RESUME_RUN)
+                waiting += self._actors_of_guests(run)
+
+    def share_place(self, context: Context, guest: RunRecord, owner: RunRecord) -> None:
+        """See `shared_places`."""
+        if guest.state not in FINAL:
+            self._places.add((guest.key, guest.id), PlaceOwner(owner.key, owner.id, owner.number))
+            if owner.state in BEGUN and guest.state != FAILED:
+                self.admit(context, [guest.key])
+
+    def wake_waiting(self, context: Context) -> None:
+        """Wake the first of the runs and steps for which their limits have room."""
+        if not self._tables.fronts_per_limit:
+            return
+        for _ in range(_WOKEN_PER_ENTRY):
+            first = self.admission.first(MAX_RUNS) if self.admission.is_ready(MAX_RUNS) else None
+            if first is None:
+                break
+            key, _ = first.name
+            self.admit(context, [key])
+        for key, id, step in islice(self.requests.offer(), _WOKEN_PER_ENTRY):
+            self.send(context, key, id, OFFER, step.encode(errors="surrogatepass"))
+
+    def _must_wait(self, run: RunRecord) -> bool:
+        """For `max_runs`. A run that is ahead of a guest at its actor passes the limit, too."""
+        return not (self._limit.may_begin(run) or self._has_guest(run.key))
+
+    def _has_guest(self, key: str) -> bool:
+        """Whether a run of this actor can use the place of an owner now."""
+        for guest, owner in self._places.owners_for(key):
+            found = self.get(owner.key, owner.id)
+            has_place = found is not None and found.number == owner.number and found.state in BEGUN
+            if has_place and not self._has_failed(guest):
+                return True
+        return False
+
+    def _actors_of_guests(self, owner: RunRecord) -> list[str]:
+        guests = self._places.guests_of(owner.number)
+        return [key for key, id in guests if not self._has_failed((key, id))]
+
+    def _has_failed(self, name: tuple[str, str]) -> bool:
+        return self._runs[name].state == FAILED

@@ -1,0 +1,192 @@
+"""Creates and deletes runs, and does all that follows when a run gets another state."""
+
+from __future__ import annotations
+
+from paxos_ray.machines.actors.runs.base import RunsBase
+from paxos_ray.machines.actors.runs.values import STORED, stored_keys
+from paxos_ray.machines.actors.runs.wall_clock import wall_ms
+from paxos_ray.machines.actors.schema.attribute_rows import NO_ATTRIBUTES, RunAttributes
+from paxos_ray.machines.actors.schema.failure_messages import HANDLER_PREFIX, arguments_for
+from paxos_ray.machines.actors.schema.rows import (
+    NO_TIMER,
+    Delivery,
+)
+from paxos_ray.machines.actors.schema.run_rows import (
+    BEGUN,
+    ENDED,
+    FAILED,
+    FINAL,
+    PAUSED,
+    RUN_ENDED,
+    RunKey,
+    RunRecord,
+    topic,
+)
+from paxos_ray.machines.context import Context
+from paxos_ray.machines.level import Feature
+
+
+class RunTransitions(RunsBase):
+    """A base of `ActorRuns`."""
+
+    __slots__ = ()
+
+    def start(self, context: Context, key: str, id: str, call: Delivery, digest: bytes) -> int:
+        """Create a run. Returns the number of its message."""
+        run = self._new(context, key, id, call.method, digest)
+        self._replace(context, None, run._replace(payload=call.payload))
+        if STORED in call.payload:
+            self._share_values(context, (key, id), call.payload)
+        return self._mail.add_for_run(context, key, id, call)
+
+    def set_attributes(self, context: Context, name: RunKey, attributes: RunAttributes) -> None:
+        """Give a run its attributes: in the entry that has created it, or before it exists."""
+        if (indexed := self._runs.get(name)) is not None:
+            self.search.remove(indexed, self.attributes.of(name))
+            self.search.add(indexed, attributes)
+        with self._limit.changing_attributes(name):
+            self.attributes.put(name, attributes)
+
+    def send(self, context: Context, key: str, id: str, method: str, payload: bytes = b"") -> int:
+        """Add a message for a run, and return its number."""
+        if STORED in payload:
+            self._share_values(context, (key, id), payload)
+        call = Delivery(NO_TIMER, method, len(payload), payload)
+        return self._mail.add_for_run(context, key, id, call)
+
+    def pass_on_order(self, run: RunRecord) -> None:
+        """Have the children of a run cancelled, if an order waits for that: see `families`."""
+        if (order := self.families.take_effect((run.key, run.id))) is not None:
+            self.island.cancel_children(self.parent_id(run), order.force)
+
+    def delete(self, context: Context, run: RunRecord) -> None:
+        """Remove a run that has ended."""
+        if run.state not in FINAL:
+            self._close(context, run)
+        self.retained.remove(run.key, run.id)
+        self.versions.remove(run)
+        self.dependencies.note_deletion(context, run)
+        self.families.remove((run.key, run.id))
+        self.island.values.drop(context, self.holder(run.key, run.id))
+        self._runs.pop((run.key, run.id))
+        if self._tables.run_attributes:
+            self.search.remove(run, self.attributes.of((run.key, run.id)))
+        self.attributes.remove((run.key, run.id))
+        self._expiry.times.pop((run.key, run.id))
+        self._set_unread(run, 0)
+        self.journals.delete(run)
+
+    def delete_when_freed(self, context: Context, run: RunRecord) -> None:
+        """As `delete`, but a run that is retained waits for its holders, unless it is retried."""
+        if self.retained.is_retained(run.key, run.id):
+            self._expiry.discard((run.key, run.id))
+        else:
+            self.delete(context, run)
+
+    def _new(self, context: Context, key: str, id: str, method: str, digest: bytes) -> RunRecord:
+        self._last += 1
+        now_ms = wall_ms(context)
+        run = RunRecord(key, id, self._last, method, digest, created_ms=now_ms, changed_ms=now_ms)
+        if (attributes := self._tables.run_attributes.get((key, id))) is not None:
+            self.search.add(run, attributes)
+        return run
+
+    def _replace(self, context: Context, old: RunRecord | None, new: RunRecord) -> None:
+        """Store a record. If its state is new, do all that follows from that."""
+        if old is not None and old.state == new.state:
+            self._runs.put((new.key, new.id), new)
+            return
+        stays_begun = old is not None and old.state in BEGUN and new.state in BEGUN
+        if (new.state in BEGUN) if old is None else not stays_begun:
+            self.versions.note_state(context, old, new)
+        self._runs.put((new.key, new.id), new)
+        if not stays_begun:
+            self._limit.note_state(old, new, context)
+        if new.state in ENDED or new.state == PAUSED:
+            self.requests.withdraw_run(new.key, new.id)  # it would never use an offer
+            self.pass_on_order(new)
+        if new.state in FINAL:  # a failed run can still be retried
+            self._close(context, new)
+            self._expiry.note_end(context, new)
+        elif new.state == FAILED:
+            self.steps.end_run(new.key, new.id, wall_ms(context), keeps_checkpoints=True)
+            if context.level >= Feature.RETRIED_CHILDREN:
+                self._await_retry_of_parent(new)
+            if context.level >= Feature.FAILURE_HANDLERS:
+                self._report_failure(context, new)
+            self._expiry.note_end(context, new)
+            self._limit_failures(context, new)
+        if new.state in ENDED:
+            for key in (RUN_ENDED, topic(new.key, new.id)):
+                context.publish(topic(new.key, new.id), key)
+
+    def _close(self, context: Context, run: RunRecord) -> None:
+        """A run can neither go on nor be retried any more."""
+        self._of_timers.remove(run)
+        self._places.remove((run.key, run.id))
+        self.steps.end_run(run.key, run.id, wall_ms(context), keeps_checkpoints=False)
+        self.island.release(context, self.holder(run.key, run.id))
+
+    def _share_values(self, context: Context, name: RunKey, payload: bytes) -> None:
+        """Let a run keep the value of each `Stored` in a payload that it has got."""
+        self.island.values.share(context, self.holder(*name), stored_keys(payload))
+
+    def _set_unread(self, run: RunRecord, count: int) -> None:
+        if count > 0:
+            self._tables.unread_signals.put((run.key, run.id), (count,))
+        else:
+            self._tables.unread_signals.pop((run.key, run.id))
+
+    def _add_notes(self, context: Context, run: RunRecord, notes: tuple[bytes, ...]) -> None:
+        self.journals.append(run, notes, output=())
+        self._share_values(context, (run.key, run.id), b"".join(notes))
+        self._replace(context, run, run._replace(entries=run.entries + len(notes)))
+
+    def _await_retry_of_parent(self, failed: RunRecord) -> None:
+        """The retries that a parent has had so far do not concern this failure of its child."""
+        link = self.families.link_of((failed.key, failed.id))
+        if link is not None and (store := self.island.stores.get(link.group)) is not None:
+            made = store.count_retries((link.key, link.id))
+            self.families.plan_retry((failed.key, failed.id), due=made + 1)
+
+    def _report_failure(self, context: Context, failed: RunRecord) -> None:
+        """Count a failure, and tell its handler, whatever the limits and the quota."""
+        self.failures.count += 1
+        name = failed.key, failed.id
+        self.dependencies.note(context, name, failed_number=failed.number)
+        if (handler := self.failures.handler_of(failed)) is None:
+            return
+        payload = arguments_for(self.group, failed)
+        call = Delivery(NO_TIMER, handler.method, len(payload), payload)
+        version = handler.version if context.level >= Feature.DEPENDENT_RUNS else 0
+        if handler.is_workflow or version:
+            self._start_handler(context, failed, call, version)
+        else:
+            number = self._mail.add_marked(context, failed.key, call, handler.mark)
+            self.dependencies.note(context, name, handler_message=number)
+
+    def _start_handler(
+        self, context: Context, failed: RunRecord, call: Delivery, version: int
+    ) -> None:
+        """Start the run of a handler, which is pinned if it has a `version`."""
+        id = f"{HANDLER_PREFIX}{self._hosts.group_id}-{self._last + 1}"
+        self.start(context, failed.key, id, call, digest=b"")
+        if context.level >= Feature.DEPENDENT_RUNS:
+            handler = self._runs[failed.key, id]
+            self.dependencies.note(context, (failed.key, failed.id), handler_run=id)
+            self.dependencies.note(context, (failed.key, id), is_handler=True)
+            self._of_timers.add_handler(handler, failed)
+            if version:
+                self.versions.pin_handler(handler, version)
+        inherited = self.attributes.of((failed.key, failed.id))._replace(tags=())
+        if inherited != NO_ATTRIBUTES:
+            self.set_attributes(context, (failed.key, id), inherited)
+
+    def _limit_failures(self, context: Context, failed: RunRecord) -> None:
+        if (id := self._of_timers.note_failure(failed)) is not None:
+            oldest = self._runs[failed.key, id]
+            if context.level >= Feature.DEPENDENT_RUNS:
+                self._of_timers.remove(oldest)
+                self.delete_when_freed(context, oldest)
+            else:
+                self.delete(context, oldest)
