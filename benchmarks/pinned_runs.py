@@ -13,6 +13,7 @@ import paxos_ray
 from benchmarks.counters import CITIZENS, local_ray
 from benchmarks.report import Report
 from benchmarks.size.memory import of_family_mib
+from paxos_ray.machines.actors.calls import Store
 from paxos_ray.transport.ray_calls import names
 
 FEW_RELEASES = 5
@@ -90,7 +91,7 @@ class _Service:
         """After all runs but that of the current release have ended."""
         sleep(_SETTLE_S)
         status = self.jobs.status()
-        deployment = self.jobs._read("deployment", [])  # noqa: SLF001 - no status has its size
+        deployment = self.jobs._ask(Store.deployment, [])  # noqa: SLF001 - no status has its size
         return {
             "host_mib": of_family_mib(status.hosts[0].pid),
             "store_bytes": status.size_bytes,

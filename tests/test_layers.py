@@ -69,6 +69,7 @@ DURABLE = (
 
 # The same for the store of durable actors.
 STORE = ("schema", "holdings", "tables", "turns", "limits", "runs", "methods", "store")
+STORE += ("calls", "starts")  # for its callers
 
 KNOWS_RAY = {"transport", "citizen", "hosting", "coordinator", "island", "chaos"}
 # Modules that the pure layers must not import. These get the time and random numbers from their

@@ -9,7 +9,7 @@ from concurrent.futures import Future, wait
 from datetime import date
 from functools import partial
 from sys import maxsize
-from typing import Any, Generic, TypeVar, overload
+from typing import Any, Generic, TypeVar, cast, overload
 
 from paxos_ray.client import feature_level
 from paxos_ray.client.client import Client
@@ -19,6 +19,7 @@ from paxos_ray.client.progress import display
 from paxos_ray.durable.activity import HostActivity, RunningTurn
 from paxos_ray.durable.calling.waiters import Blocking, Waiter, awaiting, finish
 from paxos_ray.durable.collections.stored_items import read_items
+from paxos_ray.durable.data.deployment_fields import Layouts
 from paxos_ray.durable.data.protocol import (
     CANCEL_TURN,
     DELETE,
@@ -35,7 +36,8 @@ from paxos_ray.durable.workflows.moves import RunMove, move
 from paxos_ray.durable.workflows.reports import RunStatus
 from paxos_ray.durable.workflows.run import Run
 from paxos_ray.handles.messages import TIMEOUT_S, Messages
-from paxos_ray.machines.actors.schema.answers import Inspection, Summary, hosts_in, start_error_in
+from paxos_ray.machines.actors.calls import Store, query_of
+from paxos_ray.machines.actors.schema.answers import Summary, hosts_in, start_error_in
 from paxos_ray.machines.actors.schema.keys import SLOTS, ActorKey, bounds_of, decode_key, encode_key
 from paxos_ray.machines.actors.schema.limit_rows import MAX_RUNS
 from paxos_ray.machines.actors.schema.rows import DeadMail
@@ -109,7 +111,7 @@ class Actors(Messages, Generic[T]):
 
     def __contains__(self, key: ActorKey) -> bool:
         encoded = encode_key(key)
-        return bool(self._read("count", encoded, encoded + "\0"))
+        return bool(self._ask(Store.count, encoded, encoded + "\0"))
 
     def __len__(self) -> int:
         return self.count()
@@ -122,8 +124,7 @@ class Actors(Messages, Generic[T]):
 
     def count(self, prefix: str | None = None) -> int:
         """The number of actors, or of those whose key is a string that begins with `prefix`."""
-        count: int = self._read("count", *bounds_of(prefix))
-        return count
+        return self._ask(Store.count, *bounds_of(prefix))
 
     def keys(
         self,
@@ -138,7 +139,9 @@ class Actors(Messages, Generic[T]):
         start, end = bounds_of(prefix)
         if after is not None:
             start = max(start, encode_key(after) + "\0")
-        keys = self._read("keys", start, end, integer("limit", limit, 1), timeout_s=timeout_s)
+        keys = self._read(
+            query_of(self._object, Store.keys, start, end, integer("limit", limit, 1)), timeout_s
+        )
         return list(map(decode_key, keys))
 
     def scan(self, prefix: str | None = None) -> Iterator[ActorKey]:
@@ -184,12 +187,12 @@ class Actors(Messages, Generic[T]):
         """The stored attributes, timers and waiting messages of an actor, and the method that it is
         running; None if it has none of these. This does not create the actor, needs neither its
         class nor a host, and runs none of its code."""
-        found: Inspection = self._read("inspect", encode_key(key))
+        found = self._ask(Store.inspect, encode_key(key))
         running = running_turn(self._client, found["host"], key)
         has_work = found["timers"] or found["messages"] or running
         if found["state"] is None and not has_work:
             return None
-        deployment = self._read("deployment", ["class", "layouts"])
+        deployment = cast(Layouts, self._ask(Store.deployment, ["class", "layouts"]))
         return inspection_of(key, found, deployment, running)
 
     def inspect_items(
@@ -210,7 +213,7 @@ class Actors(Messages, Generic[T]):
         limit = integer("limit", limit, 1)
         reverse = flag("reverse", reverse)
         collection = text("collection", collection)
-        return read_items(self._read, key, collection, after, limit, reverse)
+        return read_items(self._ask, key, collection, after, limit, reverse)
 
     @overload
     def run(self, key: ActorKey, id: str) -> Run[Any]: ...
@@ -306,7 +309,7 @@ class Actors(Messages, Generic[T]):
         if after is not None:
             before = integer("after", getattr(after, "number", after), 1)
         await waiter.require(search.level_for(wanted))
-        ask = partial(waiter.ask, self.name, timeout_s=timeout_s)
+        ask = waiter.reader(self.name, timeout_s)
         page = await search.read_page(ask, wanted, before, integer("limit", limit, 1))
         return page.runs
 
@@ -366,13 +369,13 @@ class Actors(Messages, Generic[T]):
 
     def status(self, *, timeout_s: Duration = TIMEOUT_S) -> ActorsStatus:
         """The numbers of actors and messages, and the hosts."""
-        return status_of(self.name, self._read("summary", timeout_s=timeout_s))
+        return status_of(self.name, self._read(query_of(self._object, Store.summary), timeout_s))
 
     def activity(self, *, timeout_s: Duration = 10.0) -> dict[str, HostActivity]:
         """The running turns and the figures of the methods, by the id of each host that answers
         within `timeout_s` seconds."""
         deadline = Deadline(seconds("timeout_s", timeout_s))
-        summary = self._read("summary", timeout_s=timeout_s)
+        summary = self._read(query_of(self._object, Store.summary), timeout_s)
         started = [host.id for host in hosts_in(summary) if host.node]
         return ask_activity(self._client, started, None, deadline.timeout_s())
 
@@ -387,7 +390,7 @@ class Actors(Messages, Generic[T]):
         cannot start."""
         hosts = check_hosts(hosts)
         limit_s = HOSTS_TIMEOUT_S if timeout_s is None else seconds("timeout_s", timeout_s)
-        self._write("scale", hosts)
+        self._write(Store.scale, hosts)
 
         def is_done(summary: Summary) -> bool:
             if summary["wanted"] != hosts:
@@ -413,8 +416,7 @@ class Actors(Messages, Generic[T]):
 
     def _set_admission(self, limit: str, is_stopped: bool) -> None:
         name = MAX_RUNS if text("limit", limit) == "max_runs" else check_name(limit)
-        feature_level.require(self._client, Feature.ADMISSION)
-        if (known := self._write("stop_admission", name, is_stopped)) is not None:
+        if (known := self._write(Store.stop_admission, name, is_stopped)) is not None:
             others = ", ".join(map(repr, ["max_runs", *known]))
             raise InvalidArgument(f"{self.name!r} have no limit {name!r}, but {others}")
 
@@ -435,7 +437,7 @@ class Actors(Messages, Generic[T]):
         warning: Deadline | None = Deadline(_WARN_AFTER_S)
         with display(f"hosts of {self.name!r}", progress) as show:
             while True:
-                summary: Summary = self._read("summary")
+                summary = self._ask(Store.summary)
                 self._check_start(summary, version)
                 if is_done(summary):
                     return summary

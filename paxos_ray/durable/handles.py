@@ -7,7 +7,7 @@ import sys
 from collections.abc import Mapping
 from contextlib import suppress
 from functools import partial
-from typing import Any, Literal, Self, TypeVar
+from typing import Any, Literal, Self, TypeVar, cast
 from uuid import uuid4
 
 from paxos_ray.client.client import Client
@@ -29,6 +29,7 @@ from paxos_ray.durable.calling.large_values import (
     refusal,
 )
 from paxos_ray.durable.calling.pending_calls import Call
+from paxos_ray.durable.calling.port import call_store
 from paxos_ray.durable.calling.waiters import Blocking, Waiter, awaiting, finish
 from paxos_ray.durable.data.deployment_fields import About
 from paxos_ray.durable.data.protocol import STOPPING, ActorName, Keyed
@@ -41,15 +42,16 @@ from paxos_ray.handles.methods import Callee
 from paxos_ray.handles.objects import ClassHandle, ObjectMethod
 from paxos_ray.handles.recipients import Recipient, check_message_async
 from paxos_ray.handles.sending import Message, send_with_turn
+from paxos_ray.machines.actors.calls import ChangeMethod, Query, Store, change_of, query_of
 from paxos_ray.machines.actors.schema import step_rows
 from paxos_ray.machines.actors.schema.answers import hosts_in
 from paxos_ray.machines.actors.schema.attribute_rows import (
     NOT_GIVEN,
     checked_attributes,
-    with_attributes,
 )
-from paxos_ray.machines.actors.schema.family_rows import Parent, for_parent
+from paxos_ray.machines.actors.schema.family_rows import Parent
 from paxos_ray.machines.actors.schema.keys import decode_key
+from paxos_ray.machines.actors.starts import Start, for_parent
 from paxos_ray.machines.classes.call_digest import call_digest
 from paxos_ray.machines.classes.running_method import (
     in_replicated_method,
@@ -106,11 +108,14 @@ def _note_about(client: Client, name: str, read: About) -> About:
     return read
 
 
+def about_query(name: str) -> Query[About]:
+    """The query for the description of the class of the actors called `name`."""
+    return cast("Query[About]", query_of(name, Store.deployment, ABOUT))
+
+
 def _read_about(client: Client, name: str) -> About:
-    query = name, "actors.deployment", (ABOUT,)
     with outside_workflow():  # the answer changes nothing that a replay compares
-        read: About = client.read(query).result(TIMEOUT_S)
-    return read
+        return call_store(client, about_query(name), TIMEOUT_S)
 
 
 def _note_kinds(caller: ActorCaller, about: About) -> None:
@@ -244,22 +249,24 @@ class ActorMethod(ObjectMethod):
         if API in sys.modules:
             payload = with_current_header(payload)
 
-        def operation(is_committed: bool) -> Operation:
-            arguments = self._actor, id, self._method, payload, digest, is_committed
-            start: Operation = self._object, "actors.start_run", arguments
-            if holder:
-                start = self._object, "actors.start_child", (*arguments, holder)
-            start = for_parent(self._parent, start, in_parents_place)
-            if attributes is not None:
-                start = with_attributes(attributes, self._actor, id, start)
-            if loan is None:
-                return start
-            return RunName(self._object, self._actor, id).keeping(loan.content, start)
+        start = Start(
+            self._object,
+            self._actor,
+            id,
+            self._method,
+            payload,
+            digest,
+            holder,
+            self._parent,
+            in_parents_place,
+            attributes,
+            large_value=None if loan is None else (loan.content.id, loan.content.reference),
+        )
 
         message = Message(
             island=client.island,
             store=self._object,
-            operation=operation(is_committed=True),
+            operation=start.change(is_committed=True),
             delay_ms=0,
             size=size,
             call=with_run_id((self, args, kwargs), id),
@@ -277,8 +284,8 @@ class ActorMethod(ObjectMethod):
                 loan.end_with(response)
             if (step := current_step.get()) is not None:  # its id serves as its key
                 response.may_repeat = step.may_repeat
-            start = operation(is_committed=False)
-            call = Call(self._actor, self._method, b"", response, operation=start)
+            change = start.change(is_committed=False)
+            call = Call(self._actor, self._method, b"", response, operation=change)
             ActorCaller.of(client, self._object).add(call)
             await waiter.result(response, limit_s=None)
             if sharing is not None:
@@ -338,7 +345,7 @@ class ActorMethod(ObjectMethod):
         if self._run_id is None:
             return payload, b""
         if ActorCaller.of(self._client, self._object).about is None and not in_workflow():
-            read = await waiter.ask(self._object, "deployment", ABOUT)
+            read = await waiter.ask(about_query(self._object))
             _note_about(self._client, self._object, read)
         parameters = self._description_field("signatures").get(self._method, ([], {}))
         try:
@@ -504,27 +511,32 @@ class ActorMethod(ObjectMethod):
         )
 
     async def _ask_recipient(self, waiter: Waiter, limit_s: float) -> Recipient | None:
-        described = await waiter.read((self._object, "actors.deployment", (ABOUT,)), limit_s)
-        summarized = await waiter.read((self._object, "actors.summary", ()), limit_s)
+        described = await waiter.read(about_query(self._object), limit_s)
+        summarized = await waiter.read(query_of(self._object, Store.summary), limit_s)
         summary = await waiter.result(summarized, limit_s)
-        read: About = await waiter.result(described, limit_s)
+        read = await waiter.result(described, limit_s)
         if any(host.version != read["version"] for host in hosts_in(summary)):
             return None  # other code still runs, and stays if the new hosts cannot start
         return _recipient_of(read)
 
     def _message(self, operation: Operation, size: int) -> Message:
-        delivery = self._for_store("actors.deliver", operation, size)
+        delivery = self._for_store(Store.deliver, operation, size)
         return Message(self._client.island, self._object, delivery, 0, size)
 
     def _post(self, operation: Operation, size: int) -> Response[Any]:
-        post = self._for_store("actors.post", operation, size)
+        post = self._for_store(Store.post, operation, size)
         response = self._admit(_payload_of(operation), self.patience_s)
         response.may_repeat = repeater_for(post)
         call = Call(self._actor, self._method, b"", response, operation=post)
         ActorCaller.of(self._client, self._object).add(call)
         return response
 
-    def _for_store(self, method: str, operation: Operation, size: int) -> Operation:
+    def _for_store(
+        self,
+        method: ChangeMethod[[str, str, bytes, int, int], int],
+        operation: Operation,
+        size: int,
+    ) -> Operation:
         payload = _payload_of(operation)
         if len(payload) > MESSAGE_BYTES and not in_replicated_method():
             subject = f"the arguments of {self._method}"
@@ -532,10 +544,8 @@ class ActorMethod(ObjectMethod):
         if API in sys.modules and not in_replicated_method():  # citizens must agree on the bytes
             payload = with_current_header(payload)
         keyed = _key_of(operation)
-        stored: Operation = (
-            self._object,
-            method,
-            (self._actor, self._method, payload, self._delay_ms, size),
+        stored = change_of(
+            self._object, method, self._actor, self._method, payload, self._delay_ms, size
         )
         stored = for_parent(self._parent, stored)
         if keyed is None:

@@ -253,12 +253,13 @@ class IslandActors(IslandObjects):
         return Messages(self._client)
 
     def _set_retention(self, name: str, times: Mapping[str, Any]) -> None:
+        from paxos_ray.durable.calling.port import call_store
         from paxos_ray.durable.deploy.deploying import checked_settings
         from paxos_ray.handles.messages import TIMEOUT_S
+        from paxos_ray.machines.actors.calls import Store, change_of
 
-        operation = name, "actors.set_retention", (checked_settings(times),)
-        feature_level.require(self._client, Feature.KEPT_RETENTION)
-        self._client.write(operation).result(TIMEOUT_S)
+        operation = change_of(name, Store.set_retention, checked_settings(times))
+        call_store(self._client, operation, TIMEOUT_S)
         self._client.link.hosts.supervise()
 
     def _actors(self, name: str) -> Actors[Any]:

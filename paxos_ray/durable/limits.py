@@ -5,11 +5,12 @@ from __future__ import annotations
 from collections.abc import Mapping
 from dataclasses import dataclass, fields, replace
 from math import inf
-from typing import Final, NamedTuple, Self
+from typing import Final, NamedTuple, Self, cast
 
 from paxos_ray.client import feature_level
 from paxos_ray.client.client import Client
 from paxos_ray.durable.data.later_fields import gains_fields
+from paxos_ray.machines.actors.calls import Change, Store, change_of
 from paxos_ray.machines.actors.schema.limit_rows import (
     MAX_LIMITS,
     MINUTE_MS,
@@ -18,7 +19,6 @@ from paxos_ray.machines.actors.schema.limit_rows import (
     bounds_in,
 )
 from paxos_ray.machines.level import Feature
-from paxos_ray.machines.operations import Operation
 from paxos_ray.machines.values.checks import Duration, integer, seconds, text
 from paxos_ray.machines.values.paged_snapshot import Fields
 from paxos_ray.wire.errors import InvalidArgument, UpgradeNeeded
@@ -129,14 +129,14 @@ class GivenLimits(NamedTuple):
         is_wide = any(type(each) is tuple and len(each) > len(Bounds._fields) for each in values)
         return Feature.ADMISSION if is_wide else Feature.LIMITS
 
-    def operation(self, client: Client, group: str, is_declared: bool) -> Operation:
+    def operation(self, client: Client, group: str, is_declared: bool) -> Change[None]:
         """See `LimitMethods.set_limits`. Raises `TimedOut`."""
         try:
             feature_level.require(client, Feature.ADMISSION)
-            method = "set_bounds"
         except UpgradeNeeded:
-            method = "set_limits"
-        return group, f"actors.{method}", (*self, is_declared)
+            max_runs = cast("int | None", self.max_runs)  # the caller has required `feature`
+            return change_of(group, Store.set_limits, max_runs, self.limits, is_declared)
+        return change_of(group, Store.set_bounds, self.max_runs, self.limits, is_declared)
 
 
 def limit_in(plain: int | Fields) -> Limit:

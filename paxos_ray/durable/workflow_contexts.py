@@ -23,6 +23,7 @@ from paxos_ray.client.steps import TaskOrigin
 from paxos_ray.client.waiting_writes import WaitingWrites
 from paxos_ray.durable.calling.context_base import with_run_id
 from paxos_ray.durable.calling.large_values import check_size
+from paxos_ray.durable.calling.port import call_store
 from paxos_ray.durable.context import ActorContext, ActorGroup
 from paxos_ray.durable.data.effects import Outgoing
 from paxos_ray.durable.data.invocation import Invocation
@@ -47,12 +48,13 @@ from paxos_ray.durable.workflows.step_output import WaitingOutput
 from paxos_ray.durable.workflows.steps import Attempt
 from paxos_ray.handles.idempotency import DEFAULT_TTL_MS, IdempotencyKey
 from paxos_ray.handles.sending import Call, Message
-from paxos_ray.machines.actors.schema.attribute_rows import without_attributes
-from paxos_ray.machines.actors.schema.family_rows import Parent, without_parent
+from paxos_ray.machines.actors.calls import Store, StoreReader, wire_name
+from paxos_ray.machines.actors.schema.family_rows import Parent
 from paxos_ray.machines.actors.schema.holders import holder_of_run, with_holder
 from paxos_ray.machines.actors.schema.item_rows import ITEM_BYTES
 from paxos_ray.machines.actors.schema.run_rows import MAX_RUN_BYTES
 from paxos_ray.machines.actors.schema.step_rows import AttemptView, Callee, with_digest
+from paxos_ray.machines.actors.starts import is_start, unwrapped
 from paxos_ray.machines.classes.call_digest import call_digest, content_digest
 from paxos_ray.machines.errors import (
     CircularCall,
@@ -64,7 +66,7 @@ from paxos_ray.machines.errors import (
     format_error,
 )
 from paxos_ray.machines.level import Feature
-from paxos_ray.machines.operations import unqualified, without_key
+from paxos_ray.machines.operations import unqualified
 from paxos_ray.machines.pickling.annotations import signature_of
 from paxos_ray.machines.standard.backlog import OVER_QUOTA
 from paxos_ray.machines.values.checks import text
@@ -275,12 +277,11 @@ class RunContext(_ContextOfRun):
     def send(self, message: Message) -> None:
         """For handles. A full store does not refuse it, since a replay could not repeat that."""
         self._check_message(message)
-        operation = without_attributes(without_key(message.operation))
-        target, method, arguments = without_parent(operation)
-        if method == "actors.deliver":
+        target, method, arguments = unwrapped(message.operation)
+        if method == wire_name(Store.deliver):
             _, method, *_ = arguments
-        elif method == "actors.start_child":  # journals and histories have one name for a start
-            method = "actors.start_run"
+        elif is_start(message.operation):  # journals and histories have one name for a start
+            method = wire_name(Store.start_run)
         outgoing = Outgoing(message.operation, message.delay_ms, message.size)
         execution = self._execution
         seen = Seen()
@@ -558,18 +559,19 @@ class StepContext(_ContextOfRun):
     def _read_checkpoint(self) -> bytes:
         attempt = self._attempt
         step = self._invocation.actor_key, self.run_id, attempt.step.tag
-        packed: bytes = self._ask("last_checkpoint", *step)
+        packed = self._ask(Store.last_checkpoint, *step)
         if not packed:  # a stopped attempt must not start over
             if attempt.is_detached:  # its process learns of that only now and then
-                view = AttemptView.parse(self._ask("attempt", (*step, attempt.number)))
+                view = AttemptView.parse(self._ask(Store.attempt, (*step, attempt.number)))
                 if view is None or view.record.stop_ms:
                     attempt.has_noticed = True
             self._check_wanted()
         return packed
 
-    def _ask(self, method: str, *arguments: Any) -> Any:
+    @property
+    def _ask(self) -> StoreReader:
         client = self._group.island._client  # noqa: SLF001 - of this package
-        return client.read((self._group.name, f"actors.{method}", arguments)).result()
+        return StoreReader(self._group.name, partial(call_store, client, limit_s=None))
 
     @property
     def _is_cleanup(self) -> bool:

@@ -12,9 +12,8 @@ import time
 from collections import Counter
 from collections.abc import Awaitable, Callable, Iterator, Mapping, Sequence
 from dataclasses import dataclass, field
-from functools import partial
 from sys import maxsize
-from typing import Any, Final, NamedTuple
+from typing import Any, Final, NamedTuple, TypeVar, cast
 
 from paxos_ray.client.progress import display
 from paxos_ray.durable.actors import Actors
@@ -24,6 +23,8 @@ from paxos_ray.durable.workflows.reports import RunStatus
 from paxos_ray.durable.workflows.run import Run
 from paxos_ray.durable.workflows.run_requests import RunRequests
 from paxos_ray.durable.workflows.search import level_for, read_page
+from paxos_ray.machines.actors import calls
+from paxos_ray.machines.actors.calls import Store, change_of, wire_name
 from paxos_ray.machines.actors.schema.dependency_rows import PARENT_FIRST, RETAINED, RunDependencies
 from paxos_ray.machines.actors.schema.keys import decode_key
 from paxos_ray.machines.actors.schema.run_rows import (
@@ -36,11 +37,12 @@ from paxos_ray.machines.actors.schema.run_rows import (
 from paxos_ray.machines.actors.schema.search_rows import Found, RunFilter, stage_of
 from paxos_ray.machines.errors import UnknownMethod, UnknownRun, WrongRunState
 from paxos_ray.machines.level import Feature
-from paxos_ray.machines.operations import Operation
 from paxos_ray.machines.standard.page_limit import PAGE_ENTRIES
 from paxos_ray.machines.values.paged_snapshot import Fields
 from paxos_ray.retry import Backoff, Deadline
 from paxos_ray.wire.errors import InvalidArgument, TimedOut
+
+T = TypeVar("T")
 
 RUNS_AT_ONCE: Final = 100
 
@@ -57,7 +59,7 @@ def list_runs(
     """As `Actors.runs`, for any number of runs. Each is yielded as soon as a query has found it."""
     waiter = Blocking(actors._client)  # noqa: SLF001 - it stands beside the handle
     finish(waiter.require(level_for(wanted), timeout_s))
-    ask = partial(waiter.ask, actors.name, timeout_s=timeout_s)
+    ask = waiter.reader(actors.name, timeout_s)
     while before and most:
         runs, before = finish(read_page(ask, wanted, before, min(most, _PAGE_RUNS), max_queries=1))
         most -= len(runs)
@@ -114,18 +116,19 @@ class ListedRequests(RunRequests):
         """As `retry`, without waiting to learn which code a pinned run takes."""
         await self._retry(from_step, new_keys, keep_version)
 
-    async def _write(self, operation: Operation) -> Any:
+    async def _write(self, operation: calls.Change[T]) -> T:
         group, method, arguments = operation
-        if method == "actors.free_keys":  # the run is gone by then
+        if method == wire_name(Store.free_keys):  # the run is gone by then
             return await super()._write(operation)
         guarded = self._name.key, self._name.id, self.listed.stage, method, arguments
-        guard = "change_listed" if self._client.level >= Feature.DEPENDENT_RUNS else "if_unchanged"
-        results = await super()._write((group, f"actors.{guard}", guarded))
+        knows_dependencies = self._client.level >= Feature.DEPENDENT_RUNS
+        guard = Store.change_listed if knows_dependencies else Store.if_unchanged
+        results = await super()._write(change_of(group, guard, *guarded))
         if isinstance(results, str):
             raise _Left(results)
         if not results:
             raise _Changed
-        return results[0]
+        return cast(T, results[0])
 
 
 Change = Callable[[ListedRequests], Awaitable[object]]
@@ -150,12 +153,14 @@ class Bulk:
         """All matching runs, the latest first. Raises `TimedOut`, `UpgradeNeeded`."""
         waiter = Blocking(self._client)
         finish(waiter.require(max(Feature.RUN_SEARCH, level_for(wanted)), self._timeout_s))
-        ask = partial(waiter.ask, self._actors.name, "find_runs", timeout_s=self._timeout_s)
+        ask = waiter.reader(self._actors.name, self._timeout_s)
         listed: list[Listed] = []
         before = maxsize
         with display("Searching", None) as show:
             while before:
-                found = Found._make(finish(ask(wanted.plain(), before, PAGE_ENTRIES, False)))
+                found = Found._make(
+                    finish(ask(Store.find_runs, wanted.plain(), before, PAGE_ENTRIES, False))
+                )
                 runs = map(RunRecord._make, RunsWithOutput(*found.runs).records)
                 listed += (
                     Listed(run.key, run.id, run.number, run.state, stage_of(run)) for run in runs
@@ -259,11 +264,11 @@ class Bulk:
         """The dependencies of the runs, by their numbers."""
         if not self.knows_dependencies:
             return {run.number: RunDependencies() for run in runs}
-        ask = partial(Blocking(self._client).ask, self._actors.name, timeout_s=self._timeout_s)
+        ask = Blocking(self._client).reader(self._actors.name, self._timeout_s)
         found: list[Fields] = []
         for start in range(0, len(runs), _PAGE_RUNS):
             names = [(run.key, run.id) for run in runs[start : start + _PAGE_RUNS]]
-            found += finish(ask("run_dependencies", names))
+            found += finish(ask(Store.run_dependencies, names))
         return {run.number: RunDependencies(*each) for run, each in zip(runs, found, strict=True)}
 
     def apply(

@@ -11,7 +11,9 @@ import ray
 from paxos_ray.client import feature_level
 from paxos_ray.client.client import Client
 from paxos_ray.durable.actors import Actors
+from paxos_ray.durable.calling.port import call_store
 from paxos_ray.island.control import ATTEMPT_TIMEOUT_S, RETRY_DELAY_S
+from paxos_ray.machines.actors.calls import Store, change_of
 from paxos_ray.machines.actors.schema.answers import Summary, hosts_in
 from paxos_ray.machines.errors import UnknownMethod, UnknownObject
 from paxos_ray.machines.level import Feature
@@ -48,7 +50,7 @@ def renew_hosts(client: Client, deadline: Deadline, progress: bool | None) -> No
     for name, group in groups.items():
         ids = [host.id for host in hosts_in(group)]
         with contextlib.suppress(UnknownObject):  # it was retired meanwhile
-            client.write((name, "actors.dismiss", (ids,))).result(limit_s)
+            call_store(client, change_of(name, Store.dismiss, ids), limit_s)
     for name in groups:
         own = Deadline(limit_s)  # the turns of earlier groups may have outlasted the deadline
         with contextlib.suppress(UnknownObject):

@@ -3,7 +3,6 @@
 from __future__ import annotations
 
 from collections.abc import Generator, Iterator
-from functools import partial
 from typing import Any, NamedTuple, cast
 
 import ray
@@ -32,7 +31,7 @@ class LogPart(NamedTuple):
 
 def log_sources(run: Run[Any]) -> LogSources:
     """See `read_log_sources`."""
-    ask = partial(Blocking(run._client).ask, run.group)  # noqa: SLF001 - of this package
+    ask = Blocking(run._client).reader(run.group)  # noqa: SLF001 - of this package
     return finish(read_log_sources(ask, encode_key(run.key), run.id))
 
 

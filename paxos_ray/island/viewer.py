@@ -4,10 +4,9 @@ from __future__ import annotations
 
 from collections.abc import Iterable
 from contextlib import suppress
-from functools import partial
 from itertools import islice
 from sys import maxsize
-from typing import Any, NamedTuple
+from typing import Any, NamedTuple, TypeVar, cast
 
 from paxos_ray.durable.activity import HostActivity
 from paxos_ray.durable.actors import ask_activity, running_turn
@@ -27,6 +26,14 @@ from paxos_ray.durable.workflows.search import RunsPage, read_page
 from paxos_ray.durable.workflows.search import checked_filter as checked_filter
 from paxos_ray.durable.workflows.search import parse_tags as parse_tags
 from paxos_ray.handles.island_objects import IslandObjects
+from paxos_ray.machines.actors.calls import (
+    AsyncStoreReader,
+    Query,
+    Store,
+    StoreReader,
+    query_of,
+    wire_name,
+)
 from paxos_ray.machines.actors.schema.answers import MailPage
 from paxos_ray.machines.actors.schema.keys import SLOTS, ActorKey, bounds_of, decode_key, encode_key
 from paxos_ray.machines.actors.schema.rows import DeadMail
@@ -37,10 +44,15 @@ from paxos_ray.machines.operations import REGISTRY, Operation, runs_code, withou
 from paxos_ray.machines.standard.backlog import ListedLetter
 from paxos_ray.retry import Deadline
 
+T = TypeVar("T")
+
 TIMEOUT_S = 5.0
 HOST_TIMEOUT_S = 2.0
 MAX_SEARCH_QUERIES = 5
 """The page repeats its search each second."""
+
+GROUP_SUMMARY = wire_name(Store.summary)
+"""The query for the `Summary` of a group of actors, as `Viewer.read` takes it."""
 
 
 class StoredMessage(NamedTuple):
@@ -84,7 +96,7 @@ class Viewer:
 
     def status(self, group: str) -> ActorsStatus:
         """See `Actors.status`."""
-        return status_of(group, self.read(group, "actors.summary"))
+        return status_of(group, self._ask(query_of(group, Store.summary)))
 
     def activity(self, group: ActorsStatus) -> dict[str, HostActivity]:
         """See `Actors.activity`."""
@@ -96,7 +108,7 @@ class Viewer:
         low, high = bounds_of(prefix or None)
         if start is not None:
             low = max(low, encode_key(start))
-        return list(map(decode_key, self.read(group, "actors.keys", low, high, most)))
+        return list(map(decode_key, self._ask(query_of(group, Store.keys, low, high, most))))
 
     def exists(self, group: str, key: ActorKey) -> bool:
         """Whether the actor exists."""
@@ -104,7 +116,7 @@ class Viewer:
 
     def inspect(self, group: str, key: ActorKey) -> ActorInspection:
         """See `Actors.inspect`. It is empty if the island has nothing of this actor."""
-        found = self.read(group, "actors.inspect", encode_key(key))
+        found = self._ask(query_of(group, Store.inspect, encode_key(key)))
         running = running_turn(self._client, found["host"], key)
         return inspection_of(key, found, self._deployment(group), running)
 
@@ -112,7 +124,7 @@ class Viewer:
         self, group: str, key: ActorKey, name: str, after: Any, most: int, reverse: bool
     ) -> dict[Any, Any]:
         """See `Actors.inspect_items`."""
-        return read_items(partial(self._ask, group), key, name, after, most, reverse)
+        return read_items(StoreReader(group, self._ask), key, name, after, most, reverse)
 
     def runs(self, group: str, wanted: RunFilter, before: int, most: int) -> RunsPage:
         """See `read_page`. `before` is 0 for the first page. A long search stops early."""
@@ -136,7 +148,9 @@ class Viewer:
 
     def waiting(self, group: str, most: int) -> list[StoredMessage]:
         """Up to `most` of the messages that wait for the group's methods, slot by slot."""
-        answers = self.read(group, "actors.fetch", [("mail", slot, 0) for slot in range(SLOTS)])
+        answers = self._ask(
+            query_of(group, Store.fetch, [("mail", slot, 0) for slot in range(SLOTS)])
+        )
         pages = map(MailPage.parse, answers)
         mails = (mail for page in pages for mail in page.messages.values())
         waiting = (mail for mail in mails if mail.method and mail.method not in FOR_RUNS)
@@ -155,7 +169,7 @@ class Viewer:
             letters = self.read(REGISTRY, "messages.dead", most, after)
         else:
             deployment = self._deployment(group)
-            letters = self.read(group, "actors.dead", most, after)
+            letters = self._ask(query_of(group, Store.dead, most, after))
         messages = []
         for dead in map(ListedLetter._make, letters):
             target: ActorKey
@@ -171,18 +185,18 @@ class Viewer:
             )
         return messages
 
-    def _ask(self, group: str, method: str, *arguments: Any) -> Any:
-        return self.read(group, f"actors.{method}", *arguments)
+    def _ask(self, query: Query[T]) -> T:
+        answer: T = self.read_all([query])[0]
+        return answer
 
-    def _asking(self, group: str) -> reports.Ask:
-        async def ask(method: str, *arguments: Any) -> Any:
-            return self._ask(group, method, *arguments)
+    def _asking(self, group: str) -> AsyncStoreReader:
+        async def answer(query: Query[T]) -> T:
+            return self._ask(query)
 
-        return ask
+        return AsyncStoreReader(group, answer)
 
     def _deployment(self, group: str) -> Layouts:
-        layouts: Layouts = self.read(group, "actors.deployment", ["class", "layouts"])
-        return layouts
+        return cast(Layouts, self._ask(query_of(group, Store.deployment, ["class", "layouts"])))
 
 
 def _arguments(

@@ -82,13 +82,16 @@ class Starter:
             await asyncio.sleep(CHECK_INTERVAL_S)
 
     def _is_needed(self) -> bool:
-        from paxos_ray.durable.data.deployment_fields import (
-            environment_of,  # clients need not load it
-        )
+        # Clients need not load these.
+        from paxos_ray.durable.calling.port import call_store
+        from paxos_ray.durable.data.deployment_fields import environment_of
+        from paxos_ray.machines.actors.calls import Store, query_of
 
         client = self._connect(self._island, self._credentials)
         try:
-            kept = client.read((self._name, "actors.deployments", (["environment"],))).result()
+            kept = call_store(
+                client, query_of(self._name, Store.deployments, ["environment"]), None
+            )
         except (UnknownObject, WrongKind):
             return not self._grace.expired
         except IslandReplaced:

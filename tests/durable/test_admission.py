@@ -11,6 +11,7 @@ from paxos_ray import Limit, context, step, workflow
 from paxos_ray.durable import status
 from paxos_ray.durable.host.permits import CALLED_S, START_S, Permits
 from paxos_ray.durable.workflows.steps import Attempt
+from paxos_ray.machines.actors.calls import Store
 from paxos_ray.machines.actors.runs import blocked
 from paxos_ray.machines.level import LEVEL, Feature
 from paxos_ray.machines.operations import encode_clock
@@ -163,7 +164,7 @@ def test_an_earlier_release_leaves_the_bounds_that_it_cannot_see(island, name):
     share = Limit(at_once=1)
     jobs = deploy(island, name, Limit(at_once=3, rate=100, period_s=86_400, each_tenant=share))
     given = (5, {}) if name == "max_runs" else (None, {name: (5, 0, 60_000)})
-    jobs._write("set_limits", *given, False)
+    jobs._write(Store.set_limits, *given, False)
     assert bounds() == (5, 100, share)
     deploy(island, name, Limit(at_once=4))
     assert bounds() == (4, None, None)
@@ -278,6 +279,7 @@ def test_stops_and_new_bounds_need_a_known_limit_and_their_feature_level(island,
     with pytest.raises(paxos_ray.InvalidArgument, match="no limit 'modle', but 'max_runs', 'mod"):
         jobs.stop_admission("modle")
     monkeypatch.setattr(Feature, "ADMISSION", LEVEL + 1)
+    monkeypatch.setattr(Store.changes["stop_admission"], "since", LEVEL + 1)
     with pytest.raises(paxos_ray.UpgradeNeeded):
         jobs.stop_admission()
     for limit in (Limit(rate=1, period_s=1), Limit(each_tenant=Limit(at_once=1))):

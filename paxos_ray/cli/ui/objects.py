@@ -20,7 +20,7 @@ from paxos_ray.cli.ui.sheets import (
     link,
 )
 from paxos_ray.cli.ui.texts import count
-from paxos_ray.island.viewer import Viewer
+from paxos_ray.island.viewer import GROUP_SUMMARY, Viewer
 from paxos_ray.machines.values.reprs import byte_size
 
 _PAGE_BYTES = 256 << 10
@@ -43,7 +43,7 @@ def _actors_summary(summary: dict[str, Any]) -> str:
 
 
 _SUMMARIES: dict[str, tuple[str, Callable[[Any], str]]] = {
-    "actors": ("actors.summary", _actors_summary),
+    "actors": (GROUP_SUMMARY, _actors_summary),
     "barrier": ("barrier.waiting", lambda parties: f"{len(parties):,} waiting"),
     "counter": ("value", _number),
     "election": ("election.leader", lambda leader: "has a leader" if leader else "no leader"),

@@ -14,12 +14,11 @@ import time
 from collections import defaultdict
 from collections.abc import Callable
 from functools import partial
-from typing import Any
+from typing import Any, TypeVar
 
 import ray
 from ray.exceptions import GetTimeoutError, RayError, RpcError
 
-from paxos_ray.client import feature_level
 from paxos_ray.client.interfaces import ProcessEnded
 from paxos_ray.coordinator.maintenance.host_environments import (
     FIELDS,
@@ -34,15 +33,15 @@ from paxos_ray.coordinator.membership import placement
 from paxos_ray.coordinator.membership.membership import Membership
 from paxos_ray.coordinator.relaying.router import Router
 from paxos_ray.durable.activity import STALL_S
+from paxos_ray.durable.calling.port import call_store_async
 from paxos_ray.durable.data.deployment_fields import source_of
 from paxos_ray.durable.runtime.step_processes import ProcessSweeper
 from paxos_ray.durable.status import ActorsStatus, status_of
 from paxos_ray.hosting.host_actor import LINGER_S, HostIntroduction
 from paxos_ray.hosting.step_actor import RayStepProcesses
 from paxos_ray.machines import OK, decode_replies
+from paxos_ray.machines.actors.calls import ALL_SUMMARIES, Store, StoreCall, change_of, query_of
 from paxos_ray.machines.actors.schema.answers import Summary, hosts_in
-from paxos_ray.machines.level import Feature
-from paxos_ray.machines.operations import REGISTRY, Operation
 from paxos_ray.machines.pickling.by_value import unpack
 from paxos_ray.machines.values.paged_snapshot import Fields
 from paxos_ray.retry import Backoff, spawn
@@ -57,6 +56,8 @@ from paxos_ray.wire import messages
 from paxos_ray.wire.codec import seal, unseal
 from paxos_ray.wire.reports import RayAddress
 from paxos_ray.wire.settings import HOST, namespace
+
+T = TypeVar("T")
 
 log = logging.getLogger("paxos_ray")
 
@@ -175,7 +176,7 @@ class HostSupervisor:
                 await asyncio.wait_for(self._changed.wait(), interval_s if groups else None)
 
     async def _read_groups(self) -> dict[str, Summary]:
-        answer = unseal(await self._router.ask(messages.READ, seal([(REGISTRY, "actors", ())])))
+        answer = unseal(await self._router.ask(messages.READ, seal([ALL_SUMMARIES])))
         (reply,) = decode_replies(answer.replies)
         groups: dict[str, Summary] = reply.value if reply.status is OK else {}  # an earlier release
         return groups
@@ -230,7 +231,7 @@ class HostSupervisor:
             self._tried_moves[name] = move
 
     async def _dismiss(self, name: str, ids: list[str]) -> None:
-        await self._ask((name, "actors.dismiss", (ids,)), level=Feature.DISMISSED_HOSTS)
+        await self._ask(change_of(name, Store.dismiss, ids))
 
     def _suitable_nodes(self) -> placement.Suitable:
         return partial(placement.for_host, citizens=self._membership.homes())
@@ -273,7 +274,7 @@ class HostSupervisor:
         """A host's steps run for as long as its process: rule "permits outlast slots"."""
         with contextlib.suppress(Exception):  # the next poll tries again
             await (self._killing.get(id) or asyncio.to_thread(self._kill, id))
-            await self._ask((name, "actors.free_permits", (id,)))
+            await self._ask(change_of(name, Store.free_permits, id))
 
     def _follow_versions(self, groups: dict[str, Summary]) -> None:
         """Read each new deployment: the needs of its hosts, and whether its starter is lost."""
@@ -317,7 +318,7 @@ class HostSupervisor:
                 error = await self._watch(name, id, actor, backoff, has_joined)
             elif has_joined and id not in self._inherited:
                 self._events.on_lost(name, id, _UNKNOWN_TO_RAY)
-            await self._ask((name, "actors.remove", (id, error)))
+            await self._ask(change_of(name, Store.remove, id, error))
             self._changed.set()
         except Exception as failure:  # noqa: BLE001 - the next poll tries again
             log.warning("island %s: host %s of %r: %s", self._router.island, id, name, failure)
@@ -358,8 +359,8 @@ class HostSupervisor:
             backoff.next_s()
             why = self.environments.explain(name, error)
             if why is None and not has_joined and backoff.failures >= self._most_deaths(name):
-                query = name, "actors.deployment", (["source", "fingerprint"],)
-                return _DIES_IN_IMPORT if source_of(await self._ask(query, True)) else None
+                query = query_of(name, Store.deployment, ["source", "fingerprint"])
+                return _DIES_IN_IMPORT if source_of(await self._ask(query)) else None
             return why
         finally:
             introducing.cancel()
@@ -384,9 +385,9 @@ class HostSupervisor:
         if not running or (old := await host_in_the_way(actor, running)) is None:
             return
         if old == outdated[0]:  # this works at every feature level
-            await self._ask((name, "actors.make_room", (id,)))
+            await self._ask(change_of(name, Store.make_room, id))
         else:
-            await self._ask((name, "actors.evict", (id, old)), level=Feature.DISMISSED_HOSTS)
+            await self._ask(change_of(name, Store.evict, id, old))
 
     async def _create(self, name: str, id: str) -> Any:
         router, settings = self._router, self._router.settings
@@ -415,8 +416,7 @@ class HostSupervisor:
         return await self.environments.create_host(name, starter, options, arguments)
 
     async def _read_deployment(self, name: str) -> dict[str, Any]:
-        fields: dict[str, Any] = await self._ask((name, "actors.deployment", (FIELDS,)), True)
-        return fields
+        return await self._ask(query_of(name, Store.deployment, FIELDS))
 
     async def _flush_and_kill(self, id: str) -> None:
         with contextlib.suppress(Exception):  # it is gone or slow, or of a release before 0.13
@@ -432,11 +432,9 @@ class HostSupervisor:
                 ray.kill(actor)
                 await_exit([actor])
 
-    async def _ask(self, operation: Operation, is_query: bool = False, level: int = 0) -> Any:
+    async def _ask(self, call: StoreCall[T]) -> T:
         client = registry.connect(self._router.island, self._router.credentials)
-        await feature_level.require_async(client, level)
-        submit = client.read_async if is_query else client.write_async
-        return await (await submit(operation))
+        return await call_store_async(client, call)
 
 
 async def _check(

@@ -12,6 +12,7 @@ from paxos_ray.coordinator.membership.placement import Needs, covers
 from paxos_ray.durable.runtime.step_processes import Ask, Unclaimed
 from paxos_ray.durable.workflows.step_orders import describe_needs
 from paxos_ray.hosting.step_actor import RayStepProcesses
+from paxos_ray.machines.actors.calls import Store, change_of
 from paxos_ray.machines.actors.schema.step_rows import IN_USE, MISSING
 from paxos_ray.transport.ray_calls import actors_of
 from paxos_ray.transport.ray_internals import ActorRecord, Demand, actor_record, waiting_demands
@@ -63,7 +64,7 @@ class ShortageWatch:
                     resources += ", for which the island's own processes leave no room"
             if shortage != record.shortage or (shortage and resources != record.resources):
                 arguments = tuple(name), shortage, resources
-                await self._ask((group, "actors.note_shortage", arguments), False)
+                await self._ask(change_of(group, Store.note_shortage, *arguments))
         self.blocked = blocked
 
     async def _is_blocked(self, request: ActorRecord, now_ms: int) -> bool:

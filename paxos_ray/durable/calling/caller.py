@@ -34,6 +34,7 @@ from paxos_ray.durable.data.protocol import (
     Request,
     decode_reply,
 )
+from paxos_ray.machines.actors.calls import Store, query_of
 from paxos_ray.machines.actors.schema.run_rows import FAILED, RunRecord
 from paxos_ray.machines.context import current_context
 from paxos_ray.machines.pickling.applications import Application
@@ -104,7 +105,7 @@ class ActorCaller:
         read = self._source_read
         try:
             if read is None:
-                query = self._name, "actors.deployment", (["source", "fingerprint"],)
+                query = query_of(self._name, Store.deployment, ["source", "fingerprint"])
                 self._source_deadline = Deadline(SOURCE_TIMEOUT_S)
                 read = self._source_read = await waiter.read(query, SOURCE_TIMEOUT_S)
             self._source_fields = await waiter.result(read, self._source_deadline.left_s())

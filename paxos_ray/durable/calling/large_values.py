@@ -14,7 +14,7 @@ import pickle
 import time
 from collections.abc import Callable, Iterator
 from contextlib import contextmanager, suppress
-from typing import Any, Final, NamedTuple
+from typing import Any, Final, NamedTuple, TypeVar
 from uuid import uuid4
 
 from paxos_ray.client import feature_level
@@ -25,8 +25,10 @@ from paxos_ray.client.large_values import CallDeadline, fetch, is_lost, is_store
 from paxos_ray.client.response import Response
 from paxos_ray.client.steps import current_step, is_in_step
 from paxos_ray.client.tracing import untraced
+from paxos_ray.durable.calling.port import call_store
 from paxos_ray.durable.data.values import MESSAGE_BYTES, too_large
 from paxos_ray.handles.large_map import PATIENCE_S
+from paxos_ray.machines.actors.calls import Change, Store, change_of
 from paxos_ray.machines.actors.runs.values import (
     PLACEHOLDER,
     REFERENCES_MAP,
@@ -40,6 +42,8 @@ from paxos_ray.machines.operations import Operation
 from paxos_ray.retry import Deadline
 from paxos_ray.wire.errors import OutcomeUnknown, StorageError, TimedOut, UpgradeNeeded, ValueLost
 from paxos_ray.wire.large_values import Content, PackedValue, unpack_value
+
+T = TypeVar("T")
 
 log = logging.getLogger("paxos_ray")
 
@@ -56,19 +60,19 @@ class RunName(NamedTuple):
     key: str
     id: str
 
-    def keeping(self, content: Content, change: Operation | None = None) -> Operation:
+    def keeping(self, content: Content, change: Operation | None = None) -> Change[Any]:
         """The operation that lets it keep a value, together with a `change` of its store."""
         _, method, arguments = change or ("", "", ())
         value = self.key, self.id, content.id, content.reference
-        return self.group, "actors.keep_value", (*value, method, arguments)
+        return change_of(self.group, Store.keep_value, *value, method, arguments)
 
-    def sharing(self, client: Client, pickled: bytes, digest: str = "") -> Operation | None:
+    def sharing(self, client: Client, pickled: bytes, digest: str = "") -> Change[None] | None:
         """The operation that lets the run keep each `Stored` in a large pickle, which the store
         cannot see. With its `digest`, so does each run that gets that pickle by reference. None
         if there is nothing to do."""
         keys = stored_keys(pickled) if client.level >= Feature.DEPENDENT_RUNS else []
         arguments = self.key, self.id, keys, digest
-        return (self.group, "actors.share_values", arguments) if keys else None
+        return change_of(self.group, Store.share_values, *arguments) if keys else None
 
 
 def placeholder(content: Content, is_call: bool = False) -> bytes:
@@ -125,7 +129,7 @@ def keep(
     content = Loan(client, pickled, subject, run).content
     sharing = run.sharing(client, pickled, content.id if by_reference else "")
     if sharing is not None:
-        with_patience(lambda: client.write(sharing).result())
+        with_patience(lambda: call_store(client, sharing, None))
     return content
 
 
@@ -215,7 +219,7 @@ class Loan:
         arguments = self._key, self.content.reference, None, True
         client.write((REFERENCES_MAP, "map.put", arguments)).result()
         if run is not None:
-            client.write(run.keeping(self.content)).result()
+            call_store(client, run.keeping(self.content), None)
             client.write(self._deletion).result()
         return is_stored(stores, self.content, deadline)  # it had no key for a while
 
@@ -231,7 +235,7 @@ def ending_on_error(loan: Loan | None) -> Iterator[None]:
         raise
 
 
-def with_patience(work: Callable[[], Any], is_patient: bool = True) -> Any:
+def with_patience(work: Callable[[], T], is_patient: bool = True) -> T:
     """The result of work that is safe to repeat. If it `is_patient`, an outage does not fail it."""
     while is_patient:
         with suppress(TimedOut, OutcomeUnknown):

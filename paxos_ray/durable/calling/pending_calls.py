@@ -30,6 +30,7 @@ from paxos_ray.durable.data.protocol import (
     SlotCalls,
     WireCall,
 )
+from paxos_ray.machines.actors.calls import Store, change_of, query_of
 from paxos_ray.machines.actors.schema.keys import SLOTS, slot_of
 from paxos_ray.machines.actors.schema.rows import named
 from paxos_ray.machines.errors import IslandHeld, TurnCancelled
@@ -226,7 +227,7 @@ class PendingCalls:
 
         if now >= read_routes_at and not self._reading_routes:
             self._reading_routes = True
-            self._island.read((self._name, "actors.routes", ()), self._on_routes)
+            self._island.read(query_of(self._name, Store.routes), self._on_routes)
         if self._unsent and not self._reading_routes:
             return self._next_routes_at
         return None
@@ -270,7 +271,7 @@ class PendingCalls:
         self._registering = True
         # Each attempt has a new id: one whose outcome is unknown may belong to a past session.
         caller = self._new_id()
-        registration = self._name, "actors.register", (caller,)
+        registration = change_of(self._name, Store.register, caller)
         self._island.write(registration, 0, partial(self._on_registered, caller))
 
     def _cancel_postponed(self, key: str) -> None:

@@ -6,13 +6,16 @@ import asyncio
 import os
 from collections.abc import Callable
 from contextlib import AbstractContextManager, nullcontext, suppress
-from typing import Any
+from typing import Any, TypeVar, cast
 
+from paxos_ray.client import feature_level
 from paxos_ray.client.client import Client
 from paxos_ray.client.event_loop import shared_loop
 from paxos_ray.client.flow_control import CALL_BYTES
 from paxos_ray.client.response import Response
+from paxos_ray.durable.data.deployment_fields import Deployed
 from paxos_ray.durable.data.protocol import Done, Repeatable
+from paxos_ray.machines.actors.calls import Store, StoreCall, is_change, level_of, query_of
 from paxos_ray.machines.actors.schema.answers import retention_in
 from paxos_ray.machines.actors.schema.retention_rows import (
     KEEP_IDLE_ACTORS,
@@ -20,25 +23,50 @@ from paxos_ray.machines.actors.schema.retention_rows import (
 from paxos_ray.machines.operations import Operation
 from paxos_ray.wire.errors import OutcomeUnknown, Overloaded, TimedOut
 
+T = TypeVar("T")
+
 _RETRY_DELAY_S = 0.1
 
 
-async def ask_island(client: Client, operation: Operation, is_query: bool = False) -> Any:
-    """The result of an operation that can safely be repeated. Waits while the island is away."""
-    submit = client.read_async if is_query else client.write_async
+def call_store(client: Client, call: StoreCall[T], limit_s: float | None) -> T:
+    """The answer to a call. It blocks. Raises `TimedOut`, and `UpgradeNeeded` instead of sending a
+    change for which the island lacks the feature level."""
+    response: Response[T]
+    if is_change(call):
+        feature_level.require(client, level_of(call), limit_s)
+        response = client.write(call)
+    else:
+        response = client.read(call)
+    return response.result(limit_s)
+
+
+async def call_store_async(client: Client, call: StoreCall[T]) -> T:
+    """Async version of `call_store`, without a time limit."""
+    response: Response[T]
+    if is_change(call):
+        await feature_level.require_async(client, level_of(call))
+        response = await client.write_async(call)
+    else:
+        response = await client.read_async(call)
+    return await response
+
+
+async def ask_island(client: Client, call: StoreCall[T]) -> T:
+    """The answer to a call that can safely be repeated. Waits while the island is away."""
     while True:
         with suppress(TimedOut, OutcomeUnknown, Overloaded):
-            response = await submit(operation)
-            return await response
+            return await call_store_async(client, call)
         await asyncio.sleep(_RETRY_DELAY_S)
 
 
-async def read_deployment(client: Client, name: str) -> Any:
-    """The `Deployed` for a new host of a group, with the time for which it is to report uses."""
-    deployment = await ask_island(client, (name, "actors.deployment", ([],)), is_query=True)
-    summary = await ask_island(client, (name, "actors.summary", ()), is_query=True)
+async def read_deployment(client: Client, name: str) -> Deployed:
+    """The deployment for a new host of a group, with the time for which it is to report uses."""
+    deployment = await ask_island(client, query_of(name, Store.deployment, []))
+    summary = await ask_island(client, query_of(name, Store.summary))
     idle = retention_in(summary).get(KEEP_IDLE_ACTORS)
-    return deployment if idle is None else {**deployment, KEEP_IDLE_ACTORS: idle.planned_s}
+    if idle is not None:
+        deployment = {**deployment, KEEP_IDLE_ACTORS: idle.planned_s}
+    return cast(Deployed, deployment)
 
 
 class ClientPort:

@@ -9,6 +9,7 @@ from __future__ import annotations
 import asyncio
 import time
 from collections.abc import Awaitable, Coroutine
+from functools import partial
 from typing import Any, TypeVar
 
 from paxos_ray.client import feature_level
@@ -18,8 +19,8 @@ from paxos_ray.client.live_iterator import limit_of
 from paxos_ray.client.response import Response
 from paxos_ray.durable.calling.large_values import Loan, lend_arguments
 from paxos_ray.handles.messages import TIMEOUT_S
+from paxos_ray.machines.actors.calls import AsyncStoreReader, Change, Query, level_of
 from paxos_ray.machines.classes.running_method import in_workflow
-from paxos_ray.machines.operations import Operation
 from paxos_ray.machines.values.checks import Duration
 from paxos_ray.wire.errors import TimedOut, UpgradeNeeded
 
@@ -36,20 +37,22 @@ class Waiter:
     def __init__(self, client: Client) -> None:
         self.client = client
 
-    async def ask(
-        self, group: str, method: str, *arguments: Any, timeout_s: Duration = TIMEOUT_S
-    ) -> Any:
-        """The answer to a query of the store of a group."""
-        limit_s = limit_of(timeout_s)
-        response = await self.read((group, f"actors.{method}", arguments), limit_s)
-        return await self.result(response, limit_s)
+    def reader(self, group: str, timeout_s: Duration = TIMEOUT_S) -> AsyncStoreReader:
+        """Reads the store of a group, with this time limit for each query."""
+        return AsyncStoreReader(group, partial(self.ask, timeout_s=timeout_s))
 
-    async def read(self, query: Operation, limit_s: float | None) -> Response[Any]:
+    async def ask(self, query: Query[T], timeout_s: Duration = TIMEOUT_S) -> T:
+        """The answer to a query."""
+        limit_s = limit_of(timeout_s)
+        return await self.result(await self.read(query, limit_s), limit_s)
+
+    async def read(self, query: Query[T], limit_s: float | None) -> Response[T]:
         """See `Client.read`."""
         return await self.client.read_async(query, limit_s)
 
-    async def write(self, operation: Operation) -> Any:
-        """The result of an operation."""
+    async def write(self, operation: Change[T]) -> T:
+        """The result of a change. Raises `UpgradeNeeded` if the island lacks its feature level."""
+        await self.require(level_of(operation))
         return await self.result(await self._write(operation), limit_of(TIMEOUT_S))
 
     async def result(self, response: Response[T], limit_s: float | None) -> T:
@@ -97,7 +100,7 @@ class Waiter:
     def _references(self) -> References:
         return self.client.link.references
 
-    async def _write(self, operation: Operation) -> Response[Any]:
+    async def _write(self, operation: Change[T]) -> Response[T]:
         return await self.client.write_async(operation)
 
 
@@ -106,7 +109,7 @@ class Blocking(Waiter):
 
     __slots__ = ()
 
-    async def read(self, query: Operation, limit_s: float | None) -> Response[Any]:
+    async def read(self, query: Query[T], limit_s: float | None) -> Response[T]:
         """See `Waiter`."""
         return self.client.read(query, limit_s)
 
@@ -134,7 +137,7 @@ class Blocking(Waiter):
         """See `Waiter`."""
         return lend_arguments(self.client, method, pickled)
 
-    async def _write(self, operation: Operation) -> Response[Any]:
+    async def _write(self, operation: Change[T]) -> Response[T]:
         return self.client.write(operation)
 
 

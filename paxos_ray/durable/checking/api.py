@@ -23,6 +23,7 @@ from paxos_ray.durable.island_actors import Migrations
 from paxos_ray.durable.source.options import Source
 from paxos_ray.durable.workflows.journal import Entry
 from paxos_ray.durable.workflows.reports import RunStatus
+from paxos_ray.machines.actors.calls import Store
 from paxos_ray.machines.actors.schema.keys import ActorKey, decode_key
 from paxos_ray.machines.actors.schema.run_rows import ENDED, FAILED, STATES, RunState
 from paxos_ray.machines.level import Feature
@@ -169,7 +170,7 @@ class _Checker:
     def __init__(self, actors: Actors[Any], dry_runs: DryRuns) -> None:
         self._actors = actors
         self._dry_runs = dry_runs
-        self._ask = actors._read  # noqa: SLF001 - of this package
+        self._ask = actors._ask  # noqa: SLF001 - of this package
         self._stored = StoredRuns(self._ask)
         self._result = RunCheck()
         self._failing: dict[tuple[str, str], CallProblem] = {}  # messages, by key and id
@@ -178,7 +179,7 @@ class _Checker:
     def check_all(self, progress: bool | None) -> RunCheck:
         result = self._result
         self._check_calls()  # first, since a message can become a run meanwhile
-        counts = self._ask("summary").get("runs", {})
+        counts = self._ask(Store.summary).get("runs", {})
         total = sum(counts.get(state, 0) for state in _OPEN)
         with display(f"runs of {self._actors.name!r}", progress) as show:
             for page in self._pages() if total else ():

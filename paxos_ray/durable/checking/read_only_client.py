@@ -12,6 +12,7 @@ from paxos_ray.client.reads.read_batches import Consistency
 from paxos_ray.client.response import Response
 from paxos_ray.durable.data.deployment_fields import Deployed
 from paxos_ray.machines import Operation
+from paxos_ray.machines.actors.calls import Store, wire_name
 from paxos_ray.machines.errors import NestedCall
 
 
@@ -24,7 +25,7 @@ class ReadOnlyClient(Client):
 
     def __init__(self, client: Client, name: str, deployment: Deployed) -> None:
         self._real = client
-        self._description = name, "actors.deployment"
+        self._description = name, wire_name(Store.deployment)
         self._deployment = deployment
         # These remember the methods of classes, and the program must not get those of the new one.
         self.callers = {}

@@ -4,9 +4,10 @@ or signal runs."""
 from __future__ import annotations
 
 import pickle
-from collections.abc import Callable, Iterator
-from typing import Any, NamedTuple
+from collections.abc import Iterator
+from typing import NamedTuple
 
+from paxos_ray.machines.actors.calls import Store, StoreReader
 from paxos_ray.machines.actors.schema.answers import MailPage, TimerCall
 from paxos_ray.machines.actors.schema.keys import SLOTS
 from paxos_ray.machines.actors.schema.run_rows import FOR_RUNS, SIGNAL_RUN
@@ -25,7 +26,7 @@ class StoredCall(NamedTuple):
     signal: str | None = None
 
 
-def stored_calls(ask: Callable[..., Any], with_timers: bool) -> Iterator[StoredCall]:
+def stored_calls(ask: StoreReader, with_timers: bool) -> Iterator[StoredCall]:
     """`ask` sends a query to the store. A timer becomes a message, so the timers come first."""
     for calls in (_timers(ask) if with_timers else (), _messages(ask)):
         for call in calls:
@@ -36,19 +37,19 @@ def stored_calls(ask: Callable[..., Any], with_timers: bool) -> Iterator[StoredC
                 yield call
 
 
-def _timers(ask: Callable[..., Any]) -> Iterator[StoredCall]:
+def _timers(ask: StoreReader) -> Iterator[StoredCall]:
     for is_wall_time in (False, True):
         start = "", 0
-        while page := ask("timer_calls", is_wall_time, *start):
+        while page := ask(Store.timer_calls, is_wall_time, *start):
             for timer in map(TimerCall._make, page):
                 yield StoredCall(timer.key, timer.method, timer.payload, timer.name)
                 start = timer.key, timer.id + 1
 
 
-def _messages(ask: Callable[..., Any]) -> Iterator[StoredCall]:
+def _messages(ask: StoreReader) -> Iterator[StoredCall]:
     unread = dict.fromkeys(range(SLOTS), 0)  # by slot, the last number that was read
     while unread:
-        answers = ask("fetch", [("mail", slot, after) for slot, after in unread.items()])
+        answers = ask(Store.fetch, [("mail", slot, after) for slot, after in unread.items()])
         for slot, page in zip(list(unread), map(MailPage.parse, answers), strict=False):
             for number, mail in page.messages.items():
                 yield StoredCall(mail.key, mail.method, mail.payload, mail.timer_name, mail.id)

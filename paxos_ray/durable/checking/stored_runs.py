@@ -7,11 +7,12 @@ its first entry. Until it ends, continues or is migrated, its journal only grows
 
 from __future__ import annotations
 
-from collections.abc import Callable, Iterator, Sequence
+from collections.abc import Iterator, Sequence
 from dataclasses import dataclass
 from typing import Any
 
 from paxos_ray.durable.workflows.reports import RunStatus
+from paxos_ray.machines.actors.calls import Store, StoreReader
 from paxos_ray.machines.actors.runs.values import PLACEHOLDER
 from paxos_ray.machines.actors.schema.answers import LoadedActor, Owner
 from paxos_ray.machines.actors.schema.item_rows import ItemsPage, PageRequest
@@ -45,7 +46,7 @@ class StoredRun:
 class StoredRuns:
     """`ask` sends a query to the store of a group."""
 
-    def __init__(self, ask: Callable[..., Any]) -> None:
+    def __init__(self, ask: StoreReader) -> None:
         self._ask = ask
 
     def read(self, statuses: Sequence[RunStatus]) -> Iterator[StoredRun]:
@@ -57,7 +58,7 @@ class StoredRuns:
             requests += ("state", key), ("journal", key, epochs[slot_of(key)], status.id, 0)
         done = 0
         while done < len(statuses):
-            answers = self._ask("fetch", requests[2 * done :])
+            answers = self._ask(Store.fetch, requests[2 * done :])
             if len(answers) == 1:  # a large state has left no room for its journal
                 answers = [*answers, None]
             # A last state without its journal is read again.
@@ -82,12 +83,12 @@ class StoredRuns:
 
     def actor(self, key: str) -> LoadedActor:
         """The actor with this encoded key."""
-        (actor,) = self._ask("fetch", [("state", key)])
+        (actor,) = self._ask(Store.fetch, [("state", key)])
         return LoadedActor(*actor or ())
 
     def items_of(self, key: str, request: PageRequest) -> ItemsPage:
         """A page of a collection of that actor."""
-        return ItemsPage.parse(self._ask("items", key, tuple(request)))
+        return ItemsPage.parse(self._ask(Store.items, key, tuple(request)))
 
     def items(self, run: StoredRun, request: PageRequest) -> ItemsPage:
         """A page of a collection of a run's actor."""
@@ -104,12 +105,12 @@ class StoredRuns:
         return None if is_same else now
 
     def _epochs(self, slots: list[int]) -> dict[int, int]:
-        owners = self._ask("fetch", [("epoch", slot) for slot in slots])
+        owners = self._ask(Store.fetch, [("epoch", slot) for slot in slots])
         return {slot: Owner(*owner).epoch for slot, owner in zip(slots, owners, strict=True)}
 
     def _page(self, key: str, id: str, start: int) -> RunPage:
         is_output = False
         try:
-            return RunPage.parse(self._ask("run_page", key, id, is_output, start))
+            return RunPage.parse(self._ask(Store.run_page, key, id, is_output, start))
         except UnknownRun:
             return UNKNOWN_RUN

@@ -2,11 +2,12 @@
 
 from __future__ import annotations
 
-from collections.abc import Callable
 from functools import cache
-from typing import Any, Final
+from typing import Any, Final, cast
 
+from paxos_ray.durable.data.deployment_fields import Layouts
 from paxos_ray.durable.inspection import StoredCollection, inspection_of, load_without_code
+from paxos_ray.machines.actors.calls import Store, StoreReader
 from paxos_ray.machines.actors.schema import item_rows
 from paxos_ray.machines.actors.schema.item_rows import END, FIRST_ITEM, ItemsPage, PageRequest
 from paxos_ray.machines.actors.schema.keys import ActorKey, decode_key, encode_key
@@ -17,7 +18,7 @@ _GUESSED_ITEM_BYTES: Final = 1_000
 
 
 def read_items(
-    ask: Callable[..., Any],
+    ask: StoreReader,
     key: ActorKey,
     name: str,
     after: ActorKey | None,
@@ -26,8 +27,8 @@ def read_items(
 ) -> dict[Any, Any]:
     """See `Actors.inspect_items`. `ask` sends a query to the store."""
     actor = encode_key(key)
-    deployment = ask("deployment", ["class", "layouts"])
-    collections = inspection_of(key, ask("inspect", actor), deployment).collections
+    deployment = cast(Layouts, ask(Store.deployment, ["class", "layouts"]))
+    collections = inspection_of(key, ask(Store.inspect, actor), deployment).collections
     collection = collections.get(name)
     if collection is None:
         others = f", but {', '.join(list(collections)[:20])}" if collections else ""
@@ -36,14 +37,14 @@ def read_items(
     @cache
     def code_of(code_key: str) -> bytes:
         request = PageRequest(collection.number, code_key, item_rows.after(code_key), False, 1)
-        page = ItemsPage.parse(ask("items", actor, tuple(request)))
+        page = ItemsPage.parse(ask(Store.items, actor, tuple(request)))
         return b"".join(item.packed for item in page.items)
 
     start, end = _bounds(collection, after, reverse)
     found: dict[Any, Any] = {}
     while start < end and len(found) < limit:
         request = PageRequest(collection.number, start, end, reverse, limit * _GUESSED_ITEM_BYTES)
-        page = ItemsPage.parse(ask("items", actor, tuple(request)))
+        page = ItemsPage.parse(ask(Store.items, actor, tuple(request)))
         rows = sorted(zip(page.keys, page.items, strict=True), reverse=reverse)
         for encoded, item in rows[: limit - len(found)]:
             place: Any = decode_key(encoded)

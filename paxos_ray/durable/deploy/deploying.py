@@ -12,6 +12,7 @@ from paxos_ray.client import feature_level
 from paxos_ray.client.client import Client
 from paxos_ray.client.home import AtHome
 from paxos_ray.durable.actors import HOSTS_TIMEOUT_S, Actors, check_hosts, serves_current_code
+from paxos_ray.durable.calling.port import call_store
 from paxos_ray.durable.code import deployment
 from paxos_ray.durable.code.code_reader import unwrap
 from paxos_ray.durable.code.migrations import Given
@@ -28,7 +29,9 @@ from paxos_ray.durable.source.pieces import SourceFiles
 from paxos_ray.durable.source.second_import import check_second_import
 from paxos_ray.durable.source.transfer import upload
 from paxos_ray.handles.messages import TIMEOUT_S
+from paxos_ray.machines.actors.calls import Store, change_of, query_of
 from paxos_ray.machines.actors.schema.answers import Summary
+from paxos_ray.machines.actors.turns.hosts import StoredDeployment
 from paxos_ray.machines.classes.decorators import is_pinned
 from paxos_ray.machines.errors import AlreadyDeployed, InvalidClass, UnknownObject
 from paxos_ray.machines.level import Feature
@@ -283,13 +286,18 @@ def _update(
     if new is not None:
         if files is not None:
             upload(client, name, files)
-        arguments = (id, version, new, hosts if is_new_number else present_hosts)
-        version = client.write((name, "actors.deploy", arguments)).result(TIMEOUT_S)
+        arguments = (
+            id,
+            version,
+            cast(StoredDeployment, new),
+            hosts if is_new_number else present_hosts,
+        )
+        version = call_store(client, change_of(name, Store.deploy, *arguments), TIMEOUT_S)
     if group is None:
         _declare_limits(client, name, wanted)
     if is_new_number:
         is_declared = True
-        client.write((name, "actors.scale", (hosts, is_declared))).result(TIMEOUT_S)
+        call_store(client, change_of(name, Store.scale, hosts, is_declared), TIMEOUT_S)
     return version, new is not None or is_new_number
 
 
@@ -334,7 +342,7 @@ def _keeps_newer_code(current: Deployment, wanted: Wanted, code: Code) -> bool:
 
 def _declare_limits(client: Client, name: str, wanted: Wanted) -> None:
     if wanted.limits is not None:
-        client.write(wanted.limits.operation(client, name, is_declared=True)).result(TIMEOUT_S)
+        call_store(client, wanted.limits.operation(client, name, is_declared=True), TIMEOUT_S)
 
 
 def _with_stored_version(client: Client, current: Deployment, wanted: Wanted, code: Code) -> Code:
@@ -354,8 +362,10 @@ def read_group(client: Client, name: str) -> Group | None:
     """The group called `name`, if there is one. Raises `UpgradeNeeded`."""
     feature_level.require(client, Feature.DURABLE_ACTORS)
     try:
-        fields = dict(client.read((name, "actors.deployment", ([],))).result(TIMEOUT_S))
-        summary = client.read((name, "actors.summary", ())).result(TIMEOUT_S)
+        fields: dict[str, Any] = dict(
+            call_store(client, query_of(name, Store.deployment, []), TIMEOUT_S)
+        )
+        summary = call_store(client, query_of(name, Store.summary), TIMEOUT_S)
     except UnknownObject:
         return None
     id = fields.pop("id")

@@ -59,8 +59,9 @@ from paxos_ray.durable.host.slots import (
     TurnKind,
 )
 from paxos_ray.durable.host.stopping import stop
-from paxos_ray.durable.host.store_client import SlotChange, StoreClient
+from paxos_ray.durable.host.store_client import StoreClient
 from paxos_ray.durable.host.turns import MAX_REPLY_BYTES, Turns
+from paxos_ray.machines.actors.calls import Change, Store, change_of
 from paxos_ray.machines.actors.schema.answers import (
     HOSTS_CHANGED,
     ClaimedSlot,
@@ -480,24 +481,27 @@ class Host:
 
     def _change_slots(self) -> None:
         """Release or claim slots that are not in memory."""
-        method: SlotChange
-        arguments: tuple[int, ...] = ()
-        if self._to_release:  # first, since another host waits for these
-            method = "release"
+        is_release = bool(self._to_release)  # first, since another host waits for these
+        if is_release:
             indices = self._to_release
             self._to_release = []
         else:
-            knows_crashes = self.turns.runs.level >= Feature.REPEATED_MESSAGES
-            method = "claim_with_crashes" if knows_crashes else "claim"
-            if self.turns.idle_watch is not None:
-                method = "claim_and_watch"
-                arguments = (self.turns.idle_watch.keep_ms,)
             indices = self._to_claim
             self._to_claim = []
         self._changing = True
         # The view that has listed them may be older than this host's last claim.
         indices = [index for index in indices if index not in self.slots]
-        self._store.change_slots(method, indices, self._on_changed, *arguments)
+        group = self._store.name
+        change: Change[list[Fields] | None]
+        if is_release:
+            change = change_of(group, Store.release, self.id, indices)
+        elif (watch := self.turns.idle_watch) is not None:
+            change = change_of(group, Store.claim_and_watch, self.id, indices, watch.keep_ms)
+        elif self.turns.runs.level >= Feature.REPEATED_MESSAGES:
+            change = change_of(group, Store.claim_with_crashes, self.id, indices)
+        else:
+            change = change_of(group, Store.claim, self.id, indices)
+        self._store.change_slots(change, self._on_changed)
 
     def _on_changed(self, claimed: list[ClaimedSlot] | None) -> None:
         self._changing = False

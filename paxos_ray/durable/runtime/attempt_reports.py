@@ -11,6 +11,7 @@ from paxos_ray.durable.data.protocol import BATCH_BYTES
 from paxos_ray.durable.runtime.attempt_watch import name_of, pack_outcome
 from paxos_ray.durable.workflows.journal import CHECKPOINT, OUTPUT, STARTED, Entry, OutputRow
 from paxos_ray.durable.workflows.steps import Attempt
+from paxos_ray.machines.actors.calls import Change, Store, StoreCall, change_of, query_of
 from paxos_ray.machines.actors.schema.item_rows import ITEM_BYTES
 from paxos_ray.machines.actors.schema.rows import plain
 from paxos_ray.machines.actors.schema.step_rows import (
@@ -21,15 +22,16 @@ from paxos_ray.machines.actors.schema.step_rows import (
     digest_in,
 )
 from paxos_ray.machines.level import Feature
-from paxos_ray.machines.operations import Operation
 from paxos_ray.machines.values.paged_snapshot import Fields
 
 _CALLEES_PER_NOTE: Final = 200
 
 
-def claim(group: str, name: AttemptName, claimant: str, node: str, pid: int) -> Operation:
+def claim(
+    group: str, name: AttemptName, claimant: str, node: str, pid: int
+) -> Change[Fields | None]:
     """The operation that comes before the function is called."""
-    return group, "actors.claim_attempt", (tuple(name), claimant, node, pid)
+    return change_of(group, Store.claim_attempt, tuple(name), claimant, node, pid)
 
 
 def is_claimed_by(claimant: str, view: AttemptView | None) -> bool:
@@ -81,18 +83,18 @@ class AttemptReports:
         callees = self._attempt.callees.copy().values()
         return self.notes_callees(level) and not self.noted_callees.issuperset(callees)
 
-    def next(self, level: int) -> tuple[Operation, bool]:
+    def next(self, level: int) -> StoreCall[Fields | None]:
         """The next report to an island of this feature `level`, or a query if there is nothing to
-        report; and whether it is a query."""
+        report."""
         self._has_progress = False
         is_drain_new = self._attempt.drain_ms is not None and not self._is_drain_noted
         if is_drain_new and level >= Feature.DRAINED_STEPS:
             self._is_drain_noted = True
-            return (self._group, "actors.note_drain", (self._name, self._claimant)), False
+            return change_of(self._group, Store.note_drain, self._name, self._claimant)
         if not self._ready_entries and (note := self._next_note(level)) is not None:
-            return note, False
+            return note
         if not self._ready_entries:
-            return (self._group, "actors.attempt", (self._name,)), True
+            return query_of(self._group, Store.attempt, self._name)
         output: list[bytes] = []
         checkpoint = b""
         outcome = b""
@@ -115,7 +117,7 @@ class AttemptReports:
             self._has_progress = digest != self._digest
             self._digest = digest
         arguments = self._name, self._claimant, self._count, output, checkpoint, outcome
-        return (self._group, "actors.report_attempt", arguments), False
+        return change_of(self._group, Store.report_attempt, *arguments)
 
     def answer(self, plain: Fields | None, now_ms: int) -> None:
         """Take the store's answer."""
@@ -144,7 +146,7 @@ class AttemptReports:
         elif has_checkpoint:
             attempt.note_saved()
 
-    def _next_note(self, level: int) -> Operation | None:
+    def _next_note(self, level: int) -> Change[Fields | None] | None:
         """The changes of the callees, if any. They precede the present entries, because the store
         takes nothing after the outcome."""
         entries = len(self.entries)  # first, since the function may be adding both
@@ -161,7 +163,7 @@ class AttemptReports:
         self.noted_callees.update(added)
         self.noted_callees.difference_update(ended)
         arguments = self._name, self._claimant, plain(added), plain(ended)
-        return self._group, "actors.note_callees", arguments
+        return change_of(self._group, Store.note_callees, *arguments)
 
     @property
     def _has_outcome(self) -> bool:

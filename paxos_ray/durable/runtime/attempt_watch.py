@@ -8,11 +8,12 @@ from __future__ import annotations
 
 import pickle
 from collections.abc import Awaitable, Callable
-from typing import Any, Final
+from typing import Final
 
 from paxos_ray.durable.runtime.step_processes import Ask, StepJob, StepProcess, StepProcesses
 from paxos_ray.durable.workflows.journal import CANCEL, FAILED_ATTEMPT, Entry
 from paxos_ray.durable.workflows.steps import Attempt, error_entry
+from paxos_ray.machines.actors.calls import Store, change_of, query_of
 from paxos_ray.machines.actors.schema.step_rows import (
     ASKED,
     CLAIMED,
@@ -92,7 +93,7 @@ class AttemptWatch:
             return self._lost(_NEVER_FOUND, losses=0) if not attempt.is_over else Entry(CANCEL)
         attempt.is_gone = True
         if attempt.is_over:
-            await self._change("forget_attempt", self._name)
+            await self._ask(change_of(self._group, Store.forget_attempt, tuple(self._name)))
         if view.record.state != FINISHED:
             attempt.has_noticed = True
             losses = 0 if view.record.shortage == DRAINED else view.losses
@@ -109,8 +110,8 @@ class AttemptWatch:
     async def await_processes(self) -> None:
         """Wait until the earlier attempts at the step have no process. An undo also waits for the
         stopped ones of other steps, which may be from before its host."""
-        query = self._group, "actors.attempts", ([self._name.key, self._name.id],)
-        for fields, _ in await self._ask(query, True):
+        query = query_of(self._group, Store.attempts, [self._name.key, self._name.id])
+        for fields, _ in await self._ask(query):
             other = AttemptName._make(fields)
             if other.tag == self._name.tag and other.number < self._name.number:
                 while not self._attempt.is_over and await self._read(other):
@@ -155,7 +156,11 @@ class AttemptWatch:
             if how := await self._wait(record):
                 self._end = self._end or how
                 why = self._end.encode(errors="replace")
-                await self._change("give_up_attempt", self._name, record.state, why)
+                await self._ask(
+                    change_of(
+                        self._group, Store.give_up_attempt, tuple(self._name), record.state, why
+                    )
+                )
         return None
 
     async def _wait(self, record: AttemptRecord) -> str:
@@ -183,7 +188,7 @@ class AttemptWatch:
         its grace."""
         process: StepProcess = self._processes.named(name.process)
         if await process.wait():
-            await self._change("forget_attempt", name)
+            await self._ask(change_of(self._group, Store.forget_attempt, tuple(name)))
 
     def _lost(self, how: str, losses: int) -> Entry:
         step = self._attempt.step
@@ -199,8 +204,5 @@ class AttemptWatch:
         return error_entry(step, error)
 
     async def _read(self, name: AttemptName) -> AttemptView | None:
-        query = self._group, "actors.attempt", (tuple(name),)
-        return AttemptView.parse(await self._ask(query, True))
-
-    async def _change(self, method: str, name: AttemptName, *arguments: Any) -> None:
-        await self._ask((self._group, f"actors.{method}", (tuple(name), *arguments)), False)
+        query = query_of(self._group, Store.attempt, tuple(name))
+        return AttemptView.parse(await self._ask(query))

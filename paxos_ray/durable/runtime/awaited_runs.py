@@ -7,6 +7,7 @@ from collections.abc import Callable
 from typing import Final
 
 from paxos_ray.durable.runtime.step_processes import Ask
+from paxos_ray.machines.actors.calls import Store, change_of, query_of
 
 INTERVAL_S: Final = 0.05
 """The pause between two rounds."""
@@ -19,16 +20,17 @@ _PAUSE_PER_KEY_S: Final = 1e-4  # so that the rounds take only a small part of a
 async def admit_awaited(group: str, ask: Ask, awaited: Callable[[], list[str]]) -> None:
     """One round, with its pause. `awaited` returns the keys of the group's actors that the steps in
     this host wait for. It keeps no state, since each wait can end at any time."""
-    if await ask((group, "actors.held_runs", ([],)), True) is None:
+    if await ask(query_of(group, Store.held_runs, [])) is None:
         await asyncio.sleep(_UNLIMITED_INTERVAL_S)
         return
     keys = awaited()
     blocked: set[str] = set()
     for part in _parts(keys):
-        blocked.update(await ask((group, "actors.held_runs", (part,)), True) or ())
+        held = await ask(query_of(group, Store.held_runs, part))
+        blocked.update(held or ())
     if blocked:  # a wait that has ended meanwhile was for an earlier run of its actor
         for part in _parts([key for key in awaited() if key in blocked]):
-            await ask((group, "actors.admit_runs", (part,)), False)
+            await ask(change_of(group, Store.admit_runs, part))
     await asyncio.sleep(INTERVAL_S + _PAUSE_PER_KEY_S * len(keys))
 
 

@@ -16,6 +16,7 @@ from paxos_ray.durable.calling.port import ask_island
 from paxos_ray.durable.calling.run_waiting import taken_run
 from paxos_ray.durable.data.protocol import BARRIER
 from paxos_ray.durable.workflows.steps import Attempt
+from paxos_ray.machines.actors.calls import Store, query_of
 from paxos_ray.machines.actors.schema.step_rows import Callee, StepCallee
 from paxos_ray.machines.errors import UnknownMethod, UnknownObject, UnknownRun
 from paxos_ray.machines.values.paged_snapshot import Fields
@@ -30,8 +31,8 @@ async def read_detached_callees(client: Client, group: str, undo: Attempt) -> No
     assert callees is not None
     after: list[Fields] = []
     while True:
-        query = group, "actors.step_callees", (undo.actor.key, undo.run_id, after)
-        page = await ask_island(client, query, is_query=True)
+        query = query_of(group, Store.step_callees, undo.actor.key, undo.run_id, after)
+        page = await ask_island(client, query)
         if not page:
             return
         for fields, is_given_up in page:

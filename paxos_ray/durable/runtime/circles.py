@@ -16,7 +16,9 @@ from typing import Any, Final
 
 from paxos_ray.client.client import Client
 from paxos_ray.client.event_loop import set_outcome
+from paxos_ray.durable.calling.port import call_store_async
 from paxos_ray.durable.data.protocol import ActorName, Awaited, Origin
+from paxos_ray.machines.actors.calls import Store, query_of
 from paxos_ray.machines.actors.schema.keys import decode_key, slot_of
 from paxos_ray.machines.errors import CircularCall
 
@@ -66,8 +68,9 @@ class HostFinder:
         """Call a method of the actor's host."""
         group, key = actor
         if group not in self._routes:
-            response = await self._client.read_async((group, "actors.routes", ()))
-            self._routes[group] = await response
+            self._routes[group] = await call_store_async(
+                self._client, query_of(group, Store.routes)
+            )
         host = self._routes[group][slot_of(key)]
         answer: asyncio.Future[Any] = asyncio.Future()
         self._client.link.hosts.ask(host, method, arguments, partial(set_outcome, answer))

@@ -301,7 +301,7 @@ class AttemptProcess:
                 if not (reports.entries or reports.has_new_callees(self._client.level)):
                     with suppress(TimeoutError):
                         await asyncio.wait_for(self._has_entries.wait(), self._poll_s)
-                answer = await ask_island(self._client, *reports.next(self._client.level))
+                answer = await ask_island(self._client, reports.next(self._client.level))
                 reports.answer(answer, self._client.link.hosts.now_ms())
         finally:
             waits.cancel()

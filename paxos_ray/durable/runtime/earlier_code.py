@@ -7,11 +7,12 @@ import time
 from collections.abc import Callable
 from functools import lru_cache
 from math import inf
-from typing import Final
+from typing import Final, cast
 from weakref import WeakValueDictionary
 
 from paxos_ray.client.client import Client
 from paxos_ray.durable.calling.large_values import with_patience
+from paxos_ray.durable.calling.port import call_store
 from paxos_ray.durable.code.late_imports import outdated_imports
 from paxos_ray.durable.data.deployment_fields import Deployed, source_of
 from paxos_ray.durable.runtime.import_waits import FIRST_DELAY_S, ImportPending
@@ -19,6 +20,7 @@ from paxos_ray.durable.runtime.runner import Runner
 from paxos_ray.durable.source.loading import ImportFailed
 from paxos_ray.durable.workflows.execution import Misfit
 from paxos_ray.handles.messages import TIMEOUT_S
+from paxos_ray.machines.actors.calls import Store, query_of
 from paxos_ray.machines.errors import InvalidClass, format_error
 from paxos_ray.machines.pickling.applications import turn_imports
 
@@ -116,9 +118,8 @@ class EarlierCode:
         return earlier is not None and (present is None or present.digest != earlier.digest)
 
     def _read(self, version: int) -> Deployed:
-        query = self._current.name, "actors.deployment_of", (version,)
-        earlier: Deployed = with_patience(lambda: self._client.read(query).result(TIMEOUT_S))
-        return earlier
+        query = query_of(self._current.name, Store.deployment_of, version)
+        return cast(Deployed, with_patience(lambda: call_store(self._client, query, TIMEOUT_S)))
 
     def _load(self, version: int, earlier: Deployed) -> Runner:
         current = self._current.deployment

@@ -8,7 +8,9 @@ from functools import partial
 from typing import Final
 
 from paxos_ray.client.client import Client
+from paxos_ray.durable.calling.port import call_store_async
 from paxos_ray.durable.data.protocol import ActorName
+from paxos_ray.machines.actors.calls import Store, query_of
 from paxos_ray.machines.actors.schema.keys import slot_of
 from paxos_ray.machines.errors import format_error
 from paxos_ray.retry import spawn
@@ -57,8 +59,7 @@ class Hints:
         await asyncio.sleep(INTERVAL_S)
 
     async def _send(self, group: str, depths: Mapping[str, int]) -> None:
-        response = await self._client.read_async((group, "actors.routes", ()))
-        routes: list[str] = await response
+        routes = await call_store_async(self._client, query_of(group, Store.routes))
         by_host: dict[str, dict[str, int]] = {}
         for key, depth in depths.items():
             by_host.setdefault(routes[slot_of(key)], {})[key] = depth

@@ -19,6 +19,7 @@ from paxos_ray.durable.calling.port import ask_island
 from paxos_ray.durable.host.runs import paused, with_misfit
 from paxos_ray.durable.host.slots import CALLS, Outcome, Turn, TurnKind
 from paxos_ray.durable.workflows.execution import Misfit
+from paxos_ray.machines.actors.calls import Store, change_of
 from paxos_ray.machines.actors.schema.run_rows import PAUSED, RunKey
 from paxos_ray.retry import Backoff
 from paxos_ray.wire.errors import PaxosError
@@ -81,4 +82,4 @@ class ImportWaits:
             for start in range(0, len(runs), _RUNS_PER_CALL):
                 some = runs[start : start + _RUNS_PER_CALL]
                 with suppress(PaxosError):  # the actors were retired, or the host ends
-                    await ask_island(self._client, (self._name, "actors.resume_runs", (some,)))
+                    await ask_island(self._client, change_of(self._name, Store.resume_runs, some))

@@ -9,8 +9,8 @@ from typing import Any, Final
 from paxos_ray.durable.collections.table import ItemChanges
 from paxos_ray.durable.host.slots import STARTS, Outcome, Turn, TurnKind
 from paxos_ray.durable.states.actor_class import ActorClass
-from paxos_ray.machines.actors.schema.attribute_rows import WITH_ATTRIBUTES
 from paxos_ray.machines.actors.schema.item_rows import ITEM_BYTES, size_of
+from paxos_ray.machines.actors.starts import is_start
 from paxos_ray.machines.errors import TooLarge
 
 CHANGE_BYTES: Final = 8 << 20
@@ -80,8 +80,7 @@ def grows(turn: Turn, outcome: Outcome) -> bool:
         return False
     if not actor.state or turn.kind in STARTS:
         return True
-    methods = [method for _, method, _ in (sent.operation for sent in outcome.messages)]
-    if "actors.start_run" in methods or WITH_ATTRIBUTES in methods:
+    if any(is_start(sent.operation) for sent in outcome.messages):
         return True
     steps_before = len(actor.state) // _STATE_STEP_BYTES
     steps_after = len(outcome.state or actor.state) // _STATE_STEP_BYTES

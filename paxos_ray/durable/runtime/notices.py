@@ -10,15 +10,15 @@ from functools import partial
 from itertools import islice
 from typing import Final
 
-from paxos_ray.client import feature_level
 from paxos_ray.client.client import Client
 from paxos_ray.client.event_loop import shared_loop
+from paxos_ray.durable.calling.port import call_store
 from paxos_ray.durable.calling.waiters import awaiting
 from paxos_ray.durable.host.slots import Turn
 from paxos_ray.durable.workflows.relatives import read_family
 from paxos_ray.durable.workflows.steps import Attempt
+from paxos_ray.machines.actors.calls import Store, change_of
 from paxos_ray.machines.actors.schema.keys import decode_key
-from paxos_ray.machines.level import Feature
 from paxos_ray.machines.values.reprs import escaped, escaped_lines
 from paxos_ray.retry import Deadline, spawn
 from paxos_ray.wire.errors import PaxosError
@@ -101,7 +101,7 @@ class Notices:
 
     async def _warn_of_late_child(self, attempt: Attempt, actor: str) -> None:
         with suppress(PaxosError):  # the run was deleted, or the island knows no parents yet
-            ask = partial(awaiting(self._client).ask, self._name)
+            ask = awaiting(self._client).reader(self._name)
             family = await read_family(ask, attempt.actor.key, attempt.run_id, most=1)
             if family.parent is not None:
                 self._log_few(
@@ -133,7 +133,6 @@ class Notices:
     def alarm(self, text: str) -> None:
         """Warn, and wait until the island's status has the text. It never raises."""
         self.warn(text)
-        note = self._name, "actors.note_alarm", (self._version, text[:MAX_NOTICE_LENGTH])
+        note = change_of(self._name, Store.note_alarm, self._version, text[:MAX_NOTICE_LENGTH])
         with suppress(Exception):  # an island of an earlier level keeps no alarms
-            feature_level.require(self._client, Feature.HOST_ALARMS, _ALARM_TIMEOUT_S)
-            self._client.write(note).result(_ALARM_TIMEOUT_S)
+            call_store(self._client, note, _ALARM_TIMEOUT_S)

@@ -14,6 +14,7 @@ from paxos_ray.durable.calling.port import ask_island
 from paxos_ray.durable.runtime.circles import follow_waits
 from paxos_ray.durable.runtime.process_waits import targets_of
 from paxos_ray.durable.workflows.steps import Attempt
+from paxos_ray.machines.actors.calls import Store, query_of
 from paxos_ray.machines.actors.schema.keys import decode_key
 from paxos_ray.machines.level import Feature
 
@@ -67,6 +68,6 @@ class OwnLimits:
             waits = follow_waits(self._client, targets_of(attempt)[:_MAX_TARGETS])
             turns = [path[-1] async for path, _ in waits]
             keys = [turn.key for turn in turns if turn.group == self._group]
-            query = self._group, "actors.queued_actors", (limit, keys)
-            found += [(attempt, key) for key in await ask_island(self._client, query, True)]
+            query = query_of(self._group, Store.queued_actors, limit, keys)
+            found += [(attempt, key) for key in await ask_island(self._client, query)]
         self._since = {each: self._since.get(each, time.monotonic()) for each in found}

@@ -23,6 +23,7 @@ from paxos_ray.durable.workflows import journal
 from paxos_ray.durable.workflows.execution import current_execution
 from paxos_ray.durable.workflows.journal import Entry, name_in
 from paxos_ray.durable.workflows.steps import Attempt
+from paxos_ray.machines.actors.calls import Store, query_of
 from paxos_ray.machines.actors.schema.keys import decode_key
 from paxos_ray.machines.actors.schema.run_rows import (
     CANCELLED,
@@ -253,8 +254,8 @@ async def trace_end(client: Client, name: RunName, state: str, note: str) -> Non
     rows: list[bytes] = []
     with suppress(PaxosError):  # it was deleted meanwhile
         while True:
-            query = name.group, "actors.run_page", (name.key, name.id, False, len(rows))
-            page = RunPage.parse(await ask_island(client, query, is_query=True))
+            query = query_of(name.group, Store.run_page, name.key, name.id, False, len(rows))
+            page = RunPage.parse(await ask_island(client, query))
             rows += page.rows
             if len(rows) >= page.total:
                 break

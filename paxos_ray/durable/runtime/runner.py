@@ -21,6 +21,7 @@ from paxos_ray.client.client import Client
 from paxos_ray.client.home import AtHome
 from paxos_ray.client.repeats import Repeat, repeats
 from paxos_ray.durable.calling.large_values import with_patience
+from paxos_ray.durable.calling.port import call_store
 from paxos_ray.durable.collections.owner import current_collections
 from paxos_ray.durable.context import ActorContext
 from paxos_ray.durable.data.cron import Cron
@@ -50,6 +51,7 @@ from paxos_ray.durable.states.actor_class import ActorClass
 from paxos_ray.durable.states.state_pickling import attributes_of, reduce_slotted
 from paxos_ray.durable.states.writers import Writers
 from paxos_ray.handles.messages import TIMEOUT_S
+from paxos_ray.machines.actors.calls import Store, query_of
 from paxos_ray.machines.actors.schema.cron_rows import Question
 from paxos_ray.machines.actors.schema.item_rows import ItemsPage, PageRequest
 from paxos_ray.machines.classes.results import failure_of, raised
@@ -308,9 +310,9 @@ class Runner:
     def read_checkpoint(self, turn: Turn, tag: str) -> tuple[bytes, int] | None:
         """The arguments of `load_value` for that of a step of a turn's run, if it has one. It
         blocks while the island is away."""
-        query = self.name, "actors.last_checkpoint", (turn.actor.key, turn.run_id, tag)
+        query = query_of(self.name, Store.last_checkpoint, turn.actor.key, turn.run_id, tag)
         with outside_workflow():
-            packed = with_patience(lambda: self._client.read(query).result(TIMEOUT_S))
+            packed = with_patience(lambda: call_store(self._client, query, TIMEOUT_S))
         return pickle.loads(packed)[:2] if packed else None
 
     def load(self, turn: Turn, instance: Instance) -> bool:

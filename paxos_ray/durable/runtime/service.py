@@ -20,7 +20,7 @@ from paxos_ray.client.event_loop import Waker, shared_loop
 from paxos_ray.client.flow_control import in_event_loop
 from paxos_ray.client.tracing import active_api
 from paxos_ray.durable.calling.large_values import RunName
-from paxos_ray.durable.calling.port import ClientPort, ask_island
+from paxos_ray.durable.calling.port import ClientPort, ask_island, call_store
 from paxos_ray.durable.data.deployment_fields import Deployed, HostSettings
 from paxos_ray.durable.data.protocol import ActorName, Awaited, HostResponse, Request
 from paxos_ray.durable.host.host import Host
@@ -47,6 +47,7 @@ from paxos_ray.durable.workflows.journal import Entry
 from paxos_ray.durable.workflows.processes import Process
 from paxos_ray.durable.workflows.steps import Attempt
 from paxos_ray.handles.watch import Watch
+from paxos_ray.machines.actors.calls import Store, change_of
 from paxos_ray.machines.actors.schema.item_rows import ItemsPage, PageRequest
 from paxos_ray.machines.actors.schema.keys import slot_of
 from paxos_ray.machines.actors.schema.rows import named
@@ -132,7 +133,7 @@ class HostService:
     async def run(self, process: Process) -> None:
         """Join the hosts of the actors, and serve until the island gives this one up, or ends."""
         node = process.node_id or process.address
-        join = self._name, "actors.join", (self.host.id, self._version, node, process.pid)
+        join = change_of(self._name, Store.join, self.host.id, self._version, node, process.pid)
         self._activations.host = process.pack()
         tasks = []
         hints = Hints(self._client, self.awaited_actors, self._runner.warn)
@@ -366,9 +367,9 @@ class HostService:
     def _on_failed_migration(self, digest: str, error: str) -> None:
         if digest not in self._failed_migrations and not turn_imports.failure:
             self._failed_migrations[digest] = None
-            note = self._name, "actors.note_failed_migration", (digest, error)
+            note = change_of(self._name, Store.note_failed_migration, digest, error)
             with suppress(Exception):  # the caller gets the error in any case
-                self._client.write(note).result(TICK_S * 100)
+                call_store(self._client, note, TICK_S * 100)
 
     def _is_blocked(self, turn: Turn) -> bool:
         context = self._runner.running.get(turn)

@@ -2,17 +2,24 @@
 
 from __future__ import annotations
 
-from collections.abc import Awaitable, Callable, Mapping
-from typing import Any, Final, NamedTuple, Protocol
+from collections.abc import Awaitable, Mapping
+from typing import Any, Final, NamedTuple, Protocol, TypeVar
 
 from paxos_ray.durable.data.deployment_fields import Deployed
+from paxos_ray.machines.actors.calls import ALL_SUMMARIES, Store, StoreCall, change_of, query_of
 from paxos_ray.machines.actors.schema.answers import Summary
 from paxos_ray.machines.actors.schema.step_rows import ASKED, AttemptName, AttemptRecord
-from paxos_ray.machines.operations import REGISTRY, Operation
 from paxos_ray.released_names import keep_names
 
-Ask = Callable[[Operation, bool], Awaitable[Any]]
-"""Applies an operation, or answers it if it is a query. It waits while the island is away."""
+T = TypeVar("T")
+
+
+class Ask(Protocol):
+    """Sends a call to a store. It waits while the island is away."""
+
+    def __call__(self, call: StoreCall[T], /) -> Awaitable[T]:
+        """The answer to the call."""
+
 
 IDLE_SWEEP_MS: Final = 30_000
 """How often the processes are listed while none is known. An attempt may have come and gone between
@@ -86,26 +93,26 @@ class ProcessSweeper:
         # A record is older than its process, so the processes must be listed first.
         unwanted = dict.fromkeys(await self._processes.names())
         if unwanted:
-            groups = await self._ask((REGISTRY, "actors", ()), True)
+            groups = await self._ask(ALL_SUMMARIES)
         with_records = [name for name, group in groups.items() if "detached" in group]
         self._due_ms = 0 if unwanted or with_records else now_ms + IDLE_SWEEP_MS
         overdue = []
         unclaimed = []
         for group in with_records:
-            for name, fields in await self._ask((group, "actors.attempts", ([],)), True):
+            for name, fields in await self._ask(query_of(group, Store.attempts, [])):
                 record = AttemptRecord._make(fields)
                 process = AttemptName._make(name).process
                 if record.state == ASKED:
                     unclaimed.append(Unclaimed(group, AttemptName._make(name), record))
                 if 0 < record.stop_ms <= now_ms:
                     unwanted[process] = None  # it may be newer than the listing
-                    overdue.append((group, "actors.forget_attempt", (name,)))
+                    overdue.append(change_of(group, Store.forget_attempt, name))
                 else:
                     unwanted.pop(process, None)
         for process in unwanted:
             await self._processes.named(process).kill()
         for operation in overdue:
-            await self._ask(operation, False)
+            await self._ask(operation)
         return unclaimed
 
 

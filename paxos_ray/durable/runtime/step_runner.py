@@ -57,6 +57,7 @@ from paxos_ray.durable.workflows.run import Run
 from paxos_ray.durable.workflows.steps import Attempt, decided, error_entry
 from paxos_ray.handles.idempotency import current_step
 from paxos_ray.handles.methods import Method
+from paxos_ray.machines.actors.calls import Store, change_of
 from paxos_ray.machines.classes.results import failure_of, raised
 from paxos_ray.machines.context import current_context
 from paxos_ray.machines.errors import DoNotRetry, OperationFailed, TooLarge, format_error
@@ -200,7 +201,9 @@ class StepRunner:
     def _give_up_children(self, undo: Attempt) -> None:
         """Keep handlers and filters from retrying the children whose work this step may undo."""
         if self._runner.level() >= Feature.DEPENDENT_RUNS:
-            operation = self._runner.name, "actors.give_up_children", (undo.actor.key, undo.run_id)
+            operation = change_of(
+                self._runner.name, Store.give_up_children, undo.actor.key, undo.run_id
+            )
             writing = ask_island(self._client, operation)
             Context().run(asyncio.run_coroutine_threadsafe, writing, shared_loop()).result()
 

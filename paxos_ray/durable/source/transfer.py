@@ -6,11 +6,12 @@ import zlib
 from collections.abc import Iterable, Iterator
 from contextlib import suppress
 from functools import partial
-from typing import Any, Final
+from typing import Final, TypeVar
 
 from paxos_ray.client import feature_level
 from paxos_ray.client.client import Client
 from paxos_ray.durable.calling.large_values import with_patience
+from paxos_ray.durable.calling.port import call_store
 from paxos_ray.durable.source.pieces import (
     MAX_BYTES,
     SourceFiles,
@@ -20,12 +21,15 @@ from paxos_ray.durable.source.pieces import (
     read_listings,
 )
 from paxos_ray.handles.messages import TIMEOUT_S
+from paxos_ray.machines.actors.calls import QueryMethod, Store, query_of
 from paxos_ray.machines.actors.schema.source_rows import Piece, UploadedPiece, children_of
 from paxos_ray.machines.errors import UnknownObject
 from paxos_ray.machines.level import Feature
 from paxos_ray.machines.operations import REGISTRY
 from paxos_ray.machines.values.paged_snapshot import Fields
 from paxos_ray.wire.errors import StorageError
+
+T = TypeVar("T")
 
 _ENTRY_BYTES: Final = 512 << 10  # an entry ends with the piece that reaches this size
 _PIECES_PER_CALL: Final = 500
@@ -58,7 +62,7 @@ def _missing(client: Client, name: str, tree: Tree) -> list[str]:
     pending = [tree.root]
     while pending:
         try:
-            found = _ask(client, name, "actors.missing_pieces", pending)
+            found = _ask(client, name, Store.missing_pieces, pending)
         except UnknownObject:
             return list(tree.pieces)
         del pending[:_PIECES_PER_CALL]
@@ -87,16 +91,16 @@ def _read(client: Client, name: str, digests: Iterable[str], is_patient: bool) -
     pieces = {}
     pending = list(dict.fromkeys(digests))
     while pending:
-        rows = with_patience(lambda: _ask(client, name, "actors.pieces", pending), is_patient)
+        rows = with_patience(lambda: _ask(client, name, Store.pieces, pending), is_patient)
         for digest, row in zip(pending, rows, strict=False):
             pieces[digest] = _verified(name, digest, Piece._make(row))
         del pending[: len(rows)]
     return pieces
 
 
-def _ask(client: Client, name: str, method: str, digests: list[str]) -> Any:
+def _ask(client: Client, name: str, method: QueryMethod[[list[str]], T], digests: list[str]) -> T:
     """The store's answer about the first of the digests."""
-    return client.read((name, method, (digests[:_PIECES_PER_CALL],))).result(TIMEOUT_S)
+    return call_store(client, query_of(name, method, digests[:_PIECES_PER_CALL]), TIMEOUT_S)
 
 
 def _verified(name: str, digest: str, stored: Piece) -> Piece:

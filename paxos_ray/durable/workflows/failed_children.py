@@ -4,6 +4,7 @@ from __future__ import annotations
 
 from collections.abc import Callable
 from contextlib import suppress
+from functools import partial
 from typing import Any, NamedTuple
 
 from paxos_ray.client.client import Client
@@ -14,9 +15,9 @@ from paxos_ray.durable.calling.port import ask_island
 from paxos_ray.durable.workflows.history import History
 from paxos_ray.durable.workflows.journal import Entry
 from paxos_ray.durable.workflows.reports import read_entries
+from paxos_ray.machines.actors.calls import AsyncStoreReader, Change, Store, change_of, query_of
 from paxos_ray.machines.actors.schema.family_rows import Parent
 from paxos_ray.machines.actors.schema.run_rows import RunRecord
-from paxos_ray.machines.operations import Operation
 from paxos_ray.wire.errors import PaxosError
 
 
@@ -40,9 +41,9 @@ class FailedChildren:
         self.error: BaseException | None = None
         """That with which the attempt has ended."""
 
-    def retrying(self, run: RunName) -> Operation:
+    def retrying(self, run: RunName) -> Change[bool]:
         """The operation that comes before the attempt gets the error of a run."""
-        return run.group, "actors.retry_child", (self._parent, run.key, run.id)
+        return change_of(run.group, Store.retry_child, self._parent, run.key, run.id)
 
     def note(self, run: RunName, response: Response[Any]) -> None:
         """The attempt gets the error of a run. For any thread."""
@@ -86,15 +87,15 @@ class FailedChildren:
             if await _would_run_a_step(client, run):
                 await ask_island(client, self._planning(run, is_wanted=True))
             else:
-                query = run.group, "actors.is_failed_child", (self._parent, run.key, run.id)
-                futile += await ask_island(client, query, is_query=True)
+                query = query_of(run.group, Store.is_failed_child, self._parent, run.key, run.id)
+                futile += await ask_island(client, query)
         return 0 < futile == len(unhandled)
 
     def _unhandled(self) -> list[RunName]:
         return [each.run for each in self._failures if each.calls == self._calls_at_end]
 
-    def _planning(self, run: RunName, is_wanted: bool) -> Operation:
-        return run.group, "actors.plan_retry", (self._parent, run.key, run.id, is_wanted)
+    def _planning(self, run: RunName, is_wanted: bool) -> Change[None]:
+        return change_of(run.group, Store.plan_retry, self._parent, run.key, run.id, is_wanted)
 
 
 def _ids_in_chain(error: BaseException) -> set[int]:
@@ -112,11 +113,8 @@ def _ids_in_chain(error: BaseException) -> set[int]:
 
 async def _would_run_a_step(client: Client, run: RunName) -> bool:
     """Whether a retry of a failed run would do more than replay it."""
-
-    async def ask(method: str, *arguments: Any) -> Any:
-        return await ask_island(client, (run.group, f"actors.{method}", arguments), is_query=True)
-
+    ask = AsyncStoreReader(run.group, partial(ask_island, client))
     entries: list[Entry] = []
-    record = RunRecord._make(await ask("run", run.key, run.id, False))
+    record = RunRecord._make(await ask(Store.run, run.key, run.id, False))
     await read_entries(ask, record, entries.append)
     return not entries or await in_thread(lambda: History(map(Entry.pack, entries)).ends_with_error)

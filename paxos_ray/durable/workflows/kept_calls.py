@@ -5,7 +5,6 @@ from __future__ import annotations
 import re
 from collections import Counter
 from collections.abc import Iterable, Sequence
-from functools import partial
 from itertools import chain
 from typing import Final, NamedTuple
 
@@ -17,6 +16,7 @@ from paxos_ray.durable.workflows.journal import Entry, Version, name_in
 from paxos_ray.durable.workflows.relatives import read_family
 from paxos_ray.durable.workflows.reports import read_entries
 from paxos_ray.durable.workflows.steps import tag_of_step
+from paxos_ray.machines.actors.calls import Store, query_of
 from paxos_ray.machines.actors.runs.values import REFERENCES_MAP
 from paxos_ray.machines.actors.schema.keys import decode_key, encode_key
 from paxos_ray.machines.actors.schema.run_rows import FAILED, RunRecord
@@ -60,7 +60,7 @@ class _FailedRun(NamedTuple):
         retained = []
         for start in range(0, len(tags), PAGE_ENTRIES):
             page = tags[start : start + PAGE_ENTRIES]
-            retained += await self.waiter.ask(group, "held_keys", actor, id, page)
+            retained += await self.waiter.ask(query_of(group, Store.held_keys, actor, id, page))
         return [(by_tag[tag], name, key) for tag, name, key in retained]
 
 
@@ -81,8 +81,8 @@ async def find_kept(waiter: Waiter, name: RunName, from_step: str) -> Kept:
 
 
 async def _read_failed(waiter: Waiter, name: RunName) -> _FailedRun | None:
-    ask = partial(waiter.ask, name.group)
-    record = RunRecord._make(await ask("run", name.key, name.id, False))
+    ask = waiter.reader(name.group)
+    record = RunRecord._make(await ask(Store.run, name.key, name.id, False))
     entries: list[Entry] = []
     if record.state == FAILED:
         await read_entries(ask, record, entries.append)
@@ -107,7 +107,7 @@ async def _work_of_children(run: _FailedRun, from_step: str) -> list[str]:
     """What the failed children have done, except those that new keys replace or have replaced."""
     if run.waiter.client.level < max(Feature.NEW_KEYS, Feature.RETRIED_CHILDREN):
         return []
-    family = await read_family(partial(run.waiter.ask, run.name.group), run.name.key, run.name.id)
+    family = await read_family(run.waiter.reader(run.name.group), run.name.key, run.name.id)
     failed = [child for child in family.children if child.status.state == FAILED]
     if not failed:
         return []
@@ -123,7 +123,9 @@ async def _work_of_children(run: _FailedRun, from_step: str) -> list[str]:
         if is_replaced or len(listed) > _MAX_LISTED:
             continue
         holds = run.version >= Version.HOLDERS
-        if holds and not await run.waiter.ask(group, "is_held_by_run", actor, status.id):
+        if holds and not await run.waiter.ask(
+            query_of(group, Store.is_held_by_run, actor, status.id)
+        ):
             continue  # it belongs to a call or a message, and so to the key of that
         if child := await _read_failed(run.waiter, RunName(group, actor, status.id)):
             whose = f"of the child {status.id!r} of {group}[{status.key!r}]"

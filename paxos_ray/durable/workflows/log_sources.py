@@ -9,7 +9,8 @@ from typing import Final, NamedTuple
 from paxos_ray.durable.workflows import journal
 from paxos_ray.durable.workflows.journal import Entry
 from paxos_ray.durable.workflows.processes import Process
-from paxos_ray.durable.workflows.reports import Ask, read_entries
+from paxos_ray.durable.workflows.reports import read_entries
+from paxos_ray.machines.actors.calls import AsyncStoreReader, Store
 from paxos_ray.machines.actors.schema.holders import tag_of
 from paxos_ray.machines.actors.schema.run_rows import RunRecord
 from paxos_ray.machines.actors.schema.step_rows import AttemptName, AttemptRecord
@@ -45,12 +46,12 @@ def mark_of(seed: str) -> str:
     return tag_of(f"log {seed}")[:_MARK_LENGTH]
 
 
-async def read_log_sources(ask: Ask, key: str, id: str) -> LogSources:
+async def read_log_sources(ask: AsyncStoreReader, key: str, id: str) -> LogSources:
     """Those of a run. Raises `UnknownRun`."""
     reader = _Reader()
-    await read_entries(ask, RunRecord._make(await ask("run", key, id, False)), reader.add)
+    await read_entries(ask, RunRecord._make(await ask(Store.run, key, id, False)), reader.add)
     if reader.detached:  # no host may have noted the latest processes yet
-        for name, fields in await ask("attempts", [key, id]):
+        for name, fields in await ask(Store.attempts, [key, id]):
             record = AttemptRecord._make(fields)
             if record.claimant:
                 number = AttemptName._make(name).number

@@ -10,6 +10,7 @@ from typing import Final
 
 from paxos_ray.durable.calling.waiters import Blocking, finish
 from paxos_ray.durable.workflows.reports import RunStatus, status_of
+from paxos_ray.machines.actors.calls import Store, change_of, query_of
 from paxos_ray.machines.actors.schema.keys import encode_key
 from paxos_ray.machines.actors.schema.run_rows import BEGUN, FAILED, FINAL, QUEUED, RunVersion
 from paxos_ray.retry import Deadline
@@ -50,7 +51,7 @@ def move(
     moving: list[RunStatus] = []
     while True:
         if new := list(islice(unasked, MAX_MOVING - len(moving))):
-            finish(waiter.write((group, "actors.move_runs", (_names_of(new),))))
+            finish(waiter.write(change_of(group, Store.move_runs, _names_of(new))))
         elif not moving:
             return result
         elif deadline.expired:
@@ -63,7 +64,7 @@ def move(
             time.sleep(POLL_INTERVAL_S)
         asked = moving + new
         moving = []
-        answers = finish(waiter.ask(group, "run_versions", _names_of(asked)))
+        answers = finish(waiter.ask(query_of(group, Store.run_versions, _names_of(asked))))
         for before, answer in zip(asked, answers, strict=True):
             if answer is not None and _is_undecided(result, before, *answer):
                 moving.append(before)

@@ -7,7 +7,8 @@ from itertools import starmap
 from sys import maxsize
 from typing import Final, NamedTuple
 
-from paxos_ray.durable.workflows.reports import Ask, RunStatus, status_of
+from paxos_ray.durable.workflows.reports import RunStatus, status_of
+from paxos_ray.machines.actors.calls import AsyncStoreReader, Store
 from paxos_ray.machines.actors.schema.dependency_rows import OBSTACLES, RunDependencies
 from paxos_ray.machines.actors.schema.family_rows import FamilyPage
 from paxos_ray.machines.errors import UnknownMethod
@@ -44,19 +45,19 @@ class Family(NamedTuple):
 NO_FAMILY: Final = Family(parent=None, children=[], total=0, cursor=None)
 
 
-async def read_family(ask: Ask, key: str, id: str, most: int = maxsize) -> Family:
+async def read_family(ask: AsyncStoreReader, key: str, id: str, most: int = maxsize) -> Family:
     """The parent of a run, and those among its first `most` children that have a run."""
     children: list[Relative] = []
     cursor: Fields | None = ()
     while cursor is not None and most > 0:
-        page = FamilyPage._make(await ask("family", key, id, min(most, PAGE_ENTRIES), *cursor))
+        page = FamilyPage._make(await ask(Store.family, key, id, min(most, PAGE_ENTRIES), *cursor))
         children += starmap(_relative, page.children)
         cursor = page.cursor
         most -= PAGE_ENTRIES
     parent = None if page.parent is None else _relative(*page.parent)
     family = Family(parent, children, page.total, page.cursor)
     with suppress(UnknownMethod):  # from a citizen of release 0.13 or earlier
-        (fields,) = await ask("run_dependencies", [(key, id)])
+        (fields,) = await ask(Store.run_dependencies, [(key, id)])
         family = family._replace(dependencies=RunDependencies(*fields))
     return family
 

@@ -3,7 +3,7 @@
 from __future__ import annotations
 
 import pickle
-from collections.abc import Awaitable, Callable, Iterable
+from collections.abc import Callable, Iterable
 from contextlib import suppress
 from dataclasses import dataclass, field, replace
 from datetime import datetime
@@ -18,6 +18,7 @@ from paxos_ray.durable.workflows import journal
 from paxos_ray.durable.workflows.journal import Entry, name_in
 from paxos_ray.durable.workflows.latest_output import latest_output
 from paxos_ray.durable.workflows.processes import Process
+from paxos_ray.machines.actors.calls import AsyncStoreReader, Store
 from paxos_ray.machines.actors.schema.attribute_rows import RunAttributes
 from paxos_ray.machines.actors.schema.keys import ActorKey, decode_key
 from paxos_ray.machines.actors.schema.run_rows import (
@@ -42,8 +43,6 @@ AttemptState = Literal[
     "waiting", "running", "completed", "failed", "cancelled", "abandoned", "lost"
 ]
 
-Ask = Callable[..., Awaitable[Any]]
-"""Sends a query to a store, and returns its answer: see `Waiter.ask`."""
 
 _UNREAD: Final = "unread signal"
 _NO_EVENTS: Final = journal.BEGIN, journal.OUTPUT, journal.CHECKPOINT, journal.NEXT_ATTEMPT
@@ -264,31 +263,33 @@ def statuses_in(found: RunsWithOutput) -> list[RunStatus]:
     return list(map(status_of, found.records, outputs, versions, attributes))
 
 
-async def read_status(ask: Ask, key: str, id: str) -> RunStatus:
+async def read_status(ask: AsyncStoreReader, key: str, id: str) -> RunStatus:
     """The status of a run."""
     (status,) = statuses_in(await _read_run(ask, key, id, with_reply=False))
     return status
 
 
-async def read_statuses(ask: Ask, states: list[str], before: int, most: int) -> list[RunStatus]:
+async def read_statuses(
+    ask: AsyncStoreReader, states: list[str], before: int, most: int
+) -> list[RunStatus]:
     """See `Actors.runs`."""
-    for method in ("runs_with_versions", "runs_with_output"):
+    for method in (Store.runs_with_versions, Store.runs_with_output):
         with suppress(UnknownMethod):  # from a citizen of an earlier release
             return statuses_in(RunsWithOutput(*await ask(method, states, before, most)))
-    return list(map(status_of, await ask("runs", states, before, most)))
+    return list(map(status_of, await ask(Store.runs, states, before, most)))
 
 
-async def _read_run(ask: Ask, key: str, id: str, with_reply: bool) -> RunsWithOutput:
-    for method in ("run_with_version", "run_with_output"):
+async def _read_run(ask: AsyncStoreReader, key: str, id: str, with_reply: bool) -> RunsWithOutput:
+    for method in (Store.run_with_version, Store.run_with_output):
         with suppress(UnknownMethod):  # likewise
             return RunsWithOutput(*await ask(method, key, id, with_reply))
-    return RunsWithOutput([await ask("run", key, id, with_reply)], ends=[[]])
+    return RunsWithOutput([await ask(Store.run, key, id, with_reply)], ends=[[]])
 
 
-async def read_history(ask: Ask, key: str, id: str) -> RunHistory:
+async def read_history(ask: AsyncStoreReader, key: str, id: str) -> RunHistory:
     """The history of a run."""
     found = await _read_run(ask, key, id, with_reply=True)
-    deployment = await ask("deployment", ["class", "layouts"])
+    deployment = cast(Layouts, await ask(Store.deployment, ["class", "layouts"]))
     (status,) = statuses_in(found)
     record = RunRecord._make(found.records[0])
     reader = _Reader(deployment, status.created)
@@ -302,7 +303,7 @@ async def read_history(ask: Ask, key: str, id: str) -> RunHistory:
         for step in steps:
             step.is_waiting = step.id in reader.open and step.state not in ("running", "completed")
     if reader.has_detached:
-        rows = await ask("attempts", [key, id])
+        rows = await ask(Store.attempts, [key, id])
         attempts = [(AttemptName._make(name), AttemptRecord._make(each)) for name, each in rows]
         for whereabouts, (_, attempt) in zip(whereabouts_of(attempts), attempts, strict=True):
             reader.add_whereabouts(whereabouts, Process.of_claim(attempt))
@@ -314,7 +315,7 @@ async def read_history(ask: Ask, key: str, id: str) -> RunHistory:
     dropped = 0
     if reader.has_continued:
         with suppress(UnknownMethod):  # from a citizen of release 0.12 or earlier
-            dropped = OutputPage._make(await ask("run_output", key, id, maxsize)).dropped
+            dropped = OutputPage._make(await ask(Store.run_output, key, id, maxsize)).dropped
     return RunHistory(status, steps, reader.events, result, dropped)
 
 
@@ -459,7 +460,7 @@ class _Reader:
         attempt.is_late = True
 
 
-async def read_kept_keys(ask: Ask, run: RunRecord) -> list[tuple[str, str]]:
+async def read_kept_keys(ask: AsyncStoreReader, run: RunRecord) -> list[tuple[str, str]]:
     """The `Entry.kept_keys` of a run's steps that have begun only once. A second attempt may
     outlive the run, and would repeat the calls of the first without their keys."""
     kept: dict[str, tuple[tuple[str, str], ...]] = {}
@@ -474,11 +475,11 @@ async def read_kept_keys(ask: Ask, run: RunRecord) -> list[tuple[str, str]]:
     return [each for keys in kept.values() for each in keys]
 
 
-async def read_entries(ask: Ask, run: RunRecord, add: Callable[[Entry], None]) -> None:
+async def read_entries(ask: AsyncStoreReader, run: RunRecord, add: Callable[[Entry], None]) -> None:
     """Pass each entry of a run's journal to `add`."""
     count = 0
     while count < run.entries:
-        rows = RunPage.parse(await ask("run_page", run.key, run.id, False, count)).rows
+        rows = RunPage.parse(await ask(Store.run_page, run.key, run.id, False, count)).rows
         if not rows:
             return
         # The journal may have grown since the record was read.

@@ -4,10 +4,11 @@ from __future__ import annotations
 
 import logging
 import pickle
+from collections.abc import Callable
 from contextlib import suppress
 from functools import partial
 from sys import maxsize
-from typing import Any, Final, cast
+from typing import Any, Concatenate, Final, ParamSpec, TypeVar, cast
 
 from paxos_ray.client.flow_control import CALL_BYTES
 from paxos_ray.client.live_iterator import limit_of
@@ -32,6 +33,7 @@ from paxos_ray.durable.workflows.reports import (
 )
 from paxos_ray.handles.idempotency import IdempotencyKey, current_step
 from paxos_ray.handles.sending import Message, send_with_turn, sending_context
+from paxos_ray.machines.actors.calls import Change, Store, change_of, query_of
 from paxos_ray.machines.actors.schema.answers import LoadedActor
 from paxos_ray.machines.actors.schema.family_rows import Parent
 from paxos_ray.machines.actors.schema.run_rows import (
@@ -47,10 +49,10 @@ from paxos_ray.machines.actors.schema.run_rows import (
     topic,
 )
 from paxos_ray.machines.actors.schema.step_rows import Callee
-from paxos_ray.machines.context import current_context
+from paxos_ray.machines.context import Context, current_context
 from paxos_ray.machines.errors import WrongRunState
 from paxos_ray.machines.level import Feature
-from paxos_ray.machines.operations import Operation
+from paxos_ray.machines.operations import Operation, unqualified
 from paxos_ray.machines.values.checks import Duration, flag, text
 from paxos_ray.machines.values.paged_snapshot import Fields
 from paxos_ray.machines.values.reprs import escaped
@@ -64,6 +66,9 @@ from paxos_ray.wire.errors import (
     UpgradeNeeded,
 )
 from paxos_ray.wire.large_values import Content
+
+P = ParamSpec("P")
+T = TypeVar("T")
 
 log = logging.getLogger("paxos_ray")
 
@@ -95,7 +100,7 @@ class RunRequests:
         self._name = name
         self._handle = handle
         self._owner = owner
-        self._ask = partial(waiter.ask, name.group)
+        self._ask = waiter.reader(name.group)
 
     async def status(self, timeout_s: Duration) -> RunStatus:
         """See `Run.status`. A parent can learn of an error so, too: rule "delivered errors"."""
@@ -113,7 +118,7 @@ class RunRequests:
         asking = self._asking or self._owner
         while asking is not None:
             with suppress(OutcomeUnknown):
-                await self._write(self._operation("take_error", tuple(asking)))
+                await self._write(self._operation(Store.take_error, tuple(asking)))
                 return True
         return False
 
@@ -136,7 +141,7 @@ class RunRequests:
         return tuple(Parent(group, actor, id="", is_cleanup=False))
 
     async def _read_status(self, timeout_s: Duration) -> RunStatus:
-        ask = partial(self._ask, timeout_s=timeout_s)
+        ask = self._waiter.reader(self._name.group, timeout_s)
         return await read_status(ask, self._name.key, self._name.id)
 
     async def is_under_way(self, timeout_s: Duration) -> bool:
@@ -214,10 +219,10 @@ class RunRequests:
             await self._waiter.require(Feature.FAMILIES)
         elif self._client.level < Feature.FAMILIES:  # a method cannot wait for the island's answer
             raise UpgradeNeeded("cancelling children needs a newer paxos_ray: renew the island")
-        message = self._operation("cancel_tree", force, True)
+        message = self._operation(Store.cancel_tree, force, True)
         if self._send_with_turn(message, size=0, call=(order,)):
             return True
-        return bool(await self._write(self._operation("cancel_tree", force, False)))
+        return await self._write(self._operation(Store.cancel_tree, force, False))
 
     async def retry(
         self, from_step: str | None, new_keys: bool | None, keep_version: bool | None
@@ -238,27 +243,26 @@ class RunRequests:
         handles = getattr(current_context.get(), "_handles_failures_of", None)
         return handles is not None and handles(self._client.island, self._name[:2])
 
-    def _send_from_handler(self, method: str, *arguments: bytes) -> bool:
+    def _send_from_handler(self, change: Change[None]) -> bool:
         """In a failure handler of the run's actor, add a change to the turn, and return True. If it
         took effect at once, a handler that runs again would find its own work in the way."""
         if not self._is_in_handler():
             return False
-        operation = self._operation(method, *arguments)
-        return self._send_with_turn(operation, size=0, call=(method, *arguments))
+        _, method, (_actor, _id, *arguments) = change
+        return self._send_with_turn(change, size=0, call=(unqualified(method), *arguments))
 
     async def pin(self) -> int:
         """See `Run.pin`."""
-        await self._waiter.require(Feature.PINNED_RUNS)
-        return int(await self._write(self._operation("pin_run")))
+        return await self._write(self._operation(Store.pin_run))
 
     async def _chosen_version(self) -> int | None:
         """Wait until the host of a pinned run has tried the current code. The run is retried in any
         case, so this raises no error of the island."""
         deadline = Deadline(CHOICE_TIMEOUT_S)
-        names = [(self._name.key, self._name.id)]
+        query = query_of(self._name.group, Store.run_versions, [(self._name.key, self._name.id)])
         with suppress(PaxosError):
             while not deadline.expired:
-                (found,) = await self._ask("run_versions", names, timeout_s=CHOICE_TIMEOUT_S)
+                (found,) = await self._waiter.ask(query, CHOICE_TIMEOUT_S)
                 if found is None:
                     break
                 record, version = RunRecord._make(found[0]), RunVersion._make(found[1])
@@ -273,27 +277,27 @@ class RunRequests:
 
     async def _is_held_up(self, queued: RunRecord) -> bool:
         """Whether a run waits for more than its host."""
-        (actor,) = await self._ask("fetch", [("state", queued.key)])
+        (actor,) = await self._ask(Store.fetch, [("state", queued.key)])
         return bool(queued.note) or LoadedActor(*actor or ()).run not in ("", queued.id)
 
     async def _send_retry(self, options: bytes | None, keep_version: bool | None) -> int | None:
         if keep_version is False and self._is_in_handler():
             raise InvalidArgument("a handler's retry always keeps the version: remove keep_version")
-        if self._send_from_handler("retry_if_failed", options or _NO_OPTIONS):
+        if self._send_from_handler(self._operation(Store.retry_if_failed, options or _NO_OPTIONS)):
             return None
         if keep_version is None:
             is_automatic = current_context.get() is not None or is_in_step()
             keep_version = is_automatic and await self._waiter.has_level(Feature.DEPENDENT_RUNS)
         if keep_version or self._asking is not None:
-            await self._waiter.require(Feature.DEPENDENT_RUNS)
+            await self._waiter.require(Feature.DEPENDENT_RUNS)  # `_asking` depends on the level
             operation = self._operation(
-                "retry_for", options, not keep_version, self._asking or self._own_timer
+                Store.retry_for, options, not keep_version, self._asking or self._own_timer
             )
         elif options is None:
-            operation = self._operation("retry_run")
+            operation = self._operation(Store.retry_run)
         else:
-            operation = self._operation("retry_run_with", options)
-        return cast("int | None", await self._write(operation))
+            operation = self._operation(Store.retry_run_with, options)
+        return await self._write(operation)
 
     async def _retry(
         self, from_step: str | None, new_keys: bool | None, keep_version: bool | None
@@ -376,20 +380,22 @@ class RunRequests:
     async def delete(self, force: bool = False) -> None:
         """See `Run.delete`."""
         force = flag("force", force)
-        if self._send_from_handler("delete_if_ended"):
+        if self._send_from_handler(self._operation(Store.delete_if_ended)):
             return
         group, actor, id = self._name
         await self._waiter.require(Feature.WORKFLOWS)
-        record = RunRecord._make(await self._ask("run", actor, id, False))
+        record = RunRecord._make(await self._ask(Store.run, actor, id, False))
         keys = await read_kept_keys(self._ask, record)
-        operation = self._operation("delete_run")
+        operation = self._operation(Store.delete_run)
         if (force or self._asking) and await self._waiter.has_level(Feature.DEPENDENT_RUNS):
-            operation = self._operation("delete_for", force, self._asking)
+            operation = self._operation(Store.delete_for, force, self._asking)
         deleted = await self._write(operation)
         if deleted != (record.number, record.entries):
             return  # it may have been retried meanwhile, and that attempt may still need the keys
         for start in range(0, len(keys), _KEYS_PER_WRITE):  # only now, when there can be no retry
-            await self._write((group, "actors.free_keys", (keys[start : start + _KEYS_PER_WRITE],)))
+            await self._write(
+                change_of(group, Store.free_keys, keys[start : start + _KEYS_PER_WRITE])
+            )
 
     async def _restart(self, name: str, limit_s: float | None) -> int:
         """See `StepQueue.restart`."""
@@ -416,15 +422,17 @@ class RunRequests:
     ) -> bool:
         level = self._client.level
 
-        def operation(is_committed: bool) -> Operation:
-            plain = self._operation("notify_run", order, payload, is_committed)
+        def operation(is_committed: bool) -> Change[bool]:
+            plain = self._operation(Store.notify_run, order, payload, is_committed)
             if content is not None:
                 plain = self._name.keeping(content, plain)
-            return plain if key is None else key.attach(plain, ([], {}), args, {}, level)
+            if key is None:
+                return plain
+            return cast("Change[bool]", key.attach(plain, ([], {}), args, {}, level))
 
         if self._send_with_turn(operation(is_committed=True), len(payload), (order, *args)):
             return True
-        return bool(await self._write(operation(is_committed=False)))
+        return await self._write(operation(is_committed=False))
 
     def _send_with_turn(self, operation: Operation, size: int, call: tuple[Any, ...]) -> bool:
         """See `send_with_turn`. A replay knows the message by the arguments in `call`."""
@@ -438,10 +446,15 @@ class RunRequests:
         )
         return send_with_turn(self._client, message)
 
-    def _operation(self, method: str, *arguments: Any) -> Operation:
+    def _operation(
+        self,
+        method: Callable[Concatenate[Store, Context, str, str, P], T],
+        /,
+        *args: P.args,
+        **kwargs: P.kwargs,
+    ) -> Change[T]:
         group, actor, id = self._name
-        return group, f"actors.{method}", (actor, id, *arguments)
+        return change_of(group, method, actor, id, *args, **kwargs)
 
-    async def _write(self, operation: Operation) -> Any:
-        await self._waiter.require(Feature.WORKFLOWS)
+    async def _write(self, operation: Change[T]) -> T:
         return await self._waiter.write(operation)

@@ -10,8 +10,9 @@ from typing import NamedTuple
 
 from paxos_ray.client.times import read_time
 from paxos_ray.durable.inspection import time_of
-from paxos_ray.durable.workflows.reports import Ask, RunStatus, read_statuses, statuses_in
+from paxos_ray.durable.workflows.reports import RunStatus, read_statuses, statuses_in
 from paxos_ray.durable.workflows.run import checked_id
+from paxos_ray.machines.actors.calls import AsyncStoreReader, Store
 from paxos_ray.machines.actors.schema.attribute_rows import checked_tags, checked_tenant
 from paxos_ray.machines.actors.schema.keys import encode_key
 from paxos_ray.machines.actors.schema.run_rows import STATES, RunsWithOutput
@@ -79,7 +80,7 @@ def level_for(wanted: RunFilter) -> int:
 
 
 async def read_page(
-    ask: Ask, wanted: RunFilter, before: int, most: int, max_queries: int = maxsize
+    ask: AsyncStoreReader, wanted: RunFilter, before: int, most: int, max_queries: int = maxsize
 ) -> RunsPage:
     """The first `most` matching runs with numbers below `before`; fewer if `max_queries` do not
     find them all."""
@@ -89,7 +90,9 @@ async def read_page(
         return RunsPage(runs, runs[-1].number if len(runs) == most else 0)
     runs = []
     for _ in range(max_queries):
-        found = Found._make(await ask("find_runs", wanted.plain(), before, most - len(runs), True))
+        found = Found._make(
+            await ask(Store.find_runs, wanted.plain(), before, most - len(runs), True)
+        )
         runs += statuses_in(RunsWithOutput(*found.runs))
         before = found.before
         if not before or len(runs) == most:

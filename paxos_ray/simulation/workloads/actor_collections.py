@@ -18,6 +18,7 @@ from paxos_ray.durable.collections.list import DurableList
 from paxos_ray.durable.collections.owner import ActorCollections
 from paxos_ray.durable.collections.table import ItemTable
 from paxos_ray.durable.host.slots import Outcome, Turn
+from paxos_ray.machines.actors.calls import Store, StoreReader
 from paxos_ray.machines.actors.schema.item_rows import END, ItemsPage, PageRequest, StoredItem
 from paxos_ray.machines.actors.schema.keys import decode_key, encode_key
 from paxos_ray.simulation.world.monitor import Violation
@@ -135,18 +136,18 @@ class CollectionTurn:
         return self.pages[request]
 
 
-def check_stored(ask: Callable[..., Any], key: str, expected: Contents, is_at_rest: bool) -> None:
+def check_stored(ask: StoreReader, key: str, expected: Contents, is_at_rest: bool) -> None:
     """Check the items that the store has of an actor. When it `is_at_rest`, it has no drafts."""
     for kind, number, first, length in expected.references:
         used = encode_key(first + length) if kind == "list" else END if length else ""
         end = END if is_at_rest else used
         request = PageRequest(number, "", end, False, 1 << 20)
-        page = ItemsPage.parse(ask("items", key, tuple(request)))
+        page = ItemsPage.parse(ask(Store.items, key, tuple(request)))
         values = (pickle.loads(item.packed) for item in page.items)
         found = dict(zip(map(decode_key, page.keys), values, strict=True))
         wanted = expected.table if kind == "dict" else dict(enumerate(expected.items, first))
         if list(found.items()) != sorted(wanted.items()):
             raise Violation(ITEMS, f"the store has {found} for {key}, not {wanted}")
     numbers = sorted(each.number for each in expected.references if each.length)
-    if is_at_rest and (kept := list(ask("inspect", key)["collections"])) != numbers:
+    if is_at_rest and (kept := list(ask(Store.inspect, key)["collections"])) != numbers:
         raise Violation(ITEMS, f"the store has the collections {kept} of {key}, not {numbers}")

@@ -6,7 +6,7 @@ from __future__ import annotations
 import pickle
 from collections.abc import Callable
 from random import Random
-from typing import Any, Final
+from typing import Any, Final, ParamSpec, TypeVar
 
 from paxos_ray.core.log import Entry
 from paxos_ray.core.position import Position
@@ -21,6 +21,7 @@ from paxos_ray.machines import (
     encode_raise,
     value_of,
 )
+from paxos_ray.machines.actors.calls import ChangeMethod, Store, StoreReader, change_of, wire_name
 from paxos_ray.machines.actors.schema.answers import CommitResult, LoadedActor
 from paxos_ray.machines.actors.schema.keys import SLOTS
 from paxos_ray.machines.actors.schema.limit_rows import Refusals
@@ -36,6 +37,9 @@ from paxos_ray.simulation.workloads.stored_twin import StoredTwin
 from paxos_ray.simulation.world.clock import VirtualClock
 from paxos_ray.simulation.world.monitor import Violation
 from paxos_ray.wire.errors import OutcomeUnknown
+
+P = ParamSpec("P")
+T = TypeVar("T")
 
 _NEVER_MS: Final = 1 << 40
 
@@ -108,24 +112,30 @@ class ActorIsland:
             self._alarm_ms = _NEVER_MS
             self.append(encode_pass())
 
-    def change(self, method: str, *arguments: Any) -> Any:
+    def change(self, method: ChangeMethod[P, T], /, *args: P.args, **kwargs: P.kwargs) -> T:
         """Change the store at once, as the coordinator or an operator."""
-        return self.apply((GROUP, f"actors.{method}", arguments))
+        result: T = self.apply(change_of(GROUP, method, *args, **kwargs))
+        return result
 
     def apply(self, operation: Operation) -> Any:
         """Apply an operation at once."""
         return self._session.apply(operation)
 
-    def ask(self, method: str, *arguments: Any, name: str = GROUP) -> Any:
-        """Read the store at once, or the object `name`."""
-        reply = self.replica.ask(name, method, arguments)
+    @property
+    def ask(self) -> StoreReader:
+        """Reads the store at once."""
+        return StoreReader(GROUP, self.read)
+
+    def read(self, query: Operation) -> Any:
+        """Answer a query of any object at once."""
+        reply = self.replica.ask(*query)
         if self._stored_twin is not None:
-            self._stored_twin.ask((name, method, arguments), reply)
+            self._stored_twin.ask(query, reply)
         return reply.value if reply.status is OK else value_of(reply)
 
     def check_commit(self, commit: Commit, accepted: list[int], runs: list[RunRow]) -> None:
         """Show the ledger a commit that was just applied."""
-        rows = self.ask("fetch", self._states)
+        rows = self.ask(Store.fetch, self._states)
         states = [int(LoadedActor(*row).state) if row else 0 for row in rows]
         self.ledger.committed(commit, accepted, states)
         self.check_items(is_at_rest=False)
@@ -145,7 +155,7 @@ class ActorIsland:
 
     def dead_payloads(self, after: int = 0) -> dict[int, bytes]:
         """The arguments of the dead messages with ids above `after`, by id."""
-        letters = map(ListedLetter._make, self.ask("dead", 1_000, after))
+        letters = map(ListedLetter._make, self.ask(Store.dead, 1_000, after))
         return {letter.id: DeadMail._make(letter.content).payload for letter in letters}
 
     def restore(self) -> None:
@@ -181,12 +191,12 @@ class Session:
         result = value_of(self._island.append(body, operation).replies[0])
         _, method, arguments = operation
         self._island.note(method, arguments, "->", result)
-        if method == "actors.commit":
+        if method == wire_name(Store.commit):
             self._check_commit(arguments, result, [])
-        elif method == "actors.commit_with_items":
+        elif method == wire_name(Store.commit_with_items):
             commit, _, runs = arguments
             self._check_commit(commit, result, run_rows(runs))
-        elif method == "actors.commit_with_permits":
+        elif method == wire_name(Store.commit_with_permits):
             commit, _, runs, *_ = arguments
             outcome, refusals = result
             self._island.refused = Refusals._make(refusals).queued
@@ -281,6 +291,5 @@ class Process:
         self.clock.after(self.island.delay("late read"), self._read, query, done)
 
     def _read(self, query: Operation, done: Done) -> None:
-        name, method, arguments = query
-        answer = self.island.ask(method, *arguments, name=name)
+        answer = self.island.read(query)
         self.after(self.island.delay("late read"), done, answer, None)

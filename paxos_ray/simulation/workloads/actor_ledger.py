@@ -16,6 +16,7 @@ from typing import Final
 from paxos_ray.durable.data.effects import Outgoing, TimerOrder
 from paxos_ray.durable.data.protocol import CONFIRM_BYTES, DELETE, decode_reply, encode_error
 from paxos_ray.durable.host.slots import Outcome, Turn
+from paxos_ray.machines.actors.calls import ChangeMethod, Store, change_of
 from paxos_ray.machines.actors.schema.keys import slot_of
 from paxos_ray.machines.actors.schema.rows import AFTER, AT, CANCEL, IDLE, Commit, RepliesRow
 from paxos_ray.machines.actors.turns.mail import PUBLISHED_BYTES
@@ -81,9 +82,11 @@ class Job:
         """Its arguments."""
         return b"%d" % self.id
 
-    def operation(self, method: str, delay_ms: int) -> Operation:
+    def operation(
+        self, method: ChangeMethod[[str, str, bytes, int, int], int], delay_ms: int
+    ) -> Operation:
         """The operation that sends it as a message."""
-        return GROUP, method, (self.key, self.kind, self.payload, delay_ms, self.size)
+        return change_of(GROUP, method, self.key, self.kind, self.payload, delay_ms, self.size)
 
 
 @dataclass(slots=True, eq=False)
@@ -168,7 +171,7 @@ class Ledger:
             message = self.job(MESSAGE, key, job.key, delay_ms and now_ms + delay_ms)
             message.source = run
             run.sent.append(message)
-            delivery = message.operation("actors.deliver", delay_ms)
+            delivery = message.operation(Store.deliver, delay_ms)
             messages.append(Outgoing(delivery, 0, message.size))
         orders = self._order_timers(run, turn, now_ms)
         if self.happens("delete itself"):

@@ -23,6 +23,7 @@ from paxos_ray.durable.data.protocol import (
 )
 from paxos_ray.durable.host.host import Host
 from paxos_ray.durable.host.slots import HostedCode, Outcome, Turn
+from paxos_ray.machines.actors.calls import Store, change_of
 from paxos_ray.machines.actors.schema.item_rows import ItemsPage, PageRequest
 from paxos_ray.machines.errors import InvalidArguments
 from paxos_ray.machines.values.paged_snapshot import Fields
@@ -61,12 +62,16 @@ class HostProcess(Process):
         if self.alive:
             self.alive = False
             self.island.note(self.name, "dies")
-            self.clock.after(5 * self.island.delay(), self.island.change, "remove", self.name)
+            self.clock.after(
+                5 * self.island.delay(),
+                self.island.apply,
+                change_of(GROUP, Store.remove, self.name),
+            )
 
     def give_up(self) -> None:
         """Have the coordinator take it for dead."""
         self.deaf = True
-        self.island.change("remove", self.name)
+        self.island.change(Store.remove, self.name)
 
     def _tick(self) -> None:
         self.host.tick((self.clock.now + self.skew_ms) / 1000)
@@ -161,7 +166,7 @@ class CallerProcess(Process):
             call.method, job.is_forced = FORCE_DELETE, True
         job.overtakes = call.method in (*STOPPING, _CONCURRENT_QUERY)
         if kind == MESSAGE:
-            call.operation = job.operation("actors.post", delay_ms)
+            call.operation = job.operation(Store.post, delay_ms)
         elif ledger.happens("nested call"):
             call.origin = Origin(GROUP, key, self.name)
         if kind == CALL and ledger.happens("idempotency key"):

@@ -9,12 +9,14 @@ from __future__ import annotations
 import traceback
 from collections.abc import Callable
 from random import Random
-from typing import Final
+from typing import Final, cast
 
 from paxos_ray.durable.data.deployment_fields import HostSettings
 from paxos_ray.durable.data.protocol import BATCH_BYTES, DELETE
 from paxos_ray.durable.host.host import CALLER_IDLE_S
+from paxos_ray.machines.actors.calls import Store
 from paxos_ray.machines.actors.schema import answers
+from paxos_ray.machines.actors.turns.hosts import StoredDeployment
 from paxos_ray.machines.context import Event
 from paxos_ray.simulation.schedules.schedule import Summary
 from paxos_ray.simulation.workloads.actor_island import ActorIsland
@@ -189,12 +191,12 @@ class ActorSchedule:
             case "clock jump":
                 host.skew_ms += int(1000 * CALLER_IDLE_S)
             case "scale":
-                island.change("scale", random.randint(1, 3))
+                island.change(Store.scale, random.randint(1, 3))
             case "new version":
-                summary = island.ask("summary")
+                summary = island.ask(Store.summary)
                 self._deploy(summary["version"], summary["wanted"])
             case "dismiss":
-                island.change("dismiss", [each.name for each in random.choice(([host], hosts))])
+                island.change(Store.dismiss, [each.name for each in random.choice(([host], hosts))])
             case "end session":
                 caller.end_session()
             case "snapshot":
@@ -213,7 +215,8 @@ class ActorSchedule:
                 KeyBursts(self._island, for_keys, FAULTS_MS)
 
     def _deploy(self, replaces: int, hosts: int) -> None:
-        self._island.change("deploy", GROUP_ID, replaces, self._deployment, hosts)
+        deployment = cast(StoredDeployment, self._deployment)
+        self._island.change(Store.deploy, GROUP_ID, replaces, deployment, hosts)
 
     # -- the coordinator ----------------------------------------------------------------------
 
@@ -230,18 +233,18 @@ class ActorSchedule:
     def _start_hosts(self) -> None:
         """Start the hosts that the store wants. The others end when they learn of it."""
         self._planning = False
-        for id, version, *_ in answers.hosts_in(self._island.ask("summary")):
+        for id, version, *_ in answers.hosts_in(self._island.ask(Store.summary)):
             if id not in self._starting:
                 self._starting[id] = None
                 if version > 1 and self._ledger.happens("no room"):
-                    self._island.change("make_room", id)
+                    self._island.change(Store.make_room, id)
                 self._clock.after(2 * self._island.delay(), self._join, id, version)
 
     def _join(self, id: str, version: int) -> None:
         island = self._island
         if self._ledger.happens("failed start"):
-            island.change("remove", id, "it cannot start")
-        elif island.change("join", id, version, "node", len(self._hosts)):
+            island.change(Store.remove, id, "it cannot start")
+        elif island.change(Store.join, id, version, "node", len(self._hosts)):
             self._hosts[id] = self._new_host(id, version)
 
     def _new_host(self, id: str, version: int) -> HostProcess:
@@ -261,7 +264,7 @@ class ActorSchedule:
         for caller in self._callers:
             if caller.calls.busy or caller.is_frozen:
                 return f"calls of {caller.name} are not answered"
-        summary: answers.Summary = self._island.ask("summary")
+        summary = self._island.ask(Store.summary)
         if summary["waiting"] or summary["timers"] or not summary["settled"]:
             return f"the store is not at rest: {summary}"
         return None
@@ -272,12 +275,14 @@ class ActorSchedule:
         self._clock.run(max(self._clock.now, *(caller.copies_ms for caller in self._callers)))
         self._heal()
         ledger.check_end()
-        receipts = island.ask("value", name=RECEIPTS) if RECEIPTS in island.replica.objects() else 0
+        receipts = (
+            island.read((RECEIPTS, "value", ())) if RECEIPTS in island.replica.objects() else 0
+        )
         if receipts != ledger.receipts:
             raise Violation(MESSAGES, f"the counter has {receipts}, not {ledger.receipts}")
         dead = [ledger.jobs[int(payload)] for payload in island.dead_payloads().values()]
         size = sum(job.size if job.kind == MESSAGE else len(job.payload) for job in dead)
-        backlog = island.ask("backlog")
+        backlog = island.ask(Store.backlog)
         if (backlog["dead"], backlog["bytes"]) != (len(dead), size):
             detail = f"{backlog}, but there are {len(dead)} dead messages with {size} bytes"
             raise Violation("counts of messages", detail)

@@ -8,6 +8,7 @@ from __future__ import annotations
 from collections import Counter, defaultdict
 from typing import Final, NamedTuple
 
+from paxos_ray.machines.actors.calls import Store, wire_name
 from paxos_ray.machines.actors.schema.limit_rows import (
     MAX_RUNS,
     Bounds,
@@ -142,7 +143,7 @@ def _resumed_permits(operation: Operation | None) -> list[tuple[str, str]]:
     if operation is None:
         return []
     _, method, arguments = operation
-    if method != "actors.commit_with_permits":
+    if method != wire_name(Store.commit_with_permits):
         return []
     commit, _items, _runs, rows, _begun, _ended = arguments
     host, *_ = commit

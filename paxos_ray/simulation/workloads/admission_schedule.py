@@ -10,6 +10,7 @@ from __future__ import annotations
 from collections.abc import Callable
 from typing import Final
 
+from paxos_ray.machines.actors.calls import Store
 from paxos_ray.machines.actors.schema.limit_rows import MAX_RUNS, Bounds, share_of
 from paxos_ray.machines.actors.tables import Tables
 from paxos_ray.machines.operations import Operation
@@ -108,8 +109,10 @@ class AdmissionSchedule(LimitSchedule):
         ledger.bounds |= scopes
         ledger.note_new_bounds()
         plain = *whole, *of_tenant
-        given = (plain, {}) if limit == MAX_RUNS else (None, {limit: plain})
-        self._island.change("set_bounds", *given, False)
+        if limit == MAX_RUNS:
+            self._island.change(Store.set_bounds, plain, {}, is_declared=False)
+        else:
+            self._island.change(Store.set_bounds, None, {limit: plain}, is_declared=False)
 
     def _change_bounds(self, limit: str) -> None:
         self._ledger.counts["changed limit"] += 1
@@ -125,7 +128,7 @@ class AdmissionSchedule(LimitSchedule):
     def _stop(self, limit: str, is_stopped: bool) -> None:
         self._ledger.counts["stopped limit"] += is_stopped
         self._admission.stopped.discard(limit)
-        self._island.change("stop_admission", limit, is_stopped)
+        self._island.change(Store.stop_admission, limit, is_stopped)
         if is_stopped:
             self._admission.stopped.add(limit)
 

@@ -5,10 +5,12 @@ from __future__ import annotations
 import types
 from collections.abc import Callable, Coroutine, Generator
 from functools import partial
-from typing import Any
+from typing import Any, TypeVar
 
-from paxos_ray.machines.operations import Operation
+from paxos_ray.machines.actors.calls import StoreCall, is_change
 from paxos_ray.simulation.workloads.actor_island import Process
+
+T = TypeVar("T")
 
 
 def drive(coroutine: Coroutine[Any, Any, None], value: object = None) -> None:
@@ -31,8 +33,9 @@ async def sleep(process: Process, time_ms: int) -> None:
     await until(partial(process.after, time_ms))
 
 
-async def ask(process: Process, operation: Operation, is_query: bool) -> Any:
+async def ask(process: Process, operation: StoreCall[T]) -> T:
     """The `Ask` of a process. A change may be applied again much later."""
+    is_query = not is_change(operation)
 
     def submit(resume: Callable[..., None]) -> None:
         def done(result: object, error: Exception | None) -> None:
@@ -46,7 +49,7 @@ async def ask(process: Process, operation: Operation, is_query: bool) -> Any:
         else:
             process.write(operation, 0, done)
 
-    result = await until(submit)
+    result: T = await until(submit)
     island = process.island
     if not is_query and island.ledger.happens("repeated operation"):
         island.clock.after(island.random.choice((1, 30, 300)), island.apply, operation)

@@ -8,7 +8,7 @@ from __future__ import annotations
 from collections.abc import Callable
 from typing import Final
 
-from paxos_ray.machines.actors.schema.answers import Summary
+from paxos_ray.machines.actors.calls import Store
 from paxos_ray.machines.actors.schema.limit_rows import Bounds, LimitDetails, LimitUse
 from paxos_ray.machines.actors.schema.run_rows import PAUSED, RUNNING, WAITING
 from paxos_ray.machines.context import Event
@@ -73,15 +73,15 @@ class LimitSchedule(WorkflowSchedule):
 
     def _set_max_runs(self, most: int) -> None:
         self._max_runs = max(self._max_runs, most)
-        self._island.change("set_limits", most, {}, False)
+        self._island.change(Store.set_limits, most, {}, False)
 
     def _set_limit(self, name: str, bounds: Bounds) -> None:
         highest = self._ledger.limits.highest
         highest[name] = max(highest.get(name, bounds), bounds)
-        self._island.change("set_limits", None, {name: tuple(bounds)}, False)
+        self._island.change(Store.set_limits, None, {name: tuple(bounds)}, False)
 
     def _check_runs(self) -> None:
-        summary: Summary = self._island.ask("summary")
+        summary = self._island.ask(Store.summary)
         begun = sum(summary["runs"].get(state, 0) for state in (RUNNING, WAITING, PAUSED))
         if begun > self._max_runs:
             raise Violation(MAX_RUNS, f"max_runs is {self._max_runs}, but {begun} have begun")
@@ -97,15 +97,15 @@ class LimitSchedule(WorkflowSchedule):
     def _free_permits(self) -> None:
         """As the supervisor: end the hosts that have departed, and only then say so."""
         self._is_freeing = False
-        for id in self._island.ask("summary").get("departed", ()):
+        for id in self._island.ask(Store.summary).get("departed", ()):
             self._ledger.counts["host departs with permits"] += 1
             self._hosts[id].kill()
-            self._island.change("free_permits", id)
+            self._island.change(Store.free_permits, id)
 
     def _unfinished(self) -> str | None:
         if (unfinished := super()._unfinished()) is not None:
             return unfinished
-        summary: Summary = self._island.ask("summary")
+        summary = self._island.ask(Store.summary)
         for name, fields in summary["limits"].items():
             use = LimitUse._make(fields)
             details = LimitDetails._make(summary["limit_details"][name])

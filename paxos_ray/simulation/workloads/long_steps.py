@@ -10,6 +10,7 @@ from typing import Final
 from paxos_ray.durable.runtime.attempt_watch import name_of
 from paxos_ray.durable.workflows.journal import CHECKPOINT, OUTPUT, RESULT, Entry
 from paxos_ray.durable.workflows.steps import Attempt, error_entry
+from paxos_ray.machines.actors.calls import Store, query_of
 from paxos_ray.machines.errors import TurnCancelled
 from paxos_ray.simulation.workloads.actor_island import Process
 from paxos_ray.simulation.workloads.actor_ledger import GROUP
@@ -73,8 +74,8 @@ class LongStep:
     async def _last_checkpoint(self) -> Checkpoint:
         if self._name.number == 1:
             return Checkpoint.unpack(b"")
-        query = GROUP, "actors.last_checkpoint", self._name[:3]
-        last = Checkpoint.unpack(await ask(self._process, query, True))
+        query = query_of(GROUP, Store.last_checkpoint, *self._name[:3])
+        last = Checkpoint.unpack(await ask(self._process, query))
         self._island.ledger.counts["step goes on from a checkpoint"] += last.number > 0
         return last
 

@@ -9,8 +9,9 @@ from __future__ import annotations
 from collections import Counter
 from collections.abc import Callable
 from contextlib import suppress
-from typing import Final
+from typing import Final, cast
 
+from paxos_ray.machines.actors.calls import Store
 from paxos_ray.machines.actors.schema.run_rows import (
     BEGUN,
     FAILED,
@@ -78,23 +79,23 @@ class PinnedSchedule(WorkflowSchedule):
     def _move_busy_runs(self) -> None:
         """Random times seldom meet a step that runs on earlier code."""
         busy = [(run.key, run.id) for run in self._island.runs() if run.state == RUNNING]
-        self._island.change("move_runs", busy)
+        self._island.change(Store.move_runs, busy)
 
     def _choose_code(self, pins: bool) -> None:
         for run in self._island.runs():
             if pins:
                 self._pin(run)
             else:
-                self._island.change("move_runs", [(run.key, run.id)])
+                self._island.change(Store.move_runs, [(run.key, run.id)])
 
     def _pin(self, run: RunRecord) -> None:
         with suppress(WrongRunState):
-            self._island.change("pin_run", run.key, run.id)
+            self._island.change(Store.pin_run, run.key, run.id)
             self._ledger.counts[f"{run.state} run is pinned"] += 1
 
     def _versions(self) -> list[tuple[RunRecord, RunVersion]]:
         names = [(run.key, run.id) for run in self._island.runs()]
-        found = self._island.ask("run_versions", names)
+        found = filter(None, self._island.ask(Store.run_versions, names))
         return [(RunRecord._make(run), RunVersion._make(version)) for run, version in found]
 
     def _check_versions(self) -> None:
@@ -106,15 +107,15 @@ class PinnedSchedule(WorkflowSchedule):
             if run.state in BEGUN or (row.is_pinned and run.state not in FINAL)
         )
         uses = {each: VersionUse(needs[each, False], needs[each, True]) for each, _ in needs}
-        summary = island.ask("summary")
+        summary = island.ask(Store.summary)
         if summary.get("versions", {}) != uses:
             raise Violation(KEPT, f"the store counts {summary.get('versions')}, not {uses}")
         needed = {*uses, summary["version"], *(version for _, version, *_ in summary["hosts"])}
         kept = set()
         for version in range(1, max(needed) + 1):
             with suppress(UnknownObject):
-                kept.add(island.ask("deployment_of", version)["version"])
-        is_deploying = len(island.ask("deployments", [])) > 1
+                kept.add(cast(int, island.ask(Store.deployment_of, version)["version"]))
+        is_deploying = len(island.ask(Store.deployments, [])) > 1
         if needed - kept or len(kept - needed) > is_deploying:
             raise Violation(KEPT, f"the store has {sorted(kept)}, and needs {sorted(needed)}")
         self._ledger.counts["earlier code is kept"] += len(kept) > 1 + is_deploying
@@ -123,7 +124,7 @@ class PinnedSchedule(WorkflowSchedule):
     def _help(self, run: RunRecord) -> None:
         """A paused run must go on if it is pinned. A failed one may need its own code deployed."""
         island = self._island
-        ((_, fields),) = island.ask("run_versions", [(run.key, run.id)])
+        ((_, fields),) = filter(None, island.ask(Store.run_versions, [(run.key, run.id)]))
         row = RunVersion._make(fields)
         if run.state == PAUSED:
             if not row.is_pinned:
@@ -131,7 +132,7 @@ class PinnedSchedule(WorkflowSchedule):
             elif not is_misfit(run.note):
                 self._give("retry_run", run)
         elif run.state == FAILED and row.version:
-            summary = island.ask("summary")
+            summary = island.ask(Store.summary)
             shape = self._code_of(row.version).shape
             is_hopeless = row.misfit or not row.is_pinned
             if is_hopeless and self._code_of(summary["version"]).shape != shape:

@@ -6,9 +6,10 @@ from __future__ import annotations
 from collections.abc import Callable
 from math import inf
 from random import Random
-from typing import Any, Final
+from typing import Any, Final, cast
 
-from paxos_ray.machines.actors.schema.answers import Inspection, ListedMessage, ListedTimer
+from paxos_ray.machines.actors.calls import Store
+from paxos_ray.machines.actors.schema.answers import ListedMessage, ListedTimer
 from paxos_ray.machines.actors.schema.rows import IDLE, Commit, named
 from paxos_ray.machines.actors.schema.run_rows import FAILED, FINAL, RunRecord, RunRow
 from paxos_ray.machines.context import Event
@@ -81,7 +82,7 @@ class RetentionIsland(WorkflowIsland):
             if row.slot in accepted:
                 self._used_ms[row.key] = self.clock.now
         before = self._existing
-        self._existing = set(self.ask("keys", "", None, 100))
+        self._existing = set(self.ask(Store.keys, "", None, 100))
         for order in commit.timers:
             if order.action == IDLE and order.slot in accepted and order.key in before:
                 self.ledger.counts["idle actor stays"] += order.key in self._existing
@@ -93,10 +94,12 @@ class RetentionIsland(WorkflowIsland):
         unused_since = self.clock.now - self._setting_ms("keep_idle_actors_s")
         if self._used_ms[key] > unused_since:
             raise Violation(IN_USE, f"{key} expires, though it was used at {self._used_ms[key]}")
-        inspection: Inspection = self.ask("inspect", key)
+        inspection = self.ask(Store.inspect, key)
         timers = [each for each in named(ListedTimer, inspection["timers"]) if each.name]
         runs = [run for run in self.runs() if run.key == key and run.state not in FINAL]
-        dead = [each for each in named(ListedLetter, self.ask("dead", 1_000)) if each.target == key]
+        dead = [
+            each for each in named(ListedLetter, self.ask(Store.dead, 1_000)) if each.target == key
+        ]
         if timers or runs or dead:
             raise Violation(IN_USE, f"{key} expires with {[*timers, *runs, *dead]}")
         *earlier, _ = self.ledger.history[key]
@@ -117,7 +120,7 @@ class RetentionIsland(WorkflowIsland):
         self._keep_failed_ms = self._setting_ms("keep_failed_runs_s")
         waiting: dict[str, str] = {}  # the actor of each message
         for key in self.ledger.history:
-            inspection: Inspection = self.ask("inspect", key)
+            inspection = self.ask(Store.inspect, key)
             messages = named(ListedMessage, inspection["messages"])
             for id, message in zip(inspection["ids"], messages, strict=True):
                 if message.method == HANDLER:
@@ -127,7 +130,7 @@ class RetentionIsland(WorkflowIsland):
             self._unhandled[run.number] = ids - self._reports
         self._unhandled = {n: ids for n, ids in self._unhandled.items() if ids <= waiting.keys()}
         self._reports.update(waiting)
-        counted = self.ask("summary").get("failures", 0)
+        counted = self.ask(Store.summary).get("failures", 0)
         if not self._failures == counted == len(self._reports):
             detail = f"{self._failures} failures, {counted} counted, {len(self._reports)} messages"
             raise Violation(REPORTED, detail)
@@ -141,5 +144,5 @@ class RetentionIsland(WorkflowIsland):
 
     def _setting_ms(self, name: str) -> float:
         """A shorter time does not apply until its deployment has succeeded."""
-        keep_s: float = max(each[name] for each in self.ask("deployments", [name]))
+        keep_s = max(cast(float, each[name]) for each in self.ask(Store.deployments, [name]))
         return 1000 * keep_s - 1  # the store rounds down

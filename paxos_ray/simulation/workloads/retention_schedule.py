@@ -10,17 +10,18 @@ from __future__ import annotations
 import pickle
 from collections.abc import Callable
 from math import inf
-from typing import Any, Final
+from typing import Any, Final, cast
 
 from paxos_ray.client.response import Response
 from paxos_ray.durable.data.protocol import decode_reply
+from paxos_ray.machines.actors.calls import Store, change_of
 from paxos_ray.machines.actors.schema.answers import MailEvent
 from paxos_ray.machines.actors.schema.rows import named
 from paxos_ray.machines.actors.schema.run_rows import FAILED, RunRecord
 from paxos_ray.machines.context import Event
 from paxos_ray.machines.replies import RESULT
 from paxos_ray.machines.standard.backlog import ListedLetter
-from paxos_ray.simulation.workloads.actor_ledger import CALL, MESSAGE, QUERY, Job
+from paxos_ray.simulation.workloads.actor_ledger import CALL, GROUP, MESSAGE, QUERY, Job
 from paxos_ray.simulation.workloads.actor_processes import TICK_MS, CallerProcess
 from paxos_ray.simulation.workloads.actor_schedule import FAULTS_MS, REST_MS
 from paxos_ray.simulation.workloads.retention_ledger import RetentionIsland
@@ -74,10 +75,11 @@ class RetentionSchedule(WorkflowSchedule):
         super()._deploy(replaces, hosts)
 
     def _new_host(self, id: str, version: int) -> WorkflowHost:
-        keep_s = self._island.ask("deployment_of", version)["keep_idle_actors_s"]
+        keep_s = cast(float, self._island.ask(Store.deployment_of, version)["keep_idle_actors_s"])
         if self._ledger.happens("host of an earlier release"):
             keep_s = inf
-            self._clock.after(self._random.randint(50, 400), self._island.change, "dismiss", [id])
+            dismissal = change_of(GROUP, Store.dismiss, [id])
+            self._clock.after(self._random.randint(50, 400), self._island.apply, dismissal)
         self._settings = self._settings._replace(keep_idle_actors_s=keep_s)
         return super()._new_host(id, version)
 
@@ -117,7 +119,7 @@ class RetentionSchedule(WorkflowSchedule):
             super()._help(run)
 
     def _current(self, name: str) -> Any:
-        return self._island.ask("deployment", [name])[name]
+        return self._island.ask(Store.deployment, [name])[name]
 
     def _check_end(self) -> None:
         island = self._island
@@ -126,11 +128,11 @@ class RetentionSchedule(WorkflowSchedule):
         while True:
             self._clock.run(self._clock.now + TICK_MS)
             self._heal()
-            dead = named(ListedLetter, island.ask("dead", 1_000))
+            dead = named(ListedLetter, island.ask(Store.dead, 1_000))
             for letter in dead:
                 if letter.method == HANDLER:
-                    island.change("drop", letter.id)
-            left = set(island.ask("keys", "", None, 100)) - {letter.target for letter in dead}
+                    island.change(Store.drop, letter.id)
+            left = set(island.ask(Store.keys, "", None, 100)) - {letter.target for letter in dead}
             if not left and not any(letter.method == HANDLER for letter in dead):
                 break
             if self._clock.now > deadline_ms:

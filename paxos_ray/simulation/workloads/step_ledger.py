@@ -4,12 +4,12 @@ steps' processes, and what has really happened to these."""
 from __future__ import annotations
 
 import pickle
-from collections.abc import Callable
 from dataclasses import dataclass
-from typing import Any, Final, NamedTuple
+from typing import Final, NamedTuple
 
 from paxos_ray.durable.workflows import journal
 from paxos_ray.durable.workflows.journal import Entry
+from paxos_ray.machines.actors.calls import Store, StoreReader
 from paxos_ray.machines.actors.schema.run_rows import (
     CANCELLED,
     CONTINUED,
@@ -77,7 +77,7 @@ class DetachedHistory:
 class StepLedger:
     """`ask` reads the store."""
 
-    def __init__(self, ask: Callable[..., Any]) -> None:
+    def __init__(self, ask: StoreReader) -> None:
         self._ask = ask
         self.attempts: dict[AttemptName, DetachedHistory] = {}
         # These are by the actor's key, the run's id and the step's tag.
@@ -115,12 +115,12 @@ class StepLedger:
     def check_checkpoints(self) -> None:
         """Check that the store has the latest checkpoint of each step that can run again."""
         for step in list(self._needed):
-            stored = Checkpoint.unpack(self._ask("last_checkpoint", *step))
+            stored = Checkpoint.unpack(self._ask(Store.last_checkpoint, *step))
             if stored == self._latest[step]:
                 continue
             key, id, _ = step
             # A retry that is cancelled before it begins ends its run without a row of a host.
-            if RunRecord._make(self._ask("run", key, id, False)).state == CANCELLED:
+            if RunRecord._make(self._ask(Store.run, key, id, False)).state == CANCELLED:
                 del self._needed[step]
             else:
                 raise Violation(CHECKPOINTS, f"the store has {stored}, not {self._latest[step]}")
@@ -148,7 +148,7 @@ class StepLedger:
             return True
         view = self._view(name)
         is_revived = attempt.is_given_up and view is not None and view.record.state != LOST
-        stored = Checkpoint.unpack(self._ask("last_checkpoint", *name[:3]))
+        stored = Checkpoint.unpack(self._ask(Store.last_checkpoint, *name[:3]))
         if is_revived or (stored.number and stored != self._latest.get(name[:3])):
             raise Violation(FENCED, f"the store takes the report {number} of {name}: {attempt}")
         return False
@@ -206,4 +206,4 @@ class StepLedger:
         self._needed[step] = None
 
     def _view(self, name: AttemptName) -> AttemptView | None:
-        return AttemptView.parse(self._ask("attempt", tuple(name)))
+        return AttemptView.parse(self._ask(Store.attempt, tuple(name)))

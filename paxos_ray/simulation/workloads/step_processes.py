@@ -18,6 +18,7 @@ from paxos_ray.durable.runtime.attempt_watch import name_of
 from paxos_ray.durable.runtime.step_processes import ProcessSweeper, StepJob
 from paxos_ray.durable.workflows.journal import Entry
 from paxos_ray.durable.workflows.steps import Attempt, Step
+from paxos_ray.machines.actors.calls import Store
 from paxos_ray.machines.actors.schema.step_rows import AttemptName, AttemptView
 from paxos_ray.machines.level import LEVEL
 from paxos_ray.simulation.workloads.actor_island import Process
@@ -111,10 +112,10 @@ class StepActor(Process):
         await sleep(self, island.delay())
         if island.ledger.happens("process waits for resources"):
             await sleep(self, island.random.choice((50, 300)))
-            if self._ray.has(self) and island.ask("attempt", tuple(name)) is None:
+            if self._ray.has(self) and island.ask(Store.attempt, tuple(name)) is None:
                 return  # they never come, so somebody has to kill it
         self.has_resources = True
-        answer = await ask(self, claim(GROUP, name, self.name, "node", 0), False)
+        answer = await ask(self, claim(GROUP, name, self.name, "node", 0))
         if is_claimed_by(self.name, AttemptView.parse(answer)):
             drive(self._call())
             await self._send_reports()
@@ -139,7 +140,7 @@ class StepActor(Process):
                 raise Violation(OUTCOMES, f"the process of {self.job.name} outlasts its outcome")
             if not reports.entries:
                 await self._has_entries.wait(self)
-            answer = await ask(self, *reports.next(LEVEL))
+            answer = await ask(self, reports.next(LEVEL))
             reports.answer(answer, WALL_OFFSET_MS + self.clock.now)
 
 
@@ -269,7 +270,7 @@ async def supervise(ray: SimulatedRay) -> None:
     offset_ms = WALL_OFFSET_MS + island.random.choice((0, 1_000))
     while True:
         await sleep(supervisor, _SWEEP_INTERVAL_MS)
-        groups = {GROUP: island.ask("summary")}
+        groups = {GROUP: island.ask(Store.summary)}
         now_ms = offset_ms + island.clock.now
         if sweeper.is_due(groups, now_ms):
             await sweeper.sweep(groups, now_ms)

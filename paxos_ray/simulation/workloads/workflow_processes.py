@@ -27,10 +27,11 @@ from paxos_ray.durable.workflows import journal
 from paxos_ray.durable.workflows.execution import Misfit
 from paxos_ray.durable.workflows.journal import OUTPUT, RESULT, RETRY, Entry
 from paxos_ray.durable.workflows.steps import Attempt, error_entry
-from paxos_ray.machines.actors.schema.attribute_rows import with_attributes
+from paxos_ray.machines.actors.calls import Store, change_of
 from paxos_ray.machines.actors.schema.item_rows import ItemsPage, PageRequest
 from paxos_ray.machines.actors.schema.run_rows import COMPLETED, FAILED, PAUSED
 from paxos_ray.machines.actors.schema.step_rows import AttemptRecord
+from paxos_ray.machines.actors.starts import Start
 from paxos_ray.machines.errors import InvalidArguments, UnknownObject
 from paxos_ray.machines.level import LEVEL
 from paxos_ray.machines.pickling.exceptions import raised_here
@@ -262,7 +263,8 @@ class WorkflowHost(HostProcess):
         def earlier_runner(version: int) -> _Runner:
             island.ledger.counts["earlier code is loaded"] += 1
             with suppress(UnknownObject):  # only a host that has lost the run's slot finds none
-                return runner_of(island.ask("deployment_of", version)["version"])
+                island.ask(Store.deployment_of, version)
+                return runner_of(version)
             raise Misfit(f"version {version} is gone")
 
         runner = runner_of(version)
@@ -321,7 +323,7 @@ class WorkflowHost(HostProcess):
         for run in island.runs() if island.ledger.happens("handler retries") else ():
             if run.key == turn.actor.key and run.state == FAILED:
                 arguments = run.key, run.id, pickle.dumps(((), {}), 5)
-                retries.append(Outgoing((GROUP, "actors.retry_if_failed", arguments), 0, 0))
+                retries.append(Outgoing(change_of(GROUP, Store.retry_if_failed, *arguments), 0, 0))
         outcome = Outcome(NO_RESULT, messages=retries)
         self.after(island.random.choice((0, 20, 200)), self.host.turns.finish, turn, outcome)
 
@@ -470,12 +472,10 @@ class WorkflowCaller(CallerProcess):
         match way:
             case "start" | "start with a used id":
                 id = f"run {job.id}" if way == "start" else "used"
-                arguments = key, id, WORKFLOW, job.payload, b"", False
-                call.operation = GROUP, "actors.start_run", arguments
-                if attributes:
-                    call.operation = with_attributes(attributes, key, id, call.operation)
+                start = Start(GROUP, key, id, WORKFLOW, job.payload, attributes=attributes or None)
+                call.operation = start.change(is_committed=False)
             case "send":
-                call.operation = job.operation("actors.post", 0)
+                call.operation = job.operation(Store.post, 0)
                 ledger.posted.append(job)
             case "call with a key":
                 call.keyed = Keyed(f"run of {key}", KEY_TTL_MS, b"same")

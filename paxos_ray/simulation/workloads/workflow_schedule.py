@@ -12,6 +12,7 @@ from typing import Final
 
 from paxos_ray.durable.data.deployment_fields import HostSettings
 from paxos_ray.durable.data.protocol import DELETE
+from paxos_ray.machines.actors.calls import Store
 from paxos_ray.machines.actors.schema.item_rows import ITEM_BYTES
 from paxos_ray.machines.actors.schema.rows import StoredState
 from paxos_ray.machines.actors.schema.run_rows import (
@@ -184,8 +185,10 @@ class WorkflowSchedule(ActorSchedule):
 
     def _give(self, order: str, run: RunRecord) -> None:
         with suppress(WrongRunState, TooManyMessages, UnknownRun):
-            if order in ("retry_run", "delete_run"):
-                self._island.change(order, run.key, run.id)
+            if order == "retry_run":
+                self._island.change(Store.retry_run, run.key, run.id)
+            elif order == "delete_run":
+                self._island.change(Store.delete_run, run.key, run.id)
             else:
                 self._island.notify(run, order)
             self._ledger.counts[order] += 1
@@ -200,7 +203,7 @@ class WorkflowSchedule(ActorSchedule):
             return f"a run does not end: {runs[-1]}"
         if any(host.alive and host.has_runs for host in self._workflow_hosts):
             return "a host keeps a part of a run that has ended"
-        if self._ray.has_processes or (self._ray.created and self._island.ask("attempts", [])):
+        if self._ray.has_processes or (self._ray.created and self._island.ask(Store.attempts, [])):
             return "a process of a detached step is left, or its record"
         return super()._unfinished()
 
@@ -208,7 +211,7 @@ class WorkflowSchedule(ActorSchedule):
         """Do what a run needs. One that was paused by new code must go on without a retry."""
         island = self._island
         if run.state in (FAILED, PAUSED):
-            if island.ask("deployment", ["class"])["version"] == self._misfit:
+            if island.ask(Store.deployment, ["class"])["version"] == self._misfit:
                 self._inject("new version")
             elif run.state == FAILED or run.note not in self._ledger.misfits:
                 self._give("retry_run", run)
@@ -222,11 +225,11 @@ class WorkflowSchedule(ActorSchedule):
         for run in island.runs():
             island.check_signals(run)
             self._give("delete_run", run)
-        summary = island.ask("summary")
+        summary = island.ask(Store.summary)
         size = summary["bytes"] + ITEM_BYTES * summary["dead"]
         for key in self._keys:
             for actor in map(
-                StoredState._make, filter(None, island.ask("fetch", [("state", key)]))
+                StoredState._make, filter(None, island.ask(Store.fetch, [("state", key)]))
             ):
                 size += ITEM_BYTES + len(key) + len(actor.state) + len(actor.timers)
         if summary["size"] != size:

@@ -8,13 +8,14 @@ import time
 from collections.abc import Callable, Container, Mapping
 from contextlib import suppress
 from functools import partial
-from typing import TYPE_CHECKING, Any
+from typing import TYPE_CHECKING, Any, TypeVar
 
 from paxos_ray.client.client import Client
 from paxos_ray.client.event_loop import in_thread, shared_loop
 from paxos_ray.client.interfaces import ProcessEnded
 from paxos_ray.durable.runtime.step_processes import ProcessSweeper
 from paxos_ray.durable.workflows.processes import Process
+from paxos_ray.machines.actors.calls import Query, Store, change_of, query_of
 from paxos_ray.machines.actors.schema.answers import HostView, Summary, hosts_in
 from paxos_ray.machines.actors.schema.run_rows import ENDED, RunRecord
 from paxos_ray.machines.actors.schema.step_rows import Callee
@@ -27,6 +28,8 @@ from paxos_ray.testing.local.plan import Plan
 from paxos_ray.testing.local.processes import LocalProcesses
 from paxos_ray.testing.local.server import CITIZEN, LocalServer
 from paxos_ray.wire.errors import PaxosError, TimedOut
+
+T = TypeVar("T")
 
 if TYPE_CHECKING:
     from paxos_ray.durable.data.protocol import Done
@@ -173,7 +176,7 @@ class LocalHosts:
 
     def _has_ended(self, run: Callee) -> bool:
         try:
-            fields = self._server.query(run.group, "actors.run", run.key, run.run_id, False)
+            fields = self._read(query_of(run.group, Store.run, run.key, run.run_id, False))
         except (UnknownRun, UnknownObject):
             return True
         return RunRecord._make(fields).state in ENDED
@@ -190,8 +193,13 @@ class LocalHosts:
         """Whether a step waits for a run that is about to begin beyond `max_runs`."""
         limited = {name for name, group in self._groups().items() if "max_runs" in group}
         services = [each for each in self._services.copy().values() if each.name in limited]
-        query = self._server.query
-        return any(query(each.name, "actors.held_runs", each.awaited_keys()) for each in services)
+        queries = (query_of(each.name, Store.held_runs, each.awaited_keys()) for each in services)
+        return any(map(self._read, queries))
+
+    def _read(self, query: Query[T]) -> T:
+        group, method, arguments = query
+        answer: T = self._server.query(group, method, *arguments)
+        return answer
 
     def _steps_if_idle(self) -> list[Attempt] | None:
         """The steps under way, or None if a host has anything else to do."""
@@ -203,7 +211,7 @@ class LocalHosts:
             if not group["settled"] and not (group["error"] and not hosts[0].node):
                 return None
             for id in [host.id for host in hosts if host.node]:
-                (view,) = self._server.query(name, "actors.fetch", [("view", id)])
+                (view,) = self._read(query_of(name, Store.fetch, [("view", id)]))
                 service = self._services.get(id)
                 if view is None or service is None:
                     return None
@@ -237,7 +245,7 @@ class LocalHosts:
             for name, group in groups.items():
                 for id in set(group.get("departed", ())).difference(self._services):
                     with suppress(PaxosError):  # the actors were retired
-                        await ask_island(client, (name, "actors.free_permits", (id,)))
+                        await ask_island(client, change_of(name, Store.free_permits, id))
             for id in [id for id in wanted if id not in self._tasks]:
                 self._tasks[id] = spawn(self._serve(client, wanted[id], id))
             await asyncio.sleep(_POLL_INTERVAL_S)
@@ -280,7 +288,7 @@ class LocalHosts:
                 self._services.pop(id, None)
                 for done in [done for done, host in self._unanswered.items() if host == id]:
                     self._respond(done, None, ProcessEnded("the host has ended"))
-            await ask_island(client, (name, "actors.remove", (id, error)))
+            await ask_island(client, change_of(name, Store.remove, id, error))
 
 
 def _runs(attempt: Attempt) -> bool:

@@ -62,7 +62,7 @@ def test_hosts_on_a_draining_node_are_dismissed_once() -> None:
     group = {"hosts": [("h-1", 1, "a", 1, 64), ("h-2", 1, "b", 2, 64)]}
     for summary in (group, {**group, "dismissed": ["h-2"]}):
         asyncio.run(supervisor._dismiss_misplaced({"carts": summary}))
-    ask.assert_called_once_with(("carts", "actors.dismiss", (["h-2"],)), level=11)
+    ask.assert_called_once_with(("carts", "actors.dismiss", (["h-2"],)))
 
 
 def test_a_move_to_a_better_node_is_repeated_only_if_it_has_helped() -> None:

@@ -9,6 +9,7 @@ from paxos_ray import Limit, context, query, step, workflow
 from paxos_ray.durable.host import permits
 from paxos_ray.durable.runtime import awaited_runs
 from paxos_ray.durable.workflows import steps
+from paxos_ray.machines.actors.calls import is_change
 from paxos_ray.machines.actors.schema.rows import Commit, SentRow
 from paxos_ray.machines.actors.store import ActorStore
 from paxos_ray.machines.operations import sends_to_code
@@ -110,10 +111,10 @@ def test_many_awaited_runs_are_admitted_in_small_entries(monkeypatch):
     keys = list(map(str, range(5_000)))
     admitted = []
 
-    async def ask(operation, is_query):
+    async def ask(operation):
         _, _, (asked,) = operation
         assert len(asked) <= 500
-        if not is_query:
+        if is_change(operation):
             admitted.extend(asked)
         return asked
 
@@ -124,9 +125,9 @@ def test_many_awaited_runs_are_admitted_in_small_entries(monkeypatch):
 def test_a_wait_that_has_ended_meanwhile_admits_no_later_run_of_its_actor():
     awaited, admitted = ["ended", "open"], []
 
-    async def ask(operation, is_query):
+    async def ask(operation):
         _, _, (asked,) = operation
-        if not is_query:
+        if is_change(operation):
             admitted.extend(asked)
         elif asked:
             awaited.remove("ended")

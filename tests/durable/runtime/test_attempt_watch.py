@@ -5,6 +5,7 @@ from types import SimpleNamespace
 
 from paxos_ray.durable.runtime.attempt_watch import MAX_WAITS_PER_READ, AttemptWatch
 from paxos_ray.durable.workflows.steps import Attempt, Step, StepOptions, Target
+from paxos_ray.machines.actors.calls import is_change
 from paxos_ray.machines.actors.schema.step_rows import (
     ASKED,
     CLAIMED,
@@ -32,11 +33,11 @@ class World:
         watch = AttemptWatch("jobs", self.attempt, self.ask, self, self.kill, self.observe)
         return asyncio.run(watch.outcome())
 
-    async def ask(self, operation, is_query):
+    async def ask(self, operation):
         _, method, arguments = operation
         if method == "actors.give_up_attempt" and arguments[1] == self.record.state:
             self.record = self.record._replace(state=LOST, outcome=arguments[2])
-        self.reads += is_query
+        self.reads += not is_change(operation)
         return self.record and AttemptView(self.record, 0, [], False).plain()
 
     def observe(self, record):

@@ -4,6 +4,7 @@ import asyncio
 from types import SimpleNamespace
 
 from paxos_ray.durable.runtime.step_processes import IDLE_SWEEP_MS, ProcessSweeper
+from paxos_ray.machines.actors.calls import is_change
 from paxos_ray.machines.actors.schema.step_rows import CLAIMED, AttemptName, AttemptRecord
 
 
@@ -32,8 +33,8 @@ def test_a_record_stays_until_a_process_that_is_newer_than_the_listing_is_gone()
     name = AttemptName("a", "run", "tag", 1)
     left_when_forgotten = []
 
-    async def ask(operation, is_query):
-        if is_query:
+    async def ask(operation):
+        if not is_change(operation):
             processes.add(name.process)
             return [(name, AttemptRecord("step", "", 0, 0, CLAIMED, stop_ms=1))]
         return left_when_forgotten.append(len(processes))

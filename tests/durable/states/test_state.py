@@ -20,7 +20,8 @@ import pytest
 
 import paxos_ray
 from paxos_ray import query, testing, transient
-from paxos_ray.machines.level import LEVEL, Feature
+from paxos_ray.machines.actors.calls import Store
+from paxos_ray.machines.level import LEVEL
 from paxos_ray.testing import LocalIsland
 from tests.durable import outside
 
@@ -113,7 +114,7 @@ def test_a_call_that_changes_a_shared_value_is_reported(
 def test_an_island_of_an_earlier_level_gets_no_alarm(
     island: LocalIsland, caplog: Log, monkeypatch: pytest.MonkeyPatch
 ) -> None:
-    monkeypatch.setattr(Feature, "HOST_ALARMS", LEVEL + 1)
+    monkeypatch.setattr(Store.changes["note_alarm"], "since", LEVEL + 1)
     carts = island.actors("carts", Cart)
     carts["ann"].add()
     assert "a call has changed" in caplog.text

@@ -15,6 +15,7 @@ from paxos_ray import check_runs, testing
 from paxos_ray.durable.runtime import earlier_code
 from paxos_ray.durable.status import alarms_of
 from paxos_ray.machines import Replica
+from paxos_ray.machines.actors.calls import Store
 from tests.durable import outside
 from tests.durable.runs import attempts, ignores_unheard_errors, reaches
 from tests.support.soon import SOON_S, until
@@ -106,7 +107,7 @@ def version_of(run):
 
 
 def alarm_of(chats):
-    ((_, line),) = alarms_of("shop", "chats", chats._read("summary"), share=1)
+    ((_, line),) = alarms_of("shop", "chats", chats._ask(Store.summary), share=1)
     return line
 
 

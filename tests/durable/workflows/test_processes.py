@@ -17,6 +17,7 @@ from paxos_ray.durable.workflows import journal
 from paxos_ray.durable.workflows.processes import Process
 from paxos_ray.durable.workflows.reports import read_entries
 from paxos_ray.island.run_logs import log_sources
+from paxos_ray.machines.actors.calls import Store
 from paxos_ray.machines.actors.schema.keys import encode_key
 from paxos_ray.machines.actors.schema.run_rows import RunRecord
 from paxos_ray.machines.actors.schema.step_rows import AttemptRecord
@@ -74,9 +75,9 @@ def pids(run):
 
 
 def entries_of(run):
-    ask = partial(Blocking(run._client).ask, run.group)
+    ask = Blocking(run._client).reader(run.group)
     entries = []
-    record = RunRecord._make(finish(ask("run", encode_key(run.key), run.id, False)))
+    record = RunRecord._make(finish(ask(Store.run, encode_key(run.key), run.id, False)))
     finish(read_entries(ask, record, entries.append))
     return entries
 

@@ -8,7 +8,6 @@ from typing import Any, Final, NamedTuple
 
 from paxos_ray.core.errors import InvalidArgument
 from paxos_ray.machines.actors.schema.item_rows import are_pairs
-from paxos_ray.machines.operations import Operation
 from paxos_ray.machines.values.argument_kinds import ArgumentKind
 from paxos_ray.machines.values.checks import integer, native
 
@@ -111,18 +110,3 @@ def _are_given(fields: Any) -> bool:
 
 
 GIVEN_ATTRIBUTES: Final = ArgumentKind("a tenant, a priority and tags", _are_given)
-
-
-def with_attributes(given: tuple[Any, ...], key: str, id: str, start: Operation) -> Operation:
-    """The start of the run `id` of the actor `key`, with these plain `GivenAttributes`."""
-    group, method, arguments = start
-    return group, WITH_ATTRIBUTES, (given, key, id, method, arguments)
-
-
-def without_attributes(operation: Operation) -> Operation:
-    """The inverse of `with_attributes`. Other operations stay as they are."""
-    group, method, arguments = operation
-    if method != WITH_ATTRIBUTES:
-        return operation
-    *_, method, arguments = arguments
-    return group, method, arguments

@@ -4,7 +4,6 @@ from __future__ import annotations
 
 from typing import Final, NamedTuple
 
-from paxos_ray.machines.operations import Operation
 from paxos_ray.machines.values.argument_kinds import ArgumentKind, rows_of
 from paxos_ray.machines.values.paged_snapshot import Fields
 
@@ -91,29 +90,6 @@ class Parent(NamedTuple):
 
 _PARENTS = rows_of(Parent)
 PARENT: Final = ArgumentKind("a run", lambda value: _PARENTS.fits([value]))
-
-
-def for_parent(
-    parent: Parent | None, operation: Operation, in_its_place: bool = False
-) -> Operation:
-    """The start of a run, or a message to an actor, as this parent makes it, if there is one."""
-    if parent is None:
-        return operation
-    group, method, arguments = operation
-    return (
-        group,
-        IN_PARENTS_PLACE if in_its_place else FOR_PARENT,
-        (tuple(parent), method, arguments),
-    )
-
-
-def without_parent(operation: Operation) -> Operation:
-    """The inverse of `for_parent`."""
-    group, method, arguments = operation
-    if method not in (FOR_PARENT, IN_PARENTS_PLACE):
-        return operation
-    _, method, arguments = arguments
-    return group, method, arguments
 
 
 class FamilyPage(NamedTuple):
