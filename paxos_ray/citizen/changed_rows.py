@@ -19,6 +19,10 @@ SHARE_OF_CACHE = 0.25
 """Rows are written when their changes reach this share of `Limits.cache_bytes`. Smaller tables do
 not move to the file at all: writing them whole costs no more, and no call has to read the file."""
 
+MAX_REPLAY_S = 2.0
+"""Rows are also written when the entries since the last checkpoint have taken this much processor
+time, which a restart would take again."""
+
 MIN_WAIT_BYTES = 8 << 20
 """No entry waits for fewer changes, however small the cache is."""
 
@@ -43,6 +47,8 @@ class ChangedRows:
         """The size of the tables, while their first checkpoint is being written."""
         self.steps = 0
         """The number of steps that the checkpoint which is being written has taken."""
+        self.replay_s = 0.0
+        """The processor time of the entries that were applied since the last checkpoint began."""
         self._frozen_weight: int | None = None  # of the log, while rows are being written
         self._largest_bytes = 0  # of the tables, since the last checkpoint began
         self._check_at = 0.0
@@ -73,7 +79,9 @@ class ChangedRows:
     def are_due(self, replica: Replica) -> bool:
         """Whether the changes of tables in a file should be written."""
         due_bytes = max(self.limit_bytes, self._disk.due_weight)
-        is_due = self._disk.is_due or self._disk.log_weight + _changed_bytes(replica) > due_bytes
+        size = self._disk.log_weight + _changed_bytes(replica)
+        is_due = self._disk.is_due or size > due_bytes
+        is_due |= self.replay_s > MAX_REPLAY_S and size > self._disk.due_weight
         now = time.monotonic()
         # A large removal is a small change, but until it is written, copies get the removed rows.
         if now >= self._check_at:
@@ -96,6 +104,7 @@ class ChangedRows:
         self._frozen_weight = self._disk.log_weight
         self._largest_bytes = replica.table_bytes
         self.steps = 0
+        self.replay_s = 0.0
         self.moving_bytes = 0 if replica.is_in_file else replica.table_bytes
 
     def end(self) -> None:

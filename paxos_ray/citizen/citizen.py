@@ -340,10 +340,11 @@ class Citizen:
         if not outcomes and top is self._applied_top:
             return
         reads = self._calls.on_decided(outcomes)
+        began_s = 0.0 if persistence is None else time.thread_time()
         self._apply_up_to(top)
         if persistence is not None:
             persistence.report_stored(self._now)
-            persistence.rows_if_due()
+            persistence.rows_if_due(time.thread_time() - began_s)
         self.replica_queries.applied()
         for owner, call in reads:
             self._calls.results[owner].append(self._leader_reads.read(call, owner))

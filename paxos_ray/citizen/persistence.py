@@ -5,6 +5,7 @@ from __future__ import annotations
 
 import logging
 import threading
+import time
 from collections.abc import Callable, Iterator, Sequence
 from contextlib import suppress
 from itertools import chain
@@ -144,7 +145,10 @@ class Persistence:
         except (ClassNeeded, InvalidSnapshot) as error:
             raise StorageError(file.path, explain_unusable_state(error)) from None
         lenient = self._state.identity.accepts_loss and not was_restarted()
-        return size, replay_log(file.path, applied_log, entries(), self.record, lenient)
+        began_s = time.thread_time()
+        replayed = replay_log(file.path, applied_log, entries(), self.record, lenient)
+        self._changed_rows.replay_s = time.thread_time() - began_s
+        return size, replayed
 
     def _read_checkpoint(self) -> tuple[int, Sequence[Entry]]:
         """Restore the state in the checkpoint. Returns its size in bytes, and the entries that the
@@ -254,8 +258,10 @@ class Persistence:
                 log.warning("the checkpoint is postponed: %s", error)
                 self._is_checkpointing = False
 
-    def rows_if_due(self) -> None:
-        """As `checkpoint_if_due`, for the changes of a state file. A follower has few ticks."""
+    def rows_if_due(self, applied_s: float = 0.0) -> None:
+        """As `checkpoint_if_due`, for the changes of a state file. A follower has few ticks.
+        `applied_s` is the processor time of the entries that were applied since the last call."""
+        self._changed_rows.replay_s += applied_s
         # Before a coordinator calls, a checkpoint would make an unfinished restore look complete.
         if self._state.applied_log.replica.is_in_file and self._state.has_coordinator:
             self.checkpoint_if_due()

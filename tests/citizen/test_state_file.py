@@ -285,6 +285,21 @@ def test_a_checkpoint_is_due_after_much_was_removed(monkeypatch: pytest.MonkeyPa
     assert not changes.are_due(replica)
 
 
+def test_a_checkpoint_is_due_by_the_time_of_its_replay(
+    founder: Founder, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    assert founder.save()
+    changes = founder.persistence._changed_rows
+    changes.limit_bytes = 1 << 30
+    monkeypatch.setattr(changed_rows, "MAX_REPLAY_S", 0.0)
+    founder.add_keys(1)
+    assert not changes.are_due(founder.replica), "the head outweighs these changes"
+    founder.add_keys(300)
+    assert changes.are_due(founder.replica)
+    changes.begin(founder.replica)
+    assert not changes.are_due(founder.replica)
+
+
 def test_a_checkpoint_of_many_steps_has_bounded_room_for_further_changes() -> None:
     disk = SimpleNamespace(log_weight=0, due_weight=0)
     replica = SimpleNamespace(is_in_file=True, stored=None, table_bytes=0)
