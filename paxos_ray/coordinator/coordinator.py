@@ -303,6 +303,7 @@ class Coordinator:
         from paxos_ray.coordinator.maintenance.lost_files import delete_lost_files
         from paxos_ray.coordinator.membership.leader_placement import keep_leader_near
 
+        await self._relay.await_launcher()
         await self._relay.begin()
         router = self._router
 

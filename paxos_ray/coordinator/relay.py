@@ -5,6 +5,7 @@ from __future__ import annotations
 import asyncio
 import logging
 import os
+from contextlib import suppress
 from typing import Any
 
 from ray.exceptions import RayError
@@ -17,11 +18,12 @@ from paxos_ray.coordinator.relaying.router import Router
 from paxos_ray.machines import encode_open
 from paxos_ray.retry import spawn
 from paxos_ray.serving.applied_log import end_process
-from paxos_ray.transport.ray_calls import as_remote, create_named, normal_priority
+from paxos_ray.transport.ray_calls import as_remote, create_named, find_named, normal_priority
+from paxos_ray.transport.worker_process import was_restarted
 from paxos_ray.wire import messages
 from paxos_ray.wire.codec import reply_version, seal, unseal
 from paxos_ray.wire.messages import ClientAnswer, SessionOpened
-from paxos_ray.wire.settings import COORDINATOR, Settings, TargetSize, namespace
+from paxos_ray.wire.settings import COORDINATOR, RECOVERY, Settings, TargetSize, namespace
 
 log = logging.getLogger("paxos_ray")
 
@@ -29,6 +31,8 @@ INTRODUCTION_WAIT_S = 0.25
 """How long to collect introductions before the citizen with the latest government is asked."""
 
 RETRY_DELAY_S = 1.0
+
+_MARKER_POLL_INTERVAL_S = 0.05
 
 LEAVE_TIMEOUT_S = 5.0
 """A relay that was told to leave, and is not restarted within this time, ends by itself."""
@@ -74,6 +78,15 @@ class Relay:
         """The process id, once this relay is ready."""
         await self.ready.wait()
         return os.getpid()
+
+    async def await_launcher(self) -> None:
+        """Wait until the launcher of a stored island has checked all citizens, and has ended its
+        marker. A launch that fails must not add to their logs."""
+        while self.router.settings.storage is not None and not was_restarted():
+            with suppress(RayError, OSError, RuntimeError):  # Ray's control service is away
+                if await asyncio.to_thread(find_named, RECOVERY, self.router.island) is None:
+                    return
+            await asyncio.sleep(_MARKER_POLL_INTERVAL_S)
 
     async def begin(self, known: tuple[tuple[str, Any], ...] = ()) -> None:
         """Call `recover`. If that fails, end this process, so that Ray starts another."""

@@ -13,6 +13,8 @@ from datetime import datetime
 from functools import partial
 from typing import Any
 
+import ray
+
 from paxos_ray.client.client import Client
 from paxos_ray.client.progress import display
 from paxos_ray.coordinator.coordinator import create
@@ -31,6 +33,7 @@ from paxos_ray.island.progress import summary
 from paxos_ray.island.recovery import first_identity, launch_first, marker
 from paxos_ray.island.restart import (
     await_files,
+    await_names_released,
     for_next_launch,
     is_left_by_crash,
     killed_on_error,
@@ -186,12 +189,26 @@ class Launcher:
         return self._await_target(client, new=True)
 
     def _restart(self, stored: RestartPlan, credentials: Credentials) -> Client:
-        """Start the processes of a stored island."""
+        """Start the processes of a stored island, all at once. The coordinator does nothing until
+        the marker has ended."""
         settings, target = for_next_launch(self.settings, stored), self.target
-        with started(self.name, stored, settings, target, credentials, self.deadline):
-            place = nodes.first_node(self.name, settings)
-            create(self.name, stored.republic, settings, target, place, credentials)
-            return connect(self.name, credentials)
+        name = self.name
+
+        def kill(coordinator: Any) -> None:
+            with contextlib.suppress(Exception):  # Ray may have been shut down
+                ray.kill(coordinator)
+                await_names_released(name, {COORDINATOR})
+
+        def start_coordinator() -> None:
+            place = nodes.first_node(name, settings)
+            coordinator = create(name, stored.republic, settings, target, place, credentials)
+            on_error.callback(kill, coordinator)
+
+        arguments = name, stored, settings, target, credentials, self.deadline
+        with contextlib.ExitStack() as on_error, started(*arguments, meanwhile=start_coordinator):
+            client = connect(name, credentials)
+            on_error.pop_all()
+            return client
 
     def restore(self, source: str, moment: datetime | Position | None) -> Island:
         """Start the first citizen with the state in a backup, or in an archive at some moment, and

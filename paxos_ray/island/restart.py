@@ -7,7 +7,7 @@ import contextlib
 import logging
 import time
 import uuid
-from collections.abc import Iterator, Sequence, Set
+from collections.abc import Callable, Iterator, Sequence, Set
 from dataclasses import replace
 from pathlib import Path
 
@@ -169,11 +169,13 @@ def started(
     deadline: Deadline,
     keep_running: bool = True,
     recovering: bool = False,
+    meanwhile: Callable[[], object] = bool,
 ) -> Iterator[None]:
     """A context in which the citizens of the `plan` run. At its end they are killed, which loses
     nothing, unless `keep_running` is set and there was no error. A citizen whose file turns out to
     be damaged counts as missing. If `recovering`, no majority is needed, and replayed calls may
     have other outcomes than before. The `deadline` is postponed by the time to read the files.
+    `meanwhile` is called while their processes start.
 
     Raises `TimedOut`, `StorageError`, `MissingFiles`."""
     deadline.postpone(sum(file.size for file in plan.returning) / READ_BYTES_PER_S)
@@ -183,6 +185,7 @@ def started(
             start_again(name, file, settings, target, credentials, recovering)
             for file in plan.returning
         )
+        meanwhile()
         pairs = zip(plan.returning, members, strict=True)
         files = [_await_start(name, file, member, deadline) for file, member in pairs]
         remaining = plan_restart(name, [*files, *plan.unusable])
