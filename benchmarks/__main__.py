@@ -65,7 +65,8 @@ def disk(
     `bytes` compares `--gb` of runs and collections with a tenth of that, and then clears a
     collection of `--items`. `runs` compares `--runs` small ended runs with a tenth of them.
     `overwrite` overwrites a tenth of `--gb` five times. `release` compares the rates of a small
-    state with those of 0.12.0, in `--pairs`, and needs a clone with its history.
+    state with those of 0.12.0, in `--pairs`, and needs a clone with its history. `join` measures
+    only a join with `--runs`, which `runs` does, too.
 
     `--cache-bytes` is that of `Limits`: a small one puts a small state on disk."""
     from benchmarks.disk.parts import Benchmark, Options, Refused

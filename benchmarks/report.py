@@ -177,6 +177,7 @@ TARGETS = {
         Target("disk.cold_over_warm_call", "actor on disk ÷ in its host, p50", "×", 2.5, True),
         Target("disk.checkpoint_wait", "longest wait in checkpoints ÷ without", "×", 3, True),
         Target("disk.clear_wait", "the same in clear() of many items", "×", 3, True),
+        Target("disk.join_over_copy", "a join of small runs ÷ copying the files", "×", 6, True),
         Target("disk.overwritten_files", "files ÷ state, overwritten 5 times", "×", 1.7, True),
         *(
             Target(f"disk.{where}.{kind}_over_0.12.0", f"{kind} ÷ 0.12.0, rates", "×", bound, False)

@@ -27,7 +27,7 @@ from benchmarks.releases.compare import add_rates
 from benchmarks.report import Report
 from benchmarks.size.memory import Memory
 
-PARTS = ("bytes", "runs", "overwrite", "release")
+PARTS = ("bytes", "runs", "overwrite", "release", "join")
 KILLS = 3
 COLD_CALLS = 300
 OVERWRITES = 5
@@ -65,6 +65,7 @@ class Options:
         states = {
             "bytes": self.state_bytes,
             "runs": self.runs * _SMALL_RUN_BYTES,
+            "join": self.runs * _SMALL_RUN_BYTES,
             "overwrite": self.state_bytes // 10,
         }
         largest = max(states.get(part, 0) for part in self.parts)
@@ -89,7 +90,7 @@ class Benchmark:
         """Run the chosen parts, each on a new local Ray. Raises `Refused`."""
         self._options.check()
         warnings.simplefilter("ignore", paxos_ray.SharedDisk)
-        parts = (self._bytes, self._runs, self._overwrite, self._release)
+        parts = (self._bytes, self._runs, self._overwrite, self._release, self._join)
         for name in self._options.parts:
             parts[PARTS.index(name)]()
 
@@ -115,6 +116,16 @@ class Benchmark:
     def _runs(self) -> None:
         with self._subject() as subject:
             self._compare(subject, "runs", [], self._options.runs, 1, SMALL_RESULT_BYTES)
+
+    def _join(self) -> None:
+        with self._subject() as subject:
+            self._fill(subject, "join", [], self._options.runs, 1, SMALL_RESULT_BYTES)
+            with self._part(f"a join, with {self._options.runs:,} small runs"):
+                self.report.details["disk.join_mb"] = subject.sizes_mb()
+                times_s = {"copy": subject.copy_s()}
+                subject.drop_cache()
+                times_s["join"] = seconds(partial(subject.scale, CITIZENS + 1))
+                self._add_ratio("join_over_copy", "s", times_s, "join", "copy")
 
     def _overwrite(self) -> None:
         """Only collections, since a run cannot be overwritten."""

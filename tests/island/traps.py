@@ -22,7 +22,7 @@ from paxos_ray.citizen.persistence import Persistence
 from paxos_ray.citizen.snapshots.installer import SnapshotInstaller
 from paxos_ray.citizen.snapshots.transfer import SnapshotTransfer
 from paxos_ray.citizen.state_file import OwnStateFile
-from paxos_ray.storage import disk, state_copy, state_file
+from paxos_ray.storage import disk, page_copy, page_source, state_copy, state_file
 from tests.support.soon import until
 
 FOLDER = "TRAPS_FOLDER"
@@ -32,7 +32,7 @@ _WRITING = "after the head", "amid the rows", "before the adoption"
 POINTS = {
     "conversion": _WRITING,
     "checkpoint": _WRITING,
-    "receiver": (*_WRITING, "between parts", "after the index"),
+    "receiver": (*_WRITING, "between parts", "after the index", "after the check"),
     "donor": ("between parts",),
 }
 """The points of each kind of work."""
@@ -81,6 +81,9 @@ def patch_workers() -> None:
         (state_file, "FIRST_COMMIT_BYTES"),
     ]:
         patch.object(module, name, _SMALL_BYTES).start()
+    patch.object(page_source, "PAGES_PER_PART", _SMALL_BYTES // page_source.PAGE_BYTES).start()
+    # Half of the donors send rows instead of pages.
+    patch.object(page_copy, "MIN_USED_SHARE", Random().choice([0, 2])).start()
     errors = logging.FileHandler(Path(os.environ[FOLDER], "errors"), delay=True)
     errors.setLevel(logging.CRITICAL)
     errors.addFilter(lambda record: not _is_of_removed_citizen(record.getMessage()))
@@ -101,6 +104,9 @@ def patch_workers() -> None:
     _add_point(OwnStateFile, "set_label", "before the adoption")
     _add_point(OwnStateFile, "write_part", "between parts")
     _add_point(OwnStateFile, "read_part", "between parts")
+    _add_point(OwnStateFile, "read_pages", "between parts")
+    _add_point(page_copy.PageDraft, "write", "between parts")
+    _add_point(state_file.SqliteTransaction, "become_copy", "after the check")
 
 
 def _is_of_removed_citizen(message: str) -> bool:

@@ -9,6 +9,7 @@ from typing import Any
 from paxos_ray.citizen.maintenance import new_replica
 from paxos_ray.citizen.persistence import Persistence
 from paxos_ray.citizen.snapshots.installer import SnapshotInstaller
+from paxos_ray.citizen.snapshots.pages import page_request_in
 from paxos_ray.citizen.snapshots.rows import Frozen, RowsAddress, RowSource
 from paxos_ray.citizen.snapshots.sender import SnapshotSender
 from paxos_ray.citizen.snapshots.stream import StreamAddress
@@ -95,8 +96,13 @@ class SnapshotTransfer:
         self, position: CopyPosition, with_references: bool, streamed: bool = True
     ) -> tuple[Any, ...]:
         """The fields of the `CopyPart` that a copy at this position lacks. If there is none, begins
-        the snapshot that completes the copy, and returns the fields of `Frozen`."""
+        the snapshot that completes the copy, and returns the fields of `Frozen`. A request for
+        pages gets the fields of a `PagePart`, or none as a refusal."""
         state = self._state
+        if (request := page_request_in(position)) is not None:
+            if state.state_file is None or not state.applied_log.replica.is_in_file:
+                return ()
+            return tuple(state.state_file.read_pages(request) or ())
 
         def freeze(replica: Replica) -> tuple[object, Position, Any]:
             rows = copy_references(replica) if with_references else None

@@ -108,6 +108,8 @@ class RowCopy:
         self.part = part
         file: Any = SimpleNamespace(unfinished_copy=lambda: position, write_part=self._write)
         file.size_bytes = 0
+        file.draft = Mock(sender="")
+        monkeypatch.setattr(SnapshotInstaller, "_copy_pages", Mock())
         donor = SimpleNamespace(freeze=SimpleNamespace(remote=self._ask))
         monkeypatch.setattr(installer, "find_named", lambda *_: donor)
         monkeypatch.setattr(installer, "Peer", lambda *_: donor)

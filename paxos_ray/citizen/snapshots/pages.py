@@ -1,0 +1,72 @@
+"""Fetches the pages of a donor's state file. `rows` then fetches what has changed since.
+
+A request for pages travels as the source of a `CopyPosition`. A donor of release 0.13 takes that
+for another file, and answers with its first rows, which count as a refusal.
+"""
+
+from __future__ import annotations
+
+import time
+from collections.abc import Callable, Iterator
+from typing import Any, Final
+
+from paxos_ray.citizen.snapshots import rows
+from paxos_ray.machines.values.plain_pickle import dumps, loads
+from paxos_ray.storage.page_copy import PageDraft
+from paxos_ray.storage.page_source import PagePart, PageRequest
+from paxos_ray.storage.state_copy import CopyPosition
+from paxos_ray.transport.peer import Peer
+
+_PREFIX: Final = b"\0pages 1\0"  # with the version of requests and parts
+_POLL_INTERVAL_S: Final = 0.02
+
+
+def page_request_in(position: CopyPosition) -> PageRequest | None:
+    """The request that was sent in place of this position, if any."""
+    if not position.source.startswith(_PREFIX):
+        return None
+    return PageRequest(*loads(position.source.removeprefix(_PREFIX)))
+
+
+class PageFetcher:
+    """One copy from the citizen `donor` into a `draft`. `before_request` is called before each
+    request to the donor."""
+
+    def __init__(self, donor: Peer, draft: PageDraft, before_request: Callable[[], None]) -> None:
+        self.is_complete = False
+        """Whether `parts` has ended with the last page, and not with the donor's refusal."""
+        self._donor = donor
+        self._draft = draft
+        self._before_request = before_request
+        self._request = PageRequest()
+        self._asked_at = 0.0
+
+    def parts(self) -> Iterator[PagePart]:
+        """The parts, each of which must be written before the next is taken. Raises `CallFailed`
+        and `StorageError`."""
+        call = self._ask()
+        next_page = -1
+        while not self.is_complete:
+            answer = rows.answer_to(call, self._ask, is_patient=self._draft.size_bytes > 0)
+            if len(answer) != len(PagePart._fields):
+                return
+            part = PagePart(*answer)
+            if part.next_page == next_page and not part.pieces:  # the donor moves its journal
+                time.sleep(_POLL_INTERVAL_S)
+            next_page = part.next_page
+            self.is_complete = not part.ticket
+            self._request = self._draft.request_after(part)
+            if not self.is_complete:
+                call = self._ask()  # the donor reads the next part while this one is written
+            yield part
+
+    def remind_donor(self) -> None:
+        """Call this often while the draft is checked, so that the donor keeps its marks."""
+        if time.monotonic() - self._asked_at >= rows.REMINDER_INTERVAL_S:
+            self._ask()
+
+    def _ask(self) -> Any:
+        self._before_request()
+        self._asked_at = time.monotonic()
+        position = CopyPosition(_PREFIX + dumps(tuple(self._request)))
+        return self._donor.freeze.remote(True, False, True, tuple(position))
