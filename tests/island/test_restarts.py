@@ -29,13 +29,15 @@ from paxos_ray import (
     stored_islands,
 )
 from paxos_ray.citizen.endpoints import CONCURRENCY_GROUPS, CitizenEndpoints
+from paxos_ray.client.interfaces import NoAnswer
 from paxos_ray.coordinator.relaying import members
 from paxos_ray.core.position import Position
 from paxos_ray.machines import LEVEL, encode_raise, encode_runs
 from paxos_ray.storage.backup import save
 from paxos_ray.storage.file import CitizenFile
 from paxos_ray.transport.killed_actors import await_exit
-from paxos_ray.transport.ray_calls import as_remote, named, names
+from paxos_ray.transport.peer import Peer
+from paxos_ray.transport.ray_calls import as_remote, find_named, named, names
 from paxos_ray.wire.codec import seal
 from paxos_ray.wire.settings import CITIZEN, COORDINATOR, DEPUTY, namespace
 from tests.island.stored_files import files, is_free
@@ -293,3 +295,19 @@ def test_a_recovery_keeps_the_large_values_of_the_survivors(name: str) -> None:
     until(lambda: len(prospect(name).missing) == 2)
     recover(name, accept_loss=True)
     assert attach(name).large_map("models").get("a") == b"weights"
+
+
+def test_the_coordinator_of_a_failed_launch_has_relayed_nothing(name, tmp_path, monkeypatch):
+    launch(name, 1, storage=tmp_path).shutdown()
+
+    def fail_at_the_end(members, _):
+        coordinator = Peer(find_named(COORDINATOR, name), members[0].citizen.credentials)
+        coordinator.limits.remote().get(SOON_S)
+        with pytest.raises(NoAnswer):
+            coordinator.alive.remote().get(1)
+        raise StorageError(tmp_path, "it is refused")
+
+    monkeypatch.setattr("paxos_ray.island.restart._record_restart", fail_at_the_end)
+    with pytest.raises(StorageError, match="it is refused"):
+        launch(name, 1, storage=tmp_path)
+    until(lambda: not names(name))
