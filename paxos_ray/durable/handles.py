@@ -6,127 +6,63 @@ import asyncio
 import sys
 from collections.abc import Mapping
 from contextlib import suppress
-from functools import partial
-from typing import Any, Literal, Self, TypeVar, cast
-from uuid import uuid4
+from typing import Any, Literal, Self, TypeVar
 
 from paxos_ray.client.client import Client
 from paxos_ray.client.flow_control import CALL_BYTES
-from paxos_ray.client.home import AtHome
-from paxos_ray.client.interfaces import ArgumentFailed
 from paxos_ray.client.reads.read_batches import Consistency, check_consistency
-from paxos_ray.client.repeats import warn_of_repeat
 from paxos_ray.client.response import Response
-from paxos_ray.client.steps import origin_of_task, repeater_for, task_origin
+from paxos_ray.client.steps import origin_of_task, repeater_for
 from paxos_ray.client.tracing import API, trace
 from paxos_ray.durable.calling.caller import ActorCaller
-from paxos_ray.durable.calling.context_base import CallingContext, with_run_id
+from paxos_ray.durable.calling.context_base import CallingContext, current_parent
+from paxos_ray.durable.calling.descriptions import about, ask_recipient, note_kinds, read_about
 from paxos_ray.durable.calling.large_values import (
-    RunName,
     ending_on_error,
     lend_arguments,
     placeholder,
     refusal,
 )
 from paxos_ray.durable.calling.pending_calls import Call
-from paxos_ray.durable.calling.port import call_store
-from paxos_ray.durable.calling.waiters import Blocking, Waiter, awaiting, finish
-from paxos_ray.durable.data.deployment_fields import About
+from paxos_ray.durable.calling.waiters import Blocking, awaiting, finish
 from paxos_ray.durable.data.protocol import STOPPING, ActorName, Keyed
 from paxos_ray.durable.data.trace_headers import with_current_header, with_header
 from paxos_ray.durable.data.values import MESSAGE_BYTES, pack_arguments, too_large
 from paxos_ray.durable.workflows.run import Run, checked_id
+from paxos_ray.durable.workflows.starting import RunStarter
 from paxos_ray.handles.idempotency import IdempotencyKey, current_step
-from paxos_ray.handles.messages import TIMEOUT_S
 from paxos_ray.handles.methods import Callee
 from paxos_ray.handles.objects import ClassHandle, ObjectMethod
-from paxos_ray.handles.recipients import Recipient, check_message_async
-from paxos_ray.handles.sending import Message, send_with_turn
-from paxos_ray.machines.actors.calls import ChangeMethod, Query, Store, change_of, query_of
+from paxos_ray.handles.recipients import Recipient
+from paxos_ray.handles.sending import Message
+from paxos_ray.machines.actors.calls import ChangeMethod, Store, change_of
 from paxos_ray.machines.actors.schema import step_rows
-from paxos_ray.machines.actors.schema.answers import hosts_in
 from paxos_ray.machines.actors.schema.attribute_rows import (
     NOT_GIVEN,
     checked_attributes,
 )
-from paxos_ray.machines.actors.schema.family_rows import Parent
 from paxos_ray.machines.actors.schema.keys import decode_key
-from paxos_ray.machines.actors.starts import Start, for_parent
-from paxos_ray.machines.classes.call_digest import call_digest
+from paxos_ray.machines.actors.starts import for_parent
 from paxos_ray.machines.classes.running_method import (
     in_replicated_method,
     in_workflow,
-    outside_workflow,
     refuse_nested_call,
 )
 from paxos_ray.machines.context import current_context
 from paxos_ray.machines.errors import (
     CircularCall,
-    InvalidArguments,
-    NoContext,
     UnknownMethod,
     UnknownObject,
-    format_error,
 )
-from paxos_ray.machines.level import FIRST, Feature
+from paxos_ray.machines.level import FIRST
 from paxos_ray.machines.operations import KEYED, Operation, with_key
 from paxos_ray.machines.pickling.by_value import Catalogue
 from paxos_ray.machines.values.checks import Duration, flag
-from paxos_ray.wire.errors import InvalidArgument, PaxosError, UpgradeNeeded
+from paxos_ray.wire.errors import InvalidArgument, PaxosError
 
 T = TypeVar("T")
 
 _SHORT_PICKLE_BYTES = 4_096
-
-ABOUT = [
-    *("class", "methods", "parameters", "signatures", "fingerprint", "shapes"),
-    *("concurrent", "workflows", "source"),
-]
-"""The fields of a deployment that callers need."""
-
-
-def about(client: Client, name: str, fresh: bool = False) -> About:
-    """The description of the class of the actors called `name`. It is read only once, unless it has
-    to be `fresh`. Raises `UnknownObject`, `WrongKind`."""
-    caller = ActorCaller.of(client, name)
-    if caller.about is None or fresh:
-        return _note_about(client, name, _read_about(client, name))
-    return caller.about
-
-
-def _note_about(client: Client, name: str, read: About) -> About:
-    caller = ActorCaller.of(client, name)
-    is_other_group = caller.about is not None and caller.about["id"] != read["id"]
-    if is_other_group and not caller.busy:
-        # The actors were retired, and the new ones do not know this caller.
-        caller = ActorCaller(client.core, name)
-        client.callers[name] = caller
-    recipient = _recipient_of(read)
-    caller.about = read
-    client.recipients[name] = recipient
-    _note_kinds(caller, read)
-    return read
-
-
-def about_query(name: str) -> Query[About]:
-    """The query for the description of the class of the actors called `name`."""
-    return cast("Query[About]", query_of(name, Store.deployment, ABOUT))
-
-
-def _read_about(client: Client, name: str) -> About:
-    with outside_workflow():  # the answer changes nothing that a replay compares
-        return call_store(client, about_query(name), TIMEOUT_S)
-
-
-def _note_kinds(caller: ActorCaller, about: About) -> None:
-    is_query = about["methods"].get
-    caller.workflows = frozenset(about.get("workflows") or ())
-    caller.concurrent = frozenset(filter(is_query, about.get("concurrent") or ()))
-
-
-def _recipient_of(about: About) -> Recipient:
-    shapes = (about.get("shapes") or {}).get(about["fingerprint"], {})
-    return Recipient(about["class"], {name: shapes.get(name) for name in about["methods"]})
 
 
 class ActorMethod(ObjectMethod):
@@ -214,147 +150,29 @@ class ActorMethod(ObjectMethod):
         In a method of a durable actor it is a message, so the run exists only after the commit.
         Raises `IdempotencyConflict` if the id was used with other arguments, `UnknownMethod` if the
         method is no workflow, and the errors of `send`."""
-        return finish(self._start(Blocking(self._client), args, kwargs))
+        return finish(self._starter().start(Blocking(self._client), args, kwargs))
 
     async def start_async(self, /, *args: Any, **kwargs: Any) -> Run[Any]:
         """Async version of `start`. If it is cancelled, the run may still start."""
-        return await self._start(awaiting(self._client), args, kwargs)
+        return await self._starter().start(awaiting(self._client), args, kwargs)
 
-    async def _start(
-        self, waiter: Waiter, args: tuple[Any, ...], kwargs: dict[str, Any]
-    ) -> Run[Any]:
-        client = self._client
-        context = current_context.get()
-        in_parents_place = hasattr(self, "_in_parents_place")
-        if in_parents_place:
-            await self._check_parent(waiter)
-        attributes = getattr(self, "_attributes", None)
-        if attributes is not None:
-            await self._require(waiter, Feature.RUN_ATTRIBUTES, "a tenant, a priority or a tag")
-        payload, digest = await self._start_arguments(waiter, args, kwargs)
-        id = self._run_id or uuid4().hex
-        holder = context.holder_on(client.island) if isinstance(context, CallingContext) else ""
-        if self._run_id is None and isinstance(context, CallingContext):  # its method may run again
-            id = context.id_for_run((self, args, kwargs), self._object)
-            if client.level >= Feature.NEW_KEYS:
-                holder = context.step_holder_on(client.island) or holder
-        elif self._run_id is None and task_origin.get():
-            warn_of_repeat(client, self._callee().name, option="run_id")
-        loan = sharing = None
-        if len(payload) > MESSAGE_BYTES:
-            sharing = RunName(self._object, self._actor, id).sharing(client, payload)
-            loan = await waiter.lend(self._method, payload)
-            payload = placeholder(loan.content, is_call=True)
-        size = len(payload)  # a replay must count the same, with or without tracing
-        if API in sys.modules:
-            payload = with_current_header(payload)
-
-        start = Start(
-            self._object,
-            self._actor,
-            id,
-            self._method,
-            payload,
-            digest,
-            holder,
-            self._parent,
-            in_parents_place,
-            attributes,
-            large_value=None if loan is None else (loan.content.id, loan.content.reference),
-        )
-
-        message = Message(
-            island=client.island,
-            store=self._object,
-            operation=start.change(is_committed=True),
-            delay_ms=0,
-            size=size,
-            call=with_run_id((self, args, kwargs), id),
-        )
-        is_sent = send_with_turn(client, message)
-        if not is_sent:
-            weight = CALL_BYTES + len(payload)
-            with ending_on_error(loan):
-                refuse_nested_call(client.island)
-                has_entered = client.flow_control.enter(weight)
-                if not has_entered:
-                    await waiter.wait_for_capacity(weight, self.patience_s)
-            response = Response[Any](weight)
-            if loan is not None:
-                loan.end_with(response)
-            if (step := current_step.get()) is not None:  # its id serves as its key
-                response.may_repeat = step.may_repeat
-            change = start.change(is_committed=False)
-            call = Call(self._actor, self._method, b"", response, operation=change)
-            ActorCaller.of(client, self._object).add(call)
-            await waiter.result(response, limit_s=None)
-            if sharing is not None:
-                await waiter.write(sharing)
-        return Run(client, self._object, decode_key(self._actor), id)
-
-    @property
-    def _parent(self) -> Parent | None:
-        """The run whose method or step is using this method, if any."""
-        context = current_context.get()
-        if not isinstance(context, CallingContext):
-            return None
-        return context.parent_on(self._client.island)
-
-    async def _require(self, waiter: Waiter, level: int, option: str) -> None:
-        """Raises `UpgradeNeeded` unless the island has the level that an option needs."""
-        if not in_workflow():
-            await waiter.require(level, self.patience_s)
-        elif self._client.level < level:  # it cannot wait for the island's answer
-            raise UpgradeNeeded(f"{option} needs a newer paxos_ray: renew the island")
-
-    async def _check_parent(self, waiter: Waiter) -> None:
-        """Raises unless a run can be started in its parent's place."""
-        await self._require(waiter, Feature.SHARED_PLACES, "in_parents_place")
-        if self._parent is None:
-            raise NoContext(
-                f"{self!r} has no parent here, so it was not started: use in_parents_place in a "
-                "workflow or a step on the same island, and pass the run to threads and Ray tasks"
-            )
-
-    async def _start_arguments(
-        self, waiter: Waiter, args: tuple[Any, ...], kwargs: dict[str, Any]
-    ) -> tuple[bytes, bytes]:
-        """The pickle of the arguments, and their digest if the run has a given id."""
+    def _starter(self) -> RunStarter:
         if self._key is not None or self._delay_ms:
             raise InvalidArgument(
                 "start takes neither idempotency_key nor delay_ms: pass the key as run_id, and let "
                 "the workflow sleep"
             )
-        if not in_workflow():
-            refuse_nested_call(self._client.island)
-            await waiter.require(Feature.WORKFLOWS, self.patience_s)
-        if isinstance(waiter, Blocking):
-            self._check_message(args, kwargs)
-        else:
-            await self._check_message_async(waiter, args, kwargs)
-        if self.references.among(args, kwargs):
-            try:
-                args, kwargs = await waiter.resolve((args, kwargs), self.patience_s or None)
-            except ArgumentFailed as failed:
-                raise failed.error from None
-        if not isinstance(waiter, Blocking):
-            await ActorCaller.of(self._client, self._object).learn_source(waiter)
-        payload = pack_arguments(
-            self._client, self._method, args, kwargs, self._known_classes, may_be_large=True
+        return RunStarter(
+            self._client,
+            handle=self,
+            group=self._object,
+            key=self._actor,
+            method=self._method,
+            run_id=self._run_id,
+            in_parents_place=hasattr(self, "_in_parents_place"),
+            attributes=getattr(self, "_attributes", None),
+            patience_s=self.patience_s,
         )
-        if self._run_id is None:
-            return payload, b""
-        if ActorCaller.of(self._client, self._object).about is None and not in_workflow():
-            read = await waiter.ask(about_query(self._object))
-            _note_about(self._client, self._object, read)
-        parameters = self._description_field("signatures").get(self._method, ([], {}))
-        try:
-            with AtHome(self._client):
-                level = self._client.level
-                return payload, call_digest(self._method, parameters, args, kwargs, level)
-        except Exception as error:
-            why = f"the arguments of {self._method} cannot be compared with those of an earlier run"
-            raise InvalidArguments(f"{why}: {format_error(error)}") from error
 
     @property
     def _is_query(self) -> bool:
@@ -483,7 +301,7 @@ class ActorMethod(ObjectMethod):
         client = self._client
         if caller.concurrent is None:
             with suppress(PaxosError):  # the call gets that error, too
-                _note_kinds(caller, _read_about(client, self._object))
+                note_kinds(caller, read_about(client, self._object))
         call.is_concurrent = self._method in (caller.concurrent or ()) and not call.keyed
         waits = not call.is_concurrent and self._method not in STOPPING
         target = ActorName(self._object, self._actor) if waits else None
@@ -500,24 +318,7 @@ class ActorMethod(ObjectMethod):
         return self._object
 
     def _read_recipient(self, limit_s: float) -> Recipient | None:
-        return finish(self._ask_recipient(Blocking(self._client), limit_s))
-
-    async def _check_message_async(
-        self, waiter: Waiter, args: tuple[Any, ...], kwargs: dict[str, Any]
-    ) -> None:
-        read = partial(self._ask_recipient, waiter)
-        await check_message_async(
-            self._client, self._object, read, self._method, args, kwargs, self.patience_s
-        )
-
-    async def _ask_recipient(self, waiter: Waiter, limit_s: float) -> Recipient | None:
-        described = await waiter.read(about_query(self._object), limit_s)
-        summarized = await waiter.read(query_of(self._object, Store.summary), limit_s)
-        summary = await waiter.result(summarized, limit_s)
-        read = await waiter.result(described, limit_s)
-        if any(host.version != read["version"] for host in hosts_in(summary)):
-            return None  # other code still runs, and stays if the new hosts cannot start
-        return _recipient_of(read)
+        return finish(ask_recipient(Blocking(self._client), self._object, limit_s))
 
     def _message(self, operation: Operation, size: int) -> Message:
         delivery = self._for_store(Store.deliver, operation, size)
@@ -547,7 +348,7 @@ class ActorMethod(ObjectMethod):
         stored = change_of(
             self._object, method, self._actor, self._method, payload, self._delay_ms, size
         )
-        stored = for_parent(self._parent, stored)
+        stored = for_parent(current_parent(self._client.island), stored)
         if keyed is None:
             return stored
         # A message has no result for a call to return, so it must not count as the same call.

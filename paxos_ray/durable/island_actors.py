@@ -189,7 +189,7 @@ class IslandActors(IslandObjects):
         Raises `InvalidClass`, also if a host cannot load the class; `MigrationChanged`,
         `InvalidArgument`, `InvalidArguments`, `TooLarge`, `WrongKind`, `UnknownObject`,
         `UpgradeNeeded`, `IslandHeld`, `TimedOut`."""
-        from paxos_ray.durable.handles import about
+        from paxos_ray.durable.calling.descriptions import about
         from paxos_ray.durable.limits import GivenLimits
         from paxos_ray.handles.messages import TIMEOUT_S
 

@@ -10,6 +10,7 @@ from paxos_ray.client.response import Response
 from paxos_ray.durable.data.protocol import ActorName, Origin
 from paxos_ray.handles.sending import Call
 from paxos_ray.machines.actors.schema.family_rows import Parent
+from paxos_ray.machines.context import current_context
 
 
 class CallingContext:
@@ -50,6 +51,12 @@ class CallingContext:
     def _note_wait(self, island: str, target: ActorName, wait: Future[Any]) -> None:
         """See `ActorContext._note_wait`."""
         raise NotImplementedError
+
+
+def current_parent(island: str) -> Parent | None:
+    """The run whose method or step is running, as the parent of runs on this island."""
+    context = current_context.get()
+    return context.parent_on(island) if isinstance(context, CallingContext) else None
 
 
 def with_run_id(start: Call, id: str) -> Call:

@@ -12,6 +12,7 @@ from paxos_ray.client import feature_level
 from paxos_ray.client.client import Client
 from paxos_ray.client.home import AtHome
 from paxos_ray.durable.actors import HOSTS_TIMEOUT_S, Actors, check_hosts, serves_current_code
+from paxos_ray.durable.calling.descriptions import about
 from paxos_ray.durable.calling.port import call_store
 from paxos_ray.durable.code import deployment
 from paxos_ray.durable.code.code_reader import unwrap
@@ -22,7 +23,6 @@ from paxos_ray.durable.deploy.class_warnings import warn_of_arguments, warn_of_c
 from paxos_ray.durable.deploy.code_choice import CodeChoice, Described, checked_source
 from paxos_ray.durable.deploy.environment import portable_options, with_environment, with_variables
 from paxos_ray.durable.deploy.retention import warn_of_shorter_times, with_inherited_times
-from paxos_ray.durable.handles import about
 from paxos_ray.durable.limits import GivenLimits
 from paxos_ray.durable.source.options import Source
 from paxos_ray.durable.source.pieces import SourceFiles

@@ -20,7 +20,7 @@ from paxos_ray.client.live_iterator import ANSWER_S, limit_of
 from paxos_ray.client.program_end import result_of, result_of_async
 from paxos_ray.client.response import Response
 from paxos_ray.client.steps import is_in_step
-from paxos_ray.durable.calling.context_base import CallingContext
+from paxos_ray.durable.calling.context_base import CallingContext, current_parent
 from paxos_ray.durable.calling.large_values import RunName, content_of, expand
 from paxos_ray.durable.calling.run_waiting import describe_wait, output_of, reply_of
 from paxos_ray.durable.calling.waiters import Blocking, awaiting, finish
@@ -89,9 +89,7 @@ class Run(Identified, Generic[R]):
         self.key = key
         self.id = checked_id(id)
         # A step may use the handle in a thread that lacks its context: rule "delivered errors".
-        context = current_context.get()
-        is_in_actor = isinstance(context, CallingContext)
-        self._owner = context.parent_on(client.island) if is_in_actor else None
+        self._owner = current_parent(client.island)
 
     def __repr__(self) -> str:
         return f"Run({self.id!r} of {self.group}[{self.key!r}])"

@@ -1,0 +1,82 @@
+"""Reads and remembers what a caller must know of the class of a group of actors."""
+
+from __future__ import annotations
+
+from typing import cast
+
+from paxos_ray.client.client import Client
+from paxos_ray.durable.calling.caller import ActorCaller
+from paxos_ray.durable.calling.port import call_store
+from paxos_ray.durable.calling.waiters import Waiter
+from paxos_ray.durable.data.deployment_fields import About
+from paxos_ray.handles.messages import TIMEOUT_S
+from paxos_ray.handles.recipients import Recipient
+from paxos_ray.machines.actors.calls import Query, Store, query_of
+from paxos_ray.machines.actors.schema.answers import hosts_in
+from paxos_ray.machines.classes.running_method import (
+    outside_workflow,
+)
+
+ABOUT = [
+    *("class", "methods", "parameters", "signatures", "fingerprint", "shapes"),
+    *("concurrent", "workflows", "source"),
+]
+"""The fields of a deployment that callers need."""
+
+
+def about(client: Client, name: str, fresh: bool = False) -> About:
+    """The description of the class of the actors called `name`. It is read only once, unless it has
+    to be `fresh`. Raises `UnknownObject`, `WrongKind`."""
+    caller = ActorCaller.of(client, name)
+    if caller.about is None or fresh:
+        return note_about(client, name, read_about(client, name))
+    return caller.about
+
+
+def note_about(client: Client, name: str, read: About) -> About:
+    """Remember a description that was just read, and return it."""
+    caller = ActorCaller.of(client, name)
+    is_other_group = caller.about is not None and caller.about["id"] != read["id"]
+    if is_other_group and not caller.busy:
+        # The actors were retired, and the new ones do not know this caller.
+        caller = ActorCaller(client.core, name)
+        client.callers[name] = caller
+    recipient = _recipient_of(read)
+    caller.about = read
+    client.recipients[name] = recipient
+    note_kinds(caller, read)
+    return read
+
+
+def about_query(name: str) -> Query[About]:
+    """The query for the description of the class of the actors called `name`."""
+    return cast("Query[About]", query_of(name, Store.deployment, ABOUT))
+
+
+def read_about(client: Client, name: str) -> About:
+    """Read the description from the island. It blocks."""
+    with outside_workflow():  # the answer changes nothing that a replay compares
+        return call_store(client, about_query(name), TIMEOUT_S)
+
+
+def note_kinds(caller: ActorCaller, about: About) -> None:
+    """Tell a caller which methods are workflows, and which are concurrent queries."""
+    is_query = about["methods"].get
+    caller.workflows = frozenset(about.get("workflows") or ())
+    caller.concurrent = frozenset(filter(is_query, about.get("concurrent") or ()))
+
+
+def _recipient_of(about: About) -> Recipient:
+    shapes = (about.get("shapes") or {}).get(about["fingerprint"], {})
+    return Recipient(about["class"], {name: shapes.get(name) for name in about["methods"]})
+
+
+async def ask_recipient(waiter: Waiter, name: str, limit_s: float) -> Recipient | None:
+    """The class that a message to these actors will meet; None while their code changes."""
+    described = await waiter.read(about_query(name), limit_s)
+    summarized = await waiter.read(query_of(name, Store.summary), limit_s)
+    summary = await waiter.result(summarized, limit_s)
+    read = await waiter.result(described, limit_s)
+    if any(host.version != read["version"] for host in hosts_in(summary)):
+        return None  # other code still runs, and stays if the new hosts cannot start
+    return _recipient_of(read)

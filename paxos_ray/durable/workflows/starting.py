@@ -1,0 +1,208 @@
+"""Checks and sends the start of a run, from a program, a method or a step."""
+
+from __future__ import annotations
+
+import sys
+from functools import partial
+from typing import Any, NamedTuple
+from uuid import uuid4
+
+from paxos_ray.client.client import Client
+from paxos_ray.client.flow_control import CALL_BYTES
+from paxos_ray.client.home import AtHome
+from paxos_ray.client.interfaces import ArgumentFailed
+from paxos_ray.client.repeats import warn_of_repeat
+from paxos_ray.client.response import Response
+from paxos_ray.client.steps import task_origin
+from paxos_ray.client.tracing import API
+from paxos_ray.durable.calling.caller import ActorCaller
+from paxos_ray.durable.calling.context_base import CallingContext, current_parent, with_run_id
+from paxos_ray.durable.calling.descriptions import about, about_query, ask_recipient, note_about
+from paxos_ray.durable.calling.large_values import (
+    Loan,
+    RunName,
+    ending_on_error,
+    placeholder,
+)
+from paxos_ray.durable.calling.pending_calls import Call
+from paxos_ray.durable.calling.waiters import Arguments, Blocking, Waiter, finish
+from paxos_ray.durable.data.trace_headers import with_current_header
+from paxos_ray.durable.data.values import MESSAGE_BYTES, pack_arguments
+from paxos_ray.durable.workflows.run import Run
+from paxos_ray.handles.idempotency import current_step
+from paxos_ray.handles.recipients import check_message, check_message_async
+from paxos_ray.handles.sending import Message, send_with_turn
+from paxos_ray.machines.actors.schema.keys import decode_key
+from paxos_ray.machines.actors.starts import Start
+from paxos_ray.machines.classes.call_digest import call_digest
+from paxos_ray.machines.classes.running_method import (
+    in_workflow,
+    refuse_nested_call,
+)
+from paxos_ray.machines.context import current_context
+from paxos_ray.machines.errors import (
+    InvalidArguments,
+    NoContext,
+    format_error,
+)
+from paxos_ray.machines.level import Feature
+from paxos_ray.machines.values.paged_snapshot import Fields
+from paxos_ray.wire.errors import UpgradeNeeded
+
+
+class RunStarter(NamedTuple):
+    """Starts runs of a `method` of the actor with the encoded `key`. The `handle` of that method
+    stands for it in errors and digests. The further fields are the options of `ActorMethod.start`.
+    """
+
+    client: Client
+    handle: object
+    group: str
+    key: str
+    method: str
+    run_id: str | None
+    in_parents_place: bool
+    attributes: Fields | None
+    patience_s: float | None
+
+    async def start(self, waiter: Waiter, args: Fields, kwargs: dict[str, Any]) -> Run[Any]:
+        """Start a run, and wait until it is in the log, or is part of the present turn."""
+        client = self.client
+        await self._check_options(waiter)
+        payload, digest = await self._pack(waiter, *await self._checked(waiter, args, kwargs))
+        id, holder = self._id_and_holder(args, kwargs)
+        loan = sharing = None
+        if len(payload) > MESSAGE_BYTES:
+            sharing = RunName(self.group, self.key, id).sharing(client, payload)
+            loan = await waiter.lend(self.method, payload)
+            payload = placeholder(loan.content, is_call=True)
+        size = len(payload)  # a replay must count the same, with or without tracing
+        if API in sys.modules:
+            payload = with_current_header(payload)
+        start = Start(
+            self.group,
+            self.key,
+            id,
+            self.method,
+            payload,
+            digest,
+            holder,
+            current_parent(client.island),
+            self.in_parents_place,
+            self.attributes,
+            large_value=None if loan is None else (loan.content.id, loan.content.reference),
+        )
+        run: Run[Any] = Run(client, self.group, decode_key(self.key), id)
+        message = Message(
+            island=client.island,
+            store=self.group,
+            operation=start.change(is_committed=True),
+            delay_ms=0,
+            size=size,
+            call=with_run_id((self.handle, args, kwargs), id),
+        )
+        is_sent = send_with_turn(client, message)
+        if not is_sent:
+            response = Response[Any](CALL_BYTES + len(payload))
+            await self._post(waiter, start, response, loan)
+            await waiter.result(response, limit_s=None)
+            if sharing is not None:
+                await waiter.write(sharing)
+        return run
+
+    async def _post(
+        self, waiter: Waiter, start: Start, response: Response[Any], loan: Loan | None
+    ) -> None:
+        """Send a start that is not part of a turn, as soon as the client has capacity."""
+        client = self.client
+        with ending_on_error(loan):
+            refuse_nested_call(client.island)
+            has_entered = client.flow_control.enter(response.weight)
+            if not has_entered:
+                await waiter.wait_for_capacity(response.weight, self.patience_s)
+        if loan is not None:
+            loan.end_with(response)
+        if (step := current_step.get()) is not None:  # its id serves as its key
+            response.may_repeat = step.may_repeat
+        change = start.change(is_committed=False)
+        self._caller.add(Call(self.key, self.method, b"", response, operation=change))
+
+    @property
+    def _caller(self) -> ActorCaller:
+        return ActorCaller.of(self.client, self.group)
+
+    async def _check_options(self, waiter: Waiter) -> None:
+        if self.in_parents_place:
+            await self._require(waiter, Feature.SHARED_PLACES, "in_parents_place")
+            if current_parent(self.client.island) is None:
+                raise NoContext(
+                    f"{self.handle!r} has no parent here, so it was not started: use "
+                    "in_parents_place in a workflow or a step on the same island, and pass the run "
+                    "to threads and Ray tasks"
+                )
+        if self.attributes is not None:
+            await self._require(waiter, Feature.RUN_ATTRIBUTES, "a tenant, a priority or a tag")
+
+    async def _require(self, waiter: Waiter, level: int, option: str) -> None:
+        """Raises `UpgradeNeeded` unless the island has the level that an option needs."""
+        if not in_workflow():
+            await waiter.require(level, self.patience_s)
+        elif self.client.level < level:  # it cannot wait for the island's answer
+            raise UpgradeNeeded(f"{option} needs a newer paxos_ray: renew the island")
+
+    async def _checked(self, waiter: Waiter, args: Fields, kwargs: dict[str, Any]) -> Arguments:
+        """The arguments, with the values of their ObjectRefs. Raises unless they fit the method."""
+        client = self.client
+        if not in_workflow():  # a replay might get other answers
+            refuse_nested_call(client.island)
+            await waiter.require(Feature.WORKFLOWS, self.patience_s)
+            read = partial(ask_recipient, waiter, self.group)
+            call = self.method, args, kwargs, self.patience_s
+            if isinstance(waiter, Blocking):
+                check_message(client, self.group, lambda limit_s: finish(read(limit_s)), *call)
+            else:
+                await check_message_async(client, self.group, read, *call)
+        if not client.link.references.among(args, kwargs):
+            return args, kwargs
+        try:
+            return await waiter.resolve((args, kwargs), self.patience_s or None)
+        except ArgumentFailed as failed:
+            raise failed.error from None
+
+    async def _pack(
+        self, waiter: Waiter, args: Fields, kwargs: dict[str, Any]
+    ) -> tuple[bytes, bytes]:
+        """The pickle of the arguments, and their digest if the run has a given id."""
+        client = self.client
+        caller = self._caller
+        if not isinstance(waiter, Blocking):
+            await caller.learn_source(waiter)
+        payload = pack_arguments(
+            client, self.method, args, kwargs, caller.known_classes, may_be_large=True
+        )
+        if self.run_id is None:
+            return payload, b""
+        if caller.about is None and not in_workflow():
+            note_about(client, self.group, await waiter.ask(about_query(self.group)))
+        parameters = about(client, self.group)["signatures"].get(self.method, ([], {}))
+        try:
+            with AtHome(client):
+                return payload, call_digest(self.method, parameters, args, kwargs, client.level)
+        except Exception as error:
+            why = f"the arguments of {self.method} cannot be compared with those of an earlier run"
+            raise InvalidArguments(f"{why}: {format_error(error)}") from error
+
+    def _id_and_holder(self, args: Fields, kwargs: dict[str, Any]) -> tuple[str, str]:
+        """A method or a step may run again, so it must choose the same id each time."""
+        client = self.client
+        context = current_context.get()
+        if not isinstance(context, CallingContext):
+            if self.run_id is None and task_origin.get():
+                warn_of_repeat(client, f"{self.group}.{self.method}", option="run_id")
+            return self.run_id or uuid4().hex, ""
+        holder = context.holder_on(client.island)
+        if self.run_id is not None:
+            return self.run_id, holder
+        if client.level >= Feature.NEW_KEYS:
+            holder = context.step_holder_on(client.island) or holder
+        return context.id_for_run((self.handle, args, kwargs), self.group), holder
