@@ -94,7 +94,7 @@ class _JointResponse(Response[list[Any]]):
 
     def settles(self, part: Response[Any]) -> bool:
         """Whether the response `part` alone makes this one done."""
-        return part.error is not None and not self._keeps_errors
+        return not self._keeps_errors and part.error is not None
 
     def done(self) -> bool:
         """See `Response.done`."""
@@ -118,6 +118,9 @@ class _JointResponse(Response[list[Any]]):
         error = self.error
         if error is not None:
             raise error
+        return self._results()
+
+    def _results(self) -> list[Any]:
         done = [part for part in self._parts if part.done()]
         return [part.result() if part.error is None else part.error for part in done]
 
@@ -130,6 +133,16 @@ class _JointResponse(Response[list[Any]]):
         counter = self._counters.pop(callback, None)
         if counter is not None:
             counter.end()
+
+
+class _Enough(_JointResponse):
+    """The joint response of `wait`. It leaves the errors of its parts unread, since a response may
+    warn of an error that its caller has never seen."""
+
+    __slots__ = ()
+
+    def _results(self) -> list[Any]:
+        return []
 
 
 class _PartCounter:
@@ -184,7 +197,7 @@ def _enough_of(
             f"num_returns must be a whole number from 1 to the number of responses, {len(items)}, "
             f"not {num_returns!r}"
         )
-    return items, _JointResponse(parts, spare=max(0, len(items) - num_returns))
+    return items, _Enough(parts, spare=max(0, len(items) - num_returns))
 
 
 def _checked(call: str, items: Sequence[Any]) -> list[Response[Any]]:

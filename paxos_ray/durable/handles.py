@@ -4,7 +4,7 @@ from __future__ import annotations
 
 import asyncio
 import sys
-from collections.abc import Mapping
+from collections.abc import Callable, Mapping
 from contextlib import suppress
 from typing import Any, Literal, Self, TypeVar
 
@@ -31,6 +31,7 @@ from paxos_ray.durable.data.values import MESSAGE_BYTES, pack_arguments, too_lar
 from paxos_ray.durable.workflows.run import Run, checked_id
 from paxos_ray.durable.workflows.starting import RunStarter
 from paxos_ray.handles.idempotency import IdempotencyKey, current_step
+from paxos_ray.handles.method_object import MethodObject, MethodWithForms
 from paxos_ray.handles.methods import Callee
 from paxos_ray.handles.objects import ClassHandle, ObjectMethod
 from paxos_ray.handles.recipients import Recipient
@@ -63,6 +64,46 @@ from paxos_ray.wire.errors import InvalidArgument, PaxosError
 T = TypeVar("T")
 
 _SHORT_PICKLE_BYTES = 4_096
+_START_ADVICE = "write options(…).start(…).result(), or start.remote(…) if it should not wait"
+
+
+class StartMethod(MethodObject):
+    """The `start` of a workflow, with the forms that do not wait for the log."""
+
+    __slots__ = ()
+
+    __self__: ActorMethod
+
+    def __call__(self, /, *args: Any, **kwargs: Any) -> Run[Any]:
+        """Start a run, and return its handle when it is in the log: see `ActorMethod.start`."""
+        run: Run[Any] = self._plain(*args, **kwargs)
+        return run
+
+    def remote(self, /, *args: Any, **kwargs: Any) -> Response[Run[Any]]:
+        """Start a run without waiting, as in `job.work.options(run_id=…).start.remote(…)`. The
+        response has the run's handle when the run is in the log.
+
+        Wrong arguments and options raise at once. A refusal by the island, such as
+        `IdempotencyConflict`, `TooManyMessages` or `IslandFull`, is the error of the response. It
+        is logged as a warning if the response is dropped unread. Other starts are not affected.
+
+        Like any `remote`, it blocks while too many calls are unanswered, or raises `Overloaded` in
+        an event loop. It also blocks while large arguments are stored, and while this process
+        first reads the group's class. The runs of one actor keep their order.
+
+        In a workflow or another method of a durable actor, the start is a message, and the response
+        is done at once. A step should wait for its responses before it returns."""
+        starter = self.__self__._starter()  # noqa: SLF001 - of this module
+        return finish(starter.send(Blocking(starter.client), args, kwargs))
+
+    async def submit(self, /, *args: Any, **kwargs: Any) -> Response[Run[Any]]:
+        """Async version of `start.remote`. It waits for capacity without blocking its loop."""
+        starter = self.__self__._starter()  # noqa: SLF001 - of this module
+        return await starter.send(awaiting(starter.client), args, kwargs)
+
+
+def _with_remote(start: Callable[..., Run[Any]]) -> MethodWithForms[StartMethod]:
+    return MethodWithForms(StartMethod, start)
 
 
 class ActorMethod(ObjectMethod):
@@ -132,9 +173,11 @@ class ActorMethod(ObjectMethod):
             changed._attributes = given.over(earlier)  # noqa: SLF001 - of the same class
         return changed
 
+    @_with_remote
     def start(self, /, *args: Any, **kwargs: Any) -> Run[Any]:
         """Start a run of this workflow, and return its handle when it is in the log. With
-        `options(run_id=…)`, a run of this actor that has that id is returned instead.
+        `options(run_id=…)`, a run of this actor that has that id is returned instead. To start
+        many runs, use `start.remote`, which does not wait.
 
         With `options(in_parents_place=True)`, a workflow or its step starts a child that shares its
         place under `max_runs`: the child begins beyond that limit, unless the parent has ended by
@@ -210,13 +253,11 @@ class ActorMethod(ObjectMethod):
 
     def _operation(self, args: tuple[Any, ...], kwargs: dict[str, Any]) -> tuple[Operation, int]:
         if self._run_id is not None:
-            raise InvalidArgument("run_id is for start: write options(run_id=…).start(…).result()")
+            raise InvalidArgument(f"run_id is for start: {_START_ADVICE}")
         if hasattr(self, "_in_parents_place"):
             raise InvalidArgument("in_parents_place is for start: call start(…) on this method")
         if hasattr(self, "_attributes"):
-            raise InvalidArgument(
-                "tenant, priority and tags are for start: write options(…).start(…).result()"
-            )
+            raise InvalidArgument(f"tenant, priority and tags are for start: {_START_ADVICE}")
         is_replicated = in_replicated_method()
         client = None if is_replicated else self._client
         payload = pack_arguments(

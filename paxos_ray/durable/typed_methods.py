@@ -30,6 +30,19 @@ class TypedSend(Protocol[P]):
         """Send the message without waiting."""
 
 
+class TypedStart(Protocol[P, R]):
+    """The `start` of a workflow with the parameters `P` and the result `R`."""
+
+    def __call__(self, /, *args: P.args, **kwargs: P.kwargs) -> Run[R]:
+        """Start a run, and wait until it is in the log."""
+
+    def remote(self, /, *args: P.args, **kwargs: P.kwargs) -> Response[Run[R]]:
+        """Start a run without waiting."""
+
+    async def submit(self, /, *args: P.args, **kwargs: P.kwargs) -> Response[Run[R]]:
+        """Async version of `remote`."""
+
+
 class TypedMethod(Protocol[P, R]):
     """A method of a handle with the parameters `P` and the result `R`."""
 
@@ -42,8 +55,9 @@ class TypedMethod(Protocol[P, R]):
     async def submit(self, /, *args: P.args, **kwargs: P.kwargs) -> Response[R]:
         """Async version of `remote`."""
 
-    def start(self, /, *args: P.args, **kwargs: P.kwargs) -> Run[R]:
-        """Start a run of this workflow."""
+    @property
+    def start(self) -> TypedStart[P, R]:
+        """Starts a run of this workflow."""
 
     async def start_async(self, /, *args: P.args, **kwargs: P.kwargs) -> Run[R]:
         """Async version of `start`."""

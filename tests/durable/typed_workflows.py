@@ -55,6 +55,9 @@ async def typed_methods(orders: Actors[Order]) -> TypedMethod[..., Any]:
     assert_type(await place.submit("rope"), Response[int])
     assert_type(await step(place, "rope"), int)
     assert_type(await place.start_async(article="rope"), Run[int])
+    assert_type(place.options(tenant="acme").start.remote("rope").result(), Run[int])
+    assert_type(await place.start.submit("rope"), Response[Run[int]])
+    place.start.remote(1)  # type: ignore[arg-type]
     place.options(run_id="first").start(1)  # type: ignore[arg-type]
     place.options(id="first")  # type: ignore[call-arg]
     return orders["ann"].place  # the real method has all that the protocol promises

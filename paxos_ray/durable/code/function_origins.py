@@ -18,6 +18,7 @@ from typing import Any, Final, NamedTuple
 
 from paxos_ray.durable.code.code_reader import remote_actor_class, remote_function, remote_name
 from paxos_ray.handles.identified import Identified
+from paxos_ray.handles.method_object import MethodObject, plain_method
 from paxos_ray.machines.pickling.applications import with_ordinary_names
 from paxos_ray.machines.pickling.bytecode import assignments, global_names, imported_by, nested_code
 from paxos_ray.machines.pickling.class_loader import key_of
@@ -90,7 +91,7 @@ class OriginReader:
                 found.add(known)
             else:
                 with suppress(Exception):  # the attributes of a user's object can raise anything
-                    found.update(self._origins_of(each))
+                    found.update(self._origins_of(plain_method(each)))
         return tuple(sorted(found))
 
     def _origins_of(self, function: Any) -> Iterator[PackedOrigin]:
@@ -198,7 +199,7 @@ class _ContentReader:
             return self._content([value.func, *value.args, value.keywords], depth)
         if kind in (staticmethod, classmethod):
             return self._content(value.__func__, depth)
-        if kind is MethodType:
+        if kind is MethodType or issubclass(kind, MethodObject):
             return self._content([value.__func__, value.__self__], depth)
         if issubclass(kind, FunctionType | BuiltinFunctionType | type):
             return self._definition(value, depth)

@@ -2,13 +2,13 @@
 
 from __future__ import annotations
 
+import logging
 import sys
 from functools import partial
-from typing import Any, NamedTuple
+from typing import Any, Final, NamedTuple
 from uuid import uuid4
 
 from paxos_ray.client.client import Client
-from paxos_ray.client.flow_control import CALL_BYTES
 from paxos_ray.client.home import AtHome
 from paxos_ray.client.interfaces import ArgumentFailed
 from paxos_ray.client.repeats import warn_of_repeat
@@ -31,7 +31,7 @@ from paxos_ray.durable.data.values import MESSAGE_BYTES, pack_arguments
 from paxos_ray.durable.workflows.run import Run
 from paxos_ray.handles.idempotency import current_step
 from paxos_ray.handles.recipients import check_message, check_message_async
-from paxos_ray.handles.sending import Message, send_with_turn
+from paxos_ray.handles.sending import Message, send_with_turn, sending_context
 from paxos_ray.machines.actors.schema.keys import decode_key
 from paxos_ray.machines.actors.starts import Start
 from paxos_ray.machines.classes.call_digest import call_digest
@@ -47,7 +47,54 @@ from paxos_ray.machines.errors import (
 )
 from paxos_ray.machines.level import Feature
 from paxos_ray.machines.values.paged_snapshot import Fields
-from paxos_ray.wire.errors import UpgradeNeeded
+from paxos_ray.machines.values.reprs import escaped
+from paxos_ray.machines.values.sizes import memory_of
+from paxos_ray.retry import Deadline
+from paxos_ray.wire.errors import ProcessForked, UpgradeNeeded
+
+_START_BYTES: Final = 2_048  # counts for an unanswered start, besides its arguments and attributes
+_WARNING_INTERVAL_S: Final = 10.0
+_UNREAD_WARNING: Final = (
+    "the start of %r has failed, and its response was not read: %s. Further errors of this type "
+    "in its group are not logged for %g s"
+)
+
+log = logging.getLogger("paxos_ray")
+
+_next_warnings: dict[tuple[str, type], Deadline] = {}  # by the group and the type of the error
+
+
+class StartResponse(Response[Run[Any]]):
+    """The response to a start. A run that was refused leaves no trace on the island, so this logs
+    its error if it is dropped before it `is_read`."""
+
+    __slots__ = ("_run", "is_read")
+
+    def __init__(self, run: Run[Any], weight: int) -> None:
+        super().__init__(weight)
+        self._run = run
+        self.is_read = False
+
+    def __del__(self) -> None:
+        if self._error is None or self.is_read or isinstance(self._error, ProcessForked):
+            return  # after a fork, the parent process has the real outcome
+        kind = self._run.group, type(self._error)
+        if kind not in _next_warnings or _next_warnings[kind].expired:
+            _next_warnings[kind] = Deadline(_WARNING_INTERVAL_S)
+            why = escaped(format_error(self._error))
+            log.warning(_UNREAD_WARNING, self._run, why, _WARNING_INTERVAL_S)
+
+    @property
+    def error(self) -> Exception | None:
+        """See `Response.error`."""
+        error = self._error
+        if error is not None:
+            self.is_read = True
+        return error
+
+    def set_result(self, value: object) -> None:
+        """For the client: the run has started. The result is its handle."""
+        super().set_result(self._run)
 
 
 class RunStarter(NamedTuple):
@@ -67,6 +114,12 @@ class RunStarter(NamedTuple):
 
     async def start(self, waiter: Waiter, args: Fields, kwargs: dict[str, Any]) -> Run[Any]:
         """Start a run, and wait until it is in the log, or is part of the present turn."""
+        response = await self.send(waiter, args, kwargs)
+        response.is_read = True
+        return await waiter.result(response, limit_s=None)
+
+    async def send(self, waiter: Waiter, args: Fields, kwargs: dict[str, Any]) -> StartResponse:
+        """Start a run, without waiting for the store's answer."""
         client = self.client
         await self._check_options(waiter)
         payload, digest = await self._pack(waiter, *await self._checked(waiter, args, kwargs))
@@ -93,22 +146,25 @@ class RunStarter(NamedTuple):
             large_value=None if loan is None else (loan.content.id, loan.content.reference),
         )
         run: Run[Any] = Run(client, self.group, decode_key(self.key), id)
-        message = Message(
-            island=client.island,
-            store=self.group,
-            operation=start.change(is_committed=True),
-            delay_ms=0,
-            size=size,
-            call=with_run_id((self.handle, args, kwargs), id),
-        )
-        is_sent = send_with_turn(client, message)
-        if not is_sent:
-            response = Response[Any](CALL_BYTES + len(payload))
-            await self._post(waiter, start, response, loan)
+        attribute_bytes = memory_of(self.attributes) if self.attributes else 0
+        response = StartResponse(run, _START_BYTES + len(payload) + attribute_bytes)
+        if isinstance(sending_context(client), CallingContext):
+            message = Message(
+                island=client.island,
+                store=self.group,
+                operation=start.change(is_committed=True),
+                delay_ms=0,
+                size=size,
+                call=with_run_id((self.handle, args, kwargs), id),
+            )
+            send_with_turn(client, message)
+            response.set_result(run)
+            return response
+        await self._post(waiter, start, response, loan)
+        if sharing is not None:  # only a run that exists can keep values
             await waiter.result(response, limit_s=None)
-            if sharing is not None:
-                await waiter.write(sharing)
-        return run
+            await waiter.write(sharing)
+        return response
 
     async def _post(
         self, waiter: Waiter, start: Start, response: Response[Any], loan: Loan | None

@@ -25,6 +25,7 @@ from paxos_ray.durable.workflows.journal import Version
 from paxos_ray.durable.workflows.run import Run, RunFollower
 from paxos_ray.durable.workflows.steps import Target
 from paxos_ray.handles.identified import Identified
+from paxos_ray.handles.method_object import MethodObject
 from paxos_ray.handles.methods import Method
 from paxos_ray.handles.sending import Call
 from paxos_ray.machines.pickling.structural_digest import cell_content
@@ -191,7 +192,7 @@ def parts_of(value: Any, seen: Seen, version: int) -> Any:
         return value
     if isinstance(value, dict):
         return value.items()
-    if kind is MethodType:
+    if kind is MethodType or issubclass(kind, MethodObject):
         name = remote_name(value)
         return [name] if name else [value.__name__, value.__self__]
     if isinstance(value, partial):

@@ -1,0 +1,59 @@
+"""A bound method that has further forms, as `start` has `start.remote`."""
+
+from __future__ import annotations
+
+from collections.abc import Callable
+from types import MethodType
+from typing import Any, Generic, TypeVar, overload
+
+
+class MethodObject:
+    """Takes the place of the bound method `plain`. Earlier releases had only that method, so
+    pickles and digests must not tell the two apart."""
+
+    __slots__ = ("__func__", "__name__", "__self__", "_plain")
+
+    def __init__(self, plain: MethodType) -> None:
+        self._plain = plain
+        self.__func__ = plain.__func__
+        self.__name__ = plain.__name__
+        self.__self__ = plain.__self__
+
+    def __repr__(self) -> str:
+        return repr(self._plain)
+
+    def __reduce__(self) -> tuple[Any, ...]:
+        return getattr, (self.__self__, self.__name__)
+
+    def __eq__(self, other: object) -> bool:
+        return self._plain == plain_method(other)
+
+    def __hash__(self) -> int:
+        return hash(self._plain)
+
+
+M = TypeVar("M", bound=MethodObject)
+
+
+class MethodWithForms(Generic[M]):
+    """A descriptor. An instance gets a `MethodObject` from `bind`. The class still has the
+    `function`, since stored pickles name it."""
+
+    def __init__(self, bind: Callable[[MethodType], M], function: Callable[..., Any]) -> None:
+        self._bind = bind
+        self.__func__ = function
+
+    @overload
+    def __get__(self, instance: None, owner: type | None = None) -> Callable[..., Any]: ...
+    @overload
+    def __get__(self, instance: object, owner: type | None = None) -> M: ...
+    def __get__(self, instance: object, owner: type | None = None) -> Any:
+        if instance is None:
+            return self.__func__
+        return self._bind(MethodType(self.__func__, instance))
+
+
+def plain_method(value: object) -> object:
+    """The bound method whose place a value takes, or else the value itself."""
+    is_method = issubclass(type(value), MethodObject)  # a user's `__class__` may raise
+    return value._plain if is_method else value  # type: ignore[attr-defined]  # noqa: SLF001
