@@ -9,10 +9,11 @@ from paxos_ray.chaos.errors import DriverFailed, FaultRefused
 from paxos_ray.chaos.html_report import page
 from paxos_ray.chaos.pauses import Event, Pauses
 from paxos_ray.chaos.run import Chaos, Findings, Plan
-from paxos_ray.chaos.schedule import HOST_KINDS, KINDS, rounds
+from paxos_ray.chaos.schedule import ALL_KINDS, HOST_KINDS, KINDS, rounds
 from paxos_ray.chaos.target import kill
 
 __all__ = [
+    "ALL_KINDS",
     "HOST_KINDS",
     "KINDS",
     "Chaos",

@@ -13,6 +13,7 @@ from collections.abc import Callable, Iterable, Sequence
 from contextlib import suppress
 from signal import SIGCONT, SIGSTOP
 
+from paxos_ray.chaos import throttle
 from paxos_ray.chaos.accounts import HOSTS
 from paxos_ray.chaos.errors import FaultRefused, FaultSkipped
 from paxos_ray.chaos.ray_support import restart_deputy
@@ -59,6 +60,19 @@ def freeze(target: Target, strike: Strike, undo: Undo) -> str:
         undo(_thaw, target, citizen)  # the next call may work though it times out
         target.on(citizen.node_id or "", kill, citizen.pid, SIGSTOP)
     return f"{', '.join(map(_describe, victims))} frozen"
+
+
+def slow_down(target: Target, strike: Strike, undo: Undo) -> str:
+    """Let the process of a citizen run for only a ninth of the time."""
+    citizen = target.victim(strike, target.status())
+    undo(_speed_up, target, citizen)
+    target.on(citizen.node_id or "", throttle.begin, citizen.pid)
+    return f"{_describe(citizen)} slowed down"
+
+
+def _speed_up(target: Target, citizen: CitizenStatus) -> None:
+    if target.is_alive(citizen.node_id):
+        target.on(citizen.node_id or "", throttle.end, citizen.pid)
 
 
 def _thaw(target: Target, frozen: CitizenStatus | HostStatus) -> None:
@@ -210,6 +224,7 @@ def _block(target: Target, undo: Undo, pairs: Iterable[tuple[str, str]]) -> None
 FAULTS: dict[str, Callable[[Target, Strike, Undo], str]] = {
     "kill": kill_citizen,
     "freeze": freeze,
+    "slow": slow_down,
     "partition": partition,
     "oneway": cut_one_way,
     "coordinator": kill_coordinator,

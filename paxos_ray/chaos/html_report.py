@@ -8,7 +8,7 @@ from string import Template
 
 from paxos_ray.chaos.pauses import Event, Wait
 from paxos_ray.chaos.run import Findings
-from paxos_ray.chaos.schedule import HOST_KINDS, KINDS
+from paxos_ray.chaos.schedule import ALL_KINDS
 
 _WIDTH = 1000
 _LANE = 18
@@ -100,11 +100,7 @@ def _number(text: str) -> str:
 
 def _chart(findings: Findings) -> str:
     """A chart with the faults over time, and below them the longest wait in each second."""
-    kinds = [
-        kind
-        for kind in (*KINDS, *HOST_KINDS)
-        if any(event.kind == kind for event in findings.events)
-    ]
+    kinds = [kind for kind in ALL_KINDS if any(event.kind == kind for event in findings.events)]
     span_s = max(1.0, findings.seconds, *(event.over_s for event in findings.events))
     lanes = len(kinds) * _LANE
     height = lanes + _CURVE + 30

@@ -60,7 +60,7 @@ _NO_ACTORS = "durable actors need feature level 10, which this island does not h
 class Plan(NamedTuple):
     """The parameters of a run.
 
-    - `kinds`: the faults to inject, of `KINDS` and `HOST_KINDS`.
+    - `kinds`: the faults to inject, of `ALL_KINDS`.
     - `seconds`: the duration of the run.
     - `seed`: determines the faults and the calls.
     - `clients`: the number of client processes.
@@ -395,7 +395,7 @@ def _without_hosts(plan: Plan) -> Plan:
     """The plan for an island without durable actors. Raises `FaultRefused` if faults of hosts were
     chosen, other than as a part of all."""
     chosen = [kind for kind in plan.kinds if kind in HOST_KINDS]
-    if chosen and len(plan.kinds) < len(KINDS) + len(HOST_KINDS):
+    if chosen and not {*KINDS, *HOST_KINDS} <= {*plan.kinds}:
         raise FaultRefused(f"{', '.join(chosen)}: {_NO_ACTORS}")
     return plan._replace(kinds=tuple(kind for kind in plan.kinds if kind not in chosen))
 

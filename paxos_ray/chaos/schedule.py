@@ -20,6 +20,9 @@ KINDS = ("kill", "freeze", "partition", "oneway", "coordinator", "node", "rpc", 
 HOST_KINDS = ("host-kill", "host-freeze", "host-scale")
 """The kinds of faults of the hosts of durable actors."""
 
+ALL_KINDS = (*KINDS, "slow", *HOST_KINDS)
+"""All kinds of faults. `KINDS` does not grow, so that the seeds of programs keep their faults."""
+
 LASTING = ("rpc",)
 """The kinds that last for the whole run, and belong to no round."""
 
@@ -29,6 +32,7 @@ TOGETHER = 0.25
 _PARTS = {
     "kill": ("leader", "leader", "voter", "any"),
     "freeze": ("leader", "leader", "voter", "any"),
+    "slow": ("leader", "leader", "voter"),
     "partition": ("leader", "leader", "voter", "coordinator"),
     "oneway": ("leader", "leader", "voter", "coordinator"),
     "node": ("leader", "voter", "coordinator"),
@@ -42,6 +46,7 @@ _PARTS = {
 # an island waits before it replaces a silent citizen (5 s), and more than Ray waits before it gives
 # up a node, if it is configured to do that early (4 s).
 _LASTS_S = (0.3, 1.0, 2.0, 4.0, 7.0)
+_NOTICED_S = 5.0  # added for a slow citizen, so that the island gets to react
 
 
 class Strike(NamedTuple):
@@ -77,11 +82,10 @@ class Round(NamedTuple):
 
 def check_kinds(kinds: Sequence[str]) -> None:
     """Raise `InvalidArgument` if `kinds` is empty or has an unknown kind."""
-    known = (*KINDS, *HOST_KINDS)
-    unknown = [kind for kind in kinds if kind not in known]
+    unknown = [kind for kind in kinds if kind not in ALL_KINDS]
     if unknown or not kinds:
         description = f"unknown faults: {', '.join(unknown)}" if unknown else "no faults are given"
-        raise InvalidArgument(f"{description}; the known ones are {', '.join(known)}")
+        raise InvalidArgument(f"{description}; the known ones are {', '.join(ALL_KINDS)}")
 
 
 def rounds(seed: int, kinds: Sequence[str], majority: bool = False) -> Iterator[Round]:
@@ -96,7 +100,7 @@ def rounds(seed: int, kinds: Sequence[str], majority: bool = False) -> Iterator[
     other kinds, these faults have the rounds to themselves.
     """
     check_kinds(kinds)
-    order = [kind for kind in KINDS if kind in kinds and kind not in LASTING]
+    order = [kind for kind in ALL_KINDS if kind in kinds and kind not in (*LASTING, *HOST_KINDS)]
     of_hosts = [kind for kind in HOST_KINDS if kind in kinds]
     random = Random(f"hosts {seed}")
     deck = _shuffled(of_hosts, random)
@@ -127,7 +131,10 @@ def _rounds(seed: int, order: Sequence[str], majority: bool) -> Iterator[Round]:
             if hits_majority:
                 strikes = [strikes[0]._replace(majority=True)]
         calm_s = round(random.uniform(0.5, 2.0), 1)
-        yield Round(number, calm_s, random.choice(_LASTS_S), tuple(strikes))
+        lasts_s = random.choice(_LASTS_S)
+        if any(strike.kind == "slow" for strike in strikes):
+            lasts_s += _NOTICED_S
+        yield Round(number, calm_s, lasts_s, tuple(strikes))
 
 
 def _strike(kind: str, parts: dict[str, Iterator[str]], random: Random) -> Strike:

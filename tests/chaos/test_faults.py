@@ -14,7 +14,7 @@ import pytest
 from paxos_ray.chaos import faults
 from paxos_ray.chaos.errors import FaultRefused, FaultSkipped
 from paxos_ray.chaos.faults import FAULTS, RPC, RPC_EXAMPLE
-from paxos_ray.chaos.schedule import HOST_KINDS, KINDS, LASTING, Strike
+from paxos_ray.chaos.schedule import ALL_KINDS, KINDS, LASTING, Strike
 from paxos_ray.chaos.target import Target, kill
 from paxos_ray.durable.status import HostStatus
 from paxos_ray.island.status import CitizenStatus, CoordinatorStatus, IslandStatus, NodeStatus
@@ -268,7 +268,7 @@ def test_unavailable_faults_are_refused_with_their_requirements() -> None:
 
 
 def test_every_kind_can_begin_or_lasts_for_the_whole_run() -> None:
-    assert {*FAULTS, *LASTING} == {*KINDS, *HOST_KINDS}
+    assert {*FAULTS, *LASTING} == {*ALL_KINDS}
 
 
 def test_available_faults_are_not_refused() -> None:

@@ -37,9 +37,9 @@ Faults = Annotated[
     typer.Option(
         metavar="KINDS",
         help="The faults to inject, separated by commas, or all: kill, freeze, partition, oneway, "
-        "coordinator, node, rpc, scale, host-kill, host-freeze, host-scale. partition, oneway and "
-        "node need --driver. rpc needs a cluster that was started with RAY_testing_rpc_failure in "
-        "its environment.",
+        "coordinator, node, rpc, scale, slow, host-kill, host-freeze, host-scale. partition, "
+        "oneway and node need --driver. rpc needs a cluster that was started with "
+        "RAY_testing_rpc_failure in its environment.",
     ),
 ]
 Seed = Annotated[
@@ -106,11 +106,11 @@ def chaos(
     if not schedule:
         cluster.choose(address)
     # Imported here, because it imports Ray, which takes a second.
-    from paxos_ray.chaos import HOST_KINDS, KINDS, Chaos, FaultRefused, Plan, Program, page
+    from paxos_ray.chaos import ALL_KINDS, Chaos, FaultRefused, Plan, Program, page
 
     chosen = secrets.randbelow(_SEEDS) if seed is None else seed
     listed = tuple(filter(None, map(str.strip, faults.split(","))))
-    kinds = (*KINDS, *HOST_KINDS) if faults == "all" else listed
+    kinds = ALL_KINDS if faults == "all" else listed
     if schedule:
         _print_schedule(chosen, kinds, majority, 60 * minutes)
         return

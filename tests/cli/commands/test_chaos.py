@@ -10,7 +10,7 @@ from typing import Any
 import pytest
 
 from paxos_ray import FewCitizens, InvalidArgument, attach, launch
-from paxos_ray.chaos import HOST_KINDS, KINDS, Chaos, Plan
+from paxos_ray.chaos import ALL_KINDS, KINDS, Chaos, Plan
 from paxos_ray.chaos.schedule import LASTING
 from paxos_ray.cli.commands import chaos
 from paxos_ray.cli.exit_codes import Exit
@@ -107,7 +107,7 @@ def test_the_schedule_can_be_printed_without_a_run(program: Callable[..., Any]) 
 
 def test_the_command_names_all_faults(program: Callable[..., Any]) -> None:
     page = " ".join(program("chaos", "--help").out.replace("│", " ").split())
-    assert ", ".join((*KINDS, *HOST_KINDS)) in page.replace("- ", "-")  # lines break at hyphens
+    assert ", ".join(ALL_KINDS) in page.replace("- ", "-")  # lines break at hyphens
     assert chaos._DEFAULT_FAULTS.split(",") == [
         kind
         for kind in KINDS

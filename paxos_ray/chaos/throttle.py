@@ -1,0 +1,38 @@
+"""Slows down a process of this node, by stopping and continuing it."""
+
+from __future__ import annotations
+
+import threading
+import time
+from contextlib import suppress
+from signal import SIGCONT, SIGSTOP
+
+from paxos_ray.chaos.errors import FaultSkipped
+from paxos_ray.chaos.target import kill
+
+STOPPED_S = 0.04
+RUNNING_S = 0.005
+
+_endings: dict[int, threading.Event] = {}
+
+
+def begin(pid: int) -> None:
+    """Slow down the process of a Ray actor until `end`. A repeated call changes nothing."""
+    if pid not in _endings:
+        ending = _endings[pid] = threading.Event()
+        threading.Thread(target=_run, args=(pid, ending), name="throttle", daemon=True).start()
+
+
+def end(pid: int) -> None:
+    """Let the process run freely again, even if an earlier agent has left it stopped."""
+    if pid in _endings:
+        _endings.pop(pid).set()
+    kill(pid, SIGCONT)
+
+
+def _run(pid: int, ending: threading.Event) -> None:
+    with suppress(FaultSkipped):  # the process has ended
+        while not ending.wait(RUNNING_S):
+            kill(pid, SIGSTOP)
+            time.sleep(STOPPED_S)
+            kill(pid, SIGCONT)
