@@ -15,6 +15,7 @@ import select
 import signal
 import socket
 import sys
+import threading
 import time
 from collections.abc import Callable, Iterator
 from contextlib import suppress
@@ -233,6 +234,20 @@ def usable_cores() -> int:
     if hasattr(os, "sched_getaffinity"):
         return len(os.sched_getaffinity(0))
     return os.cpu_count() or 1
+
+
+def thread_clock() -> int:
+    """Identifies the calling thread for `thread_time_s`."""
+    thread = threading.get_ident()
+    return time.pthread_getcpuclockid(thread) if hasattr(time, "pthread_getcpuclockid") else thread
+
+
+def thread_time_s(clock: int) -> float | None:
+    """The processor time of a thread; None if it has ended, or the system does not tell."""
+    try:
+        return time.clock_gettime(clock) if hasattr(time, "pthread_getcpuclockid") else None
+    except OSError:
+        return None
 
 
 def peak_memory_bytes() -> int:

@@ -49,6 +49,8 @@ class CitizenActor(CitizenEndpoints):
             raise
         state = self.citizen.state
         own_island[:] = filter(None, [state.settings.island])
+        if state.ray_address is not None:  # so this process is its own
+            self.citizen.pace.start()
         if state.ray_address is not None and state.settings.lines:
             methods = _line_methods(self)
             state.line_address = open_lines(state.ray_address[0], state.settings.ports, methods)

@@ -20,6 +20,7 @@ from paxos_ray.citizen.archive_duty import start_archiver
 from paxos_ray.citizen.catch_up import CATCHING_UP, CatchUp
 from paxos_ray.citizen.clock import WallClock
 from paxos_ray.citizen.gc_tuning import tune_gc
+from paxos_ray.citizen.pace import PaceMeter
 from paxos_ray.citizen.pending_calls import PendingCalls
 from paxos_ray.citizen.persistence import Persistence
 from paxos_ray.citizen.recovery import Recovery, start_as_founder
@@ -37,6 +38,7 @@ from paxos_ray.machines.operations import encode_stored
 from paxos_ray.serving.applied_log import AppliedLog
 from paxos_ray.serving.leader_reads import LeaderReads, ReplicaAccess
 from paxos_ray.serving.queries import ReplicaQueries
+from paxos_ray.storage.disk_waits import MeanTime
 from paxos_ray.wire import messages
 from paxos_ray.wire.codec import VERSION, seal, unseal, version_of, write_version
 from paxos_ray.wire.errors import WrongVersion
@@ -105,6 +107,11 @@ class Citizen:
         self.flush()
         self._clock.start()
         self.archiver = start_archiver(state, self.large_values)
+        self.pace = PaceMeter(
+            self._lock,
+            MeanTime() if self._disk is None else self._disk.syncs,
+            MeanTime() if state.state_file is None else state.state_file.reads,
+        )
         self.status = StatusReporter(
             state,
             self.replica_queries,
@@ -113,6 +120,7 @@ class Citizen:
             self.persistence,
             self.archiver,
             self._catch_up_progress,
+            self.pace,
         )
 
     def _start(self, initial: InitialState | None) -> None:
@@ -394,9 +402,10 @@ class Citizen:
         donor = None if legislator.stateful or self.snapshots.installer.busy else legislator.donor
         top, republic = legislator.top, self.state.identity.republic
         disk_full = self._disk is not None and self._disk.full
+        pace = tuple(self.pace.take(legislator)) if self.pace.is_due else ()
         alarms = disk_full, self.state.applied_log.replica.needs_audit
         return TurnResult(
-            results, number, news, wakeup_ms, urgent, donor, top, bundle, republic, *alarms
+            results, number, news, wakeup_ms, urgent, donor, top, bundle, republic, *alarms, pace
         )
 
     def _wakeup_ms(self) -> int | None:
@@ -428,6 +437,15 @@ class Citizen:
         return before is not None and before.leader == own_id != self._legislator.leader
 
     # -- other requests -----------------------------------------------------------------------
+
+    def probe(self) -> int:
+        """For how many ms one piece of work has held the lock. While this citizen waits for its
+        disk, it is that time instead, as a negative number: all releases expect one number."""
+        disk_ms = int(1000 * self.pace.disk.overdue_s)
+        if not disk_ms:
+            return self._clock.busy_ms()
+        self._clock.exclude(disk_ms)  # it could not hear the others
+        return -disk_ms
 
     def read_log(self, since: Position, max_entries: int, max_bytes: int) -> bytes:
         """The applied entries after `since`, for a log stream, as a sealed `LogExtract`."""

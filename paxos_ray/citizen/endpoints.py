@@ -95,7 +95,7 @@ class CitizenEndpoints:
     @ray.method(concurrency_group=PROBE_GROUP)
     def probe(self) -> int:
         """Answer whatever else this process does: on a thread of its own, without the lock."""
-        return self.citizen.state.clock.busy_ms()
+        return self.citizen.probe()
 
     @ray.method(concurrency_group=PROBE_GROUP)
     def excuse(self, past_ms: int) -> None:

@@ -29,6 +29,7 @@ from paxos_ray.serving.pauses import Pacer
 from paxos_ray.storage.applied import AppliedRecord
 from paxos_ray.storage.directory import claim_directory
 from paxos_ray.storage.disk import CheckpointWriter, Disk, NoRoom, Outdated
+from paxos_ray.storage.disk_waits import on_disk
 from paxos_ray.storage.file import (
     CitizenFile,
     FileOwner,
@@ -343,7 +344,7 @@ class Persistence:
             if not disk.adopt(writer, applied, minimum):
                 return None
             with state.lock:
-                self.record.drop_before(recorded)
+                on_disk(self.record.drop_before, recorded)
             return applied
 
         return write if rows is None else self._state_file.submit(write).result

@@ -38,6 +38,11 @@ class RecordingLock:
         finally:
             self._lock.release()
 
+    @property
+    def is_held(self) -> bool:
+        """Whether any thread holds the lock."""
+        return self._lock.locked()
+
     def wait_until_free(self, limit_s: float) -> bool:
         """Wait until no thread holds the lock, at most `limit_s` seconds. Returns whether that
         happened."""

@@ -18,11 +18,10 @@ from paxos_ray.serving.log_tail import LogTail
 from paxos_ray.storage.file import file_name
 from paxos_ray.transport.ray_internals import own_address
 from paxos_ray.wire.reports import Identity, LineAddress
-from paxos_ray.wire.settings import Settings, TargetSize
+from paxos_ray.wire.settings import Settings, TargetSize, absence_bytes
 from paxos_ray.wire.signing import Credentials
 
 _BATCH_BYTES = 1 << 18  # of entries in one pulse: applying this many small calls takes 0.1 s
-_ABSENCE_SHARE = 0.8  # of a log that raises an alarm: so much is kept for a restarting voter
 _NEWCOMER_TIMEOUT_MS = 60_000  # enough for a restart, after which its copy goes on
 _ACCLIMATION_MS = 365 * 86_400_000  # a copy may take any time; `Joining` notices if it fails
 
@@ -58,7 +57,7 @@ class CitizenState:
         self.applied_log = AppliedLog(replica, tail, event_feed, self.lock.flush)
         """Holds the replica. Installing a snapshot replaces it, so parts must not keep it."""
         self.maintenance.adopt(self.applied_log.replica)
-        self.absence_bytes = max(1, int(_ABSENCE_SHARE * limits.alarm * limits.log_bytes))
+        self.absence_bytes = absence_bytes(limits)
         """How much of the log a stored citizen keeps in memory for an absent voter."""
         self.legislator = self.lock.create_legislator(
             settings.record,

@@ -12,6 +12,7 @@ import ray
 
 from paxos_ray.citizen.archiver import Archiver
 from paxos_ray.citizen.event_copy import EventCopy
+from paxos_ray.citizen.pace import PaceMeter
 from paxos_ray.citizen.persistence import Persistence
 from paxos_ray.citizen.state import CitizenState
 from paxos_ray.citizen.watchdog import POLL_INTERVAL_S, Watchdog
@@ -38,6 +39,7 @@ class StatusReporter:
         persistence: Persistence | None,
         archiver: Archiver | None,
         catch_up: Callable[[], InstallProgress | None],
+        pace: PaceMeter,
     ) -> None:
         self._state = state
         self._replica_queries = replica_queries
@@ -46,6 +48,7 @@ class StatusReporter:
         self._persistence = persistence
         self._archiver = archiver
         self._catch_up = catch_up
+        self._pace = pace
         self.event_copy = EventCopy(None if persistence is None else persistence.disk.file.path)
         self._digest_lock = threading.Lock()  # one digest is computed at a time
 
@@ -130,6 +133,7 @@ class StatusReporter:
             events_from=applied_log.event_feed.ring.earliest,
             **({} if self._persistence is None else self._persistence.status_fields()),
             **({} if self._archiver is None else self._archiver.report()),
+            sync_s=self._pace.sync_s,
             sessions=applied_log.replica.sessions,
             reads=self._replica_queries.answered,
             linearizable_reads=self._leader_reads.answered,

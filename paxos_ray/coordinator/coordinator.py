@@ -80,6 +80,7 @@ class Coordinator:
         from paxos_ray.coordinator.maintenance.survey_events import SurveyEvents
         from paxos_ray.coordinator.membership.autoscaler import Autoscaler
         from paxos_ray.coordinator.membership.relay_placement import RelayPlacement
+        from paxos_ray.coordinator.membership.slow_citizens import SlowCitizens
         from paxos_ray.coordinator.relay import Relay
         from paxos_ray.coordinator.relaying.router import Router
 
@@ -92,7 +93,8 @@ class Coordinator:
         self._values = LargeValueRepair(self._router)
         self._membership.can_spare = self._values.can_spare
         self._autoscaler = Autoscaler(self._router, self._membership)
-        self._relays = RelayPlacement(self._router, self._membership)
+        self._slow = SlowCitizens(self._router, self._membership.nodes)
+        self._relays = RelayPlacement(self._router, self._membership, self._slow)
         # Citizens move after the coordinator, because one of them should be beside it.
         self._membership.may_move = lambda: self._relays.pending_move() is None
         self._hosts = HostSupervisor(self._router, self._membership)
@@ -284,6 +286,7 @@ class Coordinator:
             silent_hosts=self._hosts.silent_hosts(),
             starting_groups=self._hosts.starting_groups(),
             blocked_steps=self._hosts.shortages.blocked.copy(),
+            slow_citizens=tuple(map(tuple, self._slow.report())),
         )
         if any(report.stores):  # those of durable actors have names
             self._hosts.wake()
@@ -316,6 +319,7 @@ class Coordinator:
         spawn(self._appoint())
         spawn(raise_feature_level(router))
         spawn(keep_leader_near(router, self._membership))
+        spawn(self._slow.run())
         spawn(self._audit.run())
         spawn(self._values.run())
         spawn(delete_lost_files(router, self._membership, self._values, lambda: self._is_new))

@@ -19,8 +19,9 @@ from paxos_ray.durable.status import (
 )
 from paxos_ray.machines.values.reprs import byte_size
 from paxos_ray.wire.events import counted, sentence
+from paxos_ray.wire.fields import from_fields
 from paxos_ray.wire.labels import MARKET, selects
-from paxos_ray.wire.reports import CitizenReport, IslandReport
+from paxos_ray.wire.reports import CitizenReport, IslandReport, SlowCitizen
 
 Health = Literal["healthy", "degraded", "down"]
 
@@ -105,8 +106,10 @@ def _why_degraded(
 
 def degrading_alarms_in(island: str, report: IslandReport) -> dict[str, str]:
     """As `alarms_in`, without those about failed runs. A failed run holds up nothing, and a busy
-    service always has some, so it would hide the changes of the island's own health."""
+    service always has some, so it would hide the changes of the island's own health. A distant
+    citizen does not count either, since that may be intended."""
     harmless = set(map(failed_runs_alarm, report.groups))
+    harmless |= {_distance_alarm(citizen.id) for citizen in report.citizen_reports}
     return {name: line for name, line in alarms_in(island, report).items() if name not in harmless}
 
 
@@ -118,6 +121,7 @@ def alarms_in(island: str, report: IslandReport) -> dict[str, str]:
     citizens = [reports[id] for id in order if id in reports]
     alarms = (
         *_stuck_alarms(citizens),
+        *_slow_alarms(report),
         *_divergence_alarms(report),
         *_quota_alarms(island, report),
         *_disk_alarms(citizens),
@@ -152,6 +156,26 @@ def _stuck_alarms(citizens: Iterable[CitizenReport]) -> Iterator[Alarm]:
                 "calls wait for it. The citizen's log has its stack"
             )
             yield f"a method that does not return on {citizen.id}", line
+
+
+def _slow_alarms(report: IslandReport) -> Iterator[Alarm]:
+    """An alarm for each citizen that is much slower than the others."""
+    government = report.progress.government
+    addresses = {node.id: node.address for node in report.nodes}
+    for fields in report.slow_citizens:
+        slow = from_fields(SlowCitizen, fields)
+        effect = "Writes do not wait for it, unless another replica fails"
+        if government is not None and slow.id in government.majority:
+            effect = "Writes wait for it, until a faster voter can take its place"
+        line = (
+            f"the replica {slow.id} on the node at {addresses.get(slow.node, slow.node)} is slow: "
+            f"{slow.why}. {effect}. Relieve or repair that node, or drain it"
+        )
+        yield _distance_alarm(slow.id) if slow.is_distant else f"the slow replica {slow.id}", line
+
+
+def _distance_alarm(id: str) -> str:
+    return f"the distant replica {id}"
 
 
 def _divergence_alarms(report: IslandReport) -> Iterator[Alarm]:

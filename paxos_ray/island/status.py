@@ -60,6 +60,7 @@ class CitizenStatus:
       whole state is in memory.
     - `conversion`: while it moves its tables from memory to that file, the share that is done.
     - `scanned_at`: when it last ended a scan of that file for damage, in seconds since 1970.
+    - `sync_s`: the mean time of its latest writes to its log, each with its sync.
     """
 
     id: str
@@ -105,6 +106,7 @@ class CitizenStatus:
     free_disk_bytes: int | None = None
     conversion: float | None = None
     scanned_at: float | None = None
+    sync_s: float | None = None
 
 
 @dataclass(frozen=True, slots=True)
@@ -230,6 +232,7 @@ class IslandStatus:
 
     There is an alarm about the island if:
 
+    - A citizen is much slower than the others, because of its disk, its processor or its network.
     - Its state has reached 80 % of the quota.
     - A node or its container has less memory left than the citizens use there. After you delete
       data, a citizen's process may keep the freed memory until `Island.renew` replaces it.

@@ -20,6 +20,7 @@ from paxos_ray.core.log import NOTHING, Entry
 from paxos_ray.core.position import Position
 from paxos_ray.machines.classes.recorded_failures import FailedCalls, FailuresByEntry
 from paxos_ray.machines.values.plain_pickle import dumps, loads
+from paxos_ray.storage.disk_waits import on_disk
 from paxos_ray.wire.errors import StorageError
 
 FORMAT = 1
@@ -88,7 +89,7 @@ class AppliedRecord:
         record = _HEAD.pack(FORMAT, self._synced, *entry.position, entry.stamp, len(packed))
         record += packed
         try:
-            written = os.write(self._file, record + _CHECKSUM.pack(crc32(record)))
+            written = on_disk(os.write, self._file, record + _CHECKSUM.pack(crc32(record)))
         except OSError:
             return
         self.last, self._size = self._size, self._size + written

@@ -9,15 +9,16 @@ from __future__ import annotations
 import threading
 import time
 from collections import deque
-from collections.abc import Callable
+from collections.abc import Callable, Iterable
 from contextlib import suppress
 from typing import Any
 from weakref import WeakSet
 
 from paxos_ray.core.legislator import Legislator
-from paxos_ray.core.log import ENTRY_HEFT, NOTHING, heft
+from paxos_ray.core.log import ENTRY_HEFT, NOTHING, Entry, heft
 from paxos_ray.core.position import Position
 from paxos_ray.storage.disk_space import usable_bytes
+from paxos_ray.storage.disk_waits import MeanTime, on_disk
 from paxos_ray.storage.file import LABEL, CitizenFile
 from paxos_ray.storage.journal import DiskChange, Journal
 from paxos_ray.storage.kept_log import KeptLog
@@ -90,6 +91,8 @@ class Disk:
         """How many bytes of checkpoints were written, in all."""
         self.writes = 0
         """How often changes of the log were written."""
+        self.syncs = MeanTime()
+        """The time of such a write. A large one counts once more for each `PIECE_BYTES`."""
         self.written_at = float("-inf")
         """The time of the last such write, by the monotonic clock."""
         self.full = False
@@ -154,15 +157,19 @@ class Disk:
             while self._changes:
                 changes.append(self._changes.popleft())
             if changes:
-                self._guarded(self.file.write, changes)
+                committed = _weight(entry for change in changes for entry in change.committed)
+                register = changes[-1].register
+                size = committed + (0 if register is None else _weight(register.entries))
+                began = time.monotonic()
+                self._guarded(self.file.write, changes, size=size)
+                self.syncs.add(began, 1 + size // PIECE_BYTES)
+                self._log_weight += committed
                 self.writes += 1
                 self.written_at = time.monotonic()
                 self.top, self._flushed = changes[-1].top, changes[-1].number
                 for change in changes:
                     self._has_garbage |= change.start is not None
                     self.kept_log.add(change.committed)
-                    for entry in change.committed:
-                        self._log_weight += heft(entry.body) + ENTRY_HEFT
 
     def store_options(self, settings: Settings, target: TargetSize) -> None:
         """Store the island's settings and target size, unless the file has newer ones."""
@@ -181,9 +188,9 @@ class Disk:
         with self._file_lock, suppress(StorageError):
             self.file.truncate_wal()
 
-    def _guarded(self, write: Callable[..., Any], *arguments: Any) -> Any:
+    def _guarded(self, write: Callable[..., Any], *arguments: Any, size: int = 0) -> Any:
         try:
-            return write(*arguments)
+            return on_disk(write, *arguments, size=size)
         except StorageError as error:
             self._on_failure(error)
             raise
@@ -216,7 +223,7 @@ class Disk:
     def _can_write(self, size: int) -> bool:
         """Whether `size` bytes can be written without using the reserve."""
         try:
-            free = usable_bytes(self.file.path)
+            free = on_disk(usable_bytes, self.file.path)
         except OSError:
             return True  # the next write reports the error
         if free >= size:
@@ -307,6 +314,10 @@ class Disk:
                 self._expected_bytes = written.size
                 self.kept_log.set_limit(written.state_size or written.size)
             return bool(adopted)
+
+
+def _weight(entries: Iterable[Entry]) -> int:
+    return sum(heft(entry.body) + ENTRY_HEFT for entry in entries)
 
 
 class CheckpointWriter:

@@ -254,6 +254,14 @@ async def actor_record(handle: Any) -> ActorRecord:
     return ActorRecord(resources, place.node_id.hex(), address, is_unsubmitted, labels, group)
 
 
+async def reserved_by_actors(node: str, resource: str) -> float:
+    """How much of a resource the actors on a node have. Ray's figures lack `NOMINAL_RESOURCE`."""
+    ask = _gcs_client().async_get_all_actor_info
+    found = await ask(actor_state_name="ALIVE", timeout=_GCS_TIMEOUT_S)
+    here = [actor for actor in found.values() if actor.address.node_id.hex() == node]
+    return float(sum(actor.required_resources.get(resource, 0.0) for actor in here))
+
+
 def task_options(remote: Any) -> Mapping[str, Any]:
     """The options of the Ray task of which this is the `remote`; empty for anything else."""
     code = getattr(remote, "__code__", None)

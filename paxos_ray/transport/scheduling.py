@@ -8,7 +8,7 @@ from ray.util.scheduling_strategies import NodeAffinitySchedulingStrategy
 
 from paxos_ray.transport.ray_internals import NOMINAL_RESOURCE, spilling_affinity
 
-_LEAST_AMOUNT = 0.0001  # that Ray can count
+LEAST_AMOUNT = 0.0001  # that Ray can count
 
 
 def reserving(cpus: float) -> dict[str, Any]:
@@ -16,7 +16,7 @@ def reserving(cpus: float) -> dict[str, Any]:
 
     Ray puts an actor that asks for nothing on a random node, whichever it names. So such an actor
     asks for a resource that all nodes have, and that no other work needs."""
-    resources = {} if cpus else {NOMINAL_RESOURCE: _LEAST_AMOUNT}
+    resources = {} if cpus else {NOMINAL_RESOURCE: LEAST_AMOUNT}
     return {"num_cpus": cpus, "resources": resources}
 
 

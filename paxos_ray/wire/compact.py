@@ -106,9 +106,9 @@ def _encode_rows(rows: Sequence[Any], kind: type[RelayedCall | CallResult]) -> l
 
 
 def _encode_turn(turn: TurnResult) -> Any:
-    results, number, government, wakeup_ms, urgent, donor, top, bundle, republic, *alarms = turn
+    results, number, government, wakeup_ms, urgent, donor, top, bundle, republic, *rare = turn
     rows = _encode_rows(results, CallResult) if results else []
-    if government is not None or rows is None or any(alarms):
+    if government is not None or rows is None or any(rare):
         return None
     return (
         4,
@@ -137,6 +137,7 @@ def _decode_turn(flat: tuple[Any, ...]) -> TurnResult:
         republic,
         False,
         False,
+        (),
     )
     return _new(TurnResult, fields)
 

@@ -130,6 +130,22 @@ class Bundle(NamedTuple):
     envelopes: tuple[tuple[str, bytes], ...]
 
 
+class Pace(NamedTuple):
+    """How a citizen has fared in about the last second. It is sent as a plain tuple.
+
+    `sync_s` is the mean time of a write to its log, and `read_s` that of reading a row; None
+    without any. The next three are shares of the time: its process was `starved` of the processor,
+    or `computing`, and the citizen was `locked` against calls."""
+
+    sync_s: float | None
+    read_s: float | None
+    starved: float
+    computing: float
+    locked: float
+    log_weight: int
+    has_state: bool
+
+
 class TurnResult(NamedTuple):
     """A citizen's answer to any input from the coordinator: its results, and what it needs next.
 
@@ -138,7 +154,7 @@ class TurnResult(NamedTuple):
     `donor` is the citizen whose snapshot it needs, `top` the end of its log, and `bundle` its next
     pulse. A relay of another cluster id (`republic`) only relays the bundle. `disk_full` says that
     the citizen's disk is nearly full: its process ends when a write fails. For `needs_audit`, see
-    `Replica.needs_audit`.
+    `Replica.needs_audit`. About once a second, `pace` has the fields of its `Pace`.
     """
 
     results: tuple[CallResult, ...]
@@ -152,6 +168,7 @@ class TurnResult(NamedTuple):
     republic: str
     disk_full: bool = False
     needs_audit: bool = False
+    pace: tuple[Any, ...] = ()
 
 
 class EventRequest(NamedTuple):

@@ -205,6 +205,17 @@ class CitizenReport(NamedTuple):
     free_disk_bytes: int | None = None
     conversion: float | None = None
     scanned_at: float | None = None
+    sync_s: float | None = None
+
+
+class SlowCitizen(NamedTuple):
+    """A citizen that is much slower than the others, and `why`. It `is_distant` if only the network
+    delays it. An `IslandReport` has it as a plain tuple."""
+
+    id: str
+    node: str
+    why: str
+    is_distant: bool = False
 
 
 class StateSize(NamedTuple):
@@ -283,6 +294,7 @@ class IslandReport:
     silent_hosts: dict[str, float] = field(default_factory=dict)  # for how many seconds
     starting_groups: tuple[str, ...] = ()  # those whose first hosts are starting
     blocked_steps: dict[str, str] = field(default_factory=dict)  # what one needs, by the group
+    slow_citizens: tuple[tuple[Any, ...], ...] = ()  # see `SlowCitizen`
 
     @property
     def stores(self) -> dict[str, BacklogCounts]:

@@ -35,6 +35,11 @@ DEPUTY_IDLE_TIMEOUT_S = 5.0
 _NAMESPACE = "paxos_ray/"
 
 
+def absence_bytes(limits: Limits) -> int:
+    """How much of the log is kept for a voter that restarts or is slow. It raises no alarm yet."""
+    return max(1, int(0.8 * limits.alarm * limits.log_bytes))
+
+
 def namespace(island: str) -> str:
     """The Ray namespace of the island with this name. Each island has its own."""
     return _NAMESPACE + island

@@ -112,7 +112,7 @@ def test_a_deputy_on_the_coordinators_node_is_replaced_if_there_is_another_node(
         membership = Membership(router, TargetSize(1, 3))
         membership.nodes.update([Node(id, "", "", 1.0) for id in ("here", *others)])
         informing = asyncio.ensure_future(
-            inform(router, deputy, RelayPlacement(router, membership))
+            inform(router, deputy, RelayPlacement(router, membership, None))
         )
         await informed.wait()
         await until_async(lambda: killed or not ended)
@@ -152,7 +152,7 @@ def test_a_deputy_stays_for_a_client_that_could_not_find_another(
             ip, number = machine.address
             record = {"NodeManagerAddress": ip, "NodeManagerPort": number, "Alive": is_listed}
             monkeypatch.setattr("ray.nodes", lambda: [record])
-            placement = RelayPlacement(router, membership)
+            placement = RelayPlacement(router, membership, None)
             assert await placement.on_deputy(deputy, "here", {ip}) is is_replaced
         router.close()
 

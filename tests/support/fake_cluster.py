@@ -102,8 +102,8 @@ class Handle:
     async def _call(self, name: str, arguments: tuple[Any, ...]) -> Any:
         values = [await each if isinstance(each, Reference) else each for each in arguments]
         await asyncio.sleep(self._way_s())
-        if name == "probe":
-            result = None
+        if name in ("probe", "excuse"):  # they have a thread of their own
+            result = getattr(self._actor.endpoints, name)(*values)
         else:
             async with self._actor.lock:
                 result = getattr(self._actor.endpoints, name)(*values)
@@ -134,8 +134,8 @@ class Snapshots:
 class FakeCluster:
     """An island of three citizens, led by `a`, and the relays that a test adds."""
 
-    def __init__(self) -> None:
-        self.settings = Settings()
+    def __init__(self, **settings: Any) -> None:
+        self.settings = Settings(**settings)
         self.actors: dict[str, Actor] = {}
         self._routers: list[Router] = []
         self._tasks: list[asyncio.Task[None]] = []

@@ -38,6 +38,7 @@ from paxos_ray.wire.messages import (
     CallResult,
     EventRequest,
     LogExtract,
+    Pace,
     Record,
     SessionOpened,
     TurnResult,
@@ -160,7 +161,7 @@ INSIDE = (*vars(wire).values(), LogExtract, messages.Reply, *REQUESTS)
 them."""
 
 AS_THEY_ARE = {Position, Ballot, Entry}
-FITTED = {LogExtract, EventRequest}
+FITTED = {Pace, LogExtract, EventRequest}
 """Messages that are sent as tuples. The reader adapts them to the fields that it knows."""
 
 

@@ -71,6 +71,8 @@ METRICS = {
     "free_disk_bytes": Metric(("citizen",), "room that is left on that disk"),
     "storage_lag_entries": Metric(("citizen",), "entries that are not in the file yet"),
     "storage_writes_total": Metric(("citizen",), "transactions written to the file"),
+    "sync_seconds": Metric(("citizen",), "mean time of the latest of these, with their syncs"),
+    "citizens_slow": Metric((), "citizens that are much slower than the others"),
     "state_bytes": Metric((), "estimated size of the state"),
     "object_bytes": Metric(("object",), "size of each of the 100 largest objects and groups"),
     "quota_bytes": Metric((), "the quota; 0 if there is none"),
@@ -235,6 +237,7 @@ def readings(
     yield "health", (), get_args(Health).index(health_of("", report)[0])
     yield "shaped", (), float(report.progress.shaped)
     yield "citizens", (), len(reports)
+    yield "citizens_slow", (), len(report.slow_citizens)
     if government is not None:
         voters = government.parliament
         yield "voters", (), len(voters)
@@ -264,6 +267,7 @@ def readings(
             yield "state_file_bytes", (id,), citizen.state_file_bytes or 0
             yield "storage_lag_entries", (id,), citizen.storage_lag or 0
             yield "storage_writes_total", (id,), citizen.storage_writes or 0
+            yield "sync_seconds", (id,), citizen.sync_s or 0
         if citizen.archive_lag_s is not None:
             yield "archive_lag_seconds", (), citizen.archive_lag_s
     for name, backlog in report.stores.items():

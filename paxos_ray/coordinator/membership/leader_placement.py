@@ -55,6 +55,6 @@ def find_successor(router: Router, membership: Membership) -> Member | None:
     if introduction is None or not introduction.hands_over or not membership.nodes.confirmed:
         return None
     members = [router.members[id] for id in (*government.parliament, *government.constituents)]
-    if not all(member.able for member in members):
+    if not all(member.able for member in members) or here in membership.nodes.slow():
         return None
-    return next((member for member in members if member.node == here), None)
+    return next((each for each in members if each.node == here and not each.may_be_slow), None)

@@ -42,6 +42,9 @@ time."""
 MAX_SHUN_S = 300.0
 _SHUN = Backoff(SHUN_S, MAX_SHUN_S)
 
+_SLOW = Backoff(60.0, 3_600.0)
+"""How long a node is avoided after a citizen was slow there. Each relapse doubles the time."""
+
 CONFIRMED_S = 3.0
 """For how long Ray's last list of nodes counts as recent."""
 
@@ -192,6 +195,7 @@ class Nodes:
         self._seen_at = float("-inf")  # when Ray last listed the nodes
         self._lists: deque[tuple[float, dict[str, Node]]] = deque()  # recent ones, and their times
         self._deaths: dict[str, deque[float]] = {}
+        self._slow: dict[str, tuple[float, int]] = {}  # when each was last slow, and its relapses
 
     async def run(self, on_change: Callable[[], None]) -> None:
         """Run for ever: call `refresh` regularly, and `on_change` if other nodes are eligible."""
@@ -229,11 +233,26 @@ class Nodes:
         """Note that a citizen was lost on this node."""
         self._deaths.setdefault(node, deque(maxlen=8)).append(self._clock())
 
-    def shunned(self) -> list[str]:
-        """The nodes to avoid, because citizens have died there recently. On the node of this
-        process, which is alive, one death does not count."""
+    def note_slow(self, node: str) -> None:
+        """Note that a citizen on this node is slow now."""
         now = self._clock()
-        shunned = []
+        self._slow = {
+            id: each for id, each in self._slow.items() if now - each[0] < 2 * _SLOW.max_s
+        }
+        _, relapses = self._slow.get(node, (now, -1))
+        self._slow[node] = now, relapses if node in self.slow() else relapses + 1
+
+    def slow(self) -> list[str]:
+        """The nodes on which citizens were slow recently."""
+        now = self._clock()
+        known = self._slow.items()
+        return [node for node, (at, relapses) in known if now - at < _SLOW.delay_s(relapses)]
+
+    def shunned(self) -> list[str]:
+        """The nodes to avoid, because citizens were slow or have died there recently. On the node
+        of this process, which is alive, one death does not count."""
+        now = self._clock()
+        shunned = self.slow()
         for node, deaths in list(self._deaths.items()):
             while deaths and now - deaths[0] > MAX_SHUN_S:
                 deaths.popleft()

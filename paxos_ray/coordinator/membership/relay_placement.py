@@ -1,14 +1,16 @@
-"""Moves the deputy and the coordinator off nodes that are being drained, or are worse than others.
+"""Moves the deputy and the coordinator off nodes that are being drained, or worse than others.
 
 The deputy is idle, so it is ended, and another is appointed on a better node. The coordinator must
 stay the same actor, since its end for good tells clients that the island is shut down. So it has
-Ray restart it, on the best node by its options: see `nodes.relay_options`.
+Ray restart it, on the best node by its options: see `nodes.relay_options`. It also leaves a slow
+node: see `eviction`.
 """
 
 from __future__ import annotations
 
 import asyncio
 import contextlib
+import time
 from collections.abc import Awaitable, Callable, Collection
 from functools import partial
 
@@ -16,15 +18,18 @@ import ray
 from ray.exceptions import RayError
 
 from paxos_ray.coordinator.membership import placement
+from paxos_ray.coordinator.membership.eviction import end_placeholder, occupy_after_exit
 from paxos_ray.coordinator.membership.membership import Membership
 from paxos_ray.coordinator.membership.nodes import lost_nodes
 from paxos_ray.coordinator.membership.placement import Needs, Suitable
 from paxos_ray.coordinator.membership.rate_limit import RateLimit
+from paxos_ray.coordinator.membership.slow_citizens import SlowCitizens
 from paxos_ray.coordinator.relaying.router import Router
 from paxos_ray.transport.peer import Peer
 from paxos_ray.transport.probes import measure_port
 from paxos_ray.transport.ray_internals import actor_record
 from paxos_ray.wire.errors import NotAdmitted
+from paxos_ray.wire.events import IslandEvent
 
 CHECK_INTERVAL_S = 0.25
 DEPUTY_TIMEOUT_S = 2.0
@@ -34,6 +39,10 @@ DEPUTY_MOVE_BURST = 4
 DEPUTY_MOVE_INTERVAL_S = 30.0
 """After a burst, a deputy moves at most once in each interval, in case Ray puts it back."""
 
+SLOW_MOVE_INTERVAL_S = 600.0
+"""The coordinator leaves a slow node at most once in this time: the next one may be no better."""
+
+_SLOW_MOVE = "slow node"  # begins the id of such a move's event
 _FAREWELL_S = 0.2  # until the last messages of a coordinator have reached its clients
 
 Announce = Callable[[str], Awaitable[None]]
@@ -43,7 +52,8 @@ Announce = Callable[[str], Awaitable[None]]
 class RelayPlacement:
     """Decides where the relays of an island run. It lives in the coordinator."""
 
-    def __init__(self, router: Router, membership: Membership) -> None:
+    def __init__(self, router: Router, membership: Membership, slow: SlowCitizens) -> None:
+        self._slow = slow
         self._router = router
         self._membership = membership
         self._nodes = membership.nodes
@@ -93,9 +103,25 @@ class RelayPlacement:
         if self._holds_cpus and not any(n.id == nodes.here and n.draining for n in nodes.all):
             return None  # an earlier release has created it: on a full cluster it would not return
         if not nodes.should_leave(nodes.here, needs, placement.best_class):
-            return None
+            return self._move_off_slow_node()
         move = f"move {nodes.here} {placement.best_class(nodes.eligible)[0].id}"
         return None if any(event.id == move for event in self._router.events.known.events) else move
+
+    def _move_off_slow_node(self) -> str | None:
+        nodes = self._nodes
+        if not self._slow.should_coordinator_leave():
+            return None
+        if not any(
+            node in nodes.targets(self._needs) for node in placement.best_class(nodes.eligible)
+        ):
+            return None
+        return None if self._slow_moves() else f"{_SLOW_MOVE} {time.time():.0f} {nodes.here}"
+
+    def _slow_moves(self) -> list[IslandEvent]:
+        """The recent moves off slow nodes. The id of each ends with that of the node."""
+        since = time.time() - SLOW_MOVE_INTERVAL_S
+        events = self._router.events.known.events
+        return [each for each in events if each.id.startswith(_SLOW_MOVE) and each.time > since]
 
     async def run(self, has_events: asyncio.Event, announce: Announce) -> None:
         """Run until this process should leave its node, and then have Ray restart it. `has_events`
@@ -104,6 +130,9 @@ class RelayPlacement:
         actor = ray.get_runtime_context().current_actor
         with contextlib.suppress(Exception):  # Ray's control service is away
             self._holds_cpus = bool((await actor_record(actor)).resources.get("CPU"))
+            await asyncio.to_thread(end_placeholder, self._router.island)
+        for event in self._slow_moves():
+            self._nodes.note_slow(event.id.split()[-1])
         move = None
         while move is None:
             await asyncio.sleep(CHECK_INTERVAL_S)
@@ -113,6 +142,9 @@ class RelayPlacement:
         with contextlib.suppress(RayError, NotAdmitted, TimeoutError):  # clients wake it, too
             await asyncio.wait_for(self._deputy.alive.remote(), DEPUTY_TIMEOUT_S)
         await announce(move)
+        if move.startswith(_SLOW_MOVE):
+            with contextlib.suppress(RayError, OSError, RuntimeError, ValueError):  # it comes back
+                await occupy_after_exit(self._router.island, self._nodes.here)
         await asyncio.sleep(_FAREWELL_S)
         await asyncio.to_thread(ray.kill, actor, no_restart=False)
 

@@ -56,13 +56,13 @@ class CitizenCalls:
         self._deliver(await self._discovery.find(id), request, done)
 
     def _deliver(self, member: Member | None, request: bytes, done: Done) -> None:
-        if member is None or member.dead or member.stopped:
+        now = self._loop.time()
+        if member is None or member.dead or member.stopped or now < member.bypassed_until:
             done(LOST)
             return
-        now = self._loop.time()
         if member.hung_at is not None:
             # Unanswered requests stay in memory, and grow with the citizen's backlog.
-            if now - member.probed_at < HUNG_REQUEST_INTERVAL_S:
+            if member.disk_hangs or now - member.probed_at < HUNG_REQUEST_INTERVAL_S:
                 done(LOST)
                 return
             member.probed_at, limit_s = now, HUNG_TIMEOUT_S

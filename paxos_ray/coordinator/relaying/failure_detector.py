@@ -15,7 +15,8 @@ The timeout grows with recent response times (`AnswerTimes`), and with false sus
 A citizen that answers, is not busy, and yet keeps calls on its line waiting has lost its line.
 
 A citizen that answers, but is busy with a long piece of work, is not suspected. Calls to it get
-more time, and the other citizens are told.
+more time, and the other citizens are told. One that waits for its disk says so, and is suspected
+if the disks of a majority are much faster.
 """
 
 from __future__ import annotations
@@ -51,6 +52,9 @@ MAX_LONG_WORK_S = 600.0
 LONG_WORK_GRACE_S = 2.0
 """The extra time for calls to a citizen with long work. It is probed again long before its end."""
 
+DISK_MEMORY_S = 60.0
+"""For how long a citizen's longest wait for its disk is remembered."""
+
 WITNESSES = 6
 """How many other citizens are probed, too: in turns, beginning with those that answer their
 calls."""
@@ -67,7 +71,7 @@ STARVED_AFTER_S = 0.15  # if a check is this much too late, this process itself 
 
 ProbeResult = int | Exception
 """The answer to a probe: for how many ms the citizen has been busy with one piece of work; or the
-error that Ray has raised instead."""
+error that Ray has raised instead. A negative number is the time of a wait for its disk."""
 
 
 class AnswerTimes:
@@ -104,6 +108,8 @@ class AnswerTimes:
         silent, longest_s = set(), 0.0
         slow_s = (QUIET_S + PROBE_LIMIT_S) * self._patience.stretch
         for member in members:
+            if member.is_slow:  # it must not delay the detection of other failures
+                continue
             began = min(member.calls.values(), default=now)
             before, took_s = self._seen.get(member.id, (began, 0.0))
             if not member.able:
@@ -137,7 +143,8 @@ class FailureDetector:
     `suspect` is called once for each citizen that does not answer, with the unanswered probe.
     `on_long_work` is called repeatedly for a citizen that is busy with long work, with the
     time in ms since the last such call. For `longest_s` see `AnswerTimes`. `patience`, that of the
-    calls to citizens, is told how they end."""
+    calls to citizens, is told how they end. `on_disk_wait` is called repeatedly for a citizen that
+    waits for its disk, with that time in seconds."""
 
     def __init__(
         self,
@@ -146,11 +153,13 @@ class FailureDetector:
         on_long_work: Callable[[Member, int], None] = lambda member, past_ms: None,
         longest_s: float = float("inf"),
         patience: Patience | None = None,
+        on_disk_wait: Callable[[Member, float], None] = lambda member, waited_s: None,
     ) -> None:
         self._loop = asyncio.get_running_loop()
         self._members = members
         self._suspect = suspect
         self._on_long_work = on_long_work
+        self._on_disk_wait = on_disk_wait
         self._patience = patience or Patience(QUIET_S, max_stretch=1)
         self._next_witness = 0
         self._starved_at = float("-inf")
@@ -203,7 +212,10 @@ class FailureDetector:
             stuck = now - _oldest(member) > MAX_LONG_WORK_S
             others_answer = any(_result_is(other, int) for other in others)
             if is_alive and not stuck:
-                if not probe.done() or (isinstance(result := probe.result(), int) and result > 0):
+                if probe.done() and (waited_s := disk_wait_s(probe.result())):
+                    self._extend(member, since, now)
+                    self._on_disk_wait(member, waited_s)
+                elif not probe.done() or (isinstance(result := probe.result(), int) and result > 0):
                     self._extend(member, since, now)
                 elif (stretch := self._patience.stretch) > 1 and now - since < QUIET_S * stretch:
                     self._extend(member, since, now)  # it may be reading or storing a large entry
@@ -266,7 +278,7 @@ class FailureDetector:
         now = self._loop.time()
         began, probe = member.probe or (now, None)
         if probe is None or probe.done() or now - began >= PROBE_LIMIT_S:
-            probe = asyncio.ensure_future(_probe_result(member.handle.probe.remote()))
+            probe = asyncio.ensure_future(send_probe(member))
             member.probe = now, probe
         return probe
 
@@ -279,6 +291,28 @@ def _quiet_since(member: Member) -> float:
 def _oldest(member: Member) -> float:
     """When the oldest pending call to this citizen began; infinity if there is none."""
     return min(member.calls.values(), default=float("inf"))
+
+
+async def send_probe(member: Member) -> ProbeResult:
+    """Probe a citizen, and note if it waits for its disk."""
+    result = await _probe_result(member.handle.probe.remote())
+    now = asyncio.get_running_loop().time()
+    longest_s = recent_disk_wait_s(member, now)
+    if disk_wait_s(result) > longest_s / 2:
+        member.disk_wait_s = max(longest_s, disk_wait_s(result))
+        member.disk_waited_at = now
+    return result
+
+
+def disk_wait_s(result: ProbeResult | None) -> float:
+    """For how long a citizen has been waiting for its disk, by its answer to a probe."""
+    return max(0, -result) / 1000 if isinstance(result, int) else 0.0
+
+
+def recent_disk_wait_s(member: Member, now: float) -> float:
+    """The longest wait for its disk that the citizen has reported lately."""
+    is_recent = now - member.disk_waited_at < DISK_MEMORY_S + member.disk_wait_s
+    return member.disk_wait_s if is_recent else 0.0
 
 
 async def _probe_result(reference: Any) -> ProbeResult:

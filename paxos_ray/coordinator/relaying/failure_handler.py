@@ -8,7 +8,13 @@ from collections.abc import Awaitable, Callable, Mapping
 
 from ray.exceptions import ActorDiedError
 
-from paxos_ray.coordinator.relaying.failure_detector import error_of
+from paxos_ray.coordinator.relaying.failure_detector import (
+    ProbeResult,
+    disk_wait_s,
+    error_of,
+    recent_disk_wait_s,
+    send_probe,
+)
 from paxos_ray.coordinator.relaying.members import Member
 from paxos_ray.coordinator.relaying.narrator import Narrator
 from paxos_ray.coordinator.relaying.scheduling import ChangeCounter, TurnScheduler
@@ -25,6 +31,10 @@ RENOTIFY_DELAY_S = 0.3  # after a change of government
 FIRST_PROBE_INTERVAL_S = 0.1  # for a hung citizen: it may just be restarting
 MAX_PROBE_INTERVAL_S = 1.0
 MAX_PENDING_PROBES = 10
+
+DISK_HANGS_AFTER_S = 2.0
+DISK_FACTOR = 3.0
+"""A disk hangs after that time, and after this many times the recent waits of a majority."""
 
 
 class FailureHandler:
@@ -87,7 +97,7 @@ class FailureHandler:
     def suspect(
         self,
         member: Member,
-        probe: Awaitable[Exception | None],
+        probe: Awaitable[ProbeResult | None],
         how: str = "it ignored a probe that others answered",
     ) -> None:
         """Give up all calls to this citizen, which has not answered `probe`. `how` says in the
@@ -102,12 +112,36 @@ class FailureHandler:
             self.notify_candidates(member.id)
         self._changed.notify()
 
+    def on_disk_wait(self, member: Member, waited_s: float) -> None:
+        """Suspect a citizen that has waited too long for its disk, if others can do better."""
+        government = self._government()
+        if government is None or not member.able or member.id not in government.acclimated:
+            return
+        now = asyncio.get_running_loop().time()
+        voters = (self._members.get(id) for id in government.parliament if id != member.id)
+        waits_s = [recent_disk_wait_s(voter, now) for voter in voters if voter and voter.able]
+        faster = sum(waited_s > max(DISK_HANGS_AFTER_S, DISK_FACTOR * each) for each in waits_s)
+        if faster >= government.quorum:
+            member.disk_hangs = True
+            self.suspect(member, send_probe(member), "its disk hangs")
+
+    def bypass(self, member: Member, seconds: float) -> None:
+        """Let the other citizens take a slow one for unreachable, for this time. They then elect a
+        majority without it, and trim their logs."""
+        member.bypassed_until = asyncio.get_running_loop().time() + seconds
+        government = self._government()
+        for other in self._members.values():
+            if government is not None and other.id in government.parliament:
+                spawn(self._notify(other, (member.id,), 0.0))
+
     def on_long_work(self, member: Member, past_ms: int) -> None:
         """Handle a citizen that is alive, but has been busy with one piece of work for another
         `past_ms` milliseconds. The majority does not count this time, see `TimeoutClock`."""
         government = self._government()
         if government is None or member.id not in government.citizens:
             return
+        if member.is_slow and member.id not in government.majority:
+            return  # timers and leases would be as slow as it is
         for id in government.majority:
             other = self._members.get(id)
             # Ray ends an actor that is called by a method that it lacks, as citizens of releases up
@@ -118,7 +152,7 @@ class FailureHandler:
     def on_timeout(
         self,
         member: Member,
-        late_answer: Awaitable[Exception | None],
+        late_answer: Awaitable[ProbeResult | None],
         how: str = "a call to it timed out",
     ) -> None:
         """Mark this citizen as hung: it has not answered a call in time. It gets no further calls
@@ -165,10 +199,13 @@ class FailureHandler:
         if member.able and member.listed and member.id not in failed:
             await self._report_unreachable(member, failed)
 
-    async def _await_answer(self, member: Member, late_answer: Awaitable[Exception | None]) -> None:
+    async def _await_answer(
+        self, member: Member, late_answer: Awaitable[ProbeResult | None]
+    ) -> None:
         """Wait until this citizen answers the pending call or a new probe, since the call may have
-        been lost on the network. An error that says that it cannot be reached is no answer. If Ray
-        reports its death instead, `on_death` is called."""
+        been lost on the network. An error that says that it cannot be reached is no answer, and
+        neither is one that says that its disk still hangs. If Ray reports its death instead,
+        `on_death` is called."""
         loop = asyncio.get_running_loop()
         pending = {asyncio.ensure_future(late_answer)}
         answered, interval_s = False, FIRST_PROBE_INTERVAL_S
@@ -178,7 +215,8 @@ class FailureHandler:
                 pending, timeout=interval_s, return_when=asyncio.FIRST_COMPLETED
             )
             results = [future.result() for future in done]
-            answered = any(not isinstance(result, Exception) for result in results)
+            answers = [result for result in results if not isinstance(result, Exception)]
+            answered = any(not (member.disk_hangs and disk_wait_s(each)) for each in answers)
             if deaths := [result for result in results if isinstance(result, ActorDiedError)]:
                 self.on_death(member, deaths[0])
             elif results and not answered:
@@ -186,8 +224,9 @@ class FailureHandler:
             # Slower than a `Backoff`, so that the end of a restart is noticed soon.
             interval_s = min(MAX_PROBE_INTERVAL_S, 1.3 * interval_s)
             if len(pending) < MAX_PENDING_PROBES:
-                pending.add(asyncio.ensure_future(error_of(member.handle.probe.remote())))
+                pending.add(asyncio.ensure_future(send_probe(member)))
         member.hung_at = None
+        member.disk_hangs = False
         if member.able:
             self._narrator.on_answer(member.id)
         self._scheduler.schedule(member, 0.0)

@@ -8,6 +8,7 @@ import contextlib
 import logging
 from collections.abc import Awaitable, Callable, Mapping
 from dataclasses import dataclass, field
+from math import inf
 from typing import Any, Final, Protocol
 
 import ray
@@ -29,6 +30,7 @@ from paxos_ray.transport.ray_internals import actor_id
 from paxos_ray.transport.rpc import pack
 from paxos_ray.wire.codec import VERSION
 from paxos_ray.wire.errors import NotAdmitted
+from paxos_ray.wire.messages import Pace
 from paxos_ray.wire.reports import Identity, InitialState, Introduction
 from paxos_ray.wire.settings import CITIZEN, Settings, TargetSize, namespace
 from paxos_ray.wire.signing import NO_SECRET, Credentials
@@ -94,6 +96,10 @@ class PendingAnswer:
 
     def answered(self, result: Any, error: Exception | None = None) -> None:
         """Pass on the result of the call, or handle the error that it has raised."""
+        member = self._member
+        if error is None and self._done is not None:
+            took_s = asyncio.get_running_loop().time() - member.calls[self]
+            member.fastest_s = min(member.fastest_s, took_s)
         done = self._end()
         if done is None:
             if self._late is not None and not self._late.done():
@@ -150,6 +156,14 @@ class Member:
     node: str = ""  # where it runs, or is to be launched
     stopped: bool = False
     disk_full: bool = False  # as of its last turn
+    pace: Pace | None = None  # its latest one, until `SlowCitizens` takes it
+    fastest_s: float = inf  # the time of its fastest answer since then
+    may_be_slow: bool = False  # it has had a bad pace lately
+    is_slow: bool = False  # so it should not be in the majority
+    bypassed_until: float = 0.0  # until then, the requests of other citizens do not reach it
+    disk_wait_s: float = 0.0  # its longest recent wait for its disk, by the probes
+    disk_waited_at: float = -inf  # when it last waited about that long
+    disk_hangs: bool = False  # that is why it counts as hung
     diverged: bool = False  # its copy of an object has lost in the last audit
     actor_id: str = field(init=False)
     citizen: Peer = field(init=False)  # signs the calls

@@ -37,8 +37,8 @@ from paxos_ray.machines import FIRST
 from paxos_ray.retry import spawn
 from paxos_ray.wire.codec import VERSION, unseal
 from paxos_ray.wire.events import sentence
-from paxos_ray.wire.fields import BASELINE_VERSION
-from paxos_ray.wire.messages import Bundle, TurnResult
+from paxos_ray.wire.fields import BASELINE_VERSION, from_fields
+from paxos_ray.wire.messages import Bundle, Pace, TurnResult
 from paxos_ray.wire.reports import Introduction
 from paxos_ray.wire.settings import Settings
 from paxos_ray.wire.signing import NO_SECRET, Credentials
@@ -122,7 +122,12 @@ class Router:
             self.continue_round,
         )
         self._detector = FailureDetector(
-            self.members, handler.suspect, handler.on_long_work, longest_s, self.citizens.patience
+            self.members,
+            handler.suspect,
+            handler.on_long_work,
+            longest_s,
+            self.citizens.patience,
+            handler.on_disk_wait,
         )
         spawn(self._detector.run())
 
@@ -308,6 +313,8 @@ class Router:
             self._check_disks()
         if turn.needs_audit:
             self.audit_needed.set()
+        if turn.pace:
+            member.pace = from_fields(Pace, turn.pace)
         if turn.results:
             if not self.queue.take_results(turn.results, member.id):
                 self._on_leader_lost()

@@ -33,7 +33,7 @@ async def island(cluster: FakeCluster, near: str) -> tuple[Any, Any]:
     for member in router.members.values():
         member.introduction = await member.citizen.introduce.remote()
         member.node = HERE if member.id == near else "elsewhere"
-    nodes = SimpleNamespace(here=HERE, confirmed=True)
+    nodes = SimpleNamespace(here=HERE, confirmed=True, slow=list)
     return router, SimpleNamespace(shaped=True, nodes=nodes)
 
 
@@ -107,6 +107,8 @@ def test_the_leader_stays_where_it_is_while_anything_is_wrong(
         refuses(membership, "shaped", False)  # a citizen joins, leaves, or is missing
         refuses(membership.nodes, "confirmed", False)  # there may be another coordinator
         refuses(c, "hung_at", 1.0)  # a citizen is suspected
+        refuses(membership.nodes, "slow", lambda: [HERE])
+        refuses(b, "may_be_slow", True)
         refuses(c, "dead", True)
         refuses(a, "introduction", a.introduction._replace(hands_over=False))  # an earlier release
         refuses(a, "node", HERE)  # it is near already

@@ -15,8 +15,8 @@ LEAST_S, MOST_S = 0.1, 0.4
 class Setup:
     def __init__(self) -> None:
         self.times = AnswerTimes(0.0)
-        self.first: Any = SimpleNamespace(id="a", calls={}, able=True)
-        self.second: Any = SimpleNamespace(id="b", calls={}, able=True)
+        self.first: Any = SimpleNamespace(id="a", calls={}, able=True, is_slow=False)
+        self.second: Any = SimpleNamespace(id="b", calls={}, able=True, is_slow=False)
 
     def observe(self, now: float) -> float:
         self.times.observe([self.first, self.second], now)

@@ -1,0 +1,200 @@
+"""Keeps slow citizens from holding up the island, by the decisions of `slowness`."""
+
+from __future__ import annotations
+
+import asyncio
+from collections.abc import Iterator
+from dataclasses import dataclass, field
+from math import inf
+from typing import NamedTuple
+
+from paxos_ray.coordinator.membership import slowness
+from paxos_ray.coordinator.membership.nodes import Nodes
+from paxos_ray.coordinator.membership.slowness import Cause, Delay, Verdict
+from paxos_ray.coordinator.relaying.members import Member
+from paxos_ray.coordinator.relaying.router import Router
+from paxos_ray.core.government import Government
+from paxos_ray.wire.messages import Pace
+from paxos_ray.wire.reports import SlowCitizen
+from paxos_ray.wire.settings import absence_bytes
+
+CHECK_INTERVAL_S = 0.25
+
+COMPARABLE_S = 10.0
+"""Delays are compared only if they were measured within this time."""
+
+FORGET_AFTER_S = 120.0
+"""A verdict ends after this time without a comparison, as on an island without writes."""
+
+HANDOVER_LIMIT_S = 2.0
+"""A leader hands over only while all citizens are well. After this time there is an election."""
+
+BYPASS_S = 1.0
+"""For how long one decision keeps requests from a citizen."""
+
+LEAVE_AFTER_S = 30.0
+"""The coordinator leaves a node with a slow disk after this time, to be beside the leader again."""
+
+_MOSTLY_LOCKED = 0.5  # then even the fastest call may have waited for a method
+
+
+class _Measurement(NamedTuple):
+    value: float
+    at: float
+
+
+@dataclass
+class _History:
+    """What is known of one citizen. Times are in seconds of the event loop's clock."""
+
+    measurements: dict[Cause, _Measurement] = field(default_factory=dict)
+    verdicts: dict[Cause, Verdict] = field(default_factory=dict)
+    judged_at: dict[Cause, float] = field(default_factory=dict)
+    slow_since: float = inf
+    log_weight: int = 0
+    has_state: bool = True
+
+    @property
+    def delay(self) -> Delay | None:
+        """The delay for which the citizen is slow, if it is."""
+        delays = (self.verdicts[cause].delay for cause in Cause if cause in self.verdicts)
+        return next(filter(None, delays), None)
+
+
+class SlowCitizens:
+    """Compares the citizens of one island. It lives in the coordinator."""
+
+    def __init__(self, router: Router, nodes: Nodes) -> None:
+        self._router = router
+        self._nodes = nodes
+        self._clock = asyncio.get_running_loop().time
+        self._histories: dict[str, _History] = {}
+        self._asked_in = -1  # the government whose leader was last asked to hand over
+        self._asked_at = 0.0
+
+    def report(self) -> Iterator[SlowCitizen]:
+        """The citizens that are slow, or whose disks hang."""
+        for member, history in self._known():
+            if member.disk_hangs:
+                yield SlowCitizen(member.id, member.node, "its disk does not answer")
+            elif delay := history.delay:
+                yield SlowCitizen(member.id, member.node, str(delay), delay.cause is Cause.NETWORK)
+
+    def should_coordinator_leave(self) -> bool:
+        """Whether this process shares its node with a slow citizen, and would do better elsewhere.
+        A lack of processor time holds it up, too."""
+        government = self._router.government
+        for member, history in self._known():
+            delay = history.delay
+            if delay is None or government is None or member.node != self._nodes.here:
+                continue
+            has_lasted = self._clock() - history.slow_since >= LEAVE_AFTER_S
+            if member.id not in government.majority and (
+                has_lasted or delay.cause is Cause.PROCESSOR
+            ):
+                return True
+        return False
+
+    async def run(self) -> None:
+        """Run for ever."""
+        while True:
+            await asyncio.sleep(CHECK_INTERVAL_S)
+            government = self._router.government
+            if government is not None:
+                self._judge(government)
+                if self._nodes.confirmed:  # or there may be another coordinator
+                    await self._act(government)
+
+    def _known(self) -> Iterator[tuple[Member, _History]]:
+        for id, history in self._histories.items():
+            member = self._router.members.get(id)
+            if member is not None and not member.dead:
+                yield member, history
+
+    # -- verdicts -----------------------------------------------------------------------------
+
+    def _judge(self, government: Government) -> None:
+        now = self._clock()
+        self._histories = {
+            id: self._histories.get(id) or _History() for id in government.acclimated
+        }
+        measured = {each.id: self._note(each, each.pace) for each, _ in self._known() if each.pace}
+        for member, history in self._known():
+            if member.pace is not None:
+                self._compare(government, member.id, member.pace, measured[member.id])
+                member.pace = None
+            for cause, judged_at in history.judged_at.items():
+                if now - judged_at > FORGET_AFTER_S:
+                    history.verdicts.pop(cause, None)
+            member.is_slow = history.delay is not None
+            member.may_be_slow = any(verdict.score for verdict in history.verdicts.values())
+            history.slow_since = min(history.slow_since, now) if member.is_slow else inf
+            if member.is_slow or member.disk_hangs:
+                self._nodes.note_slow(member.node)
+
+    def _note(self, member: Member, pace: Pace) -> list[Cause]:
+        """Note the measurements in a pace. Returns their causes."""
+        now = self._clock()
+        history = self._histories[member.id]
+        history.log_weight = pace.log_weight
+        history.has_state = pace.has_state
+        has_round_trip = pace.locked < _MOSTLY_LOCKED and member.fastest_s < inf
+        values = {
+            Cause.PROCESSOR: pace.starved,
+            Cause.SYNC: pace.sync_s,
+            Cause.READ: pace.read_s,
+            Cause.NETWORK: member.fastest_s if has_round_trip else None,
+        }
+        member.fastest_s = inf
+        new = {cause: _Measurement(each, now) for cause, each in values.items() if each is not None}
+        history.measurements |= new
+        return list(new)
+
+    def _compare(self, government: Government, id: str, pace: Pace, causes: list[Cause]) -> None:
+        history = self._histories[id]
+        for cause in causes:
+            if delay := slowness.compare(government, id, cause, self._recent(cause)):
+                verdict = history.verdicts.get(cause, Verdict())
+                history.verdicts[cause] = verdict.after(delay, pace.computing)
+                history.judged_at[cause] = self._clock()
+
+    def _recent(self, cause: Cause) -> dict[str, float]:
+        since = self._clock() - COMPARABLE_S
+        latest = {id: each.measurements.get(cause) for id, each in self._histories.items()}
+        return {id: each.value for id, each in latest.items() if each and each.at >= since}
+
+    # -- remedies -----------------------------------------------------------------------------
+
+    async def _act(self, government: Government) -> None:
+        router = self._router
+        slow = [member.id for member, _ in self._known() if member.is_slow]
+        ready = [member.id for member, each in self._known() if member.able and each.has_state]
+        leader = router.leader
+        successor = slowness.successor(government, slow, ready)
+        if leader is not None and leader.able and successor is not None:
+            await self._hand_over(government, leader, successor, slow)
+            return
+        self._asked_in = -1
+        log_weight = self._histories.get(government.leader, _History()).log_weight
+        if log_weight >= absence_bytes(router.settings.limits):
+            for id in slowness.dispensable(government, slow, ready):
+                router.failure_handler.bypass(router.members[id], BYPASS_S)
+
+    async def _hand_over(
+        self, government: Government, leader: Member, successor: str, slow: list[str]
+    ) -> None:
+        router = self._router
+        seated = [id for id in government.majority if id in slow]
+        why = f"because {seated[0]} is slow"
+        if self._asked_in != government.number:
+            self._asked_in = government.number
+            self._asked_at = self._clock()
+        if self._clock() - self._asked_at >= HANDOVER_LIMIT_S:
+            self._asked_in = -1
+            router.narrator.handover = government.majority[1], why
+            for id in seated:
+                router.failure_handler.bypass(router.members[id], BYPASS_S)
+        elif leader.introduction is not None and leader.introduction.hands_over:
+            router.narrator.handover = successor, why
+            await router.citizens.attempt(leader, leader.citizen.hand_over.remote(successor))
+            router.schedule(leader, 0.0)
