@@ -6,7 +6,6 @@
 from __future__ import annotations
 
 import os
-import sqlite3
 from collections.abc import Iterator, Sequence
 from contextlib import suppress
 from heapq import heappushpop
@@ -15,12 +14,15 @@ from pathlib import Path
 from typing import Any, NamedTuple, cast
 from zlib import crc32
 
+import apsw
+
 from paxos_ray.core.government import Government
 from paxos_ray.core.log import ENTRY_HEFT, NOTHING, Entry, governments_in
 from paxos_ray.core.message_checks import is_ballot, is_position
 from paxos_ray.core.messages import Register
 from paxos_ray.core.position import NO_BALLOT, Ballot, Position
 from paxos_ray.storage.applied import describe_lost_end
+from paxos_ray.storage.database import connect, rows_of, value_of
 from paxos_ray.storage.journal import DiskChange
 from paxos_ray.storage.large_values import delete_values
 from paxos_ray.storage.locations import make_directory
@@ -174,9 +176,7 @@ class CitizenFile:
             if owner is not None:
                 make_directory(path.parent)
                 os.close(os.open(path, os.O_CREAT | os.O_EXCL | os.O_RDWR, 0o600))
-            self._db = sqlite3.connect(
-                path, timeout=wait_s, isolation_level=None, check_same_thread=False
-            )
+            self._db = connect(path, wait_s)
             try:
                 self._open(owner, sync)
             except BaseException:
@@ -189,11 +189,10 @@ class CitizenFile:
         self._db.execute(f"PRAGMA page_size = {_PAGE_BYTES}")  # an existing file keeps its own
         # In this order: then the journal's index is in memory, and the file has one owner.
         self._db.execute("PRAGMA locking_mode = EXCLUSIVE")
-        self._db.execute("PRAGMA journal_mode = WAL")
+        self._db.execute("PRAGMA journal_mode = WAL").fetchall()
         # Commits wait while the journal is moved into the file: 1 MB at a time, not 1,000 pages.
-        (page_bytes,) = self._db.execute("PRAGMA page_size").fetchone()
+        page_bytes = value_of(self._db, "PRAGMA page_size")
         self._db.execute(f"PRAGMA wal_autocheckpoint = {1_024_000 // page_bytes}")
-        self._db.execute("PRAGMA secure_delete = OFF")  # Debian's SQLite overwrites by default
         self._db.execute(f"PRAGMA synchronous = {'FULL' if sync else 'OFF'}")
         self._db.execute("PRAGMA fullfsync = ON")  # or macOS leaves commits in the drive's cache
         if owner is not None:
@@ -206,7 +205,7 @@ class CitizenFile:
     def _create(self, owner: FileOwner) -> None:
         self._db.execute(f"PRAGMA application_id = {_APPLICATION_ID}")
         self._db.execute(f"PRAGMA user_version = {FORMAT}")
-        self._db.executescript(f"BEGIN; {''.join(SCHEMA)}")
+        self._db.execute(f"BEGIN; {''.join(SCHEMA)}")
         self._format = FORMAT
         self._replace_row("citizen", owner)
         self._replace_row("vote", Vote())
@@ -214,8 +213,8 @@ class CitizenFile:
         sync_to_disk(self.path.parent)  # so that the file's name is on the disk, too
 
     def _check(self) -> int:
-        (application,) = self._db.execute("PRAGMA application_id").fetchone()
-        (version,) = self._db.execute("PRAGMA user_version").fetchone()
+        application = value_of(self._db, "PRAGMA application_id")
+        version = value_of(self._db, "PRAGMA user_version")
         if application != _APPLICATION_ID:
             raise StorageError(self.path, "this is not a citizen's file")
         if version > FORMAT:
@@ -230,7 +229,7 @@ class CitizenFile:
     def _convert(self) -> None:
         """Give the file the present format. A file that is just read stays as it is."""
         owner, vote, checkpoint = self.owner(), self._vote(), self._checkpoint()
-        self._db.executescript(f"BEGIN; {''.join(SCHEMA[self._format :])}")
+        self._db.execute(f"BEGIN; {''.join(SCHEMA[self._format :])}")
         self._db.execute(f"PRAGMA user_version = {FORMAT}")
         self._format = FORMAT
         self._replace_row("citizen", owner)
@@ -280,14 +279,14 @@ class CitizenFile:
     def truncate_wal(self) -> None:
         """Move all changes from SQLite's journal into the file itself."""
         with as_storage_error(self.path):
-            self._db.execute("PRAGMA wal_checkpoint(TRUNCATE)")
+            self._db.execute("PRAGMA wal_checkpoint(TRUNCATE)").fetchall()
 
     # -- checkpoints -------------------------------------------------------------------------
 
     def begin_checkpoint(self) -> int:
         """The number for a new checkpoint. It takes effect with `adopt`."""
         with as_storage_error(self.path):
-            (last,) = self._db.execute("SELECT max(checkpoint) FROM piece").fetchone()
+            last = value_of(self._db, "SELECT max(checkpoint) FROM piece")
         self._last_checkpoint = max(self._last_checkpoint, last or 0) + 1
         return self._last_checkpoint
 
@@ -340,10 +339,11 @@ class CitizenFile:
         """Delete a batch of the obsolete entries. Deleting all at once would delay writes. Returns
         whether there were any."""
         with as_storage_error(self.path):
-            rows = self._db.execute(
+            rows = rows_of(
+                self._db,
                 "SELECT place, length(body) FROM entry WHERE place < ? ORDER BY place LIMIT 1000",
                 (self._first_needed,),
-            ).fetchall()
+            )
             if not rows:
                 return False
             sizes = accumulate(size for _, size in rows)
@@ -366,13 +366,13 @@ class CitizenFile:
         Returns whether there was one. Checkpoints from the number `before` on are still being
         written, and are kept."""
         with as_storage_error(self.path):
-            deleted = self._db.execute(
+            self._db.execute(
                 "DELETE FROM piece WHERE rowid = (SELECT rowid FROM piece "
                 "WHERE checkpoint NOT IN (SELECT number FROM checkpoint) AND checkpoint < ? "
                 "LIMIT 1)",
                 (before,),
             )
-            return deleted.rowcount > 0
+            return self._db.changes() > 0
 
     # -- reading -----------------------------------------------------------------------------
 
@@ -387,8 +387,8 @@ class CitizenFile:
     def unused_bytes(self) -> int:
         """How much can be written before the file has to grow."""
         with as_storage_error(self.path):
-            (pages,) = self._db.execute("PRAGMA freelist_count").fetchone()
-            (size,) = self._db.execute("PRAGMA page_size").fetchone()
+            pages = value_of(self._db, "PRAGMA freelist_count")
+            size = value_of(self._db, "PRAGMA page_size")
         return int(pages * size)
 
     def start_again(self) -> FileOwner:
@@ -401,9 +401,9 @@ class CitizenFile:
         """The votes, and the log from the place `since` on, see `place_of_tail`. An existing file
         must be read before changes are written."""
         with as_storage_error(self.path):
-            rows = self._db.execute(
-                "SELECT * FROM entry WHERE place >= ? ORDER BY place", (since,)
-            ).fetchall()
+            rows = rows_of(
+                self._db, "SELECT * FROM entry WHERE place >= ? ORDER BY place", (since,)
+            )
             entries, vote = tuple(map(self._entry, rows)), self._vote()
             first = rows[0][0] if rows else 1
             for (before, earlier), (after, later) in pairwise(zip(rows, entries, strict=True)):
@@ -446,10 +446,11 @@ class CitizenFile:
     def entries_before(self, end: int, after: Position) -> Iterator[Entry]:
         """The entries between the position `after` and the place `end`, read one at a time."""
         with as_storage_error(self.path):
-            (first,) = self._db.execute(
+            first = value_of(
+                self._db,
                 "SELECT min(place) FROM entry WHERE place < ? AND (government, number) > (?, ?)",
                 (end, *after),
-            ).fetchone()
+            )
             for place in range(first or end, end):
                 row = self._db.execute("SELECT * FROM entry WHERE place = ?", (place,)).fetchone()
                 if row is None:
@@ -464,9 +465,7 @@ class CitizenFile:
             top, reach = self._last_up_to(vote.committed), self._last_up_to(1 << 62)
             if lost := describe_lost_end(self.path, reach):
                 raise StorageError(self.path, lost)
-            rows = self._db.execute(
-                "SELECT * FROM entry WHERE number = 0 ORDER BY place"
-            ).fetchall()
+            rows = rows_of(self._db, "SELECT * FROM entry WHERE number = 0 ORDER BY place")
             before = [self._entry(row).body for row in rows if row[0] <= vote.committed]
             pending = [self._entry(row).body for row in rows if row[0] > vote.committed]
             in_force = before[-1] if before else self._start(vote)
@@ -495,7 +494,7 @@ class CitizenFile:
         query = "SELECT checkpoint, content, sum FROM piece WHERE checkpoint >= ? AND number = ?"
         with as_storage_error(self.path):
             current = self._checkpoint()
-            rows = self._db.execute(query, (current.number, LABEL)).fetchall() if current else []
+            rows = rows_of(self._db, query, (current.number, LABEL)) if current else []
             if any(crc32(content) != expected for _, content, expected in rows):
                 raise self._damaged("state")
         labels = {number: content for number, content, _ in rows}
@@ -504,7 +503,7 @@ class CitizenFile:
     def check_structure(self) -> None:
         """Have SQLite check all its pages. No checksum of a row shows that the row is missing."""
         with as_storage_error(self.path):
-            (verdict,) = self._db.execute("PRAGMA integrity_check(1)").fetchone()
+            verdict = value_of(self._db, "PRAGMA integrity_check(1)")
         if verdict != "ok":
             raise StorageError(self.path, f"it is damaged: {' '.join(str(verdict).split())}")
 
@@ -555,7 +554,7 @@ class CitizenFile:
         if self._format >= WITH_CHECKSUMS or not (vote.start or vote.committed):
             return None if vote.start is None else cast(Government, unseal(vote.start))
         # Without a checksum, it must at least obey its rules, and fit that entry.
-        first = self._db.execute("SELECT * FROM entry ORDER BY place LIMIT 1").fetchone()
+        (first,) = rows_of(self._db, "SELECT * FROM entry ORDER BY place LIMIT 1")
         number = self._entry(first).position.government
         with suppress(Exception):  # a damaged pickle can raise nearly anything
             start = unseal(vote.start or b"")
@@ -584,7 +583,7 @@ class CitizenFile:
 
     def _count_pieces(self, checkpoint: int) -> int:
         query = "SELECT count(*) FROM piece WHERE checkpoint = ? AND number > ?"
-        return int(self._db.execute(query, (checkpoint, LABEL)).fetchone()[0])
+        return int(value_of(self._db, query, (checkpoint, LABEL)))
 
     def _reflected(self) -> Position | None:
         checkpoint = self._checkpoint()
@@ -619,8 +618,8 @@ class as_storage_error:  # noqa: N801 - used like a function
     def __exit__(self, kind: object, error: BaseException | None, _: object) -> None:
         if isinstance(error, StorageError):
             return
-        if isinstance(error, sqlite3.Error):
-            used = getattr(error, "sqlite_errorname", "") == "SQLITE_BUSY"
+        if isinstance(error, apsw.Error):
+            used = isinstance(error, apsw.BusyError)
             raise StorageError(self._path, USED if used else str(error))
         if isinstance(error, OSError):
             raise StorageError(self._path, error.strerror or str(error)) from None

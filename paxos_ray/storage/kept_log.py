@@ -8,7 +8,6 @@ from __future__ import annotations
 
 import logging
 import os
-import sqlite3
 import threading
 from collections import deque
 from collections.abc import Iterator, Sequence
@@ -16,8 +15,11 @@ from contextlib import contextmanager, suppress
 from pathlib import Path
 from zlib import crc32
 
+import apsw
+
 from paxos_ray.core.log import ENTRY_HEFT, NOTHING, Entry, heft
 from paxos_ray.core.position import Position
+from paxos_ray.storage.database import connect, used_bytes_in
 from paxos_ray.storage.pairing import state_path
 from paxos_ray.wire.codec import VERSION, seal, unseal
 
@@ -33,15 +35,10 @@ _SETUP = """
     PRAGMA locking_mode = EXCLUSIVE;
     PRAGMA journal_mode = TRUNCATE;
     PRAGMA synchronous = OFF;
-    PRAGMA secure_delete = OFF;
     CREATE TABLE IF NOT EXISTS batch (
         government INTEGER NOT NULL, number INTEGER NOT NULL, content BLOB NOT NULL,
         sum INTEGER NOT NULL, PRIMARY KEY (government, number)
     );
-"""
-_USED_BYTES = """
-    SELECT (page_count - freelist_count) * page_size
-    FROM pragma_page_count, pragma_freelist_count, pragma_page_size
 """
 _DELETE_OLDEST = """
     DELETE FROM batch WHERE rowid = (SELECT rowid FROM batch ORDER BY government, number LIMIT 1)
@@ -61,7 +58,7 @@ class KeptLog:
         self._state_file = state_path(citizen_file)
         self._absence_bytes = absence_bytes
         self._lock = threading.Lock()
-        self._db: sqlite3.Connection | None = None
+        self._db: apsw.Connection | None = None
         self._added: deque[Sequence[Entry]] = deque()
         self._batch: list[Entry] = []  # the entries for the next row
         self._batch_weight = 0
@@ -127,11 +124,11 @@ class KeptLog:
 
     # -- the caller holds the lock -----------------------------------------------------------
 
-    def _connection(self) -> sqlite3.Connection:
+    def _connection(self) -> apsw.Connection:
         if self._db is None:
             os.close(os.open(self.path, os.O_CREAT | os.O_RDWR, 0o600))
-            self._db = sqlite3.connect(self.path, isolation_level=None, check_same_thread=False)
-            self._db.executescript(_SETUP)
+            self._db = connect(self.path)
+            self._db.execute(_SETUP).fetchall()
         return self._db
 
     def _write_added(self) -> None:
@@ -150,8 +147,9 @@ class KeptLog:
         self._batch = []
         self._batch_weight = 0
         db.execute("INSERT INTO batch VALUES (?, ?, ?, ?)", row)
-        while db.execute(_USED_BYTES).fetchone()[0] > self.limit:
-            if not db.execute(_DELETE_OLDEST).rowcount:
+        while used_bytes_in(db) > self.limit:
+            db.execute(_DELETE_OLDEST)
+            if not db.changes():
                 break
 
     def _read_batch(self, position: Position) -> Sequence[Entry]:

@@ -13,6 +13,7 @@ from typing import IO, Final, NamedTuple
 
 from paxos_ray.machines.values.plain_pickle import dumps, loads
 from paxos_ray.storage import state_file
+from paxos_ray.storage.database import rows_of, used_bytes_in
 from paxos_ray.storage.state_file import ID_BYTES, Numbers, SqliteStateFile, new_id, numbers_in
 from paxos_ray.wire.errors import StorageError
 
@@ -122,7 +123,7 @@ def read_part(file: SqliteStateFile, position: CopyPosition, sender: str = "") -
             last = found[-1][-1] if has_more_rows else numbers.last
             query = "SELECT * FROM mark WHERE number > ? AND number <= ? ORDER BY number LIMIT ?"
             most = state_file.ROWS_PER_STATEMENT
-            removals = db.execute(query, (max(after, position.began), last, most)).fetchall()
+            removals = rows_of(db, query, (max(after, position.began), last, most))
             if len(removals) == most:
                 last, _, _ = removals[-1]
             live = [row for row in found if row[0] != b"" and row[-1] <= last]
@@ -132,7 +133,7 @@ def read_part(file: SqliteStateFile, position: CopyPosition, sender: str = "") -
             marks += removals
             rows += numbered
         head = list(file.head_in(db)) if last == numbers.last else None
-        total = state_file.used_bytes_in(db)
+        total = used_bytes_in(db)
     return CopyPart(position, last, size, total, dumps((marks, rows, head)))
 
 

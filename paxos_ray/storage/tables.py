@@ -2,14 +2,16 @@
 
 from __future__ import annotations
 
-import sqlite3
 from collections.abc import Sequence
 from contextlib import closing
 from functools import cache
 from typing import Any, NamedTuple
 from zlib import crc32
 
+import apsw
+
 from paxos_ray.core.log import Entry
+from paxos_ray.storage.database import connect
 from paxos_ray.storage.rows import Row, entry_of, row_of
 
 SCHEMA = (
@@ -95,17 +97,17 @@ def _checksum_of_places(place: int, committed: int) -> int:
     return crc32(b"%r %r" % (place, committed))
 
 
-def has_tables_of(database: sqlite3.Connection, version: int) -> bool:
+def has_tables_of(database: apsw.Connection, version: int) -> bool:
     """Whether the columns are those of this format. Their definitions can be damaged, too."""
     return version >= 1 and _columns(database) == _expected_columns(version)
 
 
 @cache
 def _expected_columns(version: int) -> list[list[Row]]:
-    with closing(sqlite3.connect(":memory:")) as database:
-        database.executescript("".join(SCHEMA[:version]))
+    with closing(connect()) as database:
+        database.execute("".join(SCHEMA[:version]))
         return _columns(database)
 
 
-def _columns(database: sqlite3.Connection) -> list[list[Row]]:
+def _columns(database: apsw.Connection) -> list[list[Row]]:
     return [database.execute(f"PRAGMA table_info({table})").fetchall() for table in _TABLES]

@@ -3,7 +3,6 @@
 from __future__ import annotations
 
 import pickle
-import sqlite3
 import threading
 from contextlib import closing
 
@@ -12,6 +11,7 @@ import pytest
 from paxos_ray import StorageError
 from paxos_ray.citizen import changed_rows, state_file
 from paxos_ray.machines import Replica
+from paxos_ray.storage.database import connect
 from paxos_ray.storage.disk import Disk
 from paxos_ray.storage.pairing import WRONG_TOTALS
 from paxos_ray.storage.state_file import SqliteTransaction
@@ -139,7 +139,7 @@ def test_a_checkpoint_needs_room_to_write_its_journal_into_the_file(voter, monke
 def test_the_scan_ends_a_citizen_that_lacks_a_row(voter, monkeypatch):
     voter.convert()
     directory = voter.copy_files()
-    with closing(sqlite3.connect(directory / voter.state.state_file.path.name)) as db, db:
+    with closing(connect(directory / voter.state.state_file.path.name)) as db, db:
         db.execute("DELETE FROM row WHERE number = (SELECT max(number) FROM row)")
     ended = threading.Event()
     monkeypatch.setattr(state_file, "end_process", ended.set)

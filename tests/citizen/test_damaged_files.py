@@ -1,7 +1,6 @@
 """A citizen whose files are damaged while it runs."""
 
 import io
-import sqlite3
 from contextlib import closing
 
 import pytest
@@ -9,6 +8,7 @@ import pytest
 from paxos_ray import StorageError
 from paxos_ray.citizen import archiver, state_file
 from paxos_ray.citizen.snapshots.rows import RowSource
+from paxos_ray.storage.database import connect
 
 pytestmark = [
     pytest.mark.slow,
@@ -35,8 +35,9 @@ def own(voter, monkeypatch):
 
 
 def execute(own, statement):
-    with closing(sqlite3.connect(own.path)) as db, db:
-        assert db.execute(statement).rowcount
+    with closing(connect(own.path)) as db, db:
+        db.execute(statement)
+        assert db.changes()
 
 
 def flip_a_key_of_the_table(own):

@@ -1,12 +1,12 @@
 """A citizen's state file has lost a row, and no checksum shows it. No copy may inherit that."""
 
-import sqlite3
 from contextlib import closing
 from pathlib import Path
 
 import pytest
 
 from paxos_ray import StorageError, attach, launch, recover, restore
+from paxos_ray.storage.database import connect
 from paxos_ray.storage.file import delete_files
 from paxos_ray.storage.listing import fault
 from paxos_ray.storage.pairing import state_path
@@ -25,9 +25,10 @@ LOSS = r"the table ledgers/\S+ lacks 1 of \d+ rows"
 
 
 def lose_a_row(citizen_file, ledgers):
-    with closing(sqlite3.connect(state_path(Path(citizen_file)), timeout=60)) as db, db:
+    with closing(connect(state_path(Path(citizen_file)), wait_s=60)) as db, db:
         entry = ledgers.expected["0"][0]
-        assert db.execute("DELETE FROM row WHERE instr(value, ?)", (entry,)).rowcount == 1
+        db.execute("DELETE FROM row WHERE instr(value, ?)", (entry,))
+        assert db.changes() == 1
 
 
 def shut_down(island, folder, name):

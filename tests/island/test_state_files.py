@@ -5,7 +5,6 @@ from __future__ import annotations
 import json
 import os
 import shutil
-import sqlite3
 from contextlib import closing, nullcontext
 from pathlib import Path
 from signal import SIGKILL
@@ -26,6 +25,7 @@ from paxos_ray import (
 from paxos_ray.client.interfaces import CallFailed
 from paxos_ray.coordinator.membership import disks
 from paxos_ray.island import launcher, recovery
+from paxos_ray.storage.database import connect
 from paxos_ray.storage.file import delete_files, size_on_disk
 from paxos_ray.storage.listing import fault
 from paxos_ray.storage.pairing import note_damage, state_path
@@ -232,7 +232,7 @@ def test_a_citizen_that_reads_a_damaged_row_is_replaced(name, tmp_path):
     island, ledgers = launch_filled(name, tmp_path)
     island.shutdown()
     damaged, *_ = closed_files(tmp_path, name)
-    with closing(sqlite3.connect(state_path(damaged))) as db, db:
+    with closing(connect(state_path(damaged))) as db, db:
         db.execute("UPDATE row SET sum = sum + 1 WHERE length(value) < 2000 AND number % 2")
     assert "a row of the state is damaged" in fault(str(damaged))
     island = launch(name, storage=tmp_path, limits=TINY)

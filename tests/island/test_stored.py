@@ -5,7 +5,6 @@ from __future__ import annotations
 
 import os
 import signal
-import sqlite3
 import threading
 from contextlib import closing
 from pathlib import Path
@@ -29,6 +28,7 @@ from paxos_ray.citizen.snapshots.chunks import PieceReader
 from paxos_ray.coordinator.membership import stored_files
 from paxos_ray.machines import Replica
 from paxos_ray.machines.classes.deployed_class import PYTHON
+from paxos_ray.storage.database import connect
 from paxos_ray.storage.file import CitizenFile
 from tests.island.stored_files import files, is_free
 from tests.machines.users import Inventory
@@ -173,7 +173,7 @@ def test_damage_that_only_the_citizen_finds_is_named(name: str, tmp_path: Path, 
     island.counter("visits").increment(5)
     island.shutdown()
     (harmed, *_) = files(tmp_path, name)
-    with closing(sqlite3.connect(harmed)) as base, base:
+    with closing(connect(harmed)) as base, base:
         base.execute("UPDATE piece SET sum = 0")
     assert launch(name, storage=tmp_path).counter("visits").value() == 5
     assert f"{harmed}: the stored state is damaged" in caplog.text

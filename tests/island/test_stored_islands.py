@@ -4,7 +4,6 @@ from __future__ import annotations
 
 import os
 import pickle
-import sqlite3
 from collections.abc import Callable
 from contextlib import nullcontext
 from pathlib import Path
@@ -15,6 +14,7 @@ import pytest
 import paxos_ray
 from paxos_ray import InvalidArgument, Position, RecoveryRefused, StorageError, UnknownIsland
 from paxos_ray.island import stored_islands
+from paxos_ray.storage.database import connect
 from paxos_ray.storage.file import CitizenFile
 from paxos_ray.storage.pairing import state_path
 from paxos_ray.storage.tables import with_checksum
@@ -131,13 +131,13 @@ def cut(path: Path) -> None:
 
 
 def lose_an_entry(path: Path) -> None:
-    with sqlite3.connect(path) as base:
+    with connect(path) as base:
         base.execute("DELETE FROM entry WHERE place = 3")
     base.close()
 
 
 def lose_the_log(path: Path) -> None:
-    with sqlite3.connect(path) as base:
+    with connect(path) as base:
         base.execute("INSERT INTO checkpoint VALUES (?, ?, ?, ?, ?)", with_checksum((1, 9, 7, 0)))
     base.close()
 

@@ -7,13 +7,12 @@ The arguments are the name of a program, and optionally a suffix of files with t
 
 import os
 import shutil
-import sqlite3
 import sys
 import traceback
-from functools import partial
 from pathlib import Path
 from random import Random
 
+import apsw
 import pytest
 
 from paxos_ray.storage.disk import Disk
@@ -180,7 +179,7 @@ def failed_read():
 
 
 def weaken_sync(suffix, value):
-    class Weakened(sqlite3.Connection):
+    class Weakened(apsw.Connection):
         def execute(self, statement, *values):
             if statement.startswith("PRAGMA synchronous"):
                 *_, path = super().execute("PRAGMA database_list").fetchone()
@@ -188,7 +187,7 @@ def weaken_sync(suffix, value):
                     statement = f"PRAGMA synchronous = {value}"
             return super().execute(statement, *values)
 
-    sqlite3.connect = partial(sqlite3.connect, factory=Weakened)
+    apsw.Connection = Weakened
 
 
 def main(program, *weakness):

@@ -3,12 +3,12 @@
 from __future__ import annotations
 
 import shutil
-import sqlite3
 from collections.abc import Iterable, Iterator
 from contextlib import closing
 from pathlib import Path
 from typing import Any
 
+import apsw
 import pytest
 
 from paxos_ray import StorageError
@@ -17,6 +17,7 @@ from paxos_ray.core.messages import Denied, Register
 from paxos_ray.core.position import Ballot
 from paxos_ray.storage.applied import AppliedRecord, record_path
 from paxos_ray.storage.backup import BackupFile, save
+from paxos_ray.storage.database import connect
 from paxos_ray.storage.event_file import EventFile
 from paxos_ray.storage.file import FORMAT, SUFFIX, CitizenFile, FileOwner
 from paxos_ray.storage.inventory import describe_file
@@ -31,8 +32,9 @@ OWNER = FileOwner("a", "republic", "cookie", "shop", b"proof", b"about")
 
 
 @pytest.fixture
-def path(tmp_path: Path) -> Path:
+def path(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> Path:
     """A small file with a checkpoint, a promise, and committed and accepted entries."""
+    monkeypatch.setattr("paxos_ray.storage.file._PAGE_BYTES", 512)  # fewer unused bytes
     path = tmp_path / "a.citizen"
     log = [Entry(Position(7, n), Position(7, n - 1), n, b"body") for n in range(3, 8)]
     ballot = Ballot(7, "a")
@@ -45,9 +47,6 @@ def path(tmp_path: Path) -> Path:
         for piece in range(2):
             file.add_piece(number, piece, b"piece %d" % piece)
         file.adopt(number, log[0].position, log[0].position)
-    with closing(sqlite3.connect(path)) as database:  # small pages have fewer unused bytes
-        database.executescript("PRAGMA journal_mode = DELETE; PRAGMA page_size = 512; VACUUM")
-        database.execute("PRAGMA journal_mode = WAL")
     return path
 
 
@@ -105,7 +104,7 @@ def other_values(value: object) -> list[object]:
 @pytest.mark.slow
 def test_each_column_of_each_row(path: Path) -> None:
     intact, content = opened(path), path.read_bytes()
-    with closing(sqlite3.connect(path)) as database:
+    with closing(connect(path)) as database:
         changes = [
             (f"UPDATE {table} SET {column} = ? WHERE rowid = {rowid}", other)
             for (table,) in database.execute("SELECT name FROM sqlite_master WHERE type = 'table'")
@@ -117,10 +116,10 @@ def test_each_column_of_each_row(path: Path) -> None:
     for statement, value in changes:
         overwrite(path, content)
         try:
-            with closing(sqlite3.connect(path)) as database, database:
+            with closing(connect(path)) as database:
                 database.execute("PRAGMA synchronous = OFF")
                 database.execute(statement, (value,))
-        except sqlite3.IntegrityError:
+        except (apsw.ConstraintError, apsw.MismatchError):
             continue
         tried += 1
         assert is_noticed(path, intact, (statement, value)), (statement, value)
@@ -148,7 +147,7 @@ def test_rows_of_earlier_formats_are_checked_as_far_as_possible(
     shutil.copytree(RELEASED / f"storage-{version}" / "bank", tmp_path / "bank")
     (path,) = tmp_path.glob(f"bank/*{SUFFIX}")
     intact = opened(path)
-    with closing(sqlite3.connect(path)) as database, database:
+    with closing(connect(path)) as database:
         database.execute(f"UPDATE {statement}", values)
     assert intact is not None and is_noticed(path, intact, statement)
 

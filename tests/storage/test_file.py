@@ -2,7 +2,6 @@
 
 from __future__ import annotations
 
-import sqlite3
 from collections.abc import Iterable
 from pathlib import Path
 from typing import Any
@@ -13,6 +12,7 @@ from paxos_ray import StorageError
 from paxos_ray.core import Legislator, Position
 from paxos_ray.simulation.schedules.disks import ScheduleWithDisks
 from paxos_ray.storage.contents import FileContents
+from paxos_ray.storage.database import connect
 from paxos_ray.storage.file import FORMAT, CitizenFile, StoredLog, size_on_disk
 from paxos_ray.storage.journal import DiskChange, Journal
 from tests.support.files import OWNER
@@ -123,10 +123,9 @@ def test_a_checkpoint_does_not_count_if_the_log_has_begun_anew(tmp_path: Path) -
 
 
 def spoil(path: Path, statements: Iterable[str]) -> None:
-    base = sqlite3.connect(path)
+    base = connect(path)
     for statement in statements:
         base.execute(statement)
-    base.commit()
     base.close()
 
 

@@ -2,7 +2,6 @@
 
 from __future__ import annotations
 
-import sqlite3
 from collections.abc import Sequence
 from contextlib import closing
 from pathlib import Path
@@ -10,6 +9,7 @@ from pathlib import Path
 import pytest
 
 from paxos_ray.core import Entry, Position
+from paxos_ray.storage.database import connect
 from paxos_ray.storage.kept_log import BATCH_BYTES, KeptLog
 
 LIMIT = 8 * BATCH_BYTES
@@ -116,7 +116,7 @@ def test_it_begins_anew_after_damage(damaged: str, tmp_path: Path) -> None:
     if damaged == "file":
         kept.path.write_bytes(b"no database" * 1000)
     else:
-        with closing(sqlite3.connect(kept.path)) as db, db:
+        with closing(connect(kept.path)) as db, db:
             (content,) = db.execute("SELECT content FROM batch WHERE number = 4").fetchone()
             changed = content.replace(b"xxxx", b"xyxx", 1)
             db.execute("UPDATE batch SET content = ? WHERE number = 4", (changed,))

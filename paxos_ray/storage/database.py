@@ -1,0 +1,78 @@
+"""Opens SQLite databases with APSW, which brings its own SQLite and the extension `cksumvfs`.
+
+Never open a citizen's files with the module `sqlite3`. Two copies of SQLite in one process release
+each other's locks, and a write without the extension spoils the checksums of the pages.
+"""
+
+from __future__ import annotations
+
+import threading
+from functools import cache
+from pathlib import Path
+from typing import Any, Final
+
+import apsw
+import apsw.sqlite_extra
+
+from paxos_ray.wire.errors import StorageError
+
+_VFS: Final = "cksmvfs"
+_FLAGS: Final = apsw.SQLITE_OPEN_READWRITE | apsw.SQLITE_OPEN_URI
+_defaults_lock = threading.RLock()  # for APSW's defaults, which the whole process shares
+
+
+def connect(path: Path | None = None, wait_s: float = 5.0) -> apsw.Connection:
+    """Open an existing file, or without a path a database in memory. A statement waits for `wait_s`
+    seconds if the file is locked.
+
+    A statement that has a result, as many pragmas do, is complete only when that is read."""
+    try:
+        _load_extension()
+    except apsw.sqlite_extra.NotAvailable:
+        why = "this build of apsw lacks the extension cksumvfs: install its wheel from PyPI"
+        raise StorageError(path or "SQLite", why) from None
+    db = _open_without_hooks(":memory:" if path is None else path.absolute().as_uri(), _VFS)
+    db.set_busy_timeout(int(wait_s * 1000))
+    return db
+
+
+def value_of(db: apsw.Connection, query: str, values: tuple[Any, ...] = ()) -> Any:
+    """The result of a query for one row with one column."""
+    ((value,),) = db.execute(query, values)
+    return value
+
+
+def rows_of(db: apsw.Connection, query: str, values: tuple[Any, ...] = ()) -> list[Any]:
+    """All rows of a query."""
+    return db.execute(query, values).fetchall()
+
+
+def used_bytes_in(db: apsw.Connection) -> int:
+    """The size of a file without its free pages."""
+    pragmas = "pragma_page_count, pragma_freelist_count, pragma_page_size"
+    return int(value_of(db, f"SELECT (page_count - freelist_count) * page_size FROM {pragmas}"))
+
+
+@cache
+def _load_extension() -> None:
+    """The extension wraps the default VFS, and takes its place. The application keeps its own."""
+    with _defaults_lock:
+        names = apsw.vfs_names()
+        if _VFS not in names:
+            apsw.set_default_vfs("unix")
+            try:
+                apsw.sqlite_extra.load(_open_without_hooks(":memory:", "unix"), "cksumvfs")
+            finally:
+                apsw.set_default_vfs(names[0])
+
+
+def _open_without_hooks(name: str, vfs: str) -> apsw.Connection:
+    """An application's hooks, such as those of `apsw.bestpractice`, would write to the file."""
+    with _defaults_lock:
+        hooks = apsw.connection_hooks
+        if hooks:
+            apsw.connection_hooks = []
+        try:
+            return apsw.Connection(name, _FLAGS, vfs)
+        finally:
+            apsw.connection_hooks = hooks
