@@ -336,7 +336,7 @@ class RunMethods(StoreBase):
             self._runs.retained.add(holder, key, id)
 
     def _with_versions(self, records: list[Fields]) -> Fields:
-        runs = list(map(RunRecord._make, records))
+        runs = [self._known(key, id) for key, id, *_ in records]  # with their inline parts
         versions = [tuple(self._runs.versions.of(run)) for run in runs]
         attributes = [tuple(self._runs.attributes.of((run.key, run.id))) for run in runs]
         return tuple(self._with_output(records)._replace(versions=versions, attributes=attributes))

@@ -7,6 +7,9 @@ from paxos_ray.machines.actors.runs.values import STORED, stored_keys
 from paxos_ray.machines.actors.runs.wall_clock import wall_ms
 from paxos_ray.machines.actors.schema.attribute_rows import NO_ATTRIBUTES, RunAttributes
 from paxos_ray.machines.actors.schema.failure_messages import HANDLER_PREFIX, arguments_for
+from paxos_ray.machines.actors.schema.inline_parts import (
+    with_header,
+)
 from paxos_ray.machines.actors.schema.rows import (
     NO_TIMER,
     Delivery,
@@ -61,6 +64,7 @@ class RunTransitions(RunsBase):
 
     def delete(self, context: Context, run: RunRecord) -> None:
         """Remove a run that has ended."""
+        run = self._runs[run.key, run.id]  # its inline parts may have changed
         if run.state not in FINAL:
             self._close(context, run)
         self.retained.remove(run.key, run.id)
@@ -72,7 +76,7 @@ class RunTransitions(RunsBase):
         if self._tables.run_attributes:
             self.search.remove(run, self.attributes.of((run.key, run.id)))
         self.attributes.remove((run.key, run.id))
-        self._expiry.times.pop((run.key, run.id))
+        self._expiry.remove(run)
         self._set_unread(run, 0)
         self.journals.delete(run)
 
@@ -99,6 +103,10 @@ class RunTransitions(RunsBase):
         stays_begun = old is not None and old.state in BEGUN and new.state in BEGUN
         if (new.state in BEGUN) if old is None else not stays_begun:
             self.versions.note_state(context, old, new)
+        is_inlined = new.state in FINAL and context.level >= Feature.INLINE_PARTS
+        if is_inlined:
+            header = self.versions.take_header(new, context.stamp)
+            new = new._replace(tail=with_header(new.tail, header))
         self._runs.put((new.key, new.id), new)
         if not stays_begun:
             self._limit.note_state(old, new, context)
@@ -107,7 +115,8 @@ class RunTransitions(RunsBase):
             self.pass_on_order(new)
         if new.state in FINAL:  # a failed run can still be retried
             self._close(context, new)
-            self._expiry.note_end(context, new)
+            if not is_inlined:
+                self._expiry.note_end(context, new)
         elif new.state == FAILED:
             self.steps.end_run(new.key, new.id, wall_ms(context), keeps_checkpoints=True)
             if context.level >= Feature.RETRIED_CHILDREN:
@@ -138,9 +147,9 @@ class RunTransitions(RunsBase):
             self._tables.unread_signals.pop((run.key, run.id))
 
     def _add_notes(self, context: Context, run: RunRecord, notes: tuple[bytes, ...]) -> None:
-        self.journals.append(run, notes, output=())
+        tail = self.journals.add_entries(context.level, run, notes)
         self._share_values(context, (run.key, run.id), b"".join(notes))
-        self._replace(context, run, run._replace(entries=run.entries + len(notes)))
+        self._replace(context, run, run._replace(entries=run.entries + len(notes), tail=tail))
 
     def _await_retry_of_parent(self, failed: RunRecord) -> None:
         """The retries that a parent has had so far do not concern this failure of its child."""

@@ -83,7 +83,8 @@ class UnusedMessages(RunTransitions):
             return
         if run.state == FAILED:
             self._share_values(context, (key, id), payload)
-            self._replace(context, run, run._replace(signals=(*run.signals, payload)))
+            self.journals.move_out(run)  # the signals take its place
+            self._replace(context, run, run._replace(tail=(*run.signals, payload)))
         elif run.state == QUEUED and _was_retried(context, run):
             self.send(context, key, id, SIGNAL_RUN, payload)
         elif run.state in ENDED and context.level >= Feature.JOURNALS_2:
