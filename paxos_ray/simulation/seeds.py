@@ -12,7 +12,7 @@ from paxos_ray.simulation.schedules.disks import ScheduleWithDisks
 from paxos_ray.simulation.schedules.plan import SchedulePlan
 from paxos_ray.simulation.schedules.schedule import Schedule, Summary
 from paxos_ray.simulation.schedules.slow import SlowSchedule
-from paxos_ray.simulation.workloads.actor_schedule import ActorSchedule
+from paxos_ray.simulation.workloads.actor_schedule import FAULTS_MS, ActorSchedule
 from paxos_ray.simulation.workloads.admission_schedule import AdmissionSchedule
 from paxos_ray.simulation.workloads.counter_schedule import CounterSchedule
 from paxos_ray.simulation.workloads.limit_schedule import LimitSchedule
@@ -29,6 +29,9 @@ CUSTOMERS_SHARE = 0.2
 
 WHOLE_STORED_SHARE = 0.04
 """The share of the schedules of `Workload.STORED` that go on until they have come to rest."""
+
+UPGRADED_STORED_SHARE = 0.1
+"""The share of further such schedules, in which the feature level rises while there are runs."""
 
 NO_CITIZENS = "this workload has no citizens that could be replaced, recorded or shrunk"
 
@@ -48,7 +51,7 @@ class Workload(StrEnum):
     ADMISSION = "admission"  # as `LIMITS`, with short runs that have tenants and priorities
     PINNED = "pinned"  # as `WORKFLOWS`, with many releases, and runs that keep their code
     RETENTION = "retention"  # as `WORKFLOWS`, while failed runs and idle actors expire
-    STORED = "stored"  # `ACTORS`, `WORKFLOWS` or `LIMITS`, with a second replica on a state file
+    STORED = "stored"  # as these, with a second replica on a state file, and some upgrades
 
     @property
     def has_citizens(self) -> bool:
@@ -59,6 +62,11 @@ class Workload(StrEnum):
 def _stored_schedule(seed: int, note: Callable[[str], None] | None) -> ActorSchedule:
     """Most of these are short, so that many can be run."""
     random = Random(f"stored workload of {seed}")
+    if (upgrade := Random(f"upgrade of {seed}")).random() < UPGRADED_STORED_SHARE:
+        upgraded = upgrade.choice((WorkflowSchedule, RetentionSchedule, PinnedSchedule))(seed, note)
+        upgraded.stored_share = 1.0
+        upgraded.upgrade_ms = upgrade.randrange(FAULTS_MS // 4, FAULTS_MS)
+        return upgraded
     (kind,) = random.choices((ActorSchedule, WorkflowSchedule, LimitSchedule), (4, 3, 1))
     schedule = kind(seed, note)
     schedule.stored_share = 1.0

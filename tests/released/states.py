@@ -415,6 +415,17 @@ def sources(shop: Shop) -> None:
     store.upload(SourceFiles(SOURCE.contents | {"shop/a.py": b"a = 2"}))
 
 
+def inline_parts(shop: Shop) -> None:
+    """Have a run that is about to expire, and a failed one, each with its journal in its record."""
+    store = Store(shop)
+    code = {"class": "Cart", "methods": {"add": ""}, "max_waiting": 1_000, "keep_runs_s": 0.1}
+    store.change("deploy", "h", 0, code, 1)
+    store.join("h-1")
+    _end_run(store, 1, RUNNING, "done")
+    _end_run(store, 2, "completed", "done")
+    _end_run(store, 3, "failed", "failed")
+
+
 def _end_run(store: Store, commit: int, state: str, id: str) -> None:
     host, epoch = store.fetch("epoch", SLOT)
     run = RunRow(SLOT, KEY, id, "add", state, entries=(b"start",))
@@ -497,6 +508,7 @@ def main() -> None:
         signal_keys,
         lost_signals,
         sources,
+        inline_parts,
     ):
         shop = Shop(ScriptedLog())
         shop.log.append(encode_raise(LEVEL, ()))

@@ -32,3 +32,10 @@ def test_a_state_is_read_and_goes_on(state: str) -> None:
         pytest.skip(f"its calls are for Python {stored['python']}")
     pass_time(replica)
     assert replica.digest() == stored["later"]
+
+
+def test_the_inline_parts_of_a_run_are_read() -> None:
+    replica = read(STATES["state-18-inline_parts"])
+    *_, entries = replica.query("carts", "actors.run_page", ("sann", "done", False, 0))
+    ((_, version),) = replica.query("carts", "actors.run_versions", ([("sann", "done")],))
+    assert (entries, version) == ([b"start"] * 2, (1, False, False, ""))

@@ -29,6 +29,7 @@ from paxos_ray.machines.actors.schema.rows import DEAD, Commit, DeadMail
 from paxos_ray.machines.actors.schema.run_rows import RunRow, run_rows
 from paxos_ray.machines.context import Event
 from paxos_ray.machines.errors import TooManyMessages
+from paxos_ray.machines.level import Feature
 from paxos_ray.machines.operations import SEED_BYTES, Operation, encode_clock, encode_close
 from paxos_ray.machines.standard.backlog import ListedLetter
 from paxos_ray.simulation.workloads.actor_collections import Contents, check_stored
@@ -70,9 +71,13 @@ class ActorIsland:
         self.contents = {0: Contents([], {})} if random.random() < 0.5 else None
         """Those of the collections in each state, if the actors have any."""
         self._states = [("state", key) for key in ledger.history]
-        self.append(encode_raise(LEVEL, ()))
+        self.append(encode_raise(Feature.STATE_FILE, ()))
         self.append(encode_clock(WALL_OFFSET_MS, bytes(SEED_BYTES)))
         self._session = Session(self)
+
+    def raise_level(self) -> None:
+        """Raise the feature level to the highest one."""
+        self.append(encode_raise(LEVEL, ()))
 
     def note(self, *words: object) -> None:
         """Add a line to the trace."""

@@ -92,6 +92,9 @@ class ActorSchedule:
     last_entry: int | None = None
     """If set, it ends after about so many entries, without coming to rest."""
 
+    upgrade_ms: int | None = None
+    """Until this time, the island has the feature level of the first release with state files."""
+
     def __init__(self, seed: int, note: Callable[[str], None] | None = None) -> None:
         self.seed = seed
         self._random = random = Random(f"actors {seed}")
@@ -117,6 +120,10 @@ class ActorSchedule:
         """Run the schedule to its end, or to the first violation."""
         summary = Summary(self.seed)
         try:
+            if self.upgrade_ms is None:
+                self._island.raise_level()
+            else:
+                self._clock.at(self.upgrade_ms, self._upgrade)
             self._plan()
             self._plan_stored_twin()
             if self.last_entry is None:
@@ -140,6 +147,14 @@ class ActorSchedule:
         summary.deeds = dict(self._ledger.counts)
         summary.changes = {"hosts started": len(self._hosts)}
         return summary
+
+    def _upgrade(self) -> None:
+        self._ledger.counts["run at an upgrade"] += sum(
+            self._island.ask("summary")["runs"].values()
+        )
+        self._island.raise_level()
+        for each in self._hosts.values():
+            each.host.turns.runs.level = self._island.replica.level
 
     def _run_until(self, last_entry: int) -> None:
         for now in range(FAULTS_MS):

@@ -33,7 +33,6 @@ from paxos_ray.machines.actors.schema.run_rows import COMPLETED, FAILED, PAUSED
 from paxos_ray.machines.actors.schema.step_rows import AttemptRecord
 from paxos_ray.machines.actors.starts import Start
 from paxos_ray.machines.errors import InvalidArguments, UnknownObject
-from paxos_ray.machines.level import LEVEL
 from paxos_ray.machines.pickling.exceptions import raised_here
 from paxos_ray.machines.standard.backlog import MAX_WAITING
 from paxos_ray.simulation.workloads.actor_collections import new_collections
@@ -140,6 +139,7 @@ class _Runner:
         offset_ms: int,
     ) -> None:
         self._ledger = island.ledger
+        self._log = island
         self._clock = island.clock
         self._code_of = code_of
         self._on_load = on_load
@@ -158,7 +158,7 @@ class _Runner:
         return {}
 
     def level(self) -> int:
-        return LEVEL
+        return self._log.replica.level
 
     def warn(self, text: str) -> None:
         raise AssertionError(f"no simulated method gives a reason to warn: {text}")
@@ -272,7 +272,7 @@ class WorkflowHost(HostProcess):
         self._code_of = code_of
         self._has_long_steps = bool(code_of(version).long_steps)
         self._processes = RayClient(ray, self)
-        self.host.turns.runs.level = LEVEL
+        self.host.turns.runs.level = island.replica.level
         self._steps = self.host.turns.runs.steps
         self._activations = _Activations(island, runner, earlier_runner, settings.cache_bytes)
 

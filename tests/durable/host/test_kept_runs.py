@@ -79,6 +79,7 @@ def test_a_child_that_has_outlived_its_time_gets_the_raised_one(island, start):
 def test_many_runs_are_swept_in_short_steps_that_a_snapshot_does_not_disturb(
     island, deploy, monkeypatch
 ):
+    monkeypatch.setattr(Feature, "INLINE_PARTS", LEVEL + 1)
     monkeypatch.setattr(run_expiry, "SWEPT_PER_ENTRY", 2)
     orders = deploy("pass")
     for id in "abcde":
@@ -101,6 +102,7 @@ def test_many_runs_are_swept_in_short_steps_that_a_snapshot_does_not_disturb(
 
 
 def test_an_earlier_level_keeps_the_first_times_until_the_upgrade(island, deploy, monkeypatch):
+    monkeypatch.setattr(Feature, "INLINE_PARTS", LEVEL + 1)
     monkeypatch.setattr(Feature, "CHANGED_KEEPING", LEVEL + 1)
     orders = deploy(CHARGE, keep_runs_s=3 * DAY)
     for id in ("first", "second"):

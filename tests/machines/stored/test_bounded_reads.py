@@ -8,7 +8,7 @@ from paxos_ray.core.log import Entry
 from paxos_ray.core.position import Position
 from paxos_ray.machines import InvalidSnapshot, Replica, encode_pass
 from paxos_ray.machines.actors.schema.item_rows import EVERYTHING
-from paxos_ray.machines.actors.schema.run_rows import SIGNAL_RUN, RunRecord
+from paxos_ray.machines.actors.schema.run_rows import SIGNAL_RUN, RunRecord, RunRow
 from paxos_ray.machines.operations import with_key
 from paxos_ray.machines.replica.retired_keys import RETIRED_PER_ENTRY
 from paxos_ray.machines.stored.changes import DELETED
@@ -113,8 +113,12 @@ def test_a_retired_group_goes_at_once_and_leaves_nothing_to_its_successor(twins,
 
 def test_a_short_run_takes_few_reads_and_leaves_no_range_to_a_checkpoint(twins, monkeypatch):
     twins.follow(monkeypatch)
+    twins.commit(
+        runs=[RunRow(SLOT, KEY, "long", "add", "completed", entries=(bytes(3_000),)).plain()]
+    )
+    twins.save()
     twins.file.rows_read = 0
-    twins.store.change("delete_run", KEY, "s7")
+    twins.store.change("delete_run", KEY, "long")
     assert twins.file.rows_read <= 10
     checkpoint = twins.tables.freeze()
     _, (changes,) = checkpoint.tables[NAME, "items"]
