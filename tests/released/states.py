@@ -355,7 +355,7 @@ def sweeps(shop: Shop) -> None:
     store = Store(shop)
     _end_run(store, 2, COMPLETED, "id")
     store.change("set_retention", {"keep_runs_s": 0.1})
-    assert "next swept run" in shop.replica._objects.messages.stores[NAME].snapshot()
+    assert "sweeps inline times" in shop.replica._objects.messages.stores[NAME].snapshot()
 
 
 def failures(shop: Shop) -> None:
