@@ -48,7 +48,7 @@ def waits_through_outage() -> bool:
     if step is None:
         is_running = task_of_step.get()
         return is_running is not None and is_running()
-    keeps_waiting: bool = step.keeps_waiting()
+    keeps_waiting: bool = step._keeps_waiting()
     return keeps_waiting
 
 
@@ -62,7 +62,7 @@ def waiting_writes() -> Any:
     """The `WaitingWrites` of the step for which the present thread or task works, or None."""
     step = current_step.get()
     if step is not None:
-        return step.waiting_writes()
+        return step._waiting_writes()
     is_running = task_of_step.get()
     return writes_of_task.get() if is_running is not None and is_running() else None
 
@@ -75,4 +75,4 @@ def repeater_for(operation: Operation) -> Callable[[], bool] | None:
     name, method, arguments = operation
     if (name, method) == (REGISTRY, "messages.post"):
         _, method, *_ = arguments
-    return step.may_repeat if method == KEYED else None
+    return step._may_repeat if method == KEYED else None

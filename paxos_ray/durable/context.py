@@ -105,7 +105,8 @@ class ActorContext(CallingContext):
 
     __slots__ = (
         *("_bytes", "_calls", "_full_store", "_group", "_ids", "_invocation", "_lock", "_now"),
-        *("_application", "_grants", "_waits", "closed", "deletes", "messages", "timers"),
+        *("_application", "_grants", "_waits", "_why_closed"),
+        *("_deletes_actor", "_sent_messages", "_timer_orders"),
     )
 
     def __init__(self, group: ActorGroup, invocation: Invocation) -> None:
@@ -120,10 +121,10 @@ class ActorContext(CallingContext):
         self._calls: dict[Response[Any], ActorName | None] = {}
         self._waits: dict[Future[Any], ActorName] = {}
         self._grants: dict[str, tuple[GrantingHandle, int]] = {}  # the last token, by name
-        self.timers: dict[str, TimerOrder] = {}
-        self.messages: list[Outgoing] = []
-        self.deletes = False
-        self.closed = ""
+        self._timer_orders: dict[str, TimerOrder] = {}
+        self._sent_messages: list[Outgoing] = []
+        self._deletes_actor = False
+        self._why_closed = ""
         """Why it can have no more effects, if so."""
 
     if not TYPE_CHECKING:  # or a type checker would allow every name
@@ -196,7 +197,7 @@ class ActorContext(CallingContext):
         The host warns of such a timer. Another call or message creates a new actor."""
         with self._lock:
             self._check_open()
-            self.deletes = True
+            self._deletes_actor = True
 
     def after(
         self, ms: Duration, method: str | Callable[..., Any], /, *args: Any, name: str | None = None
@@ -298,13 +299,13 @@ class ActorContext(CallingContext):
         with self._lock:
             self._check_open()
             name = text("a timer's name", name)
-            self.timers.pop(name, None)
+            self._timer_orders.pop(name, None)
             if name in self._invocation.active_timers:
-                self.timers[name] = TimerOrder(name, CANCEL)
+                self._timer_orders[name] = TimerOrder(name, CANCEL)
 
     # -- for handles and the host -------------------------------------------------------------
 
-    def send(self, message: Message) -> None:
+    def _add_message(self, message: Message) -> None:
         """Add a message. Raises `TooManyMessages`, `InvalidArgument`, `TooLarge`."""
         self._check_message(message)
         with self._lock:
@@ -312,9 +313,9 @@ class ActorContext(CallingContext):
                 self._full_store = message.store
                 raise too_many_messages(message.store)
             self._count(message.size)
-            self.messages.append(Outgoing(message.operation, message.delay_ms, message.size))
+            self._sent_messages.append(Outgoing(message.operation, message.delay_ms, message.size))
 
-    def id_for(self, call: Call) -> str:
+    def _id_for(self, call: Call) -> str:
         """A new id for a call of a handle. Each run of the method gets the same ones."""
         return self._new_id(digest_of(call))
 
@@ -324,20 +325,20 @@ class ActorContext(CallingContext):
             self._ids[subject] = count
         return blake2b(f"{self.call_id} {subject} {count}".encode(), digest_size=16).hexdigest()
 
-    def is_of(self, island: str, actor: ActorName | None) -> bool:
+    def _is_of(self, island: str, actor: ActorName | None) -> bool:
         """Whether that is this actor."""
         own_name = self._group.name, self._invocation.actor_key
         return island == self._group.island.name and actor == own_name
 
     def _is_timer_of(self, island: str, actor: ActorName) -> bool:
         """Whether that is this actor, and one of its timers has called this method."""
-        return self._invocation.timer is not None and self.is_of(island, actor)
+        return self._invocation.timer is not None and self._is_of(island, actor)
 
     def _handles_failures_of(self, island: str, actor: ActorName) -> bool:
         """Whether that is this actor, and a workflow names this method as its `on_failure`."""
         handlers = map(failure_handler, self._group.functions.values())
         method = self._invocation.method
-        return bool(method) and self.is_of(island, actor) and method in handlers
+        return bool(method) and self._is_of(island, actor) and method in handlers
 
     def _check_message(self, message: Message) -> None:
         self._check_open()
@@ -364,7 +365,7 @@ class ActorContext(CallingContext):
         may_use_spare = store == self._group.name and size <= SPARE_MESSAGE_BYTES and not is_timer
         if may_use_spare and fullness < SPARE_MESSAGES // self._group.max_waiting:
             return True
-        passes_on = not self.messages and not is_timer
+        passes_on = not self._sent_messages and not is_timer
         allowed_fullness = full.get(self._group.name, 1) if passes_on else 1
         return fullness <= allowed_fullness
 
@@ -381,13 +382,13 @@ class ActorContext(CallingContext):
     def _close(self) -> None:
         """Refuse all further effects, so that no thread adds one that the commit would lack."""
         with self._lock:
-            self.closed = "the method has returned"
+            self._why_closed = "the method has returned"
 
     @property
     def _withdraws_own_timer(self) -> bool:
         """Whether the timer of this turn was cancelled, replaced or deleted during it."""
         timer = self._invocation.timer
-        return timer is not None and (self.deletes or timer.name in self.timers)
+        return timer is not None and (self._deletes_actor or timer.name in self._timer_orders)
 
     def _detach(self) -> None:
         """Stop referring to the actor in memory: the tasks in an event loop that it keeps have this
@@ -404,14 +405,14 @@ class ActorContext(CallingContext):
             is_cancelled=turn.is_cancelled,
         )
 
-    def note_call(
+    def _note_call(
         self, island: str, target: ActorName | None, response: Response[Any]
     ) -> Origin | None:
-        """Note a call of another actor, for `waits_for`. It has no `target` if it does not wait for
-        that actor's turns. Returns its origin. Raises `NestedCall`, `TurnCancelled`."""
+        """Note a call of another actor, for `_current_wait`. It has no `target` if it does not wait
+        for that actor's turns. Returns its origin. Raises `NestedCall`, `TurnCancelled`."""
         invocation = self._invocation
         if target is not None and is_concurrent(self._group.functions.get(invocation.method)):
-            if self.closed:  # so it is the query, and no constructor or migration
+            if self._why_closed:  # so it is the query, and no constructor or migration
                 raise NestedCall(
                     f"{invocation.method} is a query with waits=False, so it can only call such "
                     "queries of other actors"
@@ -428,7 +429,7 @@ class ActorContext(CallingContext):
             self._calls[response] = target
         return Origin(self._group.name, invocation.actor_key, invocation.id)
 
-    def waits_for(self) -> Awaited:
+    def _current_wait(self) -> Awaited:
         """The id of the turn, and the actors for whose results it waits now. For any thread."""
         calls = self._calls.copy().items()
         targets = [target for response, target in calls if target and response.is_awaited]
@@ -436,7 +437,7 @@ class ActorContext(CallingContext):
 
     def _note_wait(self, island: str, target: ActorName, wait: Future[Any]) -> None:
         """Note a wait for the end or the output of a run, for `_awaited_actors`."""
-        if island == self._group.island.name and not self.is_of(island, target):
+        if island == self._group.island.name and not self._is_of(island, target):
             self._waits[wait] = target
             wait.add_done_callback(self._waits.pop)
 
@@ -493,7 +494,9 @@ class ActorContext(CallingContext):
             if name is None:
                 name = f"cron-{order.repeats}" if cron else f"{self._invocation.id}+{self._bytes}"
             name = text("a timer's name", name)
-            upper_bound = len(self._invocation.active_timers) + len(self.timers) + 1  # quick to get
+            upper_bound = (
+                len(self._invocation.active_timers) + len(self._timer_orders) + 1
+            )  # quick to get
             if upper_bound > MAX_TIMERS and self._timers_with(name) > MAX_TIMERS:
                 raise TooLarge(
                     f"an actor can have {MAX_TIMERS:,} timers: use more actors, or one timer"
@@ -501,10 +504,10 @@ class ActorContext(CallingContext):
             self._count(len(payload) + len(name) + len(cron))
             active = self._invocation.active_timers.get(name)
             if cron and active is not None and active.repeats == order.repeats:
-                self.timers.pop(name, None)  # replacing it would drop a firing that waits
+                self._timer_orders.pop(name, None)  # replacing it would drop a firing that waits
             else:
-                self.timers[name] = order._replace(name=name)
-        if self.deletes:
+                self._timer_orders[name] = order._replace(name=name)
+        if self._deletes_actor:
             self._group.warn(
                 f"{self._invocation.method} sets a timer for {method} after context().delete(), so "
                 "it never fires. To create the actor again later, send it a message with delay_ms"
@@ -534,8 +537,8 @@ class ActorContext(CallingContext):
 
     def _timers_with(self, name: str) -> int:
         """How many timers the actor would have with this one."""
-        cancelled = {order.name for order in self.timers.values() if order.action == CANCEL}
-        remaining = {*self._invocation.active_timers, *self.timers} - cancelled
+        cancelled = {order.name for order in self._timer_orders.values() if order.action == CANCEL}
+        remaining = {*self._invocation.active_timers, *self._timer_orders} - cancelled
         return len(remaining | {name})
 
     def _count(self, size: int) -> None:
@@ -547,5 +550,5 @@ class ActorContext(CallingContext):
         self._bytes = size
 
     def _check_open(self) -> None:
-        if self.closed:
-            raise NoContext(f"no message, timer or deletion is possible: {self.closed}")
+        if self._why_closed:
+            raise NoContext(f"no message, timer or deletion is possible: {self._why_closed}")

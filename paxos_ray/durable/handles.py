@@ -330,7 +330,7 @@ class ActorMethod(ObjectMethod):
         elif caller.concurrent:
             call.is_concurrent = self._method in caller.concurrent and not call.keyed
         if (step := current_step.get()) is not None and (call.keyed or self._is_query):
-            response.may_repeat = step.may_repeat
+            response.may_repeat = step._may_repeat
             response.step = step
         if (span := trace(self._client.island, operation, response)) is not None:
             call.payload = with_header(payload, span.get_span_context())
@@ -346,13 +346,13 @@ class ActorMethod(ObjectMethod):
         call.is_concurrent = self._method in (caller.concurrent or ()) and not call.keyed
         waits = not call.is_concurrent and self._method not in STOPPING
         target = ActorName(self._object, self._actor) if waits else None
-        if current_step.get() and context.is_of(client.island, target) and self._is_query:
+        if current_step.get() and context._is_of(client.island, target) and self._is_query:
             target = None  # a query does not wait for a run
         if current_step.get() and caller.about and caller.about["methods"].get(self._method):
             current_step.get()._note_query(call.response)  # noqa: SLF001 - not for users
         elif (step := current_step.get()) is not None and target is not None:
             step._note_callee(client.island, step_rows.Callee(*target), call.response)  # noqa: SLF001
-        call.origin = context.note_call(client.island, target, call.response)
+        call.origin = context._note_call(client.island, target, call.response)
 
     @property
     def _recipient_key(self) -> str:

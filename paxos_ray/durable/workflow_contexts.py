@@ -139,14 +139,14 @@ class _ContextOfRun(ActorContext):
     def _cause_id(self) -> str:
         return self.run_id
 
-    def holder_on(self, island: str) -> str:
-        """See `CallingContext.holder_on`."""
+    def _holder_on(self, island: str) -> str:
+        """See `CallingContext._holder_on`."""
         if not self._holds or island != self._group.island.name:
             return ""
         return holder_of_run(self._group.id, self._invocation.actor_key, self.run_id)
 
-    def parent_on(self, island: str) -> Parent | None:
-        """See `CallingContext.parent_on`."""
+    def _parent_on(self, island: str) -> Parent | None:
+        """See `CallingContext._parent_on`."""
         if self._group.level() < Feature.FAMILIES or island != self._group.island.name:
             return None
         return Parent(self._group.name, self._invocation.actor_key, self.run_id, self._is_cleanup)
@@ -242,7 +242,7 @@ class RunContext(_ContextOfRun):
         without waiting, the run ends as cancelled."""
         self._execution.check_loop()
         self._execution.check_cancellation()
-        if self.deletes:
+        if self._deletes_actor:
             raise NoContext("a run that deletes its actor cannot continue as new")
         method = self._invocation.method
         self._check_arguments(method, args, kwargs)
@@ -274,7 +274,7 @@ class RunContext(_ContextOfRun):
         context().patched("check first") or context().key in {"order 17", "order 18"}`."""
         return self._execution.patched(text("a patch's name", name))
 
-    def send(self, message: Message) -> None:
+    def _add_message(self, message: Message) -> None:
         """For handles. A full store does not refuse it, since a replay could not repeat that."""
         self._check_message(message)
         target, method, arguments = unwrapped(message.operation)
@@ -291,13 +291,13 @@ class RunContext(_ContextOfRun):
         if seen.by_type and message.call and execution.reads_contents:
             execution.arguments.add_message(recipient, message.call)
 
-    def id_for(self, call: Call) -> str:
-        """See `ActorContext.id_for`."""
+    def _id_for(self, call: Call) -> str:
+        """See `ActorContext._id_for`."""
         return self._new_id(digest_of(call, self._execution.version))
 
-    def id_for_run(self, call: Call, group: str) -> str:
-        """See `CallingContext.id_for_run`. It skips the ids that a retry has given up."""
-        id = self.id_for(call)
+    def _id_for_run(self, call: Call, group: str) -> str:
+        """See `CallingContext._id_for_run`. It skips the ids that a retry has given up."""
+        id = self._id_for(call)
         execution = self._execution
         while execution.undone_starts:
             digest = digest_of(with_run_id(call, id), execution.version)
@@ -340,7 +340,7 @@ class StepContext(_ContextOfRun):
         self._writes: WaitingWrites | None = None
         self._queries: set[Response[Any]] = set()  # those among its unanswered calls
         self._holds = attempt.step.holds
-        self.closed = "a step is not part of a turn. Do that in the workflow's method"
+        self._why_closed = "a step is not part of a turn. Do that in the workflow's method"
         self.run_id = run_id
         """The id of the step's run."""
 
@@ -420,7 +420,7 @@ class StepContext(_ContextOfRun):
                 self._unsent = WaitingOutput(room.add_output, room.is_full, room.is_over)
         self._unsent.add(payload)
 
-    def waiting_writes(self) -> WaitingWrites:
+    def _waiting_writes(self) -> WaitingWrites:
         """For clients: the step's unanswered writes."""
         with _first_use:
             if self._writes is None:
@@ -585,12 +585,12 @@ class StepContext(_ContextOfRun):
     def _cancellation(self) -> TurnCancelled:
         return TurnCancelled(f"the step {self._attempt.method} has ended or was cancelled")
 
-    def keeps_waiting(self) -> bool:
+    def _keeps_waiting(self) -> bool:
         """For responses: whether to wait through an outage. A stopped attempt does so for its
         grace, to have a late outcome."""
         return not (self._attempt.is_abandoned and self.is_cancelled)
 
-    def may_repeat(self) -> bool:
+    def _may_repeat(self) -> bool:
         """For clients: whether to repeat a call whose session has ended. After the attempt's end,
         the call's key may have been freed."""
         if self.is_cancelled:
@@ -598,7 +598,7 @@ class StepContext(_ContextOfRun):
         self._attempt.step.is_new = False  # its keys must stay, since the first copy may be late
         return True
 
-    def key_for(self, call: Call) -> IdempotencyKey | None:
+    def _key_for_call(self, call: Call) -> IdempotencyKey | None:
         """For handles: the idempotency key of the step's next call that is like this one. Raises
         `TooLarge`."""
         if not self._attempt.step.options.idempotency_keys:
@@ -608,15 +608,15 @@ class StepContext(_ContextOfRun):
                 f"a step can make {MAX_KEYS:,} calls that get idempotency keys: use several steps, "
                 "or step.options(idempotency_keys=False)"
             )
-        holder = self.holder_on(self._group.island.name)
+        holder = self._holder_on(self._group.island.name)
         holder += holder and self._attempt.step.tag
         return IdempotencyKey(
-            with_holder(self.id_for(call), holder), _KEY_TTL_MS, self._attempt.keys
+            with_holder(self._id_for(call), holder), _KEY_TTL_MS, self._attempt.keys
         )
 
-    def failed_children_on(self, island: str) -> FailedChildren | None:
+    def _failed_children_on(self, island: str) -> FailedChildren | None:
         """For a wait that has found a failed run on an island; None if it must not retry that."""
-        parent = self.parent_on(island)
+        parent = self._parent_on(island)
         attempt = self._attempt
         if parent is None or attempt.is_over:
             return None
@@ -631,13 +631,13 @@ class StepContext(_ContextOfRun):
         children: FailedChildren = attempt.failed_children
         return children
 
-    def step_holder_on(self, island: str) -> str:
-        """See `CallingContext.step_holder_on`."""
-        holder = self.holder_on(island)
+    def _step_holder_on(self, island: str) -> str:
+        """See `CallingContext._step_holder_on`."""
+        holder = self._holder_on(island)
         return holder and holder + self._attempt.step.tag
 
-    def id_for(self, call: Call) -> str:
-        """See `ActorContext.id_for`. A function may make other calls when it runs again, so all of
+    def _id_for(self, call: Call) -> str:
+        """See `ActorContext._id_for`. A function may make other calls when it runs again, so all of
         their arguments count. Raises `TurnCancelled`."""
         if self._attempt.is_replaced:  # it might undo calls that the next attempt takes as made
             self._attempt.has_noticed = True
@@ -657,20 +657,20 @@ class StepContext(_ContextOfRun):
                 "simpler values, or use step.options(idempotency_keys=False)"
             ) from error
 
-    def note_call(
+    def _note_call(
         self, island: str, target: ActorName | None, response: Response[Any]
     ) -> Origin | None:
-        """See `ActorContext.note_call`. Raises `CircularCall`."""
-        if self.is_of(island, target):
+        """See `ActorContext._note_call`. Raises `CircularCall`."""
+        if self._is_of(island, target):
             raise CircularCall(
                 f"the step {self._attempt.method} calls its own actor, which waits for the run. "
                 "Use `self` in the workflow, or send a message"
             )
-        origin = super().note_call(island, target, response)
+        origin = super()._note_call(island, target, response)
         if origin is None:
             return None
         origin = origin._replace(turn_id=self.run_id)  # its actor's other calls wait for the run
-        return origin.cleaning_up() if self._is_cleanup and self.parent_on(island) else origin
+        return origin.cleaning_up() if self._is_cleanup and self._parent_on(island) else origin
 
     @property
     def _is_repeat(self) -> bool:
@@ -702,7 +702,7 @@ class StepContext(_ContextOfRun):
         self._attempt.callees.pop(callee, None)
 
     def _note_query(self, response: Response[Any]) -> None:
-        """Before `note_call`: the call is a query, which never waits for a run."""
+        """Before `_note_call`: the call is a query, which never waits for a run."""
         self._queries.add(response)
         response.when_done(partial(self._queries.discard, response))
 

@@ -177,7 +177,7 @@ class MethodWithKey(partial[R], Generic[P, R]):
             """In a step, it gets a key by itself."""
             is_exempt = self.func is _call_with or kwargs.get("ephemeral")
             step = None if is_exempt else current_step.get()
-            if step is None or (key := step.key_for((self, args, kwargs))) is None:
+            if step is None or (key := step._key_for_call((self, args, kwargs))) is None:
                 return super().__call__(*args, **kwargs)
             return _call_with(self, key, *args, **kwargs)
 

@@ -243,7 +243,7 @@ class Method(Identified, Generic[T]):
         if self._key is not None or (step := current_step.get()) is None:
             return self._key
         is_keyed = not self._is_query and suits_a_step_key(*operation[1:])
-        return step.key_for((self, args, kwargs)) if is_keyed else None
+        return step._key_for_call((self, args, kwargs)) if is_keyed else None
 
     def _warn_of_repeat(self, operation: Operation) -> None:
         """For a call without an idempotency key."""
@@ -304,7 +304,7 @@ class Method(Identified, Generic[T]):
         if type(context) is Context:
             send_from_replicated(context, message)
         else:
-            context.send(message._replace(call=(self, args, kwargs)))
+            context._add_message(message._replace(call=(self, args, kwargs)))
         response: Response[None] = Response()
         response.set_result(None)
         return response

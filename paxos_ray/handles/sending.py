@@ -71,7 +71,7 @@ def send_with_turn(client: Client, message: Message) -> bool:
     context = sending_context(client)
     if context is None or type(context) is Context:
         return False
-    context.send(message)
+    context._add_message(message)
     return True
 
 

@@ -2,7 +2,9 @@
 
 from __future__ import annotations
 
+import re
 from contextlib import suppress
+from pathlib import Path
 from typing import Any
 
 import pytest
@@ -69,3 +71,12 @@ def test_below_its_level_a_kind_fails_as_on_older_citizens() -> None:
     shop.deploy(Replicated)
     with pytest.raises(TypeError, match="takes 0 positional arguments but 1 was given"):
         shop.call("change")
+
+
+@pytest.mark.parametrize("kind", [ActorContext, RunContext, StepContext])
+def test_an_editor_offers_only_the_members_of_the_reference(kind: type) -> None:
+    pages = (Path(__file__).parents[2] / "docs" / "api").glob("*.md")
+    reference = "".join(page.read_text("utf-8") for page in pages)
+    pattern = rf"::: paxos_ray\.(?:ActorContext|{kind.__name__})\s+options:\s+members: \[(.*)\]"
+    documented = {name for names in re.findall(pattern, reference) for name in names.split(", ")}
+    assert {name for name in dir(kind) if not name.startswith("_")} == documented

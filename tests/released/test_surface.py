@@ -58,6 +58,10 @@ UNSEEN = {
     r"`paxos_ray\.machines\.(Election|Lock|Semaphore)\.load_single` is gone": (
         "only `load` of the same class called it"
     ),
+    r"`paxos_ray\.(Actor|Run|Step)Context\.(closed|deletes|messages|timers|send|is_of|note_call"
+    r"|(id|key|waits)_for|id_for_run|\w+_on|keeps_waiting|may_repeat|waiting_writes)` is gone": (
+        "only handles and hosts used these members, and the reference never had them"
+    ),
 }
 """Patterns of differences that no program can notice, with the reason. They match the beginning of
 a sentence."""

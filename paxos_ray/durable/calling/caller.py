@@ -232,7 +232,7 @@ class ActorCaller:
             return await ended_run(self._client, *name)
         run = await taken_run(self._client, name, response.step)
         if run.state == FAILED:
-            if (children := response.step.failed_children_on(self._client.island)) is not None:
+            if (children := response.step._failed_children_on(self._client.island)) is not None:
                 children.note(name, response)
         return run
 

@@ -18,34 +18,34 @@ class CallingContext:
 
     __slots__ = ()
 
-    def id_for(self, call: Call) -> str:
-        """See `ActorContext.id_for`."""
+    def _id_for(self, call: Call) -> str:
+        """See `ActorContext._id_for`."""
         raise NotImplementedError
 
-    def id_for_run(self, call: Call, group: str) -> str:
+    def _id_for_run(self, call: Call, group: str) -> str:
         """The id of the run that a call of `start` creates in this `group`."""
-        return self.id_for(call)
+        return self._id_for(call)
 
-    def step_holder_on(self, island: str) -> str:
+    def _step_holder_on(self, island: str) -> str:
         """The holder of its idempotency keys on an island; empty unless it is a step."""
         return ""
 
-    def holder_on(self, island: str) -> str:
+    def _holder_on(self, island: str) -> str:
         """The holder of the runs that it starts on an island; empty if it holds none."""
         return ""
 
-    def parent_on(self, island: str) -> Parent | None:
+    def _parent_on(self, island: str) -> Parent | None:
         """The parent of the runs that it starts on an island; None if they have none."""
         return None
 
-    def is_of(self, island: str, actor: ActorName | None) -> bool:
-        """See `ActorContext.is_of`."""
+    def _is_of(self, island: str, actor: ActorName | None) -> bool:
+        """See `ActorContext._is_of`."""
         raise NotImplementedError
 
-    def note_call(
+    def _note_call(
         self, island: str, target: ActorName | None, response: Response[Any]
     ) -> Origin | None:
-        """See `ActorContext.note_call`."""
+        """See `ActorContext._note_call`."""
         raise NotImplementedError
 
     def _note_wait(self, island: str, target: ActorName, wait: Future[Any]) -> None:
@@ -56,7 +56,7 @@ class CallingContext:
 def current_parent(island: str) -> Parent | None:
     """The run whose method or step is running, as the parent of runs on this island."""
     context = current_context.get()
-    return context.parent_on(island) if isinstance(context, CallingContext) else None
+    return context._parent_on(island) if isinstance(context, CallingContext) else None
 
 
 def with_run_id(start: Call, id: str) -> Call:

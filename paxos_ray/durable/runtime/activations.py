@@ -420,7 +420,7 @@ class Activations:
             return self._continued(turn, loaded, order)
         result = loaded.runner.pack_result(main.result(), LARGE_BYTES)
         update = RunUpdate(COMPLETED, reply=self._payload_for(turn, result, is_call=False))
-        if loaded.context.deletes:
+        if loaded.context._deletes_actor:
             return Outcome(NO_RESULT, state=b"", run=update)
         outcome = loaded.runner.states.outcome(
             turn, loaded.instance, loaded.context, reply=NO_RESULT, before=None

@@ -48,7 +48,7 @@ def note_waits(attempt: Attempt, targets: list[ActorName]) -> bool:
 def targets_of(attempt: Attempt) -> list[ActorName]:
     """The actors for whose results an attempt waits, as far as its host knows."""
     if attempt.context is not None:
-        return list(attempt.context.waits_for().targets)
+        return list(attempt.context._current_wait().targets)
     return [] if attempt.reported_waits is None else list(attempt.reported_waits.targets)
 
 

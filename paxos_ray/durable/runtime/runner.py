@@ -283,7 +283,7 @@ class Runner:
             self.load(turn, instance)
         before = None
         if method in code.queries and not is_skipped:
-            context.closed = f"{method} is a query"
+            context._why_closed = f"{method} is a query"
             before = self.states.before_query(instance)
         if turn.is_cancelled:  # while it was loaded
             return Outcome(NO_RESULT)
@@ -297,9 +297,9 @@ class Runner:
             refuse_generator(method, function, result)
         has_reply = result is not None and turn.kind in CALLS
         reply = self.pack_result(result) if has_reply else NO_RESULT
-        if context.deletes:
+        if context._deletes_actor:
             turn.instance = None
-            return Outcome(reply, state=b"", messages=context.messages)
+            return Outcome(reply, state=b"", messages=context._sent_messages)
         return self.states.outcome(turn, instance, context, reply, before)
 
     def needs_migration(self, actor: Actor) -> bool:

@@ -185,7 +185,7 @@ class HostService:
         self._flush()
 
     def waits_for(self, key: str) -> Awaited:
-        """See `ActorContext.waits_for`. Empty if no method of that actor runs."""
+        """See `ActorContext._current_wait`. Empty if no method of that actor runs."""
         actor = self._actor(key)
         if actor is None:
             return Awaited("", [])
@@ -196,7 +196,7 @@ class HostService:
             return Awaited(run.id, [each for step in attempts for each in targets_of(step)])
         turn = actor.turn
         context = None if turn is None else self._runner.running.get(turn)
-        return Awaited("", []) if context is None else context.waits_for()
+        return Awaited("", []) if context is None else context._current_wait()
 
     async def present_waits(self, key: str) -> Fields:
         """The plain `waits_for`, without outdated reports of detached steps."""

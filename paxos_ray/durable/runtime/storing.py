@@ -182,8 +182,8 @@ class StateWriter:
         new_state = state + instance.suffix if is_changed else None
         # From here on, no thread of the method can add an effect that the outcome would lack.
         context._close()  # noqa: SLF001 - not for users
-        timers = tuple(context.timers.values())
-        outcome = Outcome(reply, None, new_state, version, timers, context.messages, changes)
+        timers = tuple(context._timer_orders.values())
+        outcome = Outcome(reply, None, new_state, version, timers, context._sent_messages, changes)
         if OVER_QUOTA in self._full() and limits.grows(turn, outcome):
             raise island_full()
         self._settle(instance, state, changes)

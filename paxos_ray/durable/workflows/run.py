@@ -420,7 +420,7 @@ class Run(Identified, Generic[R]):
         wait_of_step = Response[None]()  # lets the hosts find a cycle that this wait is part of
         if is_needed:
             target = ActorName(self.group, self._actor)
-            current_step.get().note_call(self._client.island, target, wait_of_step)
+            current_step.get()._note_call(self._client.island, target, wait_of_step)
         name = RunName(self.group, self._actor, self.id)
         is_for_step = self._owner is not None or is_in_step()
         reply = _submit(self, reply_of(self._client, name, is_for_step, current_step.get()))

@@ -128,7 +128,7 @@ class RunRequests:
         step = current_step.get()
         if step is None or self._client.level < Feature.DEPENDENT_RUNS:
             return None
-        parent = step.parent_on(self._client.island)
+        parent = step._parent_on(self._client.island)
         return None if parent is None else tuple(parent)
 
     @property
@@ -150,7 +150,7 @@ class RunRequests:
         status = await self._read_status(timeout_s)
         if status.state != FAILED:
             return not status.has_ended
-        children = current_step.get().failed_children_on(self._client.island)
+        children = current_step.get()._failed_children_on(self._client.island)
         while children is not None:
             with suppress(OutcomeUnknown):
                 return bool(await self._write(children.retrying(self._name)))
@@ -158,7 +158,7 @@ class RunRequests:
 
     def note_error(self, error: Exception) -> None:
         """A step gets this error in place of the run's result."""
-        children = current_step.get().failed_children_on(self._client.island)
+        children = current_step.get()._failed_children_on(self._client.island)
         if children is not None:
             children.note(self._name, Response.failed(error))
 
@@ -191,7 +191,7 @@ class RunRequests:
         )
         step = current_step.get()
         if key is None and step is not None:  # the step may run again
-            key = step.key_for((self._handle, (name, value), {}))
+            key = step._key_for_call((self._handle, (name, value), {}))
         elif key is None and task_origin.get():
             warn_of_repeat(self._client, "signal")
         if key is not None:  # a key counts only for this run
@@ -235,7 +235,7 @@ class RunRequests:
 
     def _is_in_own_actor(self) -> bool:
         """Whether the caller is a method of the run's actor, for which the run has to wait."""
-        is_of = getattr(current_context.get(), "is_of", None)
+        is_of = getattr(current_context.get(), "_is_of", None)
         return is_of is not None and is_of(self._client.island, self._name[:2])
 
     def _is_in_handler(self) -> bool:

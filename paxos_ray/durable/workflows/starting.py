@@ -179,7 +179,7 @@ class RunStarter(NamedTuple):
         if loan is not None:
             loan.end_with(response)
         if (step := current_step.get()) is not None:  # its id serves as its key
-            response.may_repeat = step.may_repeat
+            response.may_repeat = step._may_repeat
         change = start.change(is_committed=False)
         self._caller.add(Call(self.key, self.method, b"", response, operation=change))
 
@@ -256,9 +256,9 @@ class RunStarter(NamedTuple):
             if self.run_id is None and task_origin.get():
                 warn_of_repeat(client, f"{self.group}.{self.method}", option="run_id")
             return self.run_id or uuid4().hex, ""
-        holder = context.holder_on(client.island)
+        holder = context._holder_on(client.island)
         if self.run_id is not None:
             return self.run_id, holder
         if client.level >= Feature.NEW_KEYS:
-            holder = context.step_holder_on(client.island) or holder
-        return context.id_for_run((self.handle, args, kwargs), self.group), holder
+            holder = context._step_holder_on(client.island) or holder
+        return context._id_for_run((self.handle, args, kwargs), self.group), holder

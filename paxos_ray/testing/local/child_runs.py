@@ -32,7 +32,7 @@ def wait_for_runs(client: Client, attempts: Sequence[Attempt], hosts: Sequence[C
 
 
 def _targets(attempts: Sequence[Attempt]) -> list[list[ActorName]]:
-    return [each.context.waits_for().targets if each.context else [] for each in attempts]
+    return [each.context._current_wait().targets if each.context else [] for each in attempts]
 
 
 def _open_runs(client: Client, group: str) -> Iterator[RunStatus]:

@@ -73,7 +73,7 @@ class _TracedRun(LoadedRun):
             return {"the run": "cancelled"}
         if (error := main.exception()) is not None:
             return {"the run": f"failed with {type(error).__name__}"}
-        ending = {"the run": "completed", "the actor's timers": self.context.timers}
+        ending = {"the run": "completed", "the actor's timers": self.context._timer_orders}
         attributes = stored_attributes(self, code.transients)
         for name, value in (("the result", main.result()), *attributes):
             with suppress(Exception):  # storing it will say why it cannot be pickled
