@@ -104,7 +104,8 @@ client.link                 client.interfaces                   CallFailed Conne
 client.link                 client.interfaces                   ProcessEnded ProcessLost
 durable.host.state_pickling durable.states.state_pickling       _NoFinalizer stored_code
 durable.step_processes      durable.runtime.step_processes      StepJob
-durable.workflows.contexts  durable.workflow_contexts           RunContext StepContext
+durable.workflows.contexts  durable.workflow_contexts.run       RunContext
+durable.workflows.contexts  durable.workflow_contexts.step      StepContext
 handles.waiting             handles.steps                       NotSent
 machines.barrier            machines.standard.barrier           Barrier
 machines.counter            machines.standard.counter           Counter

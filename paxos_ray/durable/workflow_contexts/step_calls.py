@@ -1,0 +1,193 @@
+"""What handles and clients ask of a step: the keys of its calls, and whom it waits for."""
+
+from __future__ import annotations
+
+from functools import partial
+from typing import Any, Final
+
+from paxos_ray.client.home import AtHome
+from paxos_ray.client.response import Response
+from paxos_ray.client.steps import TaskOrigin
+from paxos_ray.durable.context import ActorGroup
+from paxos_ray.durable.data.invocation import Invocation
+from paxos_ray.durable.data.protocol import ActorName, Origin
+from paxos_ray.durable.workflow_contexts.base import ContextOfRun
+from paxos_ray.durable.workflows.failed_children import FailedChildren
+from paxos_ray.durable.workflows.journal import (
+    Version,
+    parse_seed,
+)
+from paxos_ray.durable.workflows.step_identity import digest_of
+from paxos_ray.durable.workflows.steps import Attempt
+from paxos_ray.handles.idempotency import DEFAULT_TTL_MS, IdempotencyKey
+from paxos_ray.handles.sending import Call
+from paxos_ray.machines.actors.schema.holders import with_holder
+from paxos_ray.machines.actors.schema.step_rows import Callee
+from paxos_ray.machines.classes.call_digest import call_digest, content_digest
+from paxos_ray.machines.errors import (
+    CircularCall,
+    InvalidArguments,
+    TooLarge,
+    TurnCancelled,
+    format_error,
+)
+from paxos_ray.machines.level import Feature
+
+MAX_KEYS: Final = 10_000
+"""The most idempotency keys of one attempt at a step. All calls of an island share their room."""
+
+
+_KEY_TTL_MS: Final = 24 * DEFAULT_TTL_MS
+
+
+class CallingStep(ContextOfRun):
+    """The part of `StepContext` that concerns the calls of one attempt."""
+
+    __slots__ = ("_attempt", "_queries")
+
+    def __init__(self, group: ActorGroup, invocation: Invocation, attempt: Attempt) -> None:
+        super().__init__(group, invocation)
+        self._attempt = attempt
+        self._queries: set[Response[Any]] = set()  # those among its unanswered calls
+        self._holds = attempt.step.holds
+
+    @property
+    def is_cancelled(self) -> bool:
+        """Whether its outcome is no longer wanted. A thread cannot be stopped, but it can ask.
+        Once it was told so, it counts as cancelled, whatever it returns."""
+        if self._attempt.is_over:
+            self._attempt.has_noticed = True
+        return self._attempt.has_noticed
+
+    @property
+    def _is_cleanup(self) -> bool:
+        step = self._attempt.step
+        return step.is_cleanup or step.options.undo
+
+    def _keeps_waiting(self) -> bool:
+        """For responses: whether to wait through an outage. A stopped attempt does so for its
+        grace, to have a late outcome."""
+        return not (self._attempt.is_abandoned and self.is_cancelled)
+
+    def _may_repeat(self) -> bool:
+        """For clients: whether to repeat a call whose session has ended. After the attempt's end,
+        the call's key may have been freed."""
+        if self.is_cancelled:
+            return False
+        self._attempt.step.is_new = False  # its keys must stay, since the first copy may be late
+        return True
+
+    def _key_for_call(self, call: Call) -> IdempotencyKey | None:
+        """For handles: the idempotency key of the step's next call that is like this one. Raises
+        `TooLarge`."""
+        if not self._attempt.step.options.idempotency_keys:
+            return None
+        if len(self._attempt.keys) >= MAX_KEYS:
+            raise TooLarge(
+                f"a step can make {MAX_KEYS:,} calls that get idempotency keys: use several steps, "
+                "or step.options(idempotency_keys=False)"
+            )
+        holder = self._holder_on(self._group.island.name)
+        holder += holder and self._attempt.step.tag
+        return IdempotencyKey(
+            with_holder(self._id_for(call), holder), _KEY_TTL_MS, self._attempt.keys
+        )
+
+    def _failed_children_on(self, island: str) -> FailedChildren | None:
+        """For a wait that has found a failed run on an island; None if it must not retry that."""
+        parent = self._parent_on(island)
+        attempt = self._attempt
+        if parent is None or attempt.is_over:
+            return None
+        if self._group.level() < Feature.RETRIED_CHILDREN:
+            return None
+        with self._lock:
+            if attempt.failed_children is None:
+                ids = self._ids
+                # Only a cancellation gives up the earlier children. An undo may retry them.
+                parent = parent._replace(is_cleanup=attempt.step.is_cleanup)
+                attempt.failed_children = FailedChildren(parent, lambda: sum(ids.copy().values()))
+        children: FailedChildren = attempt.failed_children
+        return children
+
+    def _step_holder_on(self, island: str) -> str:
+        """See `CallingContext._step_holder_on`."""
+        holder = self._holder_on(island)
+        return holder and holder + self._attempt.step.tag
+
+    def _id_for(self, call: Call) -> str:
+        """See `ActorContext._id_for`. A function may make other calls when it runs again, so all of
+        their arguments count. Raises `TurnCancelled`."""
+        if self._attempt.is_replaced:  # it might undo calls that the next attempt takes as made
+            self._attempt.has_noticed = True
+            raise TurnCancelled(f"another attempt at {self._attempt.method} has replaced this one")
+        if self._attempt.step.target.is_repeatable:  # the step is this one call
+            return self._new_id("")
+        method, args, kwargs = call
+        version, _ = parse_seed(self._attempt.step.seed)
+        digest_call = content_digest if version >= Version.CONTENTS else call_digest
+        try:
+            with AtHome(self._group.island._client):  # noqa: SLF001 - of this package
+                digest = digest_call(digest_of(method), ([], {}), args, kwargs)
+                return self._new_id(digest.hex())
+        except Exception as error:
+            raise InvalidArguments(
+                f"the arguments of a step's call cannot be compared: {format_error(error)}. Pass "
+                "simpler values, or use step.options(idempotency_keys=False)"
+            ) from error
+
+    def _note_call(
+        self, island: str, target: ActorName | None, response: Response[Any]
+    ) -> Origin | None:
+        """See `ActorContext._note_call`. Raises `CircularCall`."""
+        if self._is_of(island, target):
+            raise CircularCall(
+                f"the step {self._attempt.method} calls its own actor, which waits for the run. "
+                "Use `self` in the workflow, or send a message"
+            )
+        origin = super()._note_call(island, target, response)
+        if origin is None:
+            return None
+        origin = origin._replace(turn_id=self.run_id)  # its actor's other calls wait for the run
+        return origin.cleaning_up() if self._is_cleanup and self._parent_on(island) else origin
+
+    @property
+    def _is_repeat(self) -> bool:
+        """Whether an earlier attempt may have made calls, which should not be applied again."""
+        step = self._attempt.step
+        return self._attempt.number > 1 and not step.is_new and step.options.idempotency_keys
+
+    def _task_origin(self, island: str) -> TaskOrigin | None:
+        """For a Ray task that gets a handle of this island; None if there is nothing to check."""
+        is_task = self._attempt.step.target.is_remote and island == self._group.island.name
+        if self._group.level() < Feature.TASK_ORIGINS or not (is_task or self._is_repeat):
+            return None
+        actor = (self._group.name, self._invocation.actor_key) if is_task else None
+        return TaskOrigin(self._attempt.method, actor, self._is_repeat)
+
+    def _note_callee(self, island: str, callee: Callee, call: Response[Any] | None = None) -> None:
+        """If the attempt is given up, an undo has to wait for this run, or for this call."""
+        callees = self._attempt.callees
+        if island == self._group.island.name:
+            callees[callee if call is None else call] = callee
+            if call is not None:
+                call.when_done(partial(callees.pop, call, None))
+            if self._attempt.on_callee is not None:
+                self._attempt.on_callee(callee)
+        self._attempt.has_had_callees = True
+
+    def _note_ended(self, callee: Callee) -> None:
+        """A run that the attempt has waited for has completed."""
+        self._attempt.callees.pop(callee, None)
+
+    def _note_query(self, response: Response[Any]) -> None:
+        """Before `_note_call`: the call is a query, which never waits for a run."""
+        self._queries.add(response)
+        response.when_done(partial(self._queries.discard, response))
+
+    def _awaited_runs(self) -> list[ActorName]:
+        """As `_awaited_actors`, but only those whose runs have to go on. For any thread."""
+        calls = self._calls.copy().items()
+        changes = (each for each in calls if each[0] not in self._queries)
+        called = [target for response, target in changes if target and not response.done()]
+        return [*called, *self._waits.copy().values()]
