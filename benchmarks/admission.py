@@ -9,7 +9,7 @@ from itertools import count
 from pathlib import Path
 from statistics import median
 from tempfile import TemporaryDirectory
-from typing import Any
+from typing import Any, ParamSpec, cast
 
 import ray
 from rich.console import Console
@@ -22,9 +22,15 @@ from paxos_ray import Limit, step
 from paxos_ray.core.log import Entry
 from paxos_ray.core.position import Position
 from paxos_ray.machines import LEVEL, Replica, encode_batch, encode_open, encode_raise, value_of
+from paxos_ray.machines.actors.calls import ChangeMethod, Store, change_of, query_of
 from paxos_ray.machines.actors.schema.keys import slot_of
 from paxos_ray.machines.actors.schema.limit_rows import Bounds
 from paxos_ray.machines.actors.schema.run_rows import COMPLETED, RUNNING, RunRow
+from paxos_ray.machines.actors.starts import Start
+from paxos_ray.machines.actors.turns.hosts import StoredDeployment
+from paxos_ray.machines.operations import Operation
+
+P = ParamSpec("P")
 
 STEPS = 3
 STEP_S = 0.2
@@ -118,10 +124,11 @@ class _Store:
         self._keys: dict[str, str] = {}  # the tenant of each, in the order of their turns
         self._append(encode_raise(LEVEL, ()))
         self._session = self._append(encode_open(1 << 40)).position
-        self._change("deploy", "h", 0, {"class": "Agent", "methods": {}, "max_waiting": 1 << 30}, 1)
-        self._change("join", "h-1", 1, "node", 1)
-        self._change("claim", "h-1", [0])
-        self._change("set_bounds", (*Bounds(at_once=1), *Bounds(at_once=1)), {}, False)
+        deployment = {"class": "Agent", "methods": {}, "max_waiting": 1 << 30}
+        self._change(Store.deploy, "h", 0, cast(StoredDeployment, deployment), 1)
+        self._change(Store.join, "h-1", 1, "node", 1)
+        self._change(Store.claim, "h-1", [0])
+        self._change(Store.set_bounds, (*Bounds(at_once=1), *Bounds(at_once=1)), {}, False)
         self._names = (key for key in map("s{}".format, count()) if slot_of(key) == 0)
         for number in range(tenants + 1):
             self._add(f"tenant {number}")
@@ -135,24 +142,28 @@ class _Store:
             self._commit(key, COMPLETED)
             times_s.append(time.perf_counter() - began)
             self._add(self._keys.pop(key))
-        counts = self._replica.query("agents", "actors.summary", ())["runs"]
+        counts = self._replica.query(*query_of("agents", Store.summary))["runs"]
         assert (counts["running"], counts["queued"]) == (1, len(self._keys) - 1), counts
         return 1e3 * median(times_s)
 
     def _add(self, tenant: str) -> None:
         key = next(self._names)
-        start = "actors.start_run", (key, "id", "answer", b"", b"", True)
-        self._change("with_attributes", (tenant, 0, ()), key, "id", *start)
+        start = Start("agents", key, "id", "answer", b"", attributes=(tenant, 0, ()))
+        self._apply(start.change(is_committed=True))
         self._commit(key, RUNNING)
         self._keys[key] = tenant
 
     def _commit(self, key: str, state: str) -> None:
         nothing: list[Any] = []
         commit = "h-1", [(0, 1, next(self._commits))], *[nothing] * 7
-        self._change("commit_with_items", commit, [], [RunRow(0, key, "id", "", state).plain()])
+        self._change(Store.commit_with_items, commit, [], [RunRow(0, key, "id", "", state).plain()])
 
-    def _change(self, method: str, *arguments: Any) -> None:
-        operation = "agents", f"actors.{method}", arguments
+    def _change(
+        self, method: ChangeMethod[P, object], /, *args: P.args, **kwargs: P.kwargs
+    ) -> None:
+        self._apply(change_of("agents", method, *args, **kwargs))
+
+    def _apply(self, operation: Operation) -> None:
         self._calls += 1
         body = encode_batch(self._session, self._calls, self._calls - 1, [operation])
         value_of(self._append(body).replies[0])

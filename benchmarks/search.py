@@ -15,15 +15,17 @@ from statistics import median
 from sys import maxsize
 from tempfile import TemporaryDirectory
 from time import perf_counter
-from typing import Any, NamedTuple
+from typing import Any, NamedTuple, cast
 
 from rich.console import Console
 
 from benchmarks.report import Report
 from paxos_ray.machines import LEVEL, Replica, encode_batch, encode_open, encode_raise
+from paxos_ray.machines.actors.calls import Store, change_of, query_of
 from paxos_ray.machines.actors.schema.attribute_rows import NO_ATTRIBUTES, RunAttributes
 from paxos_ray.machines.actors.schema.run_rows import COMPLETED, FAILED, RunRecord, RunsWithOutput
 from paxos_ray.machines.actors.schema.search_rows import Found, RunFilter
+from paxos_ray.machines.actors.turns.hosts import StoredDeployment
 from paxos_ray.machines.stored.tables import StoredTables
 from paxos_ray.storage.state_file import SqliteStateFile
 from paxos_ray.testing.local_log import LocalLog
@@ -90,9 +92,11 @@ class _Filled:
         count = 0
         times_s = []
         while before and count < PAGE_RUNS:
-            arguments = tuple(wanted), before, PAGE_RUNS - count, True
+            query = query_of(
+                _GROUP, Store.find_runs, tuple(wanted), before, PAGE_RUNS - count, True
+            )
             began = perf_counter()
-            found = Found._make(replica.query(_GROUP, "actors.find_runs", arguments))
+            found = Found._make(replica.query(*query))
             times_s.append(perf_counter() - began)
             count += len(RunsWithOutput(*found.runs).records)
             before = found.before
@@ -106,7 +110,7 @@ def _deployed(stored: StoredTables) -> Replica:
     replica.apply(log.append(encode_raise(LEVEL, ("citizen",))))
     replica.apply(log.append(encode_open(_WEEK_MS)))
     deployment = {"class": "Agent", "methods": {}, "max_waiting": 1}
-    deploy = _GROUP, "actors.deploy", ("id", 0, deployment, 1)
+    deploy = change_of(_GROUP, Store.deploy, "id", 0, cast(StoredDeployment, deployment), 1)
     replica.apply(log.append(encode_batch(log.top, 1, 0, [deploy])))
     return replica
 

@@ -62,11 +62,8 @@ class HostProcess(Process):
         if self.alive:
             self.alive = False
             self.island.note(self.name, "dies")
-            self.clock.after(
-                5 * self.island.delay(),
-                self.island.apply,
-                change_of(GROUP, Store.remove, self.name),
-            )
+            removal = change_of(GROUP, Store.remove, self.name)
+            self.clock.after(5 * self.island.delay(), self.island.apply, removal)
 
     def give_up(self) -> None:
         """Have the coordinator take it for dead."""
