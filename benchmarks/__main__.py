@@ -378,6 +378,23 @@ def trips(json: Json = None, increments: int = 300) -> None:
 
 
 @app.command()
+def slow(json: Json = None, only: str = "") -> None:
+    """Writes while one of three replicas is slow, beside etcd. --only chooses the cases whose names
+    contain a word, such as leader or disk.
+
+    Needs root, and `apt-get install etcd-server strace vde-switch vde-wirefilter`."""
+    from benchmarks.slow import CASES, measure
+    from tests.cluster.network import NoNamespaces
+
+    console = Console(file=sys.stdout)
+    try:
+        _finish(measure(console, [key for key in CASES if only in key]), console, json)
+    except NoNamespaces as error:
+        typer.echo(str(error), err=True)
+        raise typer.Exit(1) from None
+
+
+@app.command()
 def standard(json: Json = None, trials: int = 3) -> None:
     """The rate of operations of each standard object, with 100 and with 100,000 elements."""
     details: dict[str, Value] = {**standard_figures.measure(trials)}

@@ -53,33 +53,21 @@ class Etcd(System):
         self.aio: Any = import_module("grpc.aio")
         ports = free_ports(2 * len(NAMES))
         self.ports = ports[: len(NAMES)]
-        peers = [f"http://{HOST}:{port}" for port in ports[len(NAMES) :]]
-        cluster = ",".join(f"{name}={peer}" for name, peer in zip(NAMES, peers, strict=True))
-        self.servers = []
-        for name, port, peer in zip(NAMES, self.ports, peers, strict=True):
-            client = f"http://{HOST}:{port}"
-            command = ["etcd", "--name", name, "--data-dir", str(folder / f"etcd-{name}")]
-            command += ["--listen-client-urls", client, "--advertise-client-urls", client]
-            command += ["--listen-peer-urls", peer, "--initial-advertise-peer-urls", peer]
-            command += ["--initial-cluster", cluster]
-            self.servers.append(Server(stack, folder, f"etcd-{name}", command))
+        urls = [f"http://{HOST}:{port}" for port in ports]
+        peers = dict(zip(NAMES, urls[len(NAMES) :], strict=True))
+        self.servers = [
+            Server(stack, folder, f"etcd-{name}", command(name, folder, client, peers))
+            for name, client in zip(NAMES, urls, strict=False)
+        ]
         self._leader()
 
     def _leader(self) -> int:
         """The place of the leader among the members, as soon as all agree on it."""
-
-        def find() -> int | None:
-            statuses = [_status(port) for port in self.ports]
-            if not all(statuses) or len({each.get("leader") for each in statuses}) > 1:
-                return None
-            leads = [each["header"]["member_id"] == each.get("leader") for each in statuses]
-            return leads.index(True) if any(leads) else None
-
-        return wait_for(find, self.servers)
+        return wait_for(lambda: find_leader([(HOST, port) for port in self.ports]), self.servers)
 
     def version(self) -> str:
         """See `System`."""
-        return str(_status(self.ports[0])["version"])
+        return str(_status(HOST, self.ports[0])["version"])
 
     def waits_ms(self, writes: int) -> list[float]:
         """See `System`."""
@@ -137,9 +125,28 @@ class Etcd(System):
         return took_ms
 
 
-def _status(port: int) -> dict[str, Any]:
+def command(name: str, folder: Path, client: str, peers: dict[str, str]) -> list[str]:
+    """The command of a member, given its URL for clients, and those of all members for peers."""
+    return [
+        *("etcd", "--name", name, "--data-dir", str(folder / f"etcd-{name}")),
+        *("--listen-client-urls", client, "--advertise-client-urls", client),
+        *("--listen-peer-urls", peers[name], "--initial-advertise-peer-urls", peers[name]),
+        *("--initial-cluster", ",".join(f"{each}={url}" for each, url in peers.items())),
+    ]
+
+
+def find_leader(addresses: list[tuple[str, int]]) -> int | None:
+    """The place of the leader among the members at these addresses, if all agree on it."""
+    statuses = [_status(*address) for address in addresses]
+    if not all(statuses) or len({each.get("leader") for each in statuses}) > 1:
+        return None
+    leads = [each["header"]["member_id"] == each.get("leader") for each in statuses]
+    return leads.index(True) if any(leads) else None
+
+
+def _status(host: str, port: int) -> dict[str, Any]:
     """What a member says of itself, or nothing if it does not answer."""
-    connection = HTTPConnection(HOST, port, timeout=PATIENCE_S)
+    connection = HTTPConnection(host, port, timeout=PATIENCE_S)
     try:
         connection.request("POST", "/v3/maintenance/status", "{}")
         status: dict[str, Any] = json.load(connection.getresponse())

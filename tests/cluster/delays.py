@@ -33,14 +33,14 @@ def check() -> None:
 
 
 @contextmanager
-def delayed(network: Network, machines: Sequence[int]) -> Iterator[None]:
-    """A context in which all that these machines send arrives about half a millisecond later.
-    So a round trip between two of them takes about one."""
+def delayed(network: Network, machines: Sequence[int], delay_ms: int = 1) -> Iterator[None]:
+    """A context in which all that these machines send arrives up to `delay_ms` later, and half a
+    millisecond less on average."""
     hub = network.namespace(HUB)
     with tempfile.TemporaryDirectory() as directory:
         try:
             for machine in machines:
-                _delay(network, hub, machine, Path(directory))
+                _delay(network, hub, machine, Path(directory), delay_ms)
             yield
         finally:
             network.signal(HUB, signal.SIGKILL)  # nothing else runs there
@@ -55,7 +55,7 @@ def _names(machine: int) -> tuple[str, str, str]:
     return f"slow{machine}", f"near{machine}", f"far{machine}"
 
 
-def _delay(network: Network, hub: str, machine: int, directory: Path) -> None:
+def _delay(network: Network, hub: str, machine: int, directory: Path, delay_ms: int) -> None:
     """Put a filter between the machine's link and the hub's address on it."""
     bridge, near, far = _names(machine)
     ip("-n", hub, "link", "add", bridge, "type", "bridge")
@@ -69,9 +69,8 @@ def _delay(network: Network, hub: str, machine: int, directory: Path) -> None:
         ip("-n", hub, "link", "set", name, "up")
     ip("-n", network.namespace(machine), "neighbour", "flush", "all")
     socket = directory / str(machine)
-    # It only counts whole milliseconds, so packets wait for half of one on average. It ends when
-    # its input does.
-    filtering = f"sleep infinity | wirefilter -v {socket}:tap://{far} -d LR1"
+    # It only counts whole milliseconds. It ends when its input does.
+    filtering = f"sleep infinity | wirefilter -v {socket}:tap://{far} -d LR{delay_ms}"
     for command in (
         ["vde_switch", "--daemon", "--hub", "--tap", near, "--sock", str(socket)],
         ["setsid", "--fork", "sh", "-c", filtering],
