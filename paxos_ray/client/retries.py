@@ -65,7 +65,7 @@ class Retries:
             client.close(fatal)
         elif isinstance(error, ProcessEnded):
             spawn(in_thread(client.follow))
-        elif isinstance(error, ProcessLost | NoQuorum):
+        elif isinstance(error, ProcessLost | NoQuorum) or RELAY_RESTARTING in str(error):
             # Calls to an earlier relay may fail late, which says nothing about the present one.
             if relay is link.relay:  # another one may reach the island, or a majority
                 self.retry_overdue(lost=True)
@@ -74,8 +74,7 @@ class Retries:
                 if self.no_quorum > 1:
                     client.interrupt(error)
         elif not disconnected and not isinstance(error, TimedOut | Overloaded):
-            if RELAY_RESTARTING not in str(error):  # that is planned, as in `renew`
-                log.warning("island %s: %s", link.island, error)
+            log.warning("island %s: %s", link.island, error)
 
     def retry_overdue(self, lost: bool = False) -> None:
         """Retry the calls that are overdue; or all calls, at once, if the link changes to another

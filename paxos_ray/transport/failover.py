@@ -106,6 +106,7 @@ class Failover:
             self._start_lookup(now)
             return False
         self.relay, self._coordinator_lost = self.deputy, lost
+        self._answered_at = 0.0
         return True
 
     def _coordinator_answers(self, now: float) -> bool | None:

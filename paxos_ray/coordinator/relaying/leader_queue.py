@@ -308,7 +308,7 @@ class LeaderQueue:
 
 
 def _restarting_error() -> ActorUnavailableError:
-    """Ray's error for an actor that is restarting. Clients of all releases react to it."""
+    """Clients of all releases retry after this error, and those from 0.14 on change the relay."""
     return ActorUnavailableError(RELAY_RESTARTING, None)
 
 
