@@ -150,7 +150,7 @@ class ActorSchedule:
 
     def _upgrade(self) -> None:
         self._ledger.counts["run at an upgrade"] += sum(
-            self._island.ask("summary")["runs"].values()
+            self._island.ask(Store.summary)["runs"].values()
         )
         self._island.raise_level()
         for each in self._hosts.values():
