@@ -27,6 +27,7 @@ from paxos_ray.serving.applied_log import end_process
 from paxos_ray.serving.history import copy_history, restore_history
 from paxos_ray.serving.pauses import Pacer
 from paxos_ray.storage.applied import AppliedRecord
+from paxos_ray.storage.copy_totals import check_totals
 from paxos_ray.storage.directory import claim_directory
 from paxos_ray.storage.disk import CheckpointWriter, Disk, NoRoom, Outdated
 from paxos_ray.storage.disk_waits import on_disk
@@ -115,7 +116,9 @@ class Persistence:
             is_checked = options is not None and options[0].python == PYTHON
             size, replayed = self._rebuild(stored, tail, is_checked)
         self.altered = replayed.altered
+        disk.add_page_sums()  # only now: after a failed start, the earlier release can go on
         if state.applied_log.replica.is_in_file:
+            self._state_file.file.add_page_sums(check_totals)
             if options is None or options[0].launch != state.settings.launch:
                 self._state_file.file.renew_id()
             self._state_file.maintain(state.applied_log.replica.stored)

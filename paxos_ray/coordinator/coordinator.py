@@ -285,6 +285,7 @@ class Coordinator:
             host_activity=self._hosts.activity.copy(),
             silent_hosts=self._hosts.silent_hosts(),
             starting_groups=self._hosts.starting_groups(),
+            unusable_files=router.failure_handler.unusable_files.copy(),
             blocked_steps=self._hosts.shortages.blocked.copy(),
             slow_citizens=tuple(map(tuple, self._slow.report())),
         )

@@ -107,8 +107,10 @@ def _why_degraded(
 def degrading_alarms_in(island: str, report: IslandReport) -> dict[str, str]:
     """As `alarms_in`, without those about failed runs. A failed run holds up nothing, and a busy
     service always has some, so it would hide the changes of the island's own health. A distant
-    citizen does not count either, since that may be intended."""
+    citizen does not count either, since that may be intended. Nor does an unusable file, whose
+    citizen is replaced."""
     harmless = set(map(failed_runs_alarm, report.groups))
+    harmless |= set(map(_file_alarm, report.unusable_files))
     harmless |= {_distance_alarm(citizen.id) for citizen in report.citizen_reports}
     return {name: line for name, line in alarms_in(island, report).items() if name not in harmless}
 
@@ -125,6 +127,7 @@ def alarms_in(island: str, report: IslandReport) -> dict[str, str]:
         *_divergence_alarms(report),
         *_quota_alarms(island, report),
         *_disk_alarms(citizens),
+        *_file_alarms(report),
         *_node_memory_alarms(citizens),
         *_memory_alarms(citizens, report),
         *_archive_alarms(citizens),
@@ -176,6 +179,17 @@ def _slow_alarms(report: IslandReport) -> Iterator[Alarm]:
 
 def _distance_alarm(id: str) -> str:
     return f"the distant replica {id}"
+
+
+def _file_alarms(report: IslandReport) -> Iterator[Alarm]:
+    """An alarm for each citizen that has lately ended because of its files."""
+    for id, cause in report.unusable_files.items():
+        line = f"the replica {id} could not start again from {cause}. Check the disk of that node"
+        yield _file_alarm(id), line
+
+
+def _file_alarm(id: str) -> str:
+    return f"an unusable file of {id}"
 
 
 def _divergence_alarms(report: IslandReport) -> Iterator[Alarm]:

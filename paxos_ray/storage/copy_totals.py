@@ -105,6 +105,14 @@ class RowSums:
         return set(+self._rows) - {key_to_bytes(number) for _, number, *_ in listed}
 
 
+def check_totals(file: SqliteStateFile) -> None:
+    """Raise `StorageError` unless the rows of a file that does not change add up to its totals."""
+    catalogue, *_ = file.head()
+    sums = RowSums()
+    sums.add_file(file, on_step=bool)
+    sums.check(catalogue)
+
+
 class PassingParts:
     """Checks the parts that pass into a backup. A later part can replace or remove any row, so the
     keys and hashes wait in a temporary file. Without room for that, it only logs a warning: an

@@ -176,6 +176,11 @@ class Disk:
         with self._file_lock:
             self._guarded(self.file.store_options, settings, target)
 
+    def add_page_sums(self) -> None:
+        """See `CitizenFile.add_page_sums`."""
+        with self._file_lock:
+            self.file.add_page_sums()
+
     def release_entries(self, minimum: Position) -> None:
         """See `CitizenFile.release_entries`. They are deleted in the background."""
         with self._file_lock:

@@ -27,10 +27,19 @@ from paxos_ray.storage.journal import DiskChange
 from paxos_ray.storage.large_values import delete_values
 from paxos_ray.storage.locations import make_directory
 from paxos_ray.storage.log_edits import LogEdits
+from paxos_ray.storage.page_sums import (
+    WRONG_HEADER,
+    WRONG_PAGE,
+    add_sums,
+    reserve_sums,
+    undo_foreign_move,
+    verifies_sums,
+)
 from paxos_ray.storage.rows import Row
 from paxos_ray.storage.tables import (
     SCHEMA,
     WITH_CHECKSUMS,
+    WITH_PAGE_SUMS,
     Checkpoint,
     Vote,
     entry_in,
@@ -176,6 +185,7 @@ class CitizenFile:
             if owner is not None:
                 make_directory(path.parent)
                 os.close(os.open(path, os.O_CREAT | os.O_EXCL | os.O_RDWR, 0o600))
+            undo_foreign_move(path)
             self._db = connect(path, wait_s)
             try:
                 self._open(owner, sync)
@@ -187,6 +197,8 @@ class CitizenFile:
 
     def _open(self, owner: FileOwner | None, sync: bool) -> None:
         self._db.execute(f"PRAGMA page_size = {_PAGE_BYTES}")  # an existing file keeps its own
+        if owner is not None:
+            reserve_sums(self._db)
         # In this order: then the journal's index is in memory, and the file has one owner.
         self._db.execute("PRAGMA locking_mode = EXCLUSIVE")
         self._db.execute("PRAGMA journal_mode = WAL").fetchall()
@@ -222,21 +234,33 @@ class CitizenFile:
             raise StorageError(
                 self.path, f"{reason}: install the release that wrote it, or a later one"
             )
+        if version >= WITH_PAGE_SUMS and not verifies_sums(self._db):
+            raise StorageError(self.path, WRONG_HEADER)
         if not has_tables_of(self._db, version):
             raise StorageError(self.path, "the definitions of its tables are damaged")
         return int(version)
 
     def _convert(self) -> None:
-        """Give the file the present format. A file that is just read stays as it is."""
+        """Give the file the present tables. A file that is just read stays as it is."""
         owner, vote, checkpoint = self.owner(), self._vote(), self._checkpoint()
         self._db.execute(f"BEGIN; {''.join(SCHEMA[self._format :])}")
-        self._db.execute(f"PRAGMA user_version = {FORMAT}")
-        self._format = FORMAT
+        self._db.execute(f"PRAGMA user_version = {WITH_CHECKSUMS}")
+        self._format = WITH_CHECKSUMS
         self._replace_row("citizen", owner)
         self._replace_row("vote", vote)
         if checkpoint is not None:
             self._replace_row("checkpoint", checkpoint)
         self._db.execute("COMMIT")
+
+    def add_page_sums(self) -> None:
+        """Convert a file whose pages have no checksums, if `page_sums.add_sums` can."""
+        if self._format >= WITH_PAGE_SUMS:
+            return
+        with as_storage_error(self.path):
+            if self._format < WITH_CHECKSUMS:
+                self._convert()
+            if add_sums(self._db, self.path, WITH_PAGE_SUMS, self.check_structure):
+                self._format = WITH_PAGE_SUMS
 
     def close(self) -> None:
         """Close the file."""
@@ -255,7 +279,7 @@ class CitizenFile:
         with as_storage_error(self.path):
             if os.stat(self._name).st_ino != self._inode:
                 raise StorageError(self.path, "it was replaced while it was in use")
-            if self._format < FORMAT:
+            if self._format < WITH_CHECKSUMS:
                 self._convert()
             for statement, values in self._edits.transaction(changes):
                 self._cursor.execute(statement, values)
@@ -311,7 +335,7 @@ class CitizenFile:
             if first is not None and reflected < first:
                 return False
             self._need_entries_from(min(reflected, minimum))
-            if self._format < FORMAT:
+            if self._format < WITH_CHECKSUMS:
                 self._convert()
             row = Checkpoint(checkpoint, *reflected, self._count_pieces(checkpoint))
             self._db.execute("BEGIN")
@@ -605,6 +629,10 @@ class CitizenFile:
         return StorageError(self.path, f"the stored {part} is damaged")
 
 
+class Damaged(StorageError):
+    """A checksum does not fit."""
+
+
 class as_storage_error:  # noqa: N801 - used like a function
     """Turns errors into `StorageError`, and not only those of the database and the system: damage
     that SQLite does not notice can cause nearly any error."""
@@ -619,6 +647,8 @@ class as_storage_error:  # noqa: N801 - used like a function
         if isinstance(error, StorageError):
             return
         if isinstance(error, apsw.Error):
+            if getattr(error, "extendedresult", None) == apsw.SQLITE_IOERR_DATA:
+                raise Damaged(self._path, WRONG_PAGE)
             used = isinstance(error, apsw.BusyError)
             raise StorageError(self._path, USED if used else str(error))
         if isinstance(error, OSError):

@@ -17,6 +17,8 @@ from hashlib import sha256
 from pathlib import Path
 from typing import Final, NamedTuple
 
+from paxos_ray.storage.wal import pages_in
+
 PAGE_BYTES: Final = 4_096
 
 PAGES_PER_PART: Final = 1_024
@@ -29,8 +31,6 @@ IDLE_TIMEOUT_S: Final = 300.0
 
 _MAX_FAILED_MOVES: Final = 3
 _MOVE_WAIT_S: Final = 0.05
-_WAL_HEADER_BYTES: Final = 32
-_FRAME_BYTES: Final = 24 + PAGE_BYTES  # a frame begins with the number of its page, from 1 on
 
 
 class PageRequest(NamedTuple):
@@ -154,9 +154,9 @@ class PageSource:
                 ticket: copy for ticket, copy in self._copies.items() if copy.asked_at >= since
             }
             if begun := [copy.changed for copy in self._copies.values() if copy.changed]:
-                for page in self._pages_in_wal():
+                for page, _ in pages_in(self._wal):
                     for changed in begun:
-                        if 0 <= page < len(changed):
+                        if page < len(changed):
                             changed[page] = 1
             self.is_whole = False
             self._failed_moves += 1
@@ -164,13 +164,6 @@ class PageSource:
             if self._wal.exists() and not self._wal.stat().st_size:
                 self.is_whole = True
                 self._failed_moves = 0
-
-    def _pages_in_wal(self) -> Iterator[int]:
-        with self._wal.open("rb") as wal:  # SQLite has no locks on this file
-            wal.seek(_WAL_HEADER_BYTES)
-            while frames := wal.read(PAGES_PER_PART * _FRAME_BYTES):
-                for start in range(0, len(frames), _FRAME_BYTES):
-                    yield int.from_bytes(frames[start : start + 4]) - 1
 
 
 def digests_of(content: bytes) -> tuple[bytes, ...]:

@@ -12,8 +12,9 @@ from zlib import crc32
 from paxos_ray.machines.stored.file_rows import Checked
 from paxos_ray.machines.stored.tables import StoredTables
 from paxos_ray.machines.values.plain_pickle import dumps, loads
+from paxos_ray.storage.file import Damaged
 from paxos_ray.storage.pairing import WRONG_TOTALS
-from paxos_ray.storage.state_file import SCAN, Damaged, SqliteStateFile
+from paxos_ray.storage.state_file import SCAN, SqliteStateFile
 
 FORMAT: Final = 1
 """The version of the record."""

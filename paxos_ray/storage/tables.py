@@ -45,11 +45,15 @@ SCHEMA = (
     ALTER TABLE checkpoint ADD COLUMN pieces INTEGER;
     ALTER TABLE checkpoint ADD COLUMN sum INTEGER;
     """,
+    "",  # the same tables, in pages with checksums
 )
 """For each format, the statements that make it from the one before. None of them rewrites rows."""
 
 WITH_CHECKSUMS = 3
 """The first format in which all rows have a checksum."""
+
+WITH_PAGE_SUMS = 4
+"""The first format in which all pages have a checksum."""
 
 _TABLES = "citizen", "vote", "entry", "checkpoint", "piece"
 

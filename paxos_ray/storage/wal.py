@@ -5,6 +5,7 @@ from __future__ import annotations
 import errno
 import logging
 import os
+from collections.abc import Iterator
 from contextlib import suppress
 from pathlib import Path
 
@@ -16,7 +17,10 @@ log = logging.getLogger("paxos_ray")
 SPARE = "-spare"
 """The suffix of the second name of a write-ahead log."""
 
-_REWRITE_BYTES = 1 << 20
+_READ_BYTES = 1 << 20
+_HEADER_BYTES = 32
+_FRAME_HEADER_BYTES = 24
+_MAX_PAGE_BYTES = 1 << 16
 _NOT_WRITABLE = errno.ENOENT, errno.EACCES, errno.EROFS, errno.ENOSPC, errno.EDQUOT
 
 
@@ -78,10 +82,21 @@ def rewrite_wal(database: Path) -> None:
     try:
         with path.open("r+b", buffering=0) as file:
             offset = 0
-            while content := os.pread(file.fileno(), _REWRITE_BYTES, offset):
+            while content := os.pread(file.fileno(), _READ_BYTES, offset):
                 offset += os.pwrite(file.fileno(), content, offset)
         if offset:
             sync_to_disk(path)
     except OSError as error:
         if error.errno not in _NOT_WRITABLE:  # a file on such a disk must stay readable
             raise
+
+
+def pages_in(wal: Path) -> Iterator[tuple[int, bytes]]:
+    """The pages in a log, committed or not, each with its index in the file. Raises `OSError`."""
+    with wal.open("rb", _READ_BYTES) as file:  # SQLite has no locks on it
+        page_bytes = min(int.from_bytes(file.read(_HEADER_BYTES)[8:12]), _MAX_PAGE_BYTES)
+        while frame := file.read(_FRAME_HEADER_BYTES + page_bytes):
+            number = int.from_bytes(frame[:4])
+            page = frame[_FRAME_HEADER_BYTES:]
+            if number and len(page) == page_bytes > 0:
+                yield number - 1, page

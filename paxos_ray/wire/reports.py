@@ -295,6 +295,7 @@ class IslandReport:
     starting_groups: tuple[str, ...] = ()  # those whose first hosts are starting
     blocked_steps: dict[str, str] = field(default_factory=dict)  # what one needs, by the group
     slow_citizens: tuple[tuple[Any, ...], ...] = ()  # see `SlowCitizen`
+    unusable_files: dict[str, str] = field(default_factory=dict)  # where and why, by the citizen
 
     @property
     def stores(self) -> dict[str, BacklogCounts]:

@@ -4,12 +4,14 @@ from contextlib import closing
 from pathlib import Path
 
 import pytest
+import ray
 
 from paxos_ray import StorageError, attach, launch, recover, restore
 from paxos_ray.storage.database import connect
 from paxos_ray.storage.file import delete_files
 from paxos_ray.storage.listing import fault
 from paxos_ray.storage.pairing import state_path
+from paxos_ray.transport.ray_calls import actors_of
 from tests.island.ledgers import TINY, launch_filled
 from tests.island.stored_files import files, is_free
 from tests.support.soon import until
@@ -22,6 +24,19 @@ pytestmark = [
 ]
 
 LOSS = r"the table ledgers/\S+ lacks 1 of \d+ rows"
+
+
+def launch_without_scans(name, folder, **options):
+    """On a slow machine, a scan could find the loss first, and end the donor."""
+
+    def stop_scans(actor):
+        actor.citizen.state.state_file._look_for_damage = lambda: 3_600
+
+    island, ledgers = launch_filled(name, folder, **options)
+    ids = tuple(island.government().citizens)
+    citizens = [actor for each, actor in actors_of(name).items() if each.endswith(ids)]
+    ray.get([citizen.__ray_call__.remote(stop_scans) for citizen in citizens])
+    return island, ledgers
 
 
 def lose_a_row(citizen_file, ledgers):
@@ -38,7 +53,7 @@ def shut_down(island, folder, name):
 
 
 def test_a_backup_takes_another_donor_until_none_is_left(name, tmp_path):
-    island, ledgers = launch_filled(name, tmp_path / "first")
+    island, ledgers = launch_without_scans(name, tmp_path / "first")
     status = island.status()
     *followers, leader = sorted(
         status.citizens, key=lambda each: each.id == status.government.leader
@@ -55,7 +70,7 @@ def test_a_backup_takes_another_donor_until_none_is_left(name, tmp_path):
 
 
 def test_a_new_citizen_takes_another_donor(name, tmp_path):
-    island, ledgers = launch_filled(name, tmp_path)
+    island, ledgers = launch_without_scans(name, tmp_path)
     status = island.status()
     for citizen in status.citizens:
         if citizen.id != status.government.leader:
@@ -70,7 +85,7 @@ def test_a_new_citizen_takes_another_donor(name, tmp_path):
 def test_restoring_an_unchecked_backup_names_the_loss_and_can_accept_it(
     name, tmp_path, monkeypatch
 ):
-    island, ledgers = launch_filled(name, tmp_path / "first", citizens=1)
+    island, ledgers = launch_without_scans(name, tmp_path / "first", citizens=1)
     lose_a_row(*files(tmp_path / "first", name), ledgers)
     monkeypatch.setattr("paxos_ray.storage.copy_totals.PassingParts.check", lambda *_: None)
     backup = island.backup(tmp_path / "backup")
@@ -86,7 +101,7 @@ def test_restoring_an_unchecked_backup_names_the_loss_and_can_accept_it(
 
 
 def test_a_recovery_accepts_lost_rows_only_from_the_last_survivor(name, tmp_path):
-    island, ledgers = launch_filled(name, tmp_path, citizens=5)
+    island, ledgers = launch_without_scans(name, tmp_path, citizens=5)
     *lost, one, other = shut_down(island, tmp_path, name)
     for path in lost:
         delete_files(path)

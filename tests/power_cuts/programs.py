@@ -20,9 +20,11 @@ from paxos_ray.storage.pairing import check_rows
 from paxos_ray.storage.state_file import SqliteStateFile
 from tests.citizen.only_voter import OnlyVoter, do_without_ray
 from tests.power_cuts.disk_model import DiskModel, Kind, acknowledge, events_in
+from tests.storage.formats import databases_in, has_page_sums, without_page_sums
 
 FOLDER = Path(os.environ["RECORDED_FOLDER"])
 TRACE = Path(os.environ["RECORDED_TRACE"])
+CONVERTING = 1_000  # acknowledged when the pages are about to get their checksums
 KEYS = [b"%d" % number for number in range(20)]
 
 
@@ -38,7 +40,7 @@ def succeeds(function, *arguments):
         os._exit(1)
 
 
-def cut_power_everywhere(check):
+def cut_power_everywhere(check, since=0):
     disk = DiskModel(FOLDER)
     random = Random(0)
     left = FOLDER.with_name("left")
@@ -46,7 +48,8 @@ def cut_power_everywhere(check):
     for event in events_in(TRACE):
         if event.kind != Kind.SYNC:
             disk.play(event)
-        if event.kind in (Kind.SYNC, Kind.ACKNOWLEDGED) and disk.acknowledged is not None:
+        has_begun = disk.acknowledged is not None and disk.acknowledged >= since
+        if event.kind in (Kind.SYNC, Kind.ACKNOWLEDGED) and has_begun:
             for share in (0, random.choice((0.5, 0.95))):
                 disk.cut_power(left, lambda share=share: random.random() < share)
                 if not succeeds(check, left, disk.acknowledged):
@@ -122,6 +125,25 @@ def citizen():
 def state_file():
     assert succeeds(write_state_file)
     cut_power_everywhere(check_state_file)
+
+
+def conversion():
+    def write_earlier_format():
+        with without_page_sums():
+            return write_citizen()
+
+    def convert():
+        acknowledge(TRACE, CONVERTING)
+        return OnlyVoter(FOLDER, [], returns=True)
+
+    def check(folder, _):
+        check_citizen(folder, 100)
+        assert all(map(has_page_sums, databases_in(folder)))
+
+    assert succeeds(write_earlier_format)
+    assert not any(map(has_page_sums, databases_in(FOLDER)))
+    assert succeeds(convert)
+    cut_power_everywhere(check, since=CONVERTING)
 
 
 def failed_sync_of_the_log():

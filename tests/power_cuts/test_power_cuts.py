@@ -47,7 +47,7 @@ def run(recorder, tmp_path):
     return run
 
 
-@pytest.mark.parametrize("program", ["citizen", "state_file"])
+@pytest.mark.parametrize("program", ["citizen", "state_file", "conversion"])
 def test_no_power_cut_loses_an_acknowledged_write(run, program):
     result = run(program)
     assert result.returncode == 0, result.stderr

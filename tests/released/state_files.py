@@ -127,7 +127,7 @@ def _digest(source: Path) -> str:
 
 
 def main() -> None:
-    """Write the files of the formats that are not released. The first folder needs `classes`."""
+    """Write the files of the formats that are not released."""
     folder = HERE / f"state-file-{state_file.FORMAT}"
     contents = {
         folder: ["stored", "archive"],
@@ -137,7 +137,7 @@ def main() -> None:
     if not new:
         sys.exit(f"{', '.join(map(str, contents))} exist: what was released stays as it is")
     with TemporaryDirectory(prefix="islands-") as work, lean_ray():
-        write(folder, Path(work))
+        write(HERE / "state-file-1", Path(work))
         for target, names in new.items():
             target.mkdir(exist_ok=True)
             digests = {name: _digest(Path(shutil.move(Path(work, name), target))) for name in names}

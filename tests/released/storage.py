@@ -7,7 +7,6 @@ python -m tests.released.storage
 from __future__ import annotations
 
 import json
-import logging
 import os
 import shutil
 import sys
@@ -28,6 +27,7 @@ from paxos_ray.storage import archive, backup
 from paxos_ray.storage.file import FORMAT, SUFFIX, CitizenFile
 from tests.released import client
 from tests.released.paths import run_neutrally
+from tests.support.lean_ray import lean_ray
 from tests.support.s3 import s3_server
 from tests.support.soon import SOON_S, await_status
 
@@ -131,9 +131,9 @@ def main() -> None:
         sys.exit(f"{', '.join(map(str, folders))} exist: what was released stays as it is")
     with TemporaryDirectory(prefix="islands-") as written, s3_server(Path(written)) as variables:
         os.environ.update(variables)  # Ray's processes inherit them
-        ray.init(address="local", num_cpus=4, include_dashboard=False, logging_level=logging.ERROR)
         made = [Path(written, folder.name) for folder in folders]
-        write(*made)
+        with lean_ray():
+            write(*made)
         for each, folder in zip(made, folders, strict=True):
             if not folder.exists():
                 shutil.copytree(each, folder)

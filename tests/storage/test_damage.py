@@ -3,6 +3,8 @@
 from __future__ import annotations
 
 import shutil
+import subprocess
+import sys
 from collections.abc import Iterable, Iterator
 from contextlib import closing
 from pathlib import Path
@@ -19,10 +21,11 @@ from paxos_ray.storage.applied import AppliedRecord, record_path
 from paxos_ray.storage.backup import BackupFile, save
 from paxos_ray.storage.database import connect
 from paxos_ray.storage.event_file import EventFile
-from paxos_ray.storage.file import FORMAT, SUFFIX, CitizenFile, FileOwner
+from paxos_ray.storage.file import SUFFIX, CitizenFile, FileOwner
 from paxos_ray.storage.inventory import describe_file
 from paxos_ray.storage.journal import DiskChange
 from paxos_ray.storage.listing import fault
+from paxos_ray.storage.tables import WITH_CHECKSUMS
 from paxos_ray.wire.codec import VERSION, seal
 from paxos_ray.wire.events import event_now
 from tests.core.harness import government
@@ -91,7 +94,7 @@ def with_changed_bytes(path: Path, masks: Iterable[int], step: int = 1) -> Itera
 def test_each_byte_of_a_citizens_file(path: Path, step: int) -> None:
     intact = opened(path)
     noticed = [is_noticed(path, intact, each) for each in with_changed_bytes(path, [1], step)]
-    assert intact is not None and len(noticed) / 4 < sum(noticed) < len(noticed)
+    assert intact is not None and all(noticed)
 
 
 def other_values(value: object) -> list[object]:
@@ -126,7 +129,7 @@ def test_each_column_of_each_row(path: Path) -> None:
     assert tried > 200
 
 
-@pytest.mark.parametrize("version", range(1, FORMAT))
+@pytest.mark.parametrize("version", range(1, WITH_CHECKSUMS))
 @pytest.mark.parametrize(
     ("statement", "values"),
     [
@@ -182,3 +185,9 @@ def test_each_byte_of_the_applied_entries(tmp_path: Path) -> None:
     assert record.outcomes()
     for change in with_changed_bytes(record_path(citizen), [1]):
         assert not record.outcomes(), change
+
+
+@pytest.mark.slow
+def test_drawn_damage_gives_no_wrong_answer_or_copy() -> None:
+    command = [sys.executable, "-m", "tests.storage.drawn_damage", "0", "24"]
+    subprocess.run(command, cwd=RELEASED.parents[1], check=True)

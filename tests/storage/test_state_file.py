@@ -22,6 +22,7 @@ from paxos_ray.storage.database import connect
 from paxos_ray.storage.state_copy import is_up_to_date, position_of, read_part, write_part
 from paxos_ray.storage.state_file import SqliteStateFile
 from tests.core.harness import plant
+from tests.storage.formats import without_page_sums
 
 NAMES = "a", "a\0", "\ud800"
 SEEDS = range(12)
@@ -565,6 +566,13 @@ def test_a_part_steps_over_a_bounded_number_of_removed_rows(path, monkeypatch):
         assert read_part(file, state_copy.CopyPosition()).last <= 2_000
 
 
+@pytest.fixture
+def earlier_format():
+    with without_page_sums():
+        yield
+
+
+@pytest.mark.usefixtures("earlier_format")
 def test_a_page_that_counts_too_few_cells_spoils_no_backup(path):
     content = bytearray(path.read_bytes())
     page_bytes = int.from_bytes(content[16:18])

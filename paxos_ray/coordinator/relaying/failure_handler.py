@@ -22,7 +22,7 @@ from paxos_ray.core.government import Government
 from paxos_ray.lines.errors import LineLost
 from paxos_ray.retry import spawn
 from paxos_ray.transport.rpc import refusal
-from paxos_ray.wire.errors import error_line, storage_error_in
+from paxos_ray.wire.errors import StorageError, error_line, storage_error_in
 
 log = logging.getLogger("paxos_ray")
 
@@ -31,6 +31,7 @@ RENOTIFY_DELAY_S = 0.3  # after a change of government
 FIRST_PROBE_INTERVAL_S = 0.1  # for a hung citizen: it may just be restarting
 MAX_PROBE_INTERVAL_S = 1.0
 MAX_PENDING_PROBES = 10
+UNUSABLE_FILE_ALARM_S = 3_600.0
 
 DISK_HANGS_AFTER_S = 2.0
 DISK_FACTOR = 3.0
@@ -55,6 +56,7 @@ class FailureHandler:
         report_unreachable: Callable[[Member, tuple[str, ...]], Awaitable[None]],
     ) -> None:
         self.refused: dict[str, str] = {}  # why citizens cannot be called, by id
+        self.unusable_files: dict[str, str] = {}  # why citizens have ended lately, by id
         self._island = island
         self._members = members
         self._government = government
@@ -84,14 +86,17 @@ class FailureHandler:
         if member.dead:
             return
         member.dead = True
+        cause = None if error is None else storage_error_in(error_line(error, -1))
         self._stop_turns(member)
         government = self._government()
         if government is not None and member.id in government.citizens and not member.stopped:
+            if cause is not None:
+                self._note_unusable_file(member, cause)
             for other in self._members.values():
                 delay_s = 0.0 if other.id in government.majority else NOTIFY_OTHERS_DELAY_S
                 spawn(self._notify(other, (member.id,), delay_s))
         if not member.stopped:
-            self._narrator.on_death(member.id, _cause_of_death(error))
+            self._narrator.on_death(member.id, _cause_of_death(cause))
         self._changed.notify()
 
     def suspect(
@@ -184,6 +189,11 @@ class FailureHandler:
 
     # -- inside -------------------------------------------------------------------------------
 
+    def _note_unusable_file(self, member: Member, cause: StorageError) -> None:
+        self.unusable_files[member.id] = f"{cause.path} on node {member.node[:8]}: {cause.why}"
+        loop = asyncio.get_running_loop()
+        loop.call_later(UNUSABLE_FILE_ALARM_S, self.unusable_files.pop, member.id, "")
+
     def _leads(self, member: Member) -> bool:
         government = self._government()
         return government is not None and member is self._members.get(government.leader)
@@ -232,7 +242,7 @@ class FailureHandler:
         self._scheduler.schedule(member, 0.0)
 
 
-def _cause_of_death(error: Exception | None) -> str:
-    if error is not None and (cause := storage_error_in(error_line(error, -1))):
+def _cause_of_death(cause: StorageError | None) -> str:
+    if cause is not None:
         return f"it cannot start again from {cause}"
     return "Ray reported the end of its process"

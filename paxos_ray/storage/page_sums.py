@@ -1,0 +1,114 @@
+"""Gives the pages of an SQLite file their checksums.
+
+The extension `cksumvfs` keeps them in a file whose header reserves 8 bytes of each page. It
+computes one when it writes a page to the file itself, so pages in the write-ahead log have none.
+"""
+
+from __future__ import annotations
+
+import logging
+import os
+from collections.abc import Callable
+from contextlib import closing, suppress
+from pathlib import Path
+from typing import Final
+
+import apsw
+
+from paxos_ray.storage.database import connect, value_of
+from paxos_ray.storage.disk_space import usable_bytes
+from paxos_ray.storage.wal import SPARE, pages_in
+from paxos_ray.system import sync_to_disk
+from paxos_ray.wire.errors import StorageError
+
+log = logging.getLogger("paxos_ray")
+
+MAX_CONVERTED_BYTES: Final = 32 << 20
+"""The conversion of a larger file would delay its citizen's start too long."""
+
+WRONG_PAGE: Final = "a page is damaged: its checksum is wrong"
+WRONG_HEADER: Final = "its header is damaged"
+
+_SUM_BYTES: Final = 8
+_RESERVE_OFFSET: Final = 20  # in the header of an SQLite file
+_NO_ROOM: Final = "the disk has no room for the conversion"
+
+
+def reserve_sums(db: apsw.Connection) -> None:
+    """Give an empty file checksums. This must precede its first write."""
+    db.reserve_bytes("main", _SUM_BYTES)
+
+
+def verifies_sums(db: apsw.Connection) -> bool:
+    """Whether the checksums of a file that should have them are verified. One flipped bit in its
+    header turns that off."""
+    query = "PRAGMA checksum_verification"
+    if not int(value_of(db, query)):  # an interrupted conversion has its header in the log
+        db.execute("PRAGMA wal_checkpoint(TRUNCATE)").fetchall()
+    return bool(int(value_of(db, query)))
+
+
+def add_sums(db: apsw.Connection, path: Path, version: int, check: Callable[[], None]) -> bool:
+    """Rewrite a file with checksums, and this `version` of its format, in one transaction. Returns
+    whether that was done. It is not if the file is large, if the disk lacks room, or if `check`
+    raises `StorageError`: new checksums would hide the damage."""
+    try:
+        size = value_of(db, "PRAGMA page_count") * value_of(db, "PRAGMA page_size")
+        if size > MAX_CONVERTED_BYTES:
+            raise StorageError(path, "it is too large to be converted during a start")
+        if usable_bytes(path) < 2 * size:
+            raise StorageError(path, _NO_ROOM)
+        check()
+        _rewrite(db, path, version)
+    except StorageError as error:
+        advice = "`paxos-ray renew` gives the citizens new files"
+        log.warning("the pages of %s get no checksums: %s. %s", path, error.why, advice)
+        return False
+    db.execute("PRAGMA wal_checkpoint(TRUNCATE)").fetchall()
+    return True
+
+
+def _rewrite(db: apsw.Connection, path: Path, version: int) -> None:
+    # A `VACUUM` of the file itself could not change the version in the same transaction.
+    with closing(connect()) as copy:
+        copy.execute(f"PRAGMA page_size = {value_of(db, 'PRAGMA page_size')}")
+        _copy_pages(db, copy)
+        reserve_sums(copy)
+        copy.execute(f"PRAGMA temp_store = MEMORY; VACUUM; PRAGMA user_version = {version}")
+        try:
+            _copy_pages(copy, db)
+        except apsw.Error as error:
+            code = getattr(error, "extendedresult", None)
+            if code in (apsw.SQLITE_FULL, apsw.SQLITE_IOERR_WRITE):  # or a quota
+                raise StorageError(path, _NO_ROOM) from None
+            raise
+
+
+def _copy_pages(source: apsw.Connection, target: apsw.Connection) -> None:
+    with target.backup("main", source, "main") as backup:
+        backup.step()
+
+
+def undo_foreign_move(path: Path) -> None:
+    """Mend a file that an SQLite without the extension has opened after a crash. Raises `OSError`.
+
+    Even an earlier release that refuses the file moves its write-ahead log into it, without
+    checksums. That log still has its second name. It is put back, to be moved once more."""
+    wal = Path(f"{path}-wal")
+    spare = Path(f"{path}{SPARE}")
+    with suppress(FileNotFoundError, FileExistsError):  # another process was faster
+        if spare.exists() and not wal.exists() and _has_unsummed_page_of(spare, path):
+            os.link(spare, wal)
+            sync_to_disk(path.parent)
+
+
+def _has_unsummed_page_of(wal: Path, path: Path) -> bool:
+    """Such a page shows that the log belongs to this file, and not to one that it has replaced."""
+    with path.open("rb") as file, closing(connect()) as db:
+        if os.pread(file.fileno(), 1, _RESERVE_OFFSET) != bytes([_SUM_BYTES]):
+            return False
+        return any(
+            os.pread(file.fileno(), len(page), index * len(page)) == page
+            and not value_of(db, "SELECT verify_checksum(?)", (page,))
+            for index, page in pages_in(wal)
+        )
