@@ -190,6 +190,15 @@ def test_a_donor_of_an_earlier_release_sends_rows(join):
     assert join.row_bytes
 
 
+def test_pages_of_an_earlier_format_are_refused_at_once(join):
+    """They may lack checksums, which a copy of the rows has."""
+    with join.donor.file.connection() as db:
+        db.execute("PRAGMA user_version = 0")
+    join.donor.file.truncate_wal()
+    join.run()
+    assert join.page_bytes <= 8 * PAGE_BYTES
+
+
 def test_rows_are_copied_if_the_pages_change_too_fast(join):
     join.events = dict.fromkeys(range(60), join.change)
     join.run()
