@@ -170,6 +170,9 @@ class ResultRow(NamedTuple):
     reply: bytes
 
 
+_Rows = list[Fields]
+
+
 class Commit(NamedTuple):
     """The arguments of `ActorStore.commit`: the outcomes of a host's turns in some slots."""
 
@@ -183,9 +186,11 @@ class Commit(NamedTuple):
     starts: list[StartRow]
     results: list[ResultRow]
 
-    def plain(self) -> Fields:
+    def plain(self) -> tuple[str, _Rows, _Rows, _Rows, _Rows, _Rows, _Rows, _Rows, _Rows]:
         """The arguments as they are sent."""
-        return self.host, *[rows and plain(rows) for rows in self[1:]]  # most lists are empty
+        # Most lists are empty.
+        fields: Fields = self.host, *[rows and plain(rows) for rows in self[1:]]
+        return fields
 
     @classmethod
     def parse(cls, arguments: Fields, accepted: Container[int]) -> Self:
