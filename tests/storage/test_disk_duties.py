@@ -1,0 +1,142 @@
+"""What waits for a citizen's disk, and what its thread does. The tests play that thread."""
+
+from __future__ import annotations
+
+import shutil
+from contextlib import closing
+from unittest import mock
+
+import pytest
+
+from paxos_ray.core.legislator import Legislator
+from paxos_ray.core.log import ENTRY_HEFT, NOTHING, heft
+from paxos_ray.core.position import Position
+from paxos_ray.storage import disk
+from paxos_ray.storage.disk import Disk
+from paxos_ray.storage.disk_space import usable_bytes_for
+from paxos_ray.storage.file import CitizenFile, size_on_disk
+from tests.support.files import OWNER
+
+
+class RoundEnded(Exception):
+    pass
+
+
+class Voter:
+    """The only citizen of an island, whose disk has `room` for this many bytes."""
+
+    def __init__(self, file):
+        self.room = 1 << 40
+        self.disk = Disk(file, pytest.fail, absence_bytes=0)
+        self.legislator = Legislator("a")
+        self.legislator.bootstrap(0, "republic", {})
+        self.disk.follow(self.legislator)
+
+    def commit(self, size=0):
+        self.legislator.enqueue(0, "republic", bytes(size))
+        self.disk.follow(self.legislator)
+        return self.legislator.log.top
+
+    def draft(self, size):
+        draft = self.disk.begin()
+        assert draft.write(bytearray(size)) == size
+        return draft
+
+    def run_thread(self, rounds=1):
+        """Returns the pause that the thread would make after its last round."""
+        with mock.patch.object(self.disk._wake, "wait") as wait:
+            wait.side_effect = [False] * rounds + [RoundEnded]
+            with pytest.raises(RoundEnded):
+                self.disk._run_background()
+        return wait.call_args.args[0]
+
+
+@pytest.fixture
+def voter(tmp_path, monkeypatch):
+    with closing(CitizenFile(tmp_path / "a.citizen", OWNER, False)) as file:
+        with mock.patch.object(Disk, "_run_background"):
+            voter = Voter(file)
+        monkeypatch.setattr(disk, "usable_bytes", lambda _: voter.room)
+        monkeypatch.setattr(disk, "PIECE_BYTES", 50_000)
+        yield voter
+        voter.disk.kept_log.clear()
+
+
+def test_nothing_leaves_before_it_is_on_the_disk(voter):
+    own = voter.disk
+    for writes in (1, 2):
+        voter.commit()
+        top = voter.commit()
+        assert not (own.may_apply or own.may_send or own.may_reply)
+        own.write_soon()
+        assert own._wake.is_set()
+        voter.run_thread()
+        own.write_soon()
+        own.flush()
+        assert own.may_apply and own.may_send and own.may_reply and not own._wake.is_set()
+        assert (own.top, own.file.head().top, own.writes) == (top, top, writes)
+
+
+def test_a_checkpoint_replaces_only_the_log_from_before_it(voter):
+    own = voter.disk
+    top = voter.commit(5_000)
+    own.flush()
+    draft = voter.draft(100_001)
+    draft.end_state()
+    draft.write(b"history")
+    later = voter.commit(1_000)
+    own.add_label(draft, b"label")
+    assert own.top == later
+    voter.run_thread(9)
+    assert own.adopt(draft, top, top)
+    assert list(map(len, own.file.pieces())) == [50_000, 50_000, 8]
+    assert (own.checkpoint, own.file.labels()) == (top, {1: b"label"})
+    assert (own.due_weight, own.checkpoint_bytes, own.kept_log.limit) == (100_001, 100_013, 10_000)
+    assert own.log_weight == heft(bytes(1_000)) + ENTRY_HEFT
+    assert own.log_outweighs(1_000) and not own.log_outweighs(own.log_weight - 1)
+    assert voter.run_thread(9) == disk.FLUSH_INTERVAL_S
+    assert own.file.read().entries[0].position == top
+    own.truncate_wal()
+    assert size_on_disk(own.file.path) == own.file.path.stat().st_size
+
+
+def test_an_outdated_checkpoint_leaves_its_room_to_the_log(voter):
+    own = voter.disk
+    draft = voter.draft(100_000)
+    voter.run_thread(3)
+    assert own.file.unused_bytes() == 0
+    draft.is_outdated = lambda: True
+    with pytest.raises(disk.Outdated):
+        draft.write(bytes(50_000))
+    voter.run_thread(3)
+    unused = own.file.unused_bytes()
+    assert 80_000 < unused < 120_000
+    for voter.room in (-unused - 1, -unused, 0):
+        voter.run_thread()
+        assert own.full == (voter.room < -unused)
+
+
+def test_a_citizen_without_the_state_drops_the_entries_before_the_trim_point(voter):
+    minimum, top = voter.commit(), voter.commit()
+    voter.run_thread(2)
+    voter.disk.release_entries(minimum)
+    voter.run_thread()
+    assert [entry.position for entry in voter.disk.file.read().entries] == [minimum, top]
+
+
+def test_a_restart_writes_nothing_again_and_knows_its_checkpoint(voter):
+    top = voter.commit()
+    voter.disk.flush()
+    with mock.patch.object(Disk, "_run_background"):
+        voter.disk = own = Disk(voter.disk.file, pytest.fail, absence_bytes=0)
+    own.resume(voter.legislator, NOTHING, 1_000_000, 7)
+    own.follow(voter.legislator)
+    assert own.may_apply and own.may_send and own.may_reply and not own.full
+    assert (own.top, own.checkpoint, own.due_weight, own.log_weight) == (top, NOTHING, 1_000_000, 7)
+    assert own.kept_log.after(Position(1, 0))[-1].position == top
+
+
+@pytest.mark.parametrize(("total", "reserve"), [(1_005, 100), (1 << 40, 128 << 20)])
+def test_a_disk_has_a_reserve(tmp_path, monkeypatch, total, reserve):
+    monkeypatch.setattr(shutil, "disk_usage", {tmp_path: (total, 0, 7)}.get)
+    assert usable_bytes_for(str(tmp_path / "not" / "yet")) == 7 - reserve

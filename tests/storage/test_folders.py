@@ -1,0 +1,181 @@
+"""An island's folder on a node: large values, events, unfinished restores, and errors."""
+
+from __future__ import annotations
+
+import errno
+import fcntl
+import os
+from dataclasses import replace
+from pathlib import Path
+from types import SimpleNamespace
+
+import pytest
+
+from paxos_ray.storage import event_file, large_values, listing
+from paxos_ray.storage.directory import (
+    Citizens,
+    claim_directory,
+    delete_unfinished,
+    mark_restore,
+    sweep,
+)
+from paxos_ray.storage.event_file import EventFile
+from paxos_ray.storage.file import USED
+from paxos_ray.storage.inventory import (
+    StoredCitizen,
+    inspect_directory,
+    is_unfinished,
+    plan_restart,
+)
+from paxos_ray.storage.large_values import ValueFiles, is_intact
+from paxos_ray.storage.listing import fault
+from paxos_ray.storage.locations import source_of, write_bytes, writing
+from paxos_ray.storage.paths import is_same
+from paxos_ray.wire.errors import StorageError
+from paxos_ray.wire.events import event_now
+from paxos_ray.wire.large_values import Content, digest_of
+from tests.support.files import store
+
+PIECES = b"first", b"other", b"end"
+VALUE = Content(digest_of(PIECES), 13, piece_bytes=5)
+
+
+def with_value(folder, sync=False):
+    values = ValueFiles(folder, sync)
+    for number in (2, 0, 1):
+        values.write(VALUE, number, PIECES[number])
+    assert values.version(VALUE.id) is None
+    values.complete(VALUE)
+    return values
+
+
+@pytest.mark.parametrize("sync", [False, True])
+def test_a_value_is_synced_before_and_after_it_gets_its_name(tmp_path, monkeypatch, sync):
+    synced = []
+    monkeypatch.setattr(large_values, "sync_to_disk", lambda path: synced.append(path.suffix))
+    descriptors = len(os.listdir("/dev/fd"))
+    values = with_value(tmp_path / "a.values", sync)
+    assert tuple(values.read(VALUE, number) for number in range(3)) == PIECES
+    assert (tmp_path / "a.values" / VALUE.id).stat().st_mode & 0o777 == 0o600
+    assert ValueFiles(tmp_path / "b.values", sync).use_spare(VALUE.id)
+    assert synced == [".part", ".values", ".values", ".values"] * sync
+    assert len(os.listdir("/dev/fd")) <= descriptors
+
+
+def test_a_spare_becomes_a_copy_of_its_own(tmp_path):
+    with_value(tmp_path / "a.values")
+    with_value(tmp_path / "b.values").make_private(VALUE)
+    values = ValueFiles(tmp_path / "c.values", False)
+    assert values.ids() == [VALUE.id] and values.use_spare(VALUE.id)
+    values.make_private(VALUE)
+    assert [path.stat().st_nlink for path in tmp_path.glob("*/*")] == [1, 1, 1]
+    version = values.version(VALUE.id)
+    spares = ValueFiles(tmp_path / "d.values", False)
+    values.make_private(VALUE)
+    assert values.version(VALUE.id) == version and not values.use_spare(VALUE.id)
+    spares.write(VALUE, 0, PIECES[0])
+    spares.delete(VALUE.id)
+    assert not os.listdir(tmp_path / "d.values")
+    assert [is_intact(VALUE.id, tmp_path / f"{id}.values" / VALUE.id) for id in "cd"] == [1, 0]
+
+
+def test_a_piece_needs_room_for_the_rest_of_its_value(tmp_path, monkeypatch):
+    values = ValueFiles(tmp_path / "a.values", False)
+    rooms = iter((12, 13, 7, 8))
+    monkeypatch.setattr(large_values, "usable_bytes", lambda _: next(rooms))
+    for number in (0, 1):
+        with pytest.raises(StorageError, match="the disk is full"):
+            values.write(VALUE, number, PIECES[number])
+        values.write(VALUE, number, PIECES[number])
+    assert values.ids() == []
+    with pytest.raises(StorageError, match="cannot be written: No such file"):
+        ValueFiles(tmp_path / "a.values", False).complete(VALUE)
+
+
+def test_a_writer_of_values_waits_for_another(tmp_path, monkeypatch):
+    def release(_):
+        waits.append(os.listdir(tmp_path))
+        os.close(other)
+
+    waits = []
+    other = os.open(tmp_path, os.O_RDONLY)
+    fcntl.flock(other, fcntl.LOCK_EX)
+    monkeypatch.setattr(large_values, "time", SimpleNamespace(sleep=release))
+    monkeypatch.setattr(large_values, "_LOCK_WAIT_S", 600)
+    with_value(tmp_path / "a.values")
+    assert waits == [[]]
+
+
+@pytest.mark.parametrize("restarts", [False, True])
+def test_a_long_file_of_events_is_written_anew(tmp_path, monkeypatch, restarts):
+    monkeypatch.setattr(event_file, "MAX_LINES", 3)
+    citizen = tmp_path / "a.citizen"
+    citizen.touch()
+    events = [event_now("backup", "info", "A backup.")]
+    file = EventFile(citizen)
+    for expected in (1, 2, 3, 1, 2):
+        file.add(events, events)
+        reader = EventFile(citizen)
+        assert reader.read() == events * expected
+        file = reader if restarts else file
+
+
+def test_events_that_cannot_be_shown_are_left_out(tmp_path):
+    citizen = tmp_path / "a.citizen"
+    citizen.touch()
+    event = event_now("backup", "info", "A backup.")
+    faults = {"time": -0.5}, {"time": 2.0**37}, {"pause_s": -0.5}, {"severity": "x"}, {"text": 1}
+    events = [*(replace(event, **fault) for fault in faults), event]
+    EventFile(citizen).add(events, events)
+    assert EventFile(citizen).read() == [event]
+
+
+def test_an_unfinished_restore_is_no_island_and_no_empty_folder(tmp_path):
+    def found():
+        return inspect_directory(folder, create=True).citizens
+
+    folder = str(tmp_path / "shop")
+    assert found() == () and os.listdir(folder) == []
+    mark_restore(folder, unfinished=True)
+    for name in ("a-1.citizen", "z-1.citizen"):
+        Path(folder, name).write_text("half a file")
+    for count in (3, 1):
+        assert len(found()) == count
+        with pytest.raises(StorageError, match="Run `restore` again"):
+            plan_restart("shop", found())
+        delete_unfinished([file.path for file in found()])
+    assert not is_unfinished([*found(), StoredCitizen("b-1.citizen", 0, problem=USED, used=True)])
+    store(tmp_path, "shop", "a")
+    assert not is_unfinished(found())
+    sweep(folder, Citizens("r", 3, "a", ()), values=True)
+    assert [(file.id, file.used, file.unfinished) for file in found()] == [("a", False, False)]
+
+
+def test_a_folder_that_cannot_be_used_is_named(tmp_path):
+    (tmp_path / "file").touch()
+    blocked = tmp_path / "file" / "shop"
+    (tmp_path / "folder.citizen").mkdir()
+    too_long = str(tmp_path / ("x" * 300))
+    for use, problem in (
+        (lambda: claim_directory(blocked, "r"), "written: Not a directory"),
+        (lambda: inspect_directory(str(blocked), create=True), "written: Not a directory"),
+        (lambda: listing.delete(str(tmp_path)), "deleted: Is a directory"),
+    ):
+        with pytest.raises(StorageError, match=f"it cannot be {problem}$"):
+            use()
+    assert fault(str(blocked)) == "there is no such file"
+    with pytest.raises(StorageError, match=r"cannot be used: File name too long$"):
+        source_of(too_long)
+
+
+def test_an_error_of_the_source_is_not_blamed_on_the_disk(tmp_path):
+    with pytest.raises(ConnectionResetError), writing(str(tmp_path / "backup")):
+        raise OSError(errno.ECONNRESET, "the donor has gone")
+    assert os.listdir(tmp_path) == []
+    write_bytes(str(tmp_path / "backup"), b"")
+    assert (tmp_path / "backup").stat().st_mode & 0o777 == 0o600
+
+
+def test_a_url_is_the_same_with_a_slash_at_its_end():
+    assert is_same("s3://a/b", "s3://a/b/") and source_of("s3://a/b/") == "s3://a/b"
+    assert not any(is_same("s3://a/b", other) for other in ("s3://a/a", "s3://a/c", "s3:/a/b"))
