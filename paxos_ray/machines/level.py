@@ -243,6 +243,8 @@ class Feature:
     """New runs have journals of version 4."""
     INLINE_PARTS: Final = 18
     """The record of a run has its short journal, and after its end its version and its time."""
+    FEWER_READS: Final = 18
+    """A host reads an actor together with its new run, and a small result comes with an event."""
     CHECKED_STATES: Final = 18
     """A commit says which states its host has read, and a replica that has others refuses it."""
 

@@ -27,5 +27,5 @@ def test_a_few_schedules_hold() -> None:
 def test_many_schedules_hold_and_have_all_events() -> None:
     deeds = tally_of(range(8, 108)).deeds
     wanted = "whole checkpoint", "checkpoint given up", "adoption at a restart"
-    wanted += "join with rows", "join with a whole snapshot"
+    wanted += "join with rows", "join with a whole snapshot", "run at an upgrade"
     assert [name for name in wanted if not deeds[name]] == []

@@ -16,11 +16,15 @@ from paxos_ray.machines.actors.schema.rows import (
 )
 from paxos_ray.machines.actors.schema.run_rows import (
     BEGUN,
+    COMPLETED,
     ENDED,
     FAILED,
     FINAL,
+    MAX_EVENT_REPLY_BYTES,
     PAUSED,
     RUN_ENDED,
+    RUN_RESULT,
+    ResultEvent,
     RunKey,
     RunRecord,
     topic,
@@ -126,8 +130,7 @@ class RunTransitions(RunsBase):
             self._expiry.note_end(context, new)
             self._limit_failures(context, new)
         if new.state in ENDED:
-            for key in (RUN_ENDED, topic(new.key, new.id)):
-                context.publish(topic(new.key, new.id), key)
+            _publish_end(context, new)
 
     def _close(self, context: Context, run: RunRecord) -> None:
         """A run can neither go on nor be retried any more."""
@@ -199,3 +202,13 @@ class RunTransitions(RunsBase):
                 self.delete_when_freed(context, oldest)
             else:
                 self.delete(context, oldest)
+
+
+def _publish_end(context: Context, run: RunRecord) -> None:
+    about = topic(run.key, run.id)
+    context.publish(about, RUN_ENDED)
+    context.publish(about, about)
+    if context.level >= Feature.FEWER_READS:
+        has_reply = run.state == COMPLETED and len(run.payload) <= MAX_EVENT_REPLY_BYTES
+        event = ResultEvent(about, run.number, run.created_ms, run.payload if has_reply else b"")
+        context.publish(tuple(event), RUN_RESULT)

@@ -70,6 +70,15 @@ class LoadedActor(NamedTuple):
     has_failed_run: bool = False
 
 
+class LoadedStart(NamedTuple):
+    """All that a host needs to start a run: a `LoadedActor` or None, a `RunPage` without rows or
+    None, and whether the code of the slot's owner `is_outdated`."""
+
+    actor: Fields | None
+    run: Fields | None
+    is_outdated: bool
+
+
 class Owner(NamedTuple):
     """The host that owns a slot, or an empty text, and the slot's epoch."""
 
