@@ -287,6 +287,21 @@ def releases(
 
 
 @app.command()
+def short_runs(
+    json: Json = None, stored: int = 250_000, runs: int = 9_000, cache_bytes: int | None = None
+) -> None:
+    """Runs of one step among `--stored` others, beside release 0.13.0 and DBOS on PostgreSQL.
+
+    It uses the disk of the working directory, and needs a clone with its history. `--runs` are
+    measured in batches, and fewer in other ways. `--cache-bytes` is that of `Limits`."""
+    from benchmarks.short_runs.compare import measure
+    from paxos_ray import Limits
+
+    console = Console(file=sys.stdout)
+    _finish(measure(console, stored, runs, cache_bytes or Limits().cache_bytes), console, json)
+
+
+@app.command()
 def reads(json: Json = None, trials: int = 3) -> None:
     """The rate of reads for each consistency, with 1, 3 and 5 citizens."""
     from benchmarks.reads import measure

@@ -184,6 +184,13 @@ TARGETS = {
             for where, bound in (("stored", 0.95), ("memory", 1))
             for kind in ("steps", "runs", "calls")
         ),
+        Target("short.rows", "an ended run of one step, with its actor", "rows", 6, True),
+        Target("short.bytes", "the same in the file", "bytes", 1_700, True),
+        Target("short.processor", "a citizen's processor time ÷ 0.13.0", "×", 0.5, True),
+        Target("short.expiry_processor", "the same for its expiry", "×", 0.45, True),
+        Target("short.batches", "runs in batches ÷ 0.13.0, rates", "×", 1.7, False),
+        Target("short.many_callers", "the same with 64 callers that wait", "×", 1.2, False),
+        Target("short.one_caller", "the same with one", "×", 1.2, False),
         Target("releases.pipelined_over_0.7.0", "1,000 actors ÷ 0.7.0, rates", "×", 1.5, False),
         Target("releases.hosts_over_0.7.0", "hosts' processor time a call ÷ 0.7.0", "×", 0.7, True),
         Target("trips.beyond_two_ms", "one increment − two round trips", "ms", 2, True),

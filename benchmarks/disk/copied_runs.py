@@ -2,19 +2,19 @@
 
 A million real runs take an hour on two cores. A copy is sent as the commit with which a host would
 end it, so only the citizens work, and they store what they would store for a real one.
+
+This also runs with release 0.13, which has no typed calls of the store.
 """
 
 from __future__ import annotations
 
 from collections import Counter, defaultdict
-from functools import partial
 from secrets import token_hex
 from time import sleep
+from typing import Any
 
 import paxos_ray
 from benchmarks.disk.workload import LIMIT_S, new_keys
-from paxos_ray.durable.calling.port import call_store
-from paxos_ray.machines.actors.calls import Store, StoreReader, change_of
 from paxos_ray.machines.actors.schema.answers import LoadedActor, Owner
 from paxos_ray.machines.actors.schema.keys import SLOTS, encode_key, slot_of
 from paxos_ray.machines.actors.schema.rows import Commit, SlotCommit, StateRow
@@ -29,16 +29,15 @@ _RETRY_DELAY_S = 0.1
 class RunCopier:
     """Copies the run that was completed last, each time with a new actor.
 
-    It takes the numbers of the hosts' commits. So the hosts must not have committed since the
-    island was launched, and it must be launched again before they do."""
+    It takes the numbers of the hosts' commits. So it leaves out the slots in which they have
+    committed, and afterwards they have to claim the others again."""
 
     def __init__(self, island: paxos_ray.Island) -> None:
         self._client = island._client  # noqa: SLF001 - commits have no public method
-        self._ask = StoreReader("accounts", partial(call_store, self._client, limit_s=LIMIT_S))
-        ((key, id, *_),) = self._ask(Store.runs, [COMPLETED], 1 << 62, 1)
-        run = RunRecord._make(self._ask(Store.run, key, id, True))
-        (loaded,) = self._ask(Store.fetch, [("state", run.key)])
-        journal = RunPage.parse(self._ask(Store.run_page, run.key, run.id, False, 0))
+        (latest,) = self._ask("runs", [COMPLETED], 1 << 62, 1)
+        run = RunRecord._make(self._ask("run", *latest[:2], True))
+        (loaded,) = self._ask("fetch", [("state", run.key)])
+        journal = RunPage.parse(self._ask("run_page", run.key, run.id, False, 0))
         assert len(journal.rows) == run.entries
         self._run = run
         self._actor = None if loaded is None else LoadedActor(*loaded)
@@ -60,7 +59,7 @@ class RunCopier:
 
     def _add_batch(self, count: int) -> int:
         """Returns how many of them the store has accepted."""
-        epochs = self._ask(Store.fetch, [("epoch", slot) for slot in range(SLOTS)])
+        epochs = self._ask("fetch", [("epoch", slot) for slot in range(SLOTS)])
         owners = list(map(Owner._make, epochs))
         by_host: dict[str, list[str]] = defaultdict(list)
         for key in map(encode_key, new_keys(count)):
@@ -79,9 +78,9 @@ class RunCopier:
             for key in keys
         ]
         commit = Commit(host, [*slots], states, [], [], [], [], [], []).plain()
-        rows = [each.plain() for each in runs]
-        change = change_of("accounts", Store.commit_with_items, commit, [], rows)
-        accepted, *_ = call_store(self._client, change, LIMIT_S)
+        arguments: tuple[Any, ...] = commit, [], [each.plain() for each in runs]
+        operation = "accounts", "actors.commit_with_items", arguments
+        accepted, *_ = self._client.write(operation).result(LIMIT_S)
         self._commits.update((slot, epochs[slot]) for slot in accepted)
         return sum(slot_of(key) in accepted for key in keys)
 
@@ -91,3 +90,6 @@ class RunCopier:
     def _journal(self) -> tuple[bytes, ...]:
         """New objects, since a pickle has the same object only once."""
         return tuple(bytes(memoryview(entry)) for entry in self._entries)
+
+    def _ask(self, method: str, *arguments: Any) -> Any:
+        return self._client.read(("accounts", f"actors.{method}", arguments)).result(LIMIT_S)

@@ -43,8 +43,8 @@ def measure(console: Console, versions: list[str], rounds: int, pipelined_rounds
         callers = {}
         for name, folder in folders.items():
             console.print(f"releases: starting {name}", highlight=False)
-            callers[name] = stack.enter_context(_start(folder))
-            kinds = _answer(callers[name]).split()
+            callers[name] = stack.enter_context(start_caller(folder))
+            kinds = answer_of(callers[name]).split()
         for round in range(max(rounds, 2) + 1):
             if round % 25 == 0:
                 console.print(f"releases: round {round}", highlight=False)
@@ -78,8 +78,8 @@ def add_rates(report: Report, pairs: int, stored: bool) -> None:
         callers = {}
         for name, folder in {LAST_IN_MEMORY: unpacked(LAST_IN_MEMORY), "checkout": ROOT}.items():
             arguments = [str(directory / name)] if stored else []
-            callers[name] = stack.enter_context(_start(folder, *arguments))
-            _answer(callers[name])
+            callers[name] = stack.enter_context(start_caller(folder, *arguments))
+            answer_of(callers[name])
         for title, kind in kinds.items():
             per_s: Samples = defaultdict(list)
             for _ in range(pairs + 1):
@@ -95,20 +95,24 @@ def _in_turn(callers: dict[str, Popen[str]], kind: str) -> Iterator[tuple[str, l
     """Have each release make calls of a kind, in a random order. Yields their answers."""
     for name in sample(list(callers), len(callers)):
         print(kind, file=callers[name].stdin, flush=True)
-        yield name, [float(number) for number in _answer(callers[name]).split()]
+        yield name, [float(number) for number in answer_of(callers[name]).split()]
 
 
 def _ratios(samples: Samples, old: str, new: str) -> list[float]:
     return [after / before for before, after in zip(samples[old], samples[new], strict=True)][1:]
 
 
-def _start(folder: Path, *arguments: str) -> Popen[str]:
-    command = [sys.executable, "-m", "benchmarks.releases.caller", *arguments]
+def start_caller(
+    folder: Path, *arguments: str, module: str = "benchmarks.releases.caller"
+) -> Popen[str]:
+    """Run a module with the release in this folder."""
+    command = [sys.executable, "-m", module, *arguments]
     environment = {**os.environ, "PYTHONPATH": f"{folder}{os.pathsep}{ROOT}"}
     return Popen(command, cwd=folder, env=environment, stdin=PIPE, stdout=PIPE, text=True)
 
 
-def _answer(caller: Popen[str]) -> str:
+def answer_of(caller: Popen[str]) -> str:
+    """The next line of such a process."""
     assert caller.stdout is not None
     line: str = caller.stdout.readline()
     if not line:

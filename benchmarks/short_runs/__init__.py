@@ -1,0 +1,1 @@
+"""Runs of one step on a stored island with many runs, beside an earlier release and DBOS."""

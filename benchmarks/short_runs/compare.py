@@ -1,0 +1,102 @@
+"""Lets the systems take turns, so that noise of the machine reaches all of them."""
+
+from __future__ import annotations
+
+import json
+from collections import defaultdict
+from contextlib import ExitStack
+from pathlib import Path
+from statistics import harmonic_mean
+from subprocess import Popen
+from tempfile import TemporaryDirectory
+from typing import Any
+
+from rich.console import Console
+
+from benchmarks.releases.compare import ROOT, answer_of, start_caller
+from benchmarks.report import TARGETS, Report
+from benchmarks.short_runs import caller
+from benchmarks.short_runs.dbos import INSTALL, DbosOnPostgres, postgres_programs
+from tests.released.installed import unpacked
+
+BASELINE = "0.13.0"
+CHECKOUT = "checkout"
+
+_KINDS = {
+    "batches": (1, 3),
+    "ascending": (0.5, 1),
+    "many_callers": (0.25, 3),
+    "one_caller": (0.025, 3),
+    "expiring": (0.5, 1),
+}
+"""For each method of `Subject`, its share of the measured runs, and the rounds that they take."""
+
+_MAX_DBOS_RUNS = 500  # in a round
+
+
+def measure(console: Console, stored: int, runs: int, cache_bytes: int) -> Report:
+    """Fill each system with `stored` runs, and measure batches of further `runs`."""
+    report = Report()
+    with ExitStack() as stack:
+        directory = Path(stack.enter_context(TemporaryDirectory(dir="."))).resolve()
+        callers = {}
+        dbos = None
+        with report.part(console, f"short runs: filling with {stored:,}"):
+            for name, folder in {BASELINE: unpacked(BASELINE), CHECKOUT: ROOT}.items():
+                arguments = str(directory / name), str(cache_bytes)
+                process = start_caller(folder, *arguments, module=caller.__name__)
+                callers[name] = stack.enter_context(process)
+                print("fill", stored, file=process.stdin, flush=True)
+            if (programs := postgres_programs()) is None:
+                console.print(f"DBOS is left out: {INSTALL}")
+            else:
+                dbos = DbosOnPostgres(stack, programs)
+                dbos.fill(stored)
+            for process in callers.values():
+                answer_of(process)
+        for kind in _KINDS:
+            with report.part(console, f"short runs: {kind}"):
+                _add_rates(report, kind, runs, callers, dbos)
+        with report.part(console, "short runs: one citizen's work"):
+            _add_costs(report, _ask(callers, "replayed", runs))
+    return report
+
+
+def _add_rates(
+    report: Report,
+    kind: str,
+    runs: int,
+    callers: dict[str, Popen[str]],
+    dbos: DbosOnPostgres | None,
+) -> None:
+    """A rate is that of all rounds together, since a median would leave out the checkpoints."""
+    share, rounds = _KINDS[kind]
+    count = max(int(runs * share / rounds), 1)
+    rates = defaultdict(list)
+    for _ in range(rounds):
+        for name, process in callers.items():
+            rates[name].append(_ask({name: process}, kind, count)[name])
+        if hasattr(dbos, kind):
+            rates["dbos"].append(getattr(dbos, kind)(min(count, _MAX_DBOS_RUNS)))
+    per_s = {name: harmonic_mean(each) for name, each in rates.items()}
+    report.details[f"short.{kind}_per_s"] = per_s
+    if (key := f"short.{kind}") in TARGETS:
+        report.figures[key] = per_s[CHECKOUT] / per_s[BASELINE]
+
+
+def _add_costs(report: Report, costs: dict[str, Any]) -> None:
+    for name, parts in costs.items():
+        for part, each in parts.items():
+            report.details[f"short.{name}.{part}"] = each
+    for count in ("rows", "bytes"):
+        report.figures[f"short.{count}"] = costs[CHECKOUT]["random"][count]
+    for key, part in (("short.processor", "random"), ("short.expiry_processor", "expiry")):
+        now_us, before_us = (costs[name][part]["processor_us"] for name in (CHECKOUT, BASELINE))
+        report.figures[key] = now_us / before_us
+
+
+def _ask(callers: dict[str, Popen[str]], method: str, runs: int) -> dict[str, Any]:
+    """Have these processes call a method at the same time."""
+    for process in callers.values():
+        print(method, runs, file=process.stdin, flush=True)
+    return {name: json.loads(answer_of(process)) for name, process in callers.items()}
