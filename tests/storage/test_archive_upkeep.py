@@ -177,3 +177,13 @@ def test_other_content_under_a_valid_description_is_refused(url):
                 forged.writestr(name, member)
         with pytest.raises(StorageError, match="damaged"):
             restored(url)
+
+
+def test_a_lost_file_does_no_harm_if_a_later_one_has_its_entries(url):
+    begun(url).append(entries(1, 2), "1")
+    other = writer(url)
+    other.open()
+    other.append(entries(1, 3), "1")
+    _, lost, _ = files(*folders(url))
+    Path(lost.url).unlink()
+    assert restored(url)[1] == entries(1, 3)

@@ -4,17 +4,21 @@ from __future__ import annotations
 
 import shutil
 from contextlib import closing
+from types import SimpleNamespace
 from unittest import mock
 
 import pytest
 
 from paxos_ray.core.legislator import Legislator
 from paxos_ray.core.log import ENTRY_HEFT, NOTHING, heft
-from paxos_ray.core.position import Position
+from paxos_ray.core.messages import Register
+from paxos_ray.core.position import NO_BALLOT, Ballot, Position
 from paxos_ray.storage import disk
 from paxos_ray.storage.disk import Disk
 from paxos_ray.storage.disk_space import usable_bytes_for
 from paxos_ray.storage.file import CitizenFile, size_on_disk
+from paxos_ray.storage.journal import Journal
+from tests.storage.archives import entries
 from tests.support.files import OWNER
 
 
@@ -140,3 +144,30 @@ def test_a_restart_writes_nothing_again_and_knows_its_checkpoint(voter):
 def test_a_disk_has_a_reserve(tmp_path, monkeypatch, total, reserve):
     monkeypatch.setattr(shutil, "disk_usage", {tmp_path: (total, 0, 7)}.get)
     assert usable_bytes_for(str(tmp_path / "not" / "yet")) == 7 - reserve
+
+
+def test_a_small_state_gets_a_checkpoint_after_half_a_megabyte(voter):
+    for size in (520_000, 5_000):
+        assert not voter.disk.is_due
+        voter.commit(size)
+        voter.disk.flush()
+    assert voter.disk.is_due
+
+
+def test_a_reply_waits_only_for_entries_that_were_not_accepted_before():
+    a, b, c = entries(1, 3)
+    journal = Journal()
+    for number, accepted, waits in (
+        (1, (a, b), True),
+        (1, (b,), False),
+        (1, (b, c), True),
+        (2, (b, c), True),
+        (2, (b, c), False),
+        (2, (b,), True),
+    ):
+        register = Register(Ballot(number, "a"), accepted)
+        citizen = SimpleNamespace(
+            log=SimpleNamespace(top=NOTHING), register=register, promised=NO_BALLOT
+        )
+        assert (journal.follow(citizen).number == journal.replies) == waits
+        assert journal.follow(citizen) is None and journal.pulses == journal.commits == 0

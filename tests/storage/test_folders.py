@@ -8,11 +8,13 @@ import os
 from dataclasses import replace
 from pathlib import Path
 from types import SimpleNamespace
+from unittest import mock
 
 import pytest
 
-from paxos_ray.storage import event_file, large_values, listing
+from paxos_ray.storage import directory, event_file, large_values, listing, locations
 from paxos_ray.storage.directory import (
+    LOCK,
     Citizens,
     claim_directory,
     delete_unfinished,
@@ -179,3 +181,30 @@ def test_an_error_of_the_source_is_not_blamed_on_the_disk(tmp_path):
 def test_a_url_is_the_same_with_a_slash_at_its_end():
     assert is_same("s3://a/b", "s3://a/b/") and source_of("s3://a/b/") == "s3://a/b"
     assert not any(is_same("s3://a/b", other) for other in ("s3://a/a", "s3://a/c", "s3:/a/b"))
+
+
+@pytest.mark.filterwarnings("ignore:.*fork:DeprecationWarning")
+def test_only_citizens_of_one_island_share_its_folder(tmp_path, monkeypatch):
+    def is_claimed_by_another_process(republic):
+        if not (child := os.fork()):
+            try:
+                claim_directory(tmp_path / "shop", republic)
+                os._exit(0)
+            finally:
+                os._exit(1)
+        return not os.waitpid(child, 0)[1]
+
+    monkeypatch.setattr(directory, "_LOCK_TIMEOUT_S", 0.0)
+    claim_directory(tmp_path / "shop", "own")
+    assert list(filter(is_claimed_by_another_process, ["own", *"abcde"])) == ["own"]
+    assert (tmp_path / "shop" / LOCK).stat().st_mode & 0o777 == 0o600
+
+
+def test_many_files_at_a_server_are_deleted_with_two_requests(monkeypatch):
+    server = mock.Mock()
+    monkeypatch.setattr(locations, "_remote", lambda url: (server, url[-1]))
+    locations.delete([f"memory://{name}" for name in "abc"])
+    assert server.mock_calls == [mock.call.rm(["b", "c"]), mock.call.rm_file("a")]
+    server.reset_mock()
+    locations.delete([f"memory://{name}" for name in "ab*"])
+    assert server.mock_calls == [mock.call.rm_file(name) for name in "ab*"]

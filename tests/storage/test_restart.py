@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import copy
+import errno
 import os
 from contextlib import closing
 from pathlib import Path
@@ -14,6 +15,7 @@ from paxos_ray.core.messages import Register
 from paxos_ray.core.position import NO_BALLOT, Ballot, Position
 from paxos_ray.machines.stored.key_bytes import key_to_bytes
 from paxos_ray.machines.stored.tables import StoredTables
+from paxos_ray.storage import wal
 from paxos_ray.storage.applied import AppliedRecord, record_path
 from paxos_ray.storage.contents import FileContents
 from paxos_ray.storage.event_file import EventFile
@@ -32,7 +34,7 @@ from paxos_ray.storage.pairing import (
     state_path,
 )
 from paxos_ray.storage.state_file import SqliteStateFile
-from paxos_ray.storage.wal import WalGuard
+from paxos_ray.storage.wal import WalGuard, rewrite_wal
 from paxos_ray.wire.errors import StorageError
 from paxos_ray.wire.settings import Settings, TargetSize
 from tests.storage.archives import entries
@@ -280,3 +282,25 @@ def test_each_kind_of_write_puts_a_deleted_journal_back(file):
     file.truncate_wal()
     assert not journal.stat().st_size
     assert size_on_disk(file.path) == file.path.stat().st_size
+
+
+def test_the_journal_of_an_earlier_process_is_synced_unless_the_disk_is_full(tmp_path, monkeypatch):
+    def sync(path):
+        assert path.read_bytes() == b"commits"
+        raise OSError(errors.pop(), "the sync has failed")
+
+    errors = [errno.EIO, errno.ENOSPC]
+    monkeypatch.setattr(wal, "sync_to_disk", sync)
+    rewrite_wal(tmp_path / "a")
+    (tmp_path / "a-wal").write_bytes(b"commits")
+    rewrite_wal(tmp_path / "a")
+    with pytest.raises(OSError, match="the sync has failed"):
+        rewrite_wal(tmp_path / "a")
+
+
+@pytest.mark.parametrize("at", [NOTHING, TOP, Position(3, 10)])
+def test_a_check_wants_the_checkpoint_within_the_log(file, at):
+    assert file.adopt(*checkpoint(file, at), NOTHING)
+    file.close()
+    problem = "the log does not continue the checkpoint at 3/10" if at > TOP else None
+    assert fault(str(file.path)) == problem

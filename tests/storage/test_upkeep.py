@@ -2,6 +2,8 @@
 
 from __future__ import annotations
 
+import os
+import shutil
 from contextlib import closing
 from io import BytesIO
 from pathlib import Path
@@ -14,6 +16,7 @@ from paxos_ray.machines.stored.key_bytes import key_to_bytes
 from paxos_ray.machines.stored.tables import StoredTables
 from paxos_ray.storage import copy_totals, state_copy, state_file
 from paxos_ray.storage.copy_totals import PassingParts, RowSums, WrongTotals
+from paxos_ray.storage.file import CitizenFile
 from paxos_ray.storage.scan import DamageScan
 from paxos_ray.storage.state_copy import (
     END_OF_PARTS,
@@ -25,6 +28,7 @@ from paxos_ray.storage.state_copy import (
     read_part,
 )
 from paxos_ray.storage.state_file import Damaged, SqliteStateFile, is_damage, is_lack_of_space
+from paxos_ray.wire.errors import StorageError
 
 
 @pytest.fixture
@@ -64,8 +68,8 @@ def test_a_purge_is_bounded_and_spares_newer_rows_and_needed_marks(file, tables)
     assert not (file.has_garbage(None) or file.purge() or file.purge_ranges([]))
     with file.transaction() as transaction:
         transaction.drop(place(2, 0), place(2, 99))
-        transaction.clear(place(1, 0), place(1, 23))
-        transaction.clear(place(1, 23), place(1, 99))
+        transaction.clear(place(1, 0), place(1, 3))
+        transaction.clear(place(1, 3), place(1, 99))
         transaction.put([(place(1, 20), b"newer")])
     assert file.rows_per_purge == 20
     assert calls_until_done(lambda: file.purge_ranges(transaction.cleared)) == 2
@@ -183,3 +187,21 @@ def test_the_progress_of_a_copy_has_an_estimate_after_two_seconds(monkeypatch):
     assert add(32, 100) == "200 of about 1,000 MB, 8 s left"
     assert add(930, 0) == "200 of about 1,000 MB, 60 min left"
     assert add(999, 900) == "1,100 of about 1,100 MB, 0 s left"
+
+
+def test_a_file_that_is_refused_or_closed_is_not_left_open(file, tables, tmp_path):
+    shutil.copy(file.path, tmp_path / "copy")
+    (tmp_path / "other").write_bytes(b"no database" * 999)
+    (tmp_path / "copy").replace(file.path)
+    errors = []  # they keep the connections from being collected
+    for use in (
+        file.renew_id,
+        lambda: SqliteStateFile(tmp_path / "other"),
+        lambda: CitizenFile(tmp_path / "other"),
+    ):
+        with pytest.raises(StorageError) as caught:
+            use()
+        errors.append(caught)
+    file.close()
+    opened = [os.path.realpath(link) for link in Path("/proc/self/fd").iterdir()]
+    assert not [path for path in opened if path.startswith(str(tmp_path))]

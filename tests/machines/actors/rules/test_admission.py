@@ -4,6 +4,8 @@ from __future__ import annotations
 
 import pytest
 
+from paxos_ray.machines import LEVEL
+from paxos_ray.machines.actors.limits.rate_clock import RateClock
 from paxos_ray.machines.actors.schema.keys import slot_of
 from paxos_ray.machines.actors.schema.limit_rows import LimitUse, PermitRow
 from paxos_ray.machines.actors.schema.run_rows import (
@@ -327,3 +329,43 @@ def test_a_group_has_at_most_a_hundred_limits(group):
         limit(group, gpu=(1, 0, MINUTE))
     limit(group, gpu=(1, 0, MINUTE), **{"0": None})
     assert len(group.summary("limits")) == 100
+
+
+@pytest.mark.parametrize(
+    ("level", "period_ms", "row_ms"),
+    [(LEVEL, 1_000, 20), (LEVEL, 1_001, 21), (17, MINUTE, 1), (17, MINUTE + 1, 60)],
+)
+def test_starts_share_a_row_within_a_part_of_the_period(new_group, level, period_ms, row_ms):
+    group = new_group(level=level)
+    limit(group, (0, 9, period_ms, 0, 0, MINUTE))
+    for key, ms in (("a", row_ms), ("b", row_ms - 1), ("c", 1)):
+        group.wait(ms)
+        group.begin(key)
+    assert group.shop.replica.due() == 2 * row_ms - 1 + period_ms + 1_000
+
+
+def test_a_permit_that_is_given_again_frees_its_former_limit(group):
+    limit(group, gpu=(1, 0, MINUTE), cpu=(1, 0, MINUTE))
+    first, second = group.begin("a"), group.begin("b")
+    assert takes(first, "1") and not takes(second, "2")
+    assert takes(first, "1", name="cpu")
+    assert offers(second) == [1]
+
+
+def test_the_clock_of_rates_forgets_a_setback_after_a_day():
+    assert RateClock().after_jump(-MINUTE, 5) == (0, 0, 0)
+    back = RateClock(7).after_jump(-MINUTE - 1, 5)
+    assert back == (7, MINUTE + 1, 5)
+    assert back.after_jump(3 * MINUTE, 86_400_004) == (7 + MINUTE - 1, 0, 5)
+    assert back.after_jump(3 * MINUTE, 86_400_005) == (7 + 2 * MINUTE, 0, 5)
+    assert [back.stamp_at(time_ms) for time_ms in (0, 9)] == [0, 2]
+
+
+def test_a_run_that_gets_a_tenant_does_not_use_the_turn_of_its_former_lane(group):
+    limit(group, 1)
+    parent = group.begin("parent", **of("t"))
+    adopted, first = group.begin("a"), group.begin("b")
+    group.begin("c", **of("u"))
+    group.change("adopt_run", parent.as_parent, *adopted.name)
+    parent.to(COMPLETED)
+    assert first.state == RUNNING

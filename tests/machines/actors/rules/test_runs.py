@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import itertools
 import pickle
 from contextlib import nullcontext
 from io import BytesIO
@@ -37,6 +38,7 @@ from paxos_ray.machines.actors.schema.run_rows import (
     RunRecord,
     RunVersion,
 )
+from paxos_ray.machines.actors.schema.search_rows import RunFilter
 from paxos_ray.machines.errors import (
     IdempotencyConflict,
     IslandFull,
@@ -394,3 +396,38 @@ def test_a_handler_does_not_bring_back_a_cancelled_run(new_group, level):
     for run in runs:
         run.change("retry_if_failed", b"")
     assert [run.state for run in runs] == [FAILED, FAILED, QUEUED]
+
+
+def test_no_more_old_output_is_dropped_than_needed(group, monkeypatch):
+    monkeypatch.setattr(old_output, "MAX_RUN_BYTES", 45_000)
+    run = group.start("a").begin(output=(bytes(30_000), b"1", b"2", b"3")).to(CONTINUED)
+    assert run.to(RUNNING, entries=(bytes(30_000),)).ask("run_output", 0)[1] == 1
+
+
+def test_a_lower_time_brings_expiry_only_forward(new_group):
+    group = new_group(level=Feature.CHANGED_KEEPING, keep_runs_s=1)
+    group.begin("a").to(COMPLETED)
+    group.upgrade(keep_runs_s=9)
+    group.upgrade(keep_runs_s=5)
+    assert group.shop.replica.due() == 1_000
+
+
+def test_a_search_finds_runs_on_both_sides_of_the_edges_of_its_blocks(group):
+    def found(**conditions):
+        (records, _), _ = group.ask("find_runs", RunFilter(**conditions).plain(), 9_999, 99, False)
+        return [number for _, _, number, *_ in records]
+
+    numbers = [1, 127, 128, 1_023, 1_024, 1_025]
+    began_ms = group.now_ms
+    for before, number in itertools.pairwise([0, *numbers]):
+        group.commit(
+            "sa", [Run(group, "sa", str(n)).row(COMPLETED) for n in range(before + 1, number)]
+        )
+        group.wait(1)
+        group.change("start_run", "sb", str(number), "mend", b"", b"", True)
+        group.wait(1)
+    assert found(method="mend") == numbers[::-1]
+    assert found(method="plain") == []
+    for index, number in enumerate(numbers):
+        created_ms = began_ms + 2 * index + 1
+        assert found(since_ms=created_ms, until_ms=created_ms + 1) == [number]

@@ -279,3 +279,24 @@ def test_malformed_arguments_are_refused(group):
     assert group.summary("size") == 0
     group.start("a", attributes=("", 1_000, (("a", ""),) * 16))
     group.change("set_retention", dict.fromkeys(DEFAULT_KEEP_S, 0.5))
+
+
+@pytest.mark.parametrize(
+    "asked",
+    [
+        ("state", "sa"),
+        ("journal", "sa", 0, "r", 0),
+        ("journal", "sa", 1, "r", 0),
+        ("items", "sa", 0, (0, "", "~", False, 1)),
+        ("epoch", 0),
+        ("outdated", 0),
+        ("replies", "ended", 0, 0),
+        ("result", "key"),
+        ("view", "gone"),
+        ("view", "jobs-1"),
+    ],
+)
+def test_answers_without_content_count_towards_the_limit_too(group, monkeypatch, asked):
+    for limit, count in ((200, 2), (201, 3)):
+        monkeypatch.setattr("paxos_ray.machines.actors.store.LOAD_BYTES", limit)
+        assert len(group.ask("fetch", [asked] * 9)) == count

@@ -1,0 +1,279 @@
+"""Random logs of two groups of actors, with what release 0.13.0 has made of each entry.
+
+`python -m tests.released.store_logs` draws them with the present package, and lets that release
+apply them. The calls are well formed, but come in orders that no host would choose."""
+
+from __future__ import annotations
+
+import contextlib
+import os
+import pickle
+import random
+import subprocess
+import sys
+
+from paxos_ray.machines.actors.schema import rows
+from paxos_ray.machines.actors.schema.holders import STEP, tag_of, with_holder
+from paxos_ray.machines.actors.schema.keys import slot_of
+from paxos_ray.machines.actors.schema.limit_rows import PermitRow
+from paxos_ray.machines.actors.schema.rows import AFTER, AT, CANCEL, DEAD, HANDLED, IDLE, USED
+from paxos_ray.machines.actors.schema.run_rows import (
+    BEGUN,
+    CANCEL_RUN,
+    CANCELLED,
+    COMPLETED,
+    CONTINUED,
+    END_RUN,
+    ENDED,
+    FAILED,
+    NOTE,
+    PAUSED,
+    QUEUED,
+    RUNNING,
+    SIGNAL_RUN,
+    STATES,
+    WAITING,
+)
+from paxos_ray.machines.actors.schema.step_rows import (
+    ASK,
+    ASKED,
+    CLAIMED,
+    CLEAR,
+    DROP,
+    REPLACE,
+    SAVE,
+    STOP,
+)
+from paxos_ray.machines.errors import MachineError
+from tests.machines.actors.rules.played import CODE, Group, Run, handled_by
+from tests.machines.conftest import ScriptedLog
+from tests.machines.shop import Shop
+from tests.released import store_outcomes
+from tests.released.installed import unpacked
+
+LEVELS = 12, 14, 15, 16, 17, 17, 17
+ACTIONS = 400
+IDLE_MS = 3_000
+
+
+class Player:
+    """Each method that begins with `play_` is one kind of action."""
+
+    def __init__(self, seed: int, level: int) -> None:
+        self.chance = random.Random(seed)
+        self.level = level
+        self.shop = Shop(ScriptedLog())
+        self.groups = [Group(self.shop, name, level, keep_runs_s=3) for name in ("a", "b")]
+
+    def any(self, *choices):
+        return self.chance.choice(choices)
+
+    def flag(self) -> bool:
+        return self.any(False, True)
+
+    def payload(self) -> bytes:
+        return bytes(self.chance.randrange(1, 30))
+
+    def run(self, *states: str) -> Run:
+        """One in these states, if there is any."""
+        group = self.any(self.groups[0], *self.groups)
+        new = self.any("sa", "sbb", "sccc", "sd", "se", "sf"), str(self.chance.randrange(20))
+        key, id, *_ = self.any(*group.ask("runs", list(states), 9_999, 99) or [new])
+        return Run(group, key, id)
+
+    def play(self) -> None:
+        kinds = [getattr(self, name) for name in dir(self) if name.startswith("play_")]
+        for _ in range(ACTIONS):
+            with contextlib.suppress(MachineError):
+                self.any(*kinds, self.play_start, self.play_mail, self.play_mail)()
+
+    def play_time(self) -> None:
+        self.groups[0].wait(self.any(1, 7, 99, 1_001))
+
+    def play_start(self) -> None:
+        run = self.run()
+        parent = self.run(*BEGUN)
+        attributes = (
+            self.any(None, "t", "uuu"),
+            self.any(None, -1, 1),
+            self.any(None, (("tag", "value"),)),
+        )
+        run.group.start(
+            run.key[1:],
+            run.id,
+            parent=self.level >= 16
+            and self.any(None, parent.as_parent, parent.as_parent, parent.cleaning_up),
+            holder=self.level >= 14 and self.any("", parent.holder, parent.holder + tag_of("x")),
+            attributes=self.level >= 17 and self.any(None, attributes),
+        )
+
+    def play_mail(self) -> None:
+        """Handle an actor's messages, up to one that starts a run."""
+        actor = self.run(*self.any([QUEUED], []))
+        group = actor.group
+        handled = []
+        runs = []
+        timers = []
+        is_busy = group.ask("inspect", actor.key)["run"]
+        for number, mail in group.mail(actor.key).items():
+            if mail.method not in CODE["workflows"] or self.chance.random() < 0.05:
+                handled.append((number, self.any(HANDLED, HANDLED, rows.FAILED, DEAD), "error"))
+                if not mail.method:
+                    timers.append((actor.key, 0, self.any(IDLE, USED), 0, 0, "", "", b""))
+            elif not (is_busy or runs):
+                handled.append((number, HANDLED, ""))
+                state = self.any(RUNNING, RUNNING, RUNNING, FAILED)
+                runs.append(Run(group, actor.key, mail.id).row(state, entries=(self.payload(),)))
+        group.commit(actor.key, runs, handled=handled, timers=timers)
+
+    def play_activation(self) -> None:
+        run = self.run(*BEGUN)
+        fields = {
+            "entries": (self.payload(),),
+            "output": (self.payload(),) * self.any(0, 2),
+            "note": self.any("", "note"),
+            "steps": 1,
+        }
+        state = self.any(WAITING, PAUSED, COMPLETED, FAILED, FAILED, CANCELLED, CONTINUED, NOTE)
+        if state == WAITING:
+            fields["wake_ms"] = run.group.now_ms + 99
+        if state in ENDED:
+            fields["reply"] = self.payload()
+        if self.level >= 14:
+            fields |= {"unread": self.any(-1, 0, 1), "spent": ((STEP, tag_of("x")),) * self.flag()}
+        if self.level >= 17 and self.flag():
+            fields["version"] = self.any(0, run.group.version), self.flag(), False, "misfit"
+        if run.state in BEGUN:
+            run.to(state, **fields)
+
+    def play_command(self) -> None:
+        run = self.run(*self.any(STATES, [FAILED], BEGUN))
+        run.change(
+            *self.any(
+                ("notify_run", SIGNAL_RUN, self.payload(), self.flag()),
+                ("notify_run", self.any(SIGNAL_RUN, CANCEL_RUN, END_RUN), b"", self.flag()),
+                ("cancel_tree", self.flag(), self.flag()),
+                (self.any("retry_run_with", "retry_if_failed"), b"options"),
+                (self.any("delete_run", "delete_if_ended"),),
+                (self.any("retry_run", "pin_run"),),
+            )
+        )
+
+    def play_family(self) -> None:
+        run = self.run(self.any(FAILED, QUEUED))
+        parent = self.run(*BEGUN).as_parent
+        if self.level >= 16 and (above := run.ask("family", 1)[0]):
+            parent = above[0], *above[1][:2], False
+        run.group.change(
+            *self.any(
+                ("retry_child", parent, *run.name),
+                ("plan_retry", parent, *run.name, self.flag()),
+                (
+                    "in_parents_place",
+                    parent,
+                    "actors.start_run",
+                    (*run.name, "work", b"", b"", True),
+                ),
+                ("for_parent", parent, "actors.post", (run.key, "work", b"", self.any(0, 99), 3)),
+            )
+        )
+
+    def play_turn(self) -> None:
+        group = self.run().group
+        key = self.any(self.run().key, "sidle")
+        action, time_ms = self.any((AFTER, 99), (AT, group.now_ms + 99), (CANCEL, 0))
+        timer = key, 7, action, time_ms, self.any(0, 999), "job", self.any("work", "plain"), b"x"
+        removed = self.any((), (("a", "c"),), (("b", "b\0"),))
+        group.commit(
+            key,
+            states=[(key, self.any(b"", b"state", b"other state"), 1, b"timers")],
+            items=[(key, 1, 1, self.flag(), removed, (self.any(*"abc"),), (self.payload(),))],
+            timers=[timer] * self.flag(),
+            results=[
+                (with_holder("key", self.run(*BEGUN).holder + tag_of("x")), 99, bytes(16), b"reply")
+            ]
+            * self.flag(),
+        )
+
+    def play_operator(self) -> None:
+        group = self.run().group
+        bounds = [(self.any(0, 1, 3), self.any(0, 3), self.any(999, 60_000, 99_999)) for _ in "ab"]
+        times = {"keep_runs_s": self.any(1, 5)}
+        if self.level >= 17:
+            times |= handled_by(self.any("", "plain", "mend"))
+            times |= self.any({}, {"keep_failed_runs_s": 4, "keep_idle_actors_s": IDLE_MS / 1000})
+        if self.chance.random() < 0.15:
+            group.deploy(**times)
+            group.replace_host(IDLE_MS if self.level >= 17 else 0)
+        group.change(
+            *self.any(
+                (
+                    "set_limits",
+                    self.any(None, 0, 2),
+                    {"gpu": (*bounds[0][:2], 60_000)},
+                    self.flag(),
+                ),
+                (
+                    "set_bounds",
+                    self.any(0, 3, bounds[0] + bounds[1]),
+                    {"gpu": bounds[1] + bounds[0]},
+                    self.flag(),
+                ),
+                ("stop_admission", self.any("", "gpu"), self.any(False, False, True)),
+                ("free_permits", self.any(*group.summary("departed") or [""])),
+                ("move_runs", [self.run(*BEGUN).name]),
+                ("drop",),
+            )
+        )
+
+    def play_permit(self) -> None:
+        run = self.run(RUNNING, WAITING)
+        row = PermitRow(
+            slot_of(run.key),
+            *run.name,
+            self.any(*"xy"),
+            self.any("gpu", "gpu", "gpu", ""),
+            self.any("", *"123"),
+            False,
+            self.flag(),
+        )
+        if self.level >= 16 and run.state in BEGUN:
+            run.group.commit(run.key, permits=([tuple(row)], list("12"), [self.any(*"123")]))
+
+    def play_detached_step(self) -> None:
+        run = self.run(RUNNING, WAITING)
+        name = (*run.name, "x", self.any(1, 1, 2))
+        action = self.any(ASK, self.any(STOP, REPLACE, DROP, SAVE, CLEAR))
+        if self.level >= 15 and run.state in BEGUN:
+            run.to(RUNNING, orders=((action, *name[2:], self.payload(), "x:digest:0", "", 7),))
+            for call in (
+                ("claim_attempt", name, "p", "node", 1),
+                (
+                    "report_attempt",
+                    name,
+                    "p",
+                    1,
+                    [b"row"],
+                    self.any(b"", b"saved"),
+                    self.any(b"", b"done"),
+                ),
+                ("give_up_attempt", name, self.any(ASKED, CLAIMED), b"why"),
+                ("forget_attempt", name),
+            ):
+                if self.chance.random() < 0.7:
+                    run.group.change(*call)
+
+
+def main() -> None:
+    logs = []
+    for seed, level in enumerate(LEVELS):
+        player = Player(seed, level)
+        player.play()
+        logs.append([(entry.stamp, entry.body) for entry in player.shop.log.entries[1:]])
+    environment = os.environ | {"PYTHONPATH": str(unpacked("0.13.0"))}
+    command = [sys.executable, "-P", store_outcomes.__file__]
+    subprocess.run(command, input=pickle.dumps(logs), env=environment, check=True)
+
+
+if __name__ == "__main__":
+    main()

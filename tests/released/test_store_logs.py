@@ -1,0 +1,18 @@
+"""During an upgrade, citizens of two releases apply the same log, and must not diverge."""
+
+from __future__ import annotations
+
+import lzma
+import pickle
+
+import pytest
+
+from tests.released.store_outcomes import PATH, outcomes
+
+LOGS = pickle.loads(lzma.decompress(PATH.read_bytes()))
+
+
+@pytest.mark.parametrize(("log", "released"), LOGS)
+def test_a_random_log_of_the_store_has_the_outcomes_of_the_release(log, released):
+    for outcome, expected in zip(outcomes(log), released, strict=True):
+        assert outcome == expected
