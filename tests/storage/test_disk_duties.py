@@ -15,7 +15,7 @@ from paxos_ray.core.messages import Register
 from paxos_ray.core.position import NO_BALLOT, Ballot, Position
 from paxos_ray.storage import disk
 from paxos_ray.storage.disk import Disk
-from paxos_ray.storage.disk_space import usable_bytes_for
+from paxos_ray.storage.disk_space import usable_bytes, usable_bytes_for
 from paxos_ray.storage.file import CitizenFile, size_on_disk
 from paxos_ray.storage.journal import Journal
 from tests.storage.archives import entries
@@ -60,7 +60,12 @@ def voter(tmp_path, monkeypatch):
     with closing(CitizenFile(tmp_path / "a.citizen", OWNER, False)) as file:
         with mock.patch.object(Disk, "_run_background"):
             voter = Voter(file)
-        monkeypatch.setattr(disk, "usable_bytes", lambda _: voter.room)
+        # The disks of earlier tests still have their threads.
+        monkeypatch.setattr(
+            disk,
+            "usable_bytes",
+            lambda path: voter.room if path == file.path else usable_bytes(path),
+        )
         monkeypatch.setattr(disk, "PIECE_BYTES", 50_000)
         yield voter
         voter.disk.kept_log.clear()
@@ -142,7 +147,10 @@ def test_a_restart_writes_nothing_again_and_knows_its_checkpoint(voter):
 
 @pytest.mark.parametrize(("total", "reserve"), [(1_005, 100), (1 << 40, 128 << 20)])
 def test_a_disk_has_a_reserve(tmp_path, monkeypatch, total, reserve):
-    monkeypatch.setattr(shutil, "disk_usage", {tmp_path: (total, 0, 7)}.get)
+    real = shutil.disk_usage
+    monkeypatch.setattr(
+        shutil, "disk_usage", lambda path: (total, 0, 7) if path == tmp_path else real(path)
+    )
     assert usable_bytes_for(str(tmp_path / "not" / "yet")) == 7 - reserve
 
 

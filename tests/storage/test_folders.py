@@ -36,7 +36,7 @@ from paxos_ray.storage.paths import is_same
 from paxos_ray.wire.errors import StorageError
 from paxos_ray.wire.events import event_now
 from paxos_ray.wire.large_values import Content, digest_of
-from tests.support.files import store
+from tests.support.files import open_files, store
 
 PIECES = b"first", b"other", b"end"
 VALUE = Content(digest_of(PIECES), 13, piece_bytes=5)
@@ -55,13 +55,12 @@ def with_value(folder, sync=False):
 def test_a_value_is_synced_before_and_after_it_gets_its_name(tmp_path, monkeypatch, sync):
     synced = []
     monkeypatch.setattr(large_values, "sync_to_disk", lambda path: synced.append(path.suffix))
-    descriptors = len(os.listdir("/dev/fd"))
     values = with_value(tmp_path / "a.values", sync)
     assert tuple(values.read(VALUE, number) for number in range(3)) == PIECES
     assert (tmp_path / "a.values" / VALUE.id).stat().st_mode & 0o777 == 0o600
     assert ValueFiles(tmp_path / "b.values", sync).use_spare(VALUE.id)
     assert synced == [".part", ".values", ".values", ".values"] * sync
-    assert len(os.listdir("/dev/fd")) <= descriptors
+    assert not open_files(tmp_path)
 
 
 def test_a_spare_becomes_a_copy_of_its_own(tmp_path):

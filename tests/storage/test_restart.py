@@ -4,7 +4,6 @@ from __future__ import annotations
 
 import copy
 import errno
-import os
 from contextlib import closing
 from pathlib import Path
 
@@ -38,7 +37,7 @@ from paxos_ray.storage.wal import WalGuard, rewrite_wal
 from paxos_ray.wire.errors import StorageError
 from paxos_ray.wire.settings import Settings, TargetSize
 from tests.storage.archives import entries
-from tests.support.files import GOVERNED, store
+from tests.support.files import GOVERNED, open_files, store
 
 TOP = Position(3, 9)
 TARGET = TargetSize(3, 3)
@@ -167,14 +166,14 @@ def test_outcomes_outlast_a_torn_record_and_end_with_a_checkpoint(tmp_path):
             torn.write(b"torn")
         assert AppliedRecord(path, synced=True).last == record.last
         assert len(numbers()) == number
-    descriptors = len(os.listdir("/dev/fd"))
+    descriptors = len(open_files(tmp_path))
     for entry in entries(4, 5):
         offset = record.last
         record.append(entry, failed)
         record.drop_before(offset)
         assert numbers() == [entry.position.entry - 1, entry.position.entry]
     assert list(record.outcomes().values()) == [failed, failed]
-    assert len(os.listdir("/dev/fd")) <= descriptors
+    assert len(open_files(tmp_path)) == descriptors
     with pytest.raises(StorageError, match="applied: No such file"):
         AppliedRecord(tmp_path / "missing" / "a.citizen", synced=True)
 

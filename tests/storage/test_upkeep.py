@@ -2,7 +2,6 @@
 
 from __future__ import annotations
 
-import os
 import shutil
 from contextlib import closing
 from io import BytesIO
@@ -29,6 +28,7 @@ from paxos_ray.storage.state_copy import (
 )
 from paxos_ray.storage.state_file import Damaged, SqliteStateFile, is_damage, is_lack_of_space
 from paxos_ray.wire.errors import StorageError
+from tests.support.files import open_files
 
 
 @pytest.fixture
@@ -203,5 +203,4 @@ def test_a_file_that_is_refused_or_closed_is_not_left_open(file, tables, tmp_pat
             use()
         errors.append(caught)
     file.close()
-    opened = [os.path.realpath(link) for link in Path("/proc/self/fd").iterdir()]
-    assert not [path for path in opened if path.startswith(str(tmp_path))]
+    assert not open_files(tmp_path)

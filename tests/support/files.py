@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import contextlib
 from pathlib import Path
 
 from paxos_ray.core import Citizen, Entry, Government, Position
@@ -40,3 +41,12 @@ def store(
     file.write([DiskChange(1, None, log, log[-1].position, None, NO_BALLOT)])
     file.close()
     return path
+
+
+def open_files(folder: Path) -> list[str]:
+    """The paths of this process's descriptors that lead to a folder, or into it."""
+    paths = []
+    for link in Path("/proc/self/fd").iterdir():
+        with contextlib.suppress(FileNotFoundError):
+            paths.append(str(link.readlink()))
+    return [path for path in paths if Path(path).is_relative_to(folder)]
