@@ -42,7 +42,7 @@ def keep_busy(folder: Path, minutes: float) -> None:
         (200, lambda: ledgers[random.randrange(20_000)].add.remote(random.randbytes(ENTRY_BYTES))),
         (1, worker.compute.remote),
         (1, counter.increment.remote),
-        (8, lambda: values.put.remote(random.randrange(100), random.randbytes(200_000))),
+        (8, lambda: values.put.remote(random.choice("abcdefgh"), random.randbytes(200_000))),
         (1, worker.wait.remote),
     ]
     government = island.government()
