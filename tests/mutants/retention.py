@@ -8,6 +8,7 @@ from paxos_ray.durable.host.idle_watch import IdleWatch
 from paxos_ray.machines.actors.runs.dependencies import Dependencies
 from paxos_ray.machines.actors.runs.idle_actors import IdleActors
 from paxos_ray.machines.actors.runs.records import ActorRuns
+from paxos_ray.machines.level import LEVEL, Feature
 from paxos_ray.simulation.workloads.actor_ledger import QUERIES, STATE
 from paxos_ray.simulation.workloads.retention_ledger import FAILED_KEPT, IN_USE, REPORTED
 from paxos_ray.simulation.workloads.retention_schedule import RetentionSchedule
@@ -18,6 +19,13 @@ from tests.mutants.mutant import mutant
 def retention(seed: int) -> str | None:
     """Run the schedule of that seed with retention."""
     return RetentionSchedule(seed).run().failure
+
+
+def retention_and_separate_reads(seed: int) -> str | None:
+    """As `retention`, with hosts that read an actor and its run one after the other."""
+    with pytest.MonkeyPatch.context() as patch:
+        patch.setattr(Feature, "FEWER_READS", LEVEL + 1)
+        return retention(seed)
 
 
 @mutant(IN_USE, run=retention)
@@ -32,13 +40,13 @@ def unwatched_time_counts(patch: pytest.MonkeyPatch) -> None:
     plant(patch, IdleActors, "_check", "now < watch.ready", "False")
 
 
-@mutant(IN_USE, run=retention)
+@mutant(IN_USE, run=retention_and_separate_reads)
 def use_after_the_question_ignored(patch: pytest.MonkeyPatch) -> None:
     """The store decides: it deletes an actor that was used since it has asked about it."""
     plant(patch, IdleActors, "_note_use", "self._asked.pop(key, None)", "pass")
 
 
-@mutant(STATE, QUERIES, run=retention)
+@mutant(STATE, QUERIES, IN_USE, run=retention)
 def deleted_actor_stays_in_memory(patch: pytest.MonkeyPatch) -> None:
     """The store decides: the next turn has the state from before the deletion."""
     plant(patch, IdleWatch, "answer", "self._cache.set_state(actor, None)", "pass")

@@ -129,7 +129,7 @@ def retry_ignores_late_results(patch: pytest.MonkeyPatch) -> None:
     plant(patch, Replay, "_late_results", "if key in self._steps", "if False")
 
 
-@mutant(LATE, run=workflows)
+@mutant(LATE, CLEANUP, run=workflows)
 def retry_overtakes_an_attempt(patch: pytest.MonkeyPatch) -> None:
     """Late outcomes: a retry does not wait for the attempts that the failure has cancelled."""
     patch.setattr(StoppedAttempts, "hold_retry", lambda *_: False)

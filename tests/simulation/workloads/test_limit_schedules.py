@@ -30,14 +30,16 @@ def test_many_schedules_hold_and_have_all_faults() -> None:
 
 
 def test_tenants_are_served_in_turn_and_within_their_bounds() -> None:
-    deeds = tally_of(range(16), Workload.ADMISSION).deeds
+    deeds = tally_of(range(32, 48), Workload.ADMISSION).deeds
     wanted = "tenant waits for its turn", "tenant waits for its bound", "priority goes first"
     assert [name for name in (*wanted, "stopped limit", "kill") if not deeds[name]] == []
 
 
+@pytest.mark.usefixtures("separate_reads")
 def test_no_signal_overtakes_one_that_was_on_its_way_when_its_run_failed() -> None:
     assert tally_of(range(5_544, 5_545)).deeds["retry_run"] == 1
 
 
+@pytest.mark.usefixtures("separate_reads")
 def test_an_offer_that_is_lost_with_its_host_is_made_again() -> None:
     tally_of(range(19_930, 19_931))

@@ -2,12 +2,14 @@
 
 from __future__ import annotations
 
+import pytest
+
 from paxos_ray.simulation import Tally, Workload, run_schedule
 
 
 def test_a_few_schedules_hold_and_let_things_expire() -> None:
     tally = Tally()
-    for seed in range(6):
+    for seed in range(7):
         summary = run_schedule(seed, workload=Workload.RETENTION)
         assert summary.failure is None, f"seed {seed}: {summary.failure} {summary.detail}"
         tally.add(summary)
@@ -15,5 +17,6 @@ def test_a_few_schedules_hold_and_let_things_expire() -> None:
     assert [name for name in wanted if not tally.deeds[name]] == []
 
 
+@pytest.mark.usefixtures("separate_reads")
 def test_a_host_does_not_let_go_of_an_actor_whose_turn_is_not_committed() -> None:
     assert run_schedule(1_104, workload=Workload.RETENTION).failure is None

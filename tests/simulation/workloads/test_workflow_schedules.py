@@ -55,14 +55,17 @@ def test_a_schedule_depends_neither_on_the_process_nor_on_a_trace() -> None:
     assert output.strip() == str([WorkflowSchedule(seed).run() for seed in range(20)])
 
 
+@pytest.mark.usefixtures("separate_reads")
 def test_a_run_that_was_blamed_for_crashes_can_be_retried() -> None:
     assert run_schedule(31517, workload=Workload.WORKFLOWS).failure is None
 
 
+@pytest.mark.usefixtures("separate_reads")
 @pytest.mark.parametrize("seed", [1172, 1268], ids=["ended by force", "retried before it began"])
 def test_a_signal_is_kept_when_its_run_changes_meanwhile(seed: int) -> None:
     assert run_schedule(seed, workload=Workload.WORKFLOWS).failure is None
 
 
+@pytest.mark.usefixtures("separate_reads")
 def test_a_host_that_has_lost_its_slot_takes_no_outcome_of_a_stopped_process() -> None:
     tally_of(range(18_271, 18_272))
