@@ -20,6 +20,7 @@ from paxos_ray.machines.actors.runs.journals import Journals
 from paxos_ray.machines.actors.runs.records import ActorRuns
 from paxos_ray.machines.actors.store import ActorStore
 from paxos_ray.machines.actors.tables import Tables
+from paxos_ray.machines.level import LEVEL, Feature
 from paxos_ray.machines.replica.idempotency import IdempotencyKeys
 from paxos_ray.simulation.workloads.actor_ledger import STATE
 from paxos_ray.simulation.workloads.workflow_ledger import (
@@ -47,6 +48,13 @@ from tests.mutants.mutant import PROGRESS, mutant
 def workflows(seed: int) -> str | None:
     """Run the schedule of that seed with workflows."""
     return WorkflowSchedule(seed).run().failure
+
+
+def workflows_and_separate_reads(seed: int) -> str | None:
+    """As `workflows`, with hosts that read an actor and its run one after the other."""
+    with pytest.MonkeyPatch.context() as patch:
+        patch.setattr(Feature, "FEWER_READS", LEVEL + 1)
+        return workflows(seed)
 
 
 @mutant(PATH, run=workflows)
@@ -129,7 +137,7 @@ def retry_ignores_late_results(patch: pytest.MonkeyPatch) -> None:
     plant(patch, Replay, "_late_results", "if key in self._steps", "if False")
 
 
-@mutant(LATE, CLEANUP, run=workflows)
+@mutant(LATE, run=workflows_and_separate_reads)
 def retry_overtakes_an_attempt(patch: pytest.MonkeyPatch) -> None:
     """Late outcomes: a retry does not wait for the attempts that the failure has cancelled."""
     patch.setattr(StoppedAttempts, "hold_retry", lambda *_: False)

@@ -202,7 +202,10 @@ class StepQueue:
                 self.stopped.add(attempt, self.now)  # it keeps its permit until it has ended
             elif attempt.permit:
                 self._permits.give_back(attempt)
-        elif (outcome := run.unrecorded.pop(attempt, None)) is not None:
+            return
+        if attempt.is_cleaned_up:
+            self.stopped.clean_up(attempt)
+        if (outcome := run.unrecorded.pop(attempt, None)) is not None:
             self._note(attempt, late_entry(outcome))
 
     def stop_all(self, run: ActiveRun, continues: bool) -> None:

@@ -74,6 +74,12 @@ class StoppedAttempts:
         self.deadlines[attempt] = now + attempt.step.options.grace_s
         self._interrupt(attempt)
 
+    def clean_up(self, attempt: Attempt) -> None:
+        """Let the next steps wait for an attempt that timed out just before it was cancelled."""
+        run = self._runs.get(_name_of(attempt))
+        if run is not None and attempt in run.in_grace:
+            run.to_clean_up[attempt] = None
+
     def end(self, attempt: Attempt, outcome: Entry) -> None:
         """An attempt that was stopped has ended."""
         run = self._runs.get(_name_of(attempt))

@@ -69,3 +69,7 @@ def test_a_signal_is_kept_when_its_run_changes_meanwhile(seed: int) -> None:
 @pytest.mark.usefixtures("separate_reads")
 def test_a_host_that_has_lost_its_slot_takes_no_outcome_of_a_stopped_process() -> None:
     tally_of(range(18_271, 18_272))
+
+
+def test_cleanup_waits_for_a_step_that_times_out_together_with_the_one_that_fails() -> None:
+    tally_of(range(382, 383))
