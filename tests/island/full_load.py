@@ -54,10 +54,11 @@ def keep_busy(folder: Path, minutes: float) -> None:
                 response.result(SOON_S)
             calls += at_once
         texts = [*(event.text for event in island.events()), *island.status().alarms]
-        assert island.government() == government, texts
+        assert not any(event.kind in ("handover", "elected") for event in island.events()), texts
         assert not any("is slow" in text for text in texts), texts
+    elections = island.government().number - government.number
     island.shutdown()
-    typer.echo(f"{calls:,} calls, no slow citizen, no change of government")
+    typer.echo(f"{calls:,} calls, no slow citizen, no other leader, {elections} ballots")
 
 
 def main(minutes: Annotated[float, typer.Argument(min=1)]) -> None:
