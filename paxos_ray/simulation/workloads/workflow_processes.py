@@ -355,7 +355,9 @@ class WorkflowHost(HostProcess):
         """A run takes this version with the migration of its actor, so it cannot go back."""
         assert turn.journal is not None
         earlier = self._code_of(turn.journal.version.version or version)
-        kinds = {Entry.unpack(row).kind for row in turn.journal.rows}
+        entries = map(Entry.unpack, turn.journal.rows)
+        # Code of another shape still asks for a step whose result came late, so it fits that.
+        kinds = {entry.kind for entry in entries if entry.kind != RESULT or not entry.number}
         if earlier.shape != self._code_of(version).shape and RESULT in kinds and RETRY not in kinds:
             raise Violation(PINNED, f"{turn.run_id} is migrated for code that does not fit it")
 
