@@ -236,6 +236,8 @@ class FailureHandler:
             if len(pending) < MAX_PENDING_PROBES:
                 pending.add(asyncio.ensure_future(send_probe(member)))
         member.hung_at = None
+        if member.disk_hangs:  # that was a fault, which must not excuse the next disk that hangs
+            member.disk_wait_s = min(member.disk_wait_s, DISK_HANGS_AFTER_S)
         member.disk_hangs = False
         if member.able:
             self._narrator.on_answer(member.id)

@@ -232,6 +232,16 @@ def test_writes_go_on_without_a_citizen_whose_disk_hangs(play, id):
     play(script)
 
 
+def test_a_disk_that_has_hung_does_not_excuse_the_next_one(play):
+    async def script(scene):
+        await scene.hang("c", 20)
+        await asyncio.sleep(5.0)
+        _, took_s = await asyncio.gather(scene.hang("a", 15), write(scene.router))
+        assert took_s < 7.0
+
+    play(script)
+
+
 def test_no_citizen_is_given_up_if_all_disks_are_as_slow(play):
     async def script(scene):
         await asyncio.gather(scene.hang("a", 15), scene.hang("b", 15), write(scene.router))
