@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import asyncio
+import logging
 from collections.abc import Iterator
 from dataclasses import dataclass, field
 from math import inf
@@ -17,6 +18,8 @@ from paxos_ray.core.government import Government
 from paxos_ray.wire.messages import Pace
 from paxos_ray.wire.reports import SlowCitizen
 from paxos_ray.wire.settings import absence_bytes
+
+log = logging.getLogger("paxos_ray")
 
 CHECK_INTERVAL_S = 0.25
 
@@ -100,10 +103,14 @@ class SlowCitizens:
         while True:
             await asyncio.sleep(CHECK_INTERVAL_S)
             government = self._router.government
-            if government is not None:
+            if government is None:
+                continue
+            try:
                 self._judge(government)
                 if self._nodes.confirmed:  # or there may be another coordinator
                     await self._act(government)
+            except Exception:
+                log.exception("island %s: comparing its citizens failed", self._router.island)
 
     def _known(self) -> Iterator[tuple[Member, _History]]:
         for id, history in self._histories.items():
@@ -178,7 +185,8 @@ class SlowCitizens:
         log_weight = self._histories.get(government.leader, _History()).log_weight
         if log_weight >= absence_bytes(router.settings.limits):
             for id in slowness.dispensable(government, slow, ready):
-                router.failure_handler.bypass(router.members[id], BYPASS_S)
+                if self._histories[id].log_weight < log_weight / 2:  # else another one lags
+                    router.failure_handler.bypass(router.members[id], BYPASS_S)
 
     async def _hand_over(
         self, government: Government, leader: Member, successor: str, slow: list[str]

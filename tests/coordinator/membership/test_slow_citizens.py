@@ -64,10 +64,12 @@ class Scene:
 
 
 @asynccontextmanager
-async def scene_of(**settings):
+async def scene_of(more="", **settings):
     cluster = FakeCluster(**settings)
     await cluster.open()
     router = await cluster.enter()
+    for id in more:
+        await cluster.arrive(router, id)
     for member in router.members.values():
         member.introduction = await member.citizen.introduce.remote()
         member.node = member.id
@@ -250,6 +252,33 @@ def test_no_citizen_is_given_up_if_all_disks_are_as_slow(play):
         assert scene.router.government.majority == ("a", "b")
 
     play(script)
+
+
+def test_a_slow_citizen_that_keeps_up_is_not_left_behind(play):
+    async def script(scene):
+        scene.paces.update({id: {"log_weight": Limits().log_bytes} for id in "abc"})
+        scene.paces["c"]["sync_s"] = 0.04
+        await asyncio.sleep(8.0)
+        assert scene.reported
+        assert not scene.router.members["c"].bypassed_until
+
+    play(script)
+
+
+def test_five_voters_and_a_constituent_go_on_with_a_slow_leader_and_then_a_hanging_one(play):
+    async def script(scene):
+        scene.paces["a"] = {"sync_s": 0.04}
+        await asyncio.sleep(9.0)
+        government = scene.router.government
+        assert len(government.majority) == 3
+        assert "a" in government.minority
+        hanging = asyncio.ensure_future(scene.hang(government.leader, 8))
+        assert await write(scene.router) < 3.5
+        await asyncio.sleep(5.0)
+        assert {"a", government.leader}.isdisjoint(scene.router.government.majority)
+        await hanging
+
+    play(script, more="def", parliament_size=5)
 
 
 def test_two_slow_voters_of_five_are_left_out_but_not_three():
