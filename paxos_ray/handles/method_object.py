@@ -11,12 +11,13 @@ class MethodObject:
     """Takes the place of the bound method `plain`. Earlier releases had only that method, so
     pickles and digests must not tell the two apart."""
 
-    __slots__ = ("__func__", "__name__", "__self__", "_plain")
+    __slots__ = ("__func__", "__name__", "__qualname__", "__self__", "__weakref__", "_plain")
 
     def __init__(self, plain: MethodType) -> None:
         self._plain = plain
         self.__func__ = plain.__func__
         self.__name__ = plain.__name__
+        self.__qualname__ = plain.__qualname__
         self.__self__ = plain.__self__
 
     def __repr__(self) -> str:

@@ -162,8 +162,14 @@ class RunStarter(NamedTuple):
             return response
         await self._post(waiter, start, response, loan)
         if sharing is not None:  # only a run that exists can keep values
-            await waiter.result(response, limit_s=None)
-            await waiter.write(sharing)
+            try:
+                await waiter.result(response, limit_s=None)
+            except Exception:
+                if response.error is None:  # only the wait has failed
+                    raise
+                response.is_read = False
+            else:
+                await waiter.write(sharing)
         return response
 
     async def _post(

@@ -3,6 +3,7 @@
 import asyncio
 import gc
 import pickle
+import weakref
 from types import MethodType
 
 import cloudpickle
@@ -40,6 +41,10 @@ class Job:
     async def add(self, text):
         self.text += text[:1]
         return self.text
+
+    @workflow
+    async def store(self):
+        return await step.options(by_reference=True)(bytes, MESSAGE_BYTES)
 
     @workflow
     async def parent(self, way):
@@ -104,6 +109,15 @@ def test_each_start_fails_by_itself(jobs):
     assert list(map(type, outcomes)) == expected
 
 
+def test_a_large_start_with_a_stored_value_fails_by_itself(jobs):
+    add = jobs[0].add.options(run_id="id")
+    add.start("a")
+    large = [jobs[0].store(), bytes(MESSAGE_BYTES)]
+    assert isinstance(add.start.remote(large).error, paxos_ray.IdempotencyConflict)
+    with pytest.raises(paxos_ray.IdempotencyConflict):
+        add.start(large)
+
+
 def test_only_unread_errors_are_logged_and_not_each_of_them(jobs, caplog, monkeypatch):
     monkeypatch.setattr(starting, "_next_warnings", {})
     monkeypatch.setattr(starting, "_WARNING_INTERVAL_S", 3_600)
@@ -137,6 +151,9 @@ def test_start_counts_as_the_bound_method_of_earlier_releases(jobs):
     add = jobs[0].add
     released = MethodType(ActorMethod.start, add)
     assert {add.start} == {released}
+    assert add.start.__qualname__ == released.__qualname__
+    start = add.start
+    assert weakref.ref(start)() is start
     assert pickle.dumps(add.start) == pickle.dumps(released)
     assert target_of(add.start) == target_of(released)
     assert digest_of(add.start, VERSION) == digest_of(released, VERSION)
