@@ -8,6 +8,7 @@ import shutil
 from collections import Counter
 from collections.abc import Iterable, Iterator, Sequence
 from pathlib import Path
+from sys import maxsize
 from time import thread_time
 from typing import Any, cast
 
@@ -54,9 +55,9 @@ def copy_state_file(source: Path, target: Path) -> None:
 class _CountingFile(SqliteStateFile):
     look_ups = 0
 
-    def get(self, keys: Sequence[bytes]) -> dict[bytes, bytes]:
+    def get(self, keys: Sequence[bytes], limit_bytes: int = maxsize) -> dict[bytes, bytes]:
         self.look_ups += len(keys)
-        return super().get(keys)
+        return super().get(keys, limit_bytes)
 
 
 class Replay:

@@ -36,9 +36,9 @@ def patch_workers() -> None:
             file.write(bytes(reads))
         time.sleep(reads * DELAY_S)
 
-    def slow_get(self, keys):
+    def slow_get(self, keys, *args):
         delay(len(keys))
-        return get(self, keys)
+        return get(self, keys, *args)
 
     def slow_scan(self, *args):
         delay(1)
