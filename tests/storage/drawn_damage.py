@@ -71,19 +71,22 @@ def copy_pages(file):
 
 
 class Crashed:
-    """The files of a citizen with three checkpoints, later calls, and changes in both journals."""
+    """The files of a citizen with three checkpoints and later calls. Unless the last checkpoint
+    `is_moved` into the state file, only the journal has its rows."""
 
-    def __init__(self, folder):
+    def __init__(self, folder, is_moved):
         voter = OnlyVoter(folder, [])
         voter.convert()
         file = voter.state.state_file.file
+        if not is_moved:
+            file.truncate_wal = lambda: None
         for _ in range(2):
             self.earlier = file.path.read_bytes()
             voter.add_keys(3)
             voter.endpoints.save()
         self.rows = rows_in(file)
-        with file.transaction() as transaction:
-            transaction.put(list(self.rows.items())[:5])
+        content = file.path.read_bytes()
+        assert all(key in content for key in self.rows) == is_moved
         voter.add_keys(2)
         assert voter.has_answered_all()
         voter.persistence.disk.flush()
@@ -158,7 +161,7 @@ def main(first, end, *options):
     counts = Counter()
     wrong = []
     with TemporaryDirectory() as work:
-        crashed = Crashed(Path(work, "files"))
+        crashed = Crashed(Path(work, "files"), is_moved=loses_writes)
         gc.freeze()
         intact = shutil.copytree(crashed.folder, Path(work, "intact"))
         assert crashed.judge_in_a_fork(intact) == Verdict.HARMLESS
