@@ -10,7 +10,8 @@ rules make each call and message change its actor exactly once:
   end of a session may lose some while later ones arrive. A host that does not know the outcome of a
   commit forgets the slot, and claims it again.
 - *Checked states.* The first commit after an actor was read has a checksum of that state. A replica
-  with another state refuses it, so a damaged one cannot make a host overwrite the others.
+  with another state refuses it, so a damaged one cannot make a host overwrite the others. Reads of
+  items, replies and journals are checked likewise.
 - *Output commit.* Nothing leaves before its commit: no reply, and no message.
 - *Atomic acknowledgement.* A message is removed by the commit of the turn that has handled it.
 - *Numbered calls.* A caller numbers its calls to a slot, and the host admits only the next one. One
@@ -31,6 +32,7 @@ from __future__ import annotations
 from collections.abc import Callable, Sequence
 from functools import partial
 from itertools import islice
+from sys import maxsize
 from typing import Final
 
 from paxos_ray.durable.data.deployment_fields import HostSettings
@@ -274,14 +276,17 @@ class Host:
         self._admit(stream)
 
     def _load_replies(self, stream: Stream, after: int) -> None:
-        then = partial(self._on_replies, stream)
+        then = partial(self._on_replies, stream, after)
         self._store.load_replies(stream.slot, stream.caller.id, after, then)
 
-    def _on_replies(self, stream: Stream, page: RepliesPage | None) -> None:
+    def _on_replies(self, stream: Stream, after: int, page: RepliesPage | None) -> None:
         if page is None:
             # Its replies are gone, so nothing shows which calls have run: rule "low-water mark".
             self._on_news([stream.caller.id], self.full)
             return
+        last = maxsize - 1 if page.is_last else max(page.commits[-1].numbers)
+        read = "replies", stream.caller.id, after, last
+        self._store.note_read(stream.slot, self.turns.runs.level, read, len(page.commits))
         stream.loaded = page.is_last
         _raise_mark(stream, page.mark)
         stream.stored_mark = page.mark
@@ -294,7 +299,7 @@ class Host:
         if stream.loaded:
             self._admit(stream)
         else:
-            self._load_replies(stream, max(page.commits[-1].numbers))
+            self._load_replies(stream, last)
 
     def _admit(self, stream: Stream) -> None:
         """Give the next calls of a stream to their actors."""

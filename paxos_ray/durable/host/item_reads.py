@@ -31,11 +31,17 @@ Answer = Callable[[ItemsPage | None], None]
 
 
 class ItemReads:
-    """`repeat` is told of a query that was overtaken, and `doubt` of a slot with another epoch."""
+    """`repeat` is told of a query that was overtaken, and `doubt` of a slot with another epoch.
+    `level` returns the feature level."""
 
     def __init__(
-        self, store: StoreClient, repeat: Callable[[Turn], None], doubt: Callable[[Slot], None]
+        self,
+        store: StoreClient,
+        repeat: Callable[[Turn], None],
+        doubt: Callable[[Slot], None],
+        level: Callable[[], int],
     ) -> None:
+        self._level = level
         self._store = store
         self._repeat = repeat
         self._doubt = doubt
@@ -98,6 +104,10 @@ class ItemReads:
             self._repeat(turn)
             then(None)
         else:
+            actor = turn.actor
+            if not actor.is_copy:
+                read = "items", actor.key, request.collection, page.start, page.end
+                self._store.note_read(actor.slot, self._level(), read, len(page.keys), page.size)
             then(page)
 
     def _is_overtaken(self, turn: Turn, collection: int, page: ItemsPage) -> bool:

@@ -2,7 +2,11 @@
 
 import pytest
 
-from paxos_ray import testing
+from paxos_ray import DurableDict, context, testing, workflow
+from paxos_ray.machines.actors.runs.journals import Journals
+from paxos_ray.machines.actors.store import ActorStore
+from paxos_ray.machines.actors.turns.callers import ActorCallers
+from paxos_ray.machines.actors.turns.items import ActorItems
 from paxos_ray.machines.actors.turns.states import ActorStates
 
 
@@ -33,3 +37,71 @@ def test_a_call_on_a_misread_state_runs_again(monkeypatch, is_hidden):
             island.kill_hosts()
         assert account.deposit(5) == 1_005
     assert len(answers) == 4
+
+
+class Bank:
+    def __init__(self):
+        self.balances = DurableDict()
+
+    def deposit(self, name, amount):
+        self.balances[name] = self.balances.get(name, 0) + amount
+        return self.balances[name]
+
+    @workflow
+    async def collect(self):
+        return [await context().receive("amount") for _ in range(3)]
+
+
+def misread_once(monkeypatch, owner, name, spoil):
+    """Spoil the next result of a method. Returns a list that gets the right one."""
+    method = getattr(owner, name)
+    results = []
+
+    def misread(*arguments, **options):
+        monkeypatch.setattr(owner, name, method)
+        results.append(method(*arguments, **options))
+        return spoil(results[0])
+
+    monkeypatch.setattr(owner, name, misread)
+    return results
+
+
+def test_a_hidden_item_is_not_overwritten(monkeypatch):
+    with testing.island() as island:
+        bank = island.actors("banks", Bank, hosts=1)["first"]
+        bank.deposit("ann", 1_000)
+        island.kill_hosts()
+        hidden = misread_once(
+            monkeypatch, ActorItems, "page", lambda page: page._replace(keys=[], items=[])
+        )
+        assert bank.deposit("ann", 5) == 1_005
+    assert hidden[0].keys
+
+
+def test_a_run_does_not_go_on_without_a_hidden_entry(monkeypatch):
+    def hide(page):
+        return page._replace(rows=page.rows[:1] + page.rows[2:])
+
+    with testing.island() as island:
+        run = island.actors("banks", Bank, hosts=1)["first"].collect.start()
+        for amount in (1, 2):
+            run.signal("amount", amount)
+            island.advance(1)
+        island.kill_hosts()
+        hidden = misread_once(monkeypatch, Journals, "page", hide)
+        run.signal("amount", 3)
+        assert run.result(10) == [1, 2, 3]
+    assert len(hidden[0].rows) > 2
+
+
+def test_a_call_whose_reply_is_hidden_counts_once(monkeypatch):
+    def lose_the_outcome(result):
+        hidden.append(misread_once(monkeypatch, ActorCallers, "replies", lambda _: iter(())))
+        return [], *result[1:]
+
+    hidden = []
+    with testing.island() as island:
+        account = island.actors("accounts", Account, hosts=1)["ann"]
+        misread_once(monkeypatch, ActorStore, "_commit", lose_the_outcome)
+        assert [account.deposit(5), account.deposit(0)] == [5, 5]
+    assert hidden[0]

@@ -75,21 +75,27 @@ class SlotCommit(NamedTuple):
 
 
 class CheckedSlotCommit(NamedTuple):
-    """A `SlotCommit` with the first turns of actors that its host has `loaded`. That has the
-    `checksum_of` each state as the host has read it, by the actor's key."""
+    """A `SlotCommit` with what its host has `loaded` since the last one.
+
+    That has:
+
+    - under an actor's key, the `checksum_of` its state;
+    - under `("items", key, collection, start, end)`, the number of items in that range;
+    - under `("replies", caller, after, last)`, the number of commits with such replies;
+    - under `("entries", key, id, start, most)`, the `checksum_of` that part of a run's journal."""
 
     slot: int
     epoch: int
     number: int
-    loaded: dict[str, int]
+    loaded: dict[str | Fields, int]
 
 
 ABSENT: Final = -1
 """In place of the checksum of an actor that does not exist."""
 
 
-def checksum_of(state: bytes, timers: bytes) -> int:
-    """That of a `StoredState`. It is part of `Feature.CHECKED_STATES`."""
+def checksum_of(state: bytes, timers: bytes = b"") -> int:
+    """That of a `StoredState`, or of joined entries. It is part of `Feature.CHECKED_STATES`."""
     return crc32(timers, crc32(state)) if state else ABSENT
 
 
@@ -224,8 +230,8 @@ def _is_message(row: SentRow) -> bool:
 def _are_slot_commits(rows: Any) -> bool:
     if _SLOT_ROWS.fits(rows):
         return True
-    return _CHECKED_SLOT_ROWS.fits(rows) and {str}.issuperset(
-        [type(key) for row in named(CheckedSlotCommit, rows) for key in row.loaded]
+    return _CHECKED_SLOT_ROWS.fits(rows) and {(str, int), (tuple, int)}.issuperset(
+        [(type(read), type(seen)) for *_, loaded in rows for read, seen in loaded.items()]
     )
 
 

@@ -71,6 +71,10 @@ class ActorCallers:
         rows = self._replies.items((caller, slot, after + 1), (caller, slot, maxsize))
         return (replies for _, replies in rows)
 
+    def count(self, caller: str, slot: int, after: int, last: int) -> int:
+        """The number of commits whose last reply has a number above `after`, up to `last`."""
+        return len([*self._replies.items((caller, slot, after + 1), (caller, slot, last + 1))])
+
     def snapshot(self) -> dict[str, Any]:
         """Its part of the head."""
         return {"callers": self._sessions.copy()}

@@ -21,13 +21,10 @@ class ActorStates:
         """That of an actor, if it has one."""
         return self._states.get(key)
 
-    def has_all(self, checksums: dict[str, int]) -> bool:
-        """Whether the actors with these keys have states with these checksums."""
-        for key, checksum in checksums.items():
-            stored = self._states.get(key)
-            if checksum != (ABSENT if stored is None else checksum_of(stored.state, stored.timers)):
-                return False
-        return True
+    def checksum(self, key: str) -> int:
+        """The `checksum_of` an actor's state."""
+        stored = self._states.get(key)
+        return ABSENT if stored is None else checksum_of(stored.state, stored.timers)
 
     def keys(self, start: str, end: str | None, most: int) -> list[str]:
         """The first `most` keys from `start` on and below `end`."""
