@@ -217,6 +217,7 @@ class Persistence:
             "checkpoint": disk.checkpoint,
             "storage_writes": disk.writes,
             "state_file_bytes": file_bytes,
+            "lacks_page_sums": self._state_file.lacks_page_sums or not disk.file.has_page_sums,
             "scanned_at": self._state_file.scanned_at,
             "conversion": min((file_bytes or 0) / moving_bytes, 0.99) if moving_bytes else None,
         }

@@ -61,6 +61,7 @@ class CitizenStatus:
     - `conversion`: while it moves its tables from memory to that file, the share that is done.
     - `scanned_at`: when it last ended a scan of that file for damage, in seconds since 1970.
     - `sync_s`: the mean time of its latest writes to its log, each with its sync.
+    - `lacks_page_sums`: it uses a file of 0.13 or earlier, to which it could not add checksums.
     """
 
     id: str
@@ -107,6 +108,7 @@ class CitizenStatus:
     conversion: float | None = None
     scanned_at: float | None = None
     sync_s: float | None = None
+    lacks_page_sums: bool = False
 
 
 @dataclass(frozen=True, slots=True)

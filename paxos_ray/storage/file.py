@@ -252,6 +252,11 @@ class CitizenFile:
             self._replace_row("checkpoint", checkpoint)
         self._db.execute("COMMIT")
 
+    @property
+    def has_page_sums(self) -> bool:
+        """Whether its pages have checksums."""
+        return self._format >= WITH_PAGE_SUMS
+
     def add_page_sums(self) -> None:
         """Convert a file whose pages have no checksums, if `page_sums.add_sums` can."""
         if self._format >= WITH_PAGE_SUMS:

@@ -206,6 +206,7 @@ class CitizenReport(NamedTuple):
     conversion: float | None = None
     scanned_at: float | None = None
     sync_s: float | None = None
+    lacks_page_sums: bool = False
 
 
 class SlowCitizen(NamedTuple):

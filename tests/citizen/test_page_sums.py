@@ -27,6 +27,7 @@ def earlier(voter, tmp_path):
 def check_goes_on(earlier, folder, has_sums):
     later = earlier.restart_from(folder)
     assert later.digest() == earlier.digest()
+    assert later.endpoints.portray(False).lacks_page_sums != has_sums
     later.open_session()
     later.add_keys(1)
     later.endpoints.save()

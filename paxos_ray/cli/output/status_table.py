@@ -269,6 +269,8 @@ def usage_of(status: IslandStatus, node_id: str) -> Iterator[str]:
     if oldest := min(scans, default=0):
         ended = time.strftime("%Y-%m-%d %H:%M", time.localtime(oldest))
         yield f"the last scan for damage ended at {ended}"
+    if any(each.lacks_page_sums for each in citizens):
+        yield "some files lack checksums: run `paxos-ray renew`"
 
 
 def _placement(status: IslandStatus) -> str:
