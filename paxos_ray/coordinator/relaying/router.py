@@ -21,7 +21,11 @@ from typing import Any
 from paxos_ray.coordinator.relaying.citizen_calls import CitizenCalls
 from paxos_ray.coordinator.relaying.discovery import Discovery, SoleRelayDetector
 from paxos_ray.coordinator.relaying.event_log import EventLog
-from paxos_ray.coordinator.relaying.failure_detector import LONG_WORK_GRACE_S, FailureDetector
+from paxos_ray.coordinator.relaying.failure_detector import (
+    LONG_WORK_GRACE_S,
+    FailureDetector,
+    send_probe,
+)
 from paxos_ray.coordinator.relaying.failure_handler import FailureHandler
 from paxos_ray.coordinator.relaying.leader_queue import FULL_RETRY_DELAY_S, LeaderQueue, ResultSink
 from paxos_ray.coordinator.relaying.lines import keep_line
@@ -420,11 +424,14 @@ class Router:
         ready = id in government.constituents and id in government.acclimated
         return not ready or bool(self._recipients.get(id))
 
-    def _on_found(self, member: Member) -> None:
+    def _on_found(self, member: Member, *, is_starting: bool = False) -> None:
         """Add a citizen whose actor was found; before, only its id was known."""
         if self.members.setdefault(member.id, member) is member:
             member.listed = self.has(member)
-            self.narrator.on_answer(member.id)
+            if is_starting:
+                spawn(self._report_first_answer(member))
+            else:
+                self.narrator.on_answer(member.id)
             self.schedule(member, 0.001)
             self.changed.notify()
             self._dispatch()
@@ -432,7 +439,15 @@ class Router:
     def on_restarted(self, member: Member) -> None:
         """Replace the member of a citizen that was restarted from its file, in a new actor."""
         self.members.pop(member.id, None)
-        self._on_found(member)
+        self._on_found(member, is_starting=True)
+
+    async def _report_first_answer(self, member: Member) -> None:
+        """Record the return of a citizen once it answers, since its start can be slow, or fail."""
+        while not (member.dead or member.stopped or self.scheduler.closed):
+            if not isinstance(await send_probe(member), Exception):
+                self.narrator.on_answer(member.id)
+                return
+            await asyncio.sleep(HEARTBEAT_INTERVAL_S)
 
     def _on_missing(self, id: str) -> None:
         """Handle a citizen of which Ray has no actor. If it leads, another one should: it is dead,

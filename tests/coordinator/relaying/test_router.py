@@ -342,3 +342,23 @@ def test_the_limit_of_a_call_grows_with_its_bytes_and_after_a_timeout() -> None:
         router.close()
 
     asyncio.run(run())
+
+
+def test_a_restarted_citizen_is_reported_as_back_only_when_it_answers(
+    monkeypatch: pytest.MonkeyPatch,
+) -> None:
+    async def run() -> None:
+        router, handle = Router("island", Settings()), Silent()
+        back: list[str] = []
+        monkeypatch.setattr(router.narrator, "on_answer", back.append)
+        monkeypatch.setattr(router, "schedule", lambda *_: None)
+
+        router.on_restarted(Member("b", handle))
+        assert not back
+        await until_async(lambda: handle.calls)
+        assert not back
+        handle.goes_on.set()
+        await until_async(lambda: back == ["b"])
+        router.close()
+
+    asyncio.run(run())
