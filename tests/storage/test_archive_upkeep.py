@@ -6,18 +6,28 @@ import os
 from datetime import UTC, datetime, timedelta
 from pathlib import Path
 from types import SimpleNamespace
+from unittest import mock
 from zipfile import ZipFile
 
 import pytest
 
 from paxos_ray.core.log import NOTHING
 from paxos_ray.core.position import Position
-from paxos_ray.storage.archive import archiving_citizen, by_span, files, folders, logs_after, states
+from paxos_ray.storage import archive, archive_writer
+from paxos_ray.storage.archive import (
+    archiving_citizen,
+    by_span,
+    files,
+    folders,
+    logs_after,
+    spans,
+    states,
+)
 from paxos_ray.storage.archive_values import ArchivedValues, values_in
 from paxos_ray.storage.archive_writer import ArchiveWriter, folder_to_continue
 from paxos_ray.storage.backup import BackupFile
 from paxos_ray.storage.container import Container
-from paxos_ray.storage.locations import check_atomic_writes, names_in
+from paxos_ray.storage.locations import check_atomic_writes, names_in, read_bytes, write_bytes
 from paxos_ray.wire.errors import StorageError
 from paxos_ray.wire.large_values import Content, digest_of
 from tests.storage.archives import begun, check, entries, restored, signed, state, writer
@@ -187,3 +197,36 @@ def test_a_lost_file_does_no_harm_if_a_later_one_has_its_entries(url):
     _, lost, _ = files(*folders(url))
     Path(lost.url).unlink()
     assert restored(url)[1] == entries(1, 3)
+
+
+def test_a_span_within_a_longer_one_is_not_listed(url):
+    own = begun(url)
+    own.append(entries(1, 5), "1")
+    for number in (0, 2, 5):
+        state(own, Position(1, number), f"at{number}", anew=True)
+    assert [(span.first.entry, span.last.entry) for span in spans(url)] == [(0, 5)]
+
+
+def test_an_archive_takes_no_needless_reads_and_writes(url):
+    own = begun(url)
+    own.append(entries(1, 1), "1", close=True)
+    own.append(entries(2, 2), "1")
+    with mock.patch.object(archive_writer, "write_bytes", wraps=write_bytes) as write:
+        own.append(entries(3, 300), "1")
+        own.append([], "1", close=True)
+    with mock.patch.object(archive, "read_bytes", wraps=read_bytes) as read:
+        assert spans(url)[0].last == (1, 300)
+    write.assert_called_once()
+    read.assert_called_once_with([write.call_args.args[0]])
+
+
+def test_the_log_has_a_time_for_each_second_and_for_its_last_entry(url, monkeypatch):
+    own = begun(url)
+    began = datetime.now(UTC)
+    times = [began + timedelta(seconds=each) for each in (0, 0.5, 0.9, 1, 1.5, 5)]
+    monkeypatch.setattr(
+        archive_writer, "datetime", SimpleNamespace(now=mock.Mock(side_effect=times))
+    )
+    for entry in entries(1, 6):
+        own.append([entry], "1")
+    assert [len(restored(url, at)[1]) for at in times] == [1, 1, 3, 3, 5, 6]

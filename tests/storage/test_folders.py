@@ -30,9 +30,9 @@ from paxos_ray.storage.inventory import (
     plan_restart,
 )
 from paxos_ray.storage.large_values import ValueFiles, is_intact
-from paxos_ray.storage.listing import fault
+from paxos_ray.storage.listing import browse, fault
 from paxos_ray.storage.locations import source_of, write_bytes, writing
-from paxos_ray.storage.paths import is_same
+from paxos_ray.storage.paths import is_same, local_path
 from paxos_ray.wire.errors import StorageError
 from paxos_ray.wire.events import event_now
 from paxos_ray.wire.large_values import Content, digest_of
@@ -207,3 +207,19 @@ def test_many_files_at_a_server_are_deleted_with_two_requests(monkeypatch):
     server.reset_mock()
     locations.delete([f"memory://{name}" for name in "ab*"])
     assert server.mock_calls == [mock.call.rm_file(name) for name in "ab*"]
+
+
+def test_a_folder_that_cannot_be_listed_is_named(tmp_path):
+    def refuse(_):
+        raise OSError(errno.EIO, "the disk fails")
+
+    with mock.patch.object(listing, "citizen_paths", refuse):
+        store(tmp_path, "shop", "a")
+        with pytest.raises(StorageError, match=r"cannot be read: the disk fails$"):
+            browse(str(tmp_path), None, running=["shop"])
+
+
+def test_a_folder_whose_name_begins_with_a_tilde_is_no_home(tmp_path, monkeypatch):
+    monkeypatch.chdir(tmp_path)
+    (tmp_path / "~no user").mkdir()
+    assert local_path("~no user/shop") == tmp_path / "~no user" / "shop"

@@ -4,6 +4,8 @@ from __future__ import annotations
 
 import copy
 import errno
+import os
+import shutil
 from contextlib import closing
 from pathlib import Path
 
@@ -14,18 +16,20 @@ from paxos_ray.core.messages import Register
 from paxos_ray.core.position import NO_BALLOT, Ballot, Position
 from paxos_ray.machines.stored.key_bytes import key_to_bytes
 from paxos_ray.machines.stored.tables import StoredTables
-from paxos_ray.storage import wal
+from paxos_ray.storage import database, page_sums, wal
 from paxos_ray.storage.applied import AppliedRecord, record_path
 from paxos_ray.storage.contents import FileContents
 from paxos_ray.storage.event_file import EventFile
 from paxos_ray.storage.file import LABEL, CitizenFile, decode_options, size_on_disk
-from paxos_ray.storage.inventory import describe_file
+from paxos_ray.storage.inventory import citizen_paths, describe_file
 from paxos_ray.storage.journal import DiskChange
+from paxos_ray.storage.kept_log import KeptLog
 from paxos_ray.storage.large_values import folder_of
 from paxos_ray.storage.listing import fault
 from paxos_ray.storage.pairing import (
     check_if_suspect,
     check_pair,
+    check_rows,
     finish_checkpoint,
     forget_damage,
     new_label,
@@ -303,3 +307,67 @@ def test_a_check_wants_the_checkpoint_within_the_log(file, at):
     file.close()
     problem = "the log does not continue the checkpoint at 3/10" if at > TOP else None
     assert fault(str(file.path)) == problem
+
+
+@pytest.mark.parametrize(
+    ("damage", "read"),
+    [
+        ("DELETE FROM entry WHERE place = 3", lambda file: list(file.entries_before(7, NOTHING))),
+        ("UPDATE piece SET sum = sum + 1", CitizenFile.labels),
+        ("UPDATE piece SET sum = sum - 1", CitizenFile.labels),
+        ("UPDATE piece SET sum = sum + 1", lambda file: list(file.pieces())),
+        ("UPDATE piece SET sum = sum - 1", lambda file: list(file.pieces())),
+    ],
+)
+def test_each_reader_notices_damaged_rows(file, damage, read):
+    file.adopt(*checkpoint(file, TOP, b"label"), NOTHING)
+    file._db.execute(damage)
+    with pytest.raises(StorageError, match="is damaged"):
+        read(file)
+
+
+@pytest.mark.parametrize("damage", ["UPDATE numbers SET last = 1", "UPDATE row SET sum = 0"])
+def test_a_check_names_the_state_file_if_that_is_damaged(file, damage):
+    file.adopt(*checkpoint(file, TOP, b"label"), NOTHING)
+    write_rows(file, b"label")
+    with closing(database.connect(state_path(file.path))) as db:
+        db.execute(damage)
+    with pytest.raises(StorageError, match=r"-state cannot be used: (the numbers|a row) of"):
+        check_rows(file)
+
+
+def test_an_earlier_file_gets_the_checksums_of_its_pages_once(tmp_path, monkeypatch):
+    def copy_pages(*databases):
+        copies.append(real(*databases))
+
+    copies = []
+    real = page_sums._copy_pages
+    monkeypatch.setattr(page_sums, "_copy_pages", copy_pages)
+    shutil.copytree(Path(__file__).parents[1] / "released/state-file-1/stored", tmp_path / "shop")
+    (path,) = citizen_paths(tmp_path / "shop")
+    for _ in range(2):
+        with closing(CitizenFile(path)) as own, closing(SqliteStateFile(state_path(path))) as rows:
+            for _ in range(2):
+                own.add_page_sums()
+                rows.add_page_sums(bool)
+                rows.renew_id()
+                assert len(copies) == 4, "each file goes into memory and back"
+    assert fault(str(path)) is None
+
+
+@pytest.mark.parametrize("is_restart", [False, True])
+def test_a_kept_log_that_is_cleared_has_no_entries_left(tmp_path, is_restart):
+    kept = KeptLog(tmp_path / "a.citizen", absence_bytes=100_000)
+    kept.set_limit(1_000_010)
+    first, second, third = entries(1, 3)
+    for entry, write in ((first, kept.flush), (second, kept.write), (third, bool)):
+        kept.add([entry])
+        write()
+    assert kept.path.stat().st_mode & 0o777 == 0o600
+    if is_restart:
+        kept.set_limit(1_000_000)
+        kept.resume([third])
+    else:
+        kept.clear()
+    assert not any(kept.after(entry.previous) for entry in (first, second, third))
+    assert not (os.listdir(tmp_path) or open_files(tmp_path))

@@ -2,20 +2,24 @@
 
 from __future__ import annotations
 
+import contextlib
+import os
 import shutil
 from contextlib import closing
 from io import BytesIO
 from pathlib import Path
 from types import SimpleNamespace
 
+import apsw
 import pytest
 
 from paxos_ray.machines.stored import file_rows
 from paxos_ray.machines.stored.key_bytes import key_to_bytes
 from paxos_ray.machines.stored.tables import StoredTables
-from paxos_ray.storage import copy_totals, state_copy, state_file
+from paxos_ray.storage import copy_totals, database, state_copy, state_file
 from paxos_ray.storage.copy_totals import PassingParts, RowSums, WrongTotals
 from paxos_ray.storage.file import CitizenFile
+from paxos_ray.storage.page_copy import is_fit_for_pages
 from paxos_ray.storage.scan import DamageScan
 from paxos_ray.storage.state_copy import (
     END_OF_PARTS,
@@ -26,7 +30,14 @@ from paxos_ray.storage.state_copy import (
     parts_in,
     read_part,
 )
-from paxos_ray.storage.state_file import Damaged, SqliteStateFile, is_damage, is_lack_of_space
+from paxos_ray.storage.state_file import (
+    Damaged,
+    SqliteStateFile,
+    is_damage,
+    is_lack_of_space,
+    may_be_damage,
+    new_id,
+)
 from paxos_ray.wire.errors import StorageError
 from tests.support.files import open_files
 
@@ -204,3 +215,93 @@ def test_a_file_that_is_refused_or_closed_is_not_left_open(file, tables, tmp_pat
         errors.append(caught)
     file.close()
     assert not open_files(tmp_path)
+
+
+def test_a_purge_gets_past_newer_rows_and_nothing_reads_the_older_ones(file, tables):
+    newer = [(place(1, key), b"") for key in range(5)]
+    with file.transaction() as transaction:
+        transaction.clear(b"", b"\xff")
+        transaction.put(newer)
+    assert file.checked_rows_after(0) == ([], 7)
+    assert list(file.verified_rows(bool)) == newer and not is_fit_for_pages(file)
+    assert [file.purge() for _ in range(4)] == [True, True, True, False]
+    assert is_fit_for_pages(file)
+
+
+@pytest.mark.parametrize(("head", "kept"), [([], 4), ([b"head"], 0)])
+def test_only_a_file_without_a_head_commits_in_parts(file, monkeypatch, head, kept):
+    monkeypatch.setattr(state_file, "FIRST_COMMIT_BYTES", 6)
+    with file.transaction() as transaction:
+        transaction.set_head(head)
+    with contextlib.suppress(KeyboardInterrupt), file.transaction() as transaction:
+        for key in range(5):
+            transaction.put([(b"%03d" % key, b"abc")])
+        raise KeyboardInterrupt
+    assert len(file.scan(b"", b"\xff", False, 9).rows) == kept
+
+
+def test_a_journal_has_one_transaction_and_is_put_back_if_it_is_deleted(file, tables):
+    journal = Path(f"{file.path}-wal")
+    file.renew_id()
+    size = file.wal_bytes
+    journal.unlink()
+    with file.transaction() as transaction:
+        transaction.numbers = transaction.numbers._replace(id=new_id())
+        journal.unlink()
+    assert file.wal_bytes == size
+    journal.unlink()
+    file.truncate_wal()
+    assert journal.read_bytes() == b""
+    file.close()
+    assert os.listdir(file.path.parent) == ["state"] and file.wal_bytes == 0
+
+
+def test_each_use_notices_an_earlier_copy_in_place_of_the_file(file, tables):
+    file.truncate_wal()
+    earlier = file.path.read_bytes()
+    file.renew_id()
+    file.truncate_wal()
+    file.renew_id()
+    file.path.write_bytes(earlier)
+    for use in (file.numbers, lambda: file.get([b"key"]), file.truncate_wal, file.renew_id):
+        with pytest.raises(Damaged, match="replaced"):
+            use()
+
+
+def test_an_index_is_sorted_beside_its_file_and_can_be_interrupted(file, tables, monkeypatch):
+    def folders():
+        with closing(database.connect()) as db:
+            return db.execute("PRAGMA temp_store_directory").fetchall()
+
+    def stop():
+        raise LookupError(*folders())
+
+    monkeypatch.setattr(state_file, "INSTRUCTIONS_PER_STEP", 50)
+    with file.transaction() as transaction:
+        transaction.drop_index()
+    with pytest.raises(StorageError) as caught, file.transaction() as transaction:
+        transaction.build_index(file.path.parent, stop)
+    assert (caught.value.__cause__.args, folders()) == (((str(file.path.parent),),), [])
+
+
+def test_a_scan_saves_its_record_every_ten_seconds(file, tables, monkeypatch):
+    now_s = 5
+    monkeypatch.setattr("paxos_ray.storage.scan.time", SimpleNamespace(monotonic=lambda: now_s))
+    record = Path(f"{file.path}-scan")
+    scan = DamageScan(file, tables)
+    scan.save()
+    for now_s in (14.9, 14.9, 15, 24.9, 26):
+        scan.step()
+        assert record.exists() == (now_s in (15, 26))
+        record.unlink(missing_ok=True)
+    file.path.unlink()
+    scan.save()
+    assert not record.exists()
+
+
+@pytest.mark.parametrize("cause", [apsw.CorruptError, apsw.NotADBError, apsw.FullError, OSError])
+def test_errors_of_sqlite_are_told_apart(file, cause):
+    with pytest.raises(StorageError, match="why") as caught, file.connection():
+        raise cause("why")
+    assert is_lack_of_space(caught.value) == (cause is apsw.FullError)
+    assert may_be_damage(caught.value) == (cause in (apsw.CorruptError, apsw.NotADBError))

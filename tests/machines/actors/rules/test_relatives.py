@@ -360,3 +360,14 @@ def test_a_large_value_stays_while_any_run_has_or_shares_it(group):
     assert values() == set("123")
     third.change("delete_run")
     assert values() == set("23")
+
+
+def test_a_run_shares_the_value_of_another_but_not_its_own(group):
+    value_of(*group.shop.send(("large values", "map.put", ("key", 1))))
+    runs = group.begin("a"), group.begin("b")
+    for run in runs:
+        run.change("keep_value", "0" * 40, "reference", "", ())
+    for owners, count in ((runs, 0), (runs[::-1], 4)):
+        for run, owner in zip(runs, owners, strict=True):
+            run.change("share_values", [key_of_value(owner.holder, "0" * 40)], "")
+        assert group.shop.replica.query("large values", "map.count", ("/shared",)) == count
