@@ -39,6 +39,7 @@ LEAVE_AFTER_S = 30.0
 """The coordinator leaves a node with a slow disk after this time, to be beside the leader again."""
 
 _MOSTLY_LOCKED = 0.5  # then even the fastest call may have waited for a method
+_OFTEN_STARVED = 0.2  # or for the processor
 
 
 class _Measurement(NamedTuple):
@@ -145,12 +146,13 @@ class SlowCitizens:
         history = self._histories[member.id]
         history.log_weight = pace.log_weight
         history.has_state = pace.has_state
-        has_round_trip = pace.locked < _MOSTLY_LOCKED and member.fastest_s < inf
+        is_free = pace.locked < _MOSTLY_LOCKED and pace.starved < _OFTEN_STARVED
+        round_trip_s = member.fastest_s if is_free and member.fastest_s < inf else None
         values = {
             Cause.PROCESSOR: pace.starved,
             Cause.SYNC: pace.sync_s,
             Cause.READ: pace.read_s,
-            Cause.NETWORK: member.fastest_s if has_round_trip else None,
+            Cause.NETWORK: 0.0 if member.node == self._nodes.here else round_trip_s,
         }
         member.fastest_s = inf
         new = {cause: _Measurement(each, now) for cause, each in values.items() if each is not None}

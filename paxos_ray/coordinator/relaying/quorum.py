@@ -64,7 +64,7 @@ def lack_of_room(government: Government | None, members: Mapping[str, Member]) -
     lost = {*full, *missing_voters(government, members)}
     if not full or 2 * len(lost) < len(government.parliament):
         return ""
-    names = ", ".join(_name(government, id, members[id]) for id in full)
+    names = ", ".join(_name(government, id, members[id]) for id in sorted(full))
     return f"writes wait until there is more room on the disks of {names}"
 
 

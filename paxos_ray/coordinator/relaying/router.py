@@ -445,6 +445,7 @@ class Router:
         """Record the return of a citizen once it answers, since its start can be slow, or fail."""
         while not (member.dead or member.stopped or self.scheduler.closed):
             if not isinstance(await send_probe(member), Exception):
+                self.failure_handler.unusable_files.pop(member.id, None)
                 self.narrator.on_answer(member.id)
                 return
             await asyncio.sleep(HEARTBEAT_INTERVAL_S)

@@ -125,13 +125,20 @@ def test_a_slow_citizen_leaves_the_majority_and_stays_out(play, id, pace, why):
     play(script)
 
 
-def test_a_distant_follower_leaves_the_majority_unless_its_methods_delay_it(play):
+def test_a_distant_follower_leaves_the_majority_unless_the_delay_has_another_cause(play):
     async def script(scene):
         scene.delay("b", 0.015)
         scene.paces["b"] = {"locked": 0.9}
         await asyncio.sleep(10.0)
         assert not scene.reported
+        scene.paces["b"] = {"starved": 0.3}
+        await asyncio.sleep(10.0)
+        assert not scene.reported
         scene.paces["b"] = {}
+        scene.router.members["b"].node = scene.nodes.here
+        await asyncio.sleep(10.0)
+        assert not scene.reported
+        scene.router.members["b"].node = "b"
         await asyncio.sleep(10.0)
         assert scene.router.government.majority == ("a", "c")
         assert [each.is_distant for each in scene.slow.report()] == [True]

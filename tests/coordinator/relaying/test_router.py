@@ -353,12 +353,14 @@ def test_a_restarted_citizen_is_reported_as_back_only_when_it_answers(
         monkeypatch.setattr(router.narrator, "on_answer", back.append)
         monkeypatch.setattr(router, "schedule", lambda *_: None)
 
+        router.failure_handler.unusable_files["b"] = "the disk is full"
         router.on_restarted(Member("b", handle))
         assert not back
         await until_async(lambda: handle.calls)
         assert not back
         handle.goes_on.set()
         await until_async(lambda: back == ["b"])
+        assert not router.failure_handler.unusable_files
         router.close()
 
     asyncio.run(run())
