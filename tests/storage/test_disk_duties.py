@@ -2,7 +2,10 @@
 
 from __future__ import annotations
 
+import queue
 import shutil
+import threading
+import time
 from contextlib import closing
 from types import SimpleNamespace
 from unittest import mock
@@ -179,3 +182,19 @@ def test_a_reply_waits_only_for_entries_that_were_not_accepted_before():
         )
         assert (journal.follow(citizen).number == journal.replies) == waits
         assert journal.follow(citizen) is None and journal.pulses == journal.commits == 0
+
+
+def test_the_pieces_that_a_crash_has_left_are_deleted_in_quick_steps(voter, monkeypatch):
+    monkeypatch.setattr(disk, "time", SimpleNamespace(monotonic=lambda: 5, sleep=time.sleep))
+    voter.disk.file.add_piece(1, 0, bytes(50_000))
+    assert 0 < voter.run_thread() < disk.FLUSH_INTERVAL_S
+    assert voter.disk.file.unused_bytes()
+
+
+def test_the_thread_of_a_disk_does_not_keep_its_process_alive(voter):
+    threads = queue.SimpleQueue()
+    with mock.patch.object(
+        Disk, "_run_background", side_effect=lambda: threads.put(threading.current_thread())
+    ):
+        Disk(voter.disk.file, pytest.fail)
+    assert threads.get().daemon

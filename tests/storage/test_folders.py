@@ -31,7 +31,7 @@ from paxos_ray.storage.inventory import (
 )
 from paxos_ray.storage.large_values import ValueFiles, is_intact
 from paxos_ray.storage.listing import browse, fault
-from paxos_ray.storage.locations import source_of, write_bytes, writing
+from paxos_ray.storage.locations import names_in, source_of, write_bytes, writing
 from paxos_ray.storage.paths import is_same, local_path
 from paxos_ray.wire.errors import StorageError
 from paxos_ray.wire.events import event_now
@@ -223,3 +223,9 @@ def test_a_folder_whose_name_begins_with_a_tilde_is_no_home(tmp_path, monkeypatc
     monkeypatch.chdir(tmp_path)
     (tmp_path / "~no user").mkdir()
     assert local_path("~no user/shop") == tmp_path / "~no user" / "shop"
+
+
+def test_a_server_may_list_a_folder_among_its_own_files(monkeypatch):
+    server = mock.Mock(**{"ls.return_value": ["bucket/shop/", "bucket/shop/b/", "bucket/shop/a"]})
+    monkeypatch.setattr(locations, "_remote", lambda _: (server, "bucket/shop"))
+    assert names_in("memory://bucket/shop") == ["a", "b"]

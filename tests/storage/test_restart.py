@@ -16,7 +16,7 @@ from paxos_ray.core.messages import Register
 from paxos_ray.core.position import NO_BALLOT, Ballot, Position
 from paxos_ray.machines.stored.key_bytes import key_to_bytes
 from paxos_ray.machines.stored.tables import StoredTables
-from paxos_ray.storage import database, page_sums, wal
+from paxos_ray.storage import database, kept_log, page_sums, wal
 from paxos_ray.storage.applied import AppliedRecord, record_path
 from paxos_ray.storage.contents import FileContents
 from paxos_ray.storage.event_file import EventFile
@@ -371,3 +371,12 @@ def test_a_kept_log_that_is_cleared_has_no_entries_left(tmp_path, is_restart):
         kept.clear()
     assert not any(kept.after(entry.previous) for entry in (first, second, third))
     assert not (os.listdir(tmp_path) or open_files(tmp_path))
+
+
+def test_each_batch_of_a_kept_log_is_filled(tmp_path, monkeypatch):
+    monkeypatch.setattr(kept_log, "BATCH_BYTES", 3 * (ENTRY_HEFT + len(b"entry 1")))
+    kept = KeptLog(tmp_path / "a.citizen", absence_bytes=0)
+    kept.set_limit(1_000_000)
+    kept.add(entries(1, 8))
+    assert [len(kept.after(Position(1, number))) for number in (0, 3, 6)] == [3, 3, 2]
+    kept.clear()

@@ -305,3 +305,15 @@ def test_errors_of_sqlite_are_told_apart(file, cause):
         raise cause("why")
     assert is_lack_of_space(caught.value) == (cause is apsw.FullError)
     assert may_be_damage(caught.value) == (cause in (apsw.CorruptError, apsw.NotADBError))
+
+
+def test_a_part_is_of_one_moment_although_a_commit_comes_while_it_is_read(file, tables):
+    def rows_after(db, number):
+        writing.close()
+        return SqliteStateFile.rows_after(file, db, number)
+
+    expected = read_part(file, CopyPosition())
+    with contextlib.ExitStack() as writing:
+        writing.enter_context(file.transaction()).delete([place(1, 0)])
+        file.rows_after = rows_after
+        assert read_part(file, CopyPosition()) == expected

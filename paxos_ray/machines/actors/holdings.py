@@ -27,9 +27,6 @@ class Holdings:
         self.released: deque[Pages[Holding, Fields]] = deque()
         """Empty unless `take_released` has work to do."""
 
-    def __len__(self) -> int:
-        return len(self._rows)
-
     def __contains__(self, holding: Holding) -> bool:
         return holding in self._rows
 

@@ -369,3 +369,9 @@ def test_a_run_that_gets_a_tenant_does_not_use_the_turn_of_its_former_lane(group
     group.change("adopt_run", parent.as_parent, *adopted.name)
     parent.to(COMPLETED)
     assert first.state == RUNNING
+
+
+def test_the_steps_of_a_tenant_have_a_bound_of_their_own(group):
+    limit(group, gpu=(0, 0, MINUTE, 1, 0, MINUTE))
+    runs = [group.begin(str(n), **of(tenant)) for n, tenant in enumerate("xxy")]
+    assert [takes(run, run.key) for run in runs] == [True, False, True]

@@ -6,11 +6,12 @@ import itertools
 import pickle
 from contextlib import nullcontext
 from io import BytesIO
+from unittest import mock
 from uuid import UUID
 
 import pytest
 
-from paxos_ray.machines import LEVEL, value_of
+from paxos_ray.machines import LEVEL, Replica, value_of
 from paxos_ray.machines.actors.runs import expiry, old_output, signal_keys, timer_runs
 from paxos_ray.machines.actors.schema import rows
 from paxos_ray.machines.actors.schema.answers import retention_in
@@ -49,6 +50,8 @@ from paxos_ray.machines.errors import (
 )
 from paxos_ray.machines.level import Feature
 from paxos_ray.machines.operations import with_key
+from paxos_ray.machines.stored.tables import StoredTables
+from paxos_ray.simulation.world.state_file import SimulatedStateFile
 from tests.machines.actors.rules.played import Run, handled_by
 
 
@@ -431,3 +434,35 @@ def test_a_search_finds_runs_on_both_sides_of_the_edges_of_its_blocks(group):
     for index, number in enumerate(numbers):
         created_ms = began_ms + 2 * index + 1
         assert found(since_ms=created_ms, until_ms=created_ms + 1) == [number]
+
+
+def test_a_retried_run_of_a_timer_makes_no_room_for_a_failed_one(group, monkeypatch):
+    monkeypatch.setattr(timer_runs, "MAX_FAILED_OF_TIMER", 1)
+    group.set_timer("sa", 7, AFTER, 10, 10, "job", "work")
+    runs = []
+    for _ in range(2):
+        group.wait(10)
+        *_, mail = group.mail("sa").values()
+        runs.append(Run(group, "sa", mail.id).begin(FAILED))
+        runs[-1].change("retry_run")
+    assert [run.state for run in runs] == [QUEUED, QUEUED]
+
+
+def test_an_object_of_another_kind_is_not_taken_for_the_large_values(group):
+    value_of(*group.shop.send(("large values", "increment", (1,))))
+    assert group.begin("a").to(COMPLETED).change("delete_run")
+
+
+def test_the_records_of_runs_that_expire_together_are_read_together(group):
+    group.commit("sa", [Run(group, "sa", str(n)).row(COMPLETED) for n in range(100)])
+    file = SimulatedStateFile()
+    tables = StoredTables(file, cache_bytes=1 << 20)
+    follower = group.shop.log.replay(Replica(stored=tables))
+    checkpoint, _ = follower.checkpoint()
+    tables.write(checkpoint, [])
+    tables.finish(checkpoint)
+    group.wait(86_400_000)
+    with mock.patch.object(file, "get", wraps=file.get) as get:
+        follower.apply(group.shop.log.entries[-1])
+    assert follower.query("jobs", "actors.summary")["runs"] == {}
+    assert get.call_count < 20

@@ -207,3 +207,8 @@ def test_an_upload_waits_ten_minutes_for_its_deployment(group, late_ms):
     with pytest.raises(AlreadyDeployed) if late_ms else nullcontext():
         group.deploy(source={"code": ["a" * 64]})
     assert group.shop.replica.due() == group.shop.session_deadline
+
+
+def test_below_its_level_a_source_is_a_field_like_any_other(new_group):
+    group = new_group(level=Feature.SOURCE - 1, source={"code": ["a" * 64]})
+    assert group.summary("settled")

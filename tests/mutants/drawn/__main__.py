@@ -1,0 +1,82 @@
+"""Draws random mutants of the store and of storage, and prints which of them the tests catch.
+
+It changes the source files while it runs, and a mutant can delete any file that it may write. So
+run it in a copy of the tree, as a user without other files: see `tests/mutants/README.md`."""
+
+from __future__ import annotations
+
+import argparse
+import gc
+import sys
+from collections import Counter
+from difflib import unified_diff
+from importlib import import_module
+from itertools import islice
+from pathlib import Path
+
+import pytest
+
+from tests.mutants.drawn import reach
+from tests.mutants.drawn.draw import draw
+from tests.mutants.drawn.trial import judge
+
+RECORD = Path("reach.jsonl")
+
+LIBRARIES = "hypothesis.strategies", "numpy", "pydantic.main", "ray", "rich.console", "typer"
+"""They are imported once, before the forks."""
+
+NO_BEHAVIOUR = "tests/mutants", "tests/durable/test_call_budgets.py"
+"""These tests notice a change of the source, or of the number of calls, even if it does no harm."""
+
+
+def record(tests: list[str]) -> int:
+    options = [
+        "-n0",
+        "-q",
+        "-m=not ray and not slow",
+        *(f"--ignore={each}" for each in NO_BEHAVIOUR),
+    ]
+    return pytest.main([*options, *tests], [reach.Recorder(RECORD)])
+
+
+def run(seed: int, count: int, budget_s: float, only: list[int] | None) -> None:
+    mutants = list(islice(draw(seed), count))
+    reaches = reach.read(RECORD)
+    for library in LIBRARIES:
+        import_module(library)
+    gc.collect()
+    gc.freeze()
+    verdicts = Counter()
+    for number in only or range(count):
+        mutant = mutants[number]
+        verdict, details = judge(mutant, reaches, budget_s)
+        verdicts[verdict] += 1
+        lines = unified_diff(mutant.path.read_text().splitlines(), mutant.source.splitlines(), n=0)
+        change = "".join(f"    {line[0]} {line[1:].strip()}\n" for line in islice(lines, 3, None))
+        sys.stdout.write(f"{number} {mutant.path}:{mutant.line} {verdict} {details}\n{change}")
+        sys.stdout.flush()
+    sys.stdout.write(", ".join(f"{n} {verdict}" for verdict, n in verdicts.most_common()) + "\n")
+
+
+def main() -> None:
+    parser = argparse.ArgumentParser("python -m tests.mutants.drawn", description=__doc__)
+    commands = parser.add_subparsers(dest="command", required=True)
+    recording = commands.add_parser("record", help=f"add quick tests without Ray to {RECORD}")
+    recording.add_argument("tests", nargs="*", help="files and folders; by default all")
+    running = commands.add_parser("run", help="try mutants with the recorded tests")
+    running.add_argument("seed", type=int)
+    running.add_argument("count", type=int)
+    running.add_argument("--budget", type=float, default=10, help="seconds of tests for each")
+    running.add_argument("--only", type=int, nargs="+", help="the numbers of the mutants to try")
+    options = parser.parse_args()
+    if Path(".git").exists():
+        parser.error("this is a checkout: run the command in a copy of the tree without .git")
+    if options.command == "record":
+        sys.exit(record(options.tests))
+    if not RECORD.exists():
+        parser.error(f"{RECORD} is missing: run the command `record` first")
+    run(options.seed, options.count, options.budget, options.only)
+
+
+if __name__ == "__main__":
+    main()

@@ -1,0 +1,88 @@
+"""Draws mutants with the operators of Cosmic Ray, and with one more that deletes a statement."""
+
+from __future__ import annotations
+
+import random
+from collections.abc import Iterator
+from pathlib import Path
+from typing import NamedTuple
+
+import parso
+from cosmic_ray.ast import ast_nodes
+from cosmic_ray.operators.provider import OperatorProvider
+from parso.python.tree import Keyword
+from parso.tree import NodeOrLeaf
+
+from tests.mutants.drawn.reach import PACKAGES
+
+
+class Mutant(NamedTuple):
+    """The whole `source` of the file at `path`, which an operator has changed at `line`."""
+
+    path: Path
+    line: int
+    operator: str
+    source: str
+
+
+class DeleteStatement:
+    """Deletes a call, a `del`, a `raise`, or an assignment to an attribute or an item."""
+
+    def mutation_positions(self, node: NodeOrLeaf) -> Iterator[object]:
+        if node.search_ancestor("funcdef") and node.parent.type == "simple_stmt":
+            target = node.children[0] if node.type == "expr_stmt" else node
+            if target.type in ("atom_expr", "del_stmt", "raise_stmt"):
+                yield node.start_pos, node.end_pos
+
+    def mutate(self, node: NodeOrLeaf, index: int) -> NodeOrLeaf:
+        return Keyword("pass", node.start_pos, node.get_first_leaf().prefix)
+
+
+def sources() -> list[Path]:
+    """The files that are mutated."""
+    return sorted(path for package in PACKAGES for path in Path(package).rglob("*.py"))
+
+
+def draw(seed: int) -> Iterator[Mutant]:
+    """Mutants at different places, all of which are equally likely.
+
+    If operators were drawn instead, the eleven replacements of each `+` would fill the sample."""
+    provider = OperatorProvider()
+    operators = [provider[name]() for name in provider if not provider[name].arguments()]
+    operators.append(DeleteStatement())
+    places = [
+        (path, number, node)
+        for path in sources()
+        for number, node in enumerate(ast_nodes(parso.parse(path.read_text())))
+    ]
+    chance = random.Random(seed)
+    chance.shuffle(places)
+    for path, number, node in places:
+        choices = [
+            (operator, index, line)
+            for operator in operators
+            for index, ((line, _), _) in enumerate(operator.mutation_positions(node))
+        ]
+        if choices and not _is_annotation(node):
+            operator, index, line = chance.choice(choices)
+            tree = parso.parse(path.read_text())
+            copy = list(ast_nodes(tree))[number]
+            siblings = copy.parent.children
+            position = next(n for n, sibling in enumerate(siblings) if sibling is copy)
+            changed = operator.mutate(copy, index)
+            siblings[position : position + 1] = [changed] if changed else []
+            source = tree.get_code()
+            try:
+                compile(source, path, "exec")
+            except SyntaxError:
+                continue
+            yield Mutant(path, line, type(operator).__name__, source)
+
+
+def _is_annotation(node: NodeOrLeaf) -> bool:
+    while node.parent:
+        before = node.get_previous_sibling()
+        if before == "->" or (before == ":" and node.parent.type in ("tfpdef", "annassign")):
+            return True
+        node = node.parent
+    return False
