@@ -53,7 +53,7 @@ pytest.register_assert_rewrite(
     "tests.handles.scripted_island",
     "tests.island.load",
     "tests.island.majority_loss",
-    "tests.machines.actors.rules.played",
+    "tests.machines.actors.methods.played",
     "tests.machines.classes.upgrades",
     "tests.machines.shop",
     "tests.released.evaluation",

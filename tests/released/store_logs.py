@@ -45,7 +45,7 @@ from paxos_ray.machines.actors.schema.step_rows import (
     STOP,
 )
 from paxos_ray.machines.errors import MachineError
-from tests.machines.actors.rules.played import CODE, Group, Run, handled_by
+from tests.machines.actors.methods.played import CODE, Group, Run, handled_by
 from tests.machines.conftest import ScriptedLog
 from tests.machines.shop import Shop
 from tests.released import store_outcomes

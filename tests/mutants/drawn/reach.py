@@ -20,7 +20,7 @@ import pytest
 
 PACKAGES = ("paxos_ray/machines/actors/", "paxos_ray/machines/stored/", "paxos_ray/storage/")
 
-DECLARATIONS = "tests/machines/actors/rules/test_declarations.py"
+DECLARATIONS = "tests/machines/actors/methods/test_declarations.py"
 """These tests check what runs at the import, which no probe shows. So each mutant gets them."""
 
 

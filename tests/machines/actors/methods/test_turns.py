@@ -12,7 +12,7 @@ from paxos_ray.machines.actors.schema.run_rows import RESUME_RUN, RUNNING, WAITI
 from paxos_ray.machines.actors.schema.step_rows import ASK, StepOrder
 from paxos_ray.machines.errors import InvalidArguments
 from paxos_ray.machines.operations import REGISTRY
-from tests.machines.actors.rules.played import Run, restored
+from tests.machines.actors.methods.played import Run, restored
 
 MIB = 1 << 20
 

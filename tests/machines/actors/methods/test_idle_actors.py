@@ -10,7 +10,7 @@ from paxos_ray.machines.actors.runs import idle_actors
 from paxos_ray.machines.actors.schema.answers import retention_in
 from paxos_ray.machines.actors.schema.rows import AFTER, AT, CRON, DEAD, HANDLED, IDLE, USED
 from paxos_ray.machines.actors.schema.run_rows import COMPLETED, FAILED, WAITING
-from tests.machines.actors.rules.played import Run
+from tests.machines.actors.methods.played import Run
 
 KEEP_MS = 1_000_000
 SLACK_MS = KEEP_MS // 20 + 1

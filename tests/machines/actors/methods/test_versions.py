@@ -24,7 +24,7 @@ from paxos_ray.machines.actors.schema.run_rows import (
 from paxos_ray.machines.errors import AlreadyDeployed, UnknownMethod, UnknownObject, WrongRunState
 from paxos_ray.machines.level import Feature
 from paxos_ray.machines.operations import REGISTRY
-from tests.machines.actors.rules.played import CODE, Run
+from tests.machines.actors.methods.played import CODE, Run
 
 PINNED = 1, True, False, ""
 

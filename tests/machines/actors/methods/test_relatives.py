@@ -34,7 +34,7 @@ from paxos_ray.machines.actors.schema.run_rows import (
 from paxos_ray.machines.actors.schema.search_rows import RunFilter
 from paxos_ray.machines.errors import InvalidArguments, WrongRunState
 from paxos_ray.machines.level import Feature
-from tests.machines.actors.rules.played import Run
+from tests.machines.actors.methods.played import Run
 
 
 def retry_child(parent, child):

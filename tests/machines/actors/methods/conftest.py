@@ -7,7 +7,7 @@ from collections.abc import Callable, Iterator
 import pytest
 
 from paxos_ray.machines import LEVEL, Replica
-from tests.machines.actors.rules.played import Group, restored
+from tests.machines.actors.methods.played import Group, restored
 from tests.machines.conftest import ScriptedLog
 from tests.machines.shop import Shop
 

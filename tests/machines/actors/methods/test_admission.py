@@ -22,7 +22,7 @@ from paxos_ray.machines.actors.schema.run_rows import (
 )
 from paxos_ray.machines.actors.schema.step_rows import ASK, ASKED, CLAIMED, SAVE, StepOrder
 from paxos_ray.machines.errors import InvalidArguments
-from tests.machines.actors.rules.played import Run, handled_by
+from tests.machines.actors.methods.played import Run, handled_by
 
 MINUTE = 60_000
 
