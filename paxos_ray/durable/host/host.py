@@ -74,7 +74,7 @@ from paxos_ray.machines.actors.schema.answers import (
     RepliesPage,
 )
 from paxos_ray.machines.actors.schema.rows import NO_CALLER, Mail, named
-from paxos_ray.machines.actors.schema.run_rows import FOR_RUNS
+from paxos_ray.machines.actors.schema.run_rows import FOR_RUNS, SIGNAL_RUN
 from paxos_ray.machines.level import Feature
 from paxos_ray.machines.standard.backlog import OVER_QUOTA
 from paxos_ray.machines.values.paged_snapshot import Fields
@@ -426,6 +426,7 @@ class Host:
 
     def _on_mail(self, slot: Slot, needed: int, page: MailPage) -> None:
         slot.fetching = False
+        self._note_mail(slot, page)
         for number, mail in page.messages.items():
             self._take_message(slot, number, mail)
         if page.last_message is not None:
@@ -436,8 +437,18 @@ class Host:
         for stream in slot.streams.values():  # their calls may have waited for these messages
             self._admit(stream)
 
+    def _note_mail(self, slot: Slot, page: MailPage) -> None:
+        messages = page.messages.values()
+        last = max(page.messages) if page.last_message is None else page.last_message
+        signals = [mail.method for mail in messages].count(SIGNAL_RUN)
+        size = sum([len(mail.payload) for mail in messages])
+        read = "mail", slot.cursor, last, signals
+        self._store.note_read(slot, self.turns.runs.level, read, len(messages) - signals, size)
+
     def _take_message(self, slot: Slot, number: int, mail: Mail) -> None:
         slot.cursor = number
+        if self.turns.runs.level >= Feature.CHECKED_STATES:
+            slot.unchecked_mail = number, mail
         turn = Turn(
             TurnKind.RUN_MESSAGE if mail.method in FOR_RUNS else TurnKind.MESSAGE,
             self.turns.cache.get(slot, mail.key, self.turns.now),

@@ -3,11 +3,15 @@
 import pytest
 
 from paxos_ray import DurableDict, context, testing, workflow
+from paxos_ray.durable.host.host import Host
 from paxos_ray.machines.actors.runs.journals import Journals
+from paxos_ray.machines.actors.schema.run_rows import UNKNOWN_RUN
 from paxos_ray.machines.actors.store import ActorStore
 from paxos_ray.machines.actors.turns.callers import ActorCallers
 from paxos_ray.machines.actors.turns.items import ActorItems
+from paxos_ray.machines.actors.turns.mail import PUBLISHED_BYTES, ActorMail
 from paxos_ray.machines.actors.turns.states import ActorStates
+from paxos_ray.machines.replica.message_router import MessageRouter
 
 
 class Account:
@@ -105,3 +109,83 @@ def test_a_call_whose_reply_is_hidden_counts_once(monkeypatch):
         misread_once(monkeypatch, ActorStore, "_commit", lose_the_outcome)
         assert [account.deposit(5), account.deposit(0)] == [5, 5]
     assert hidden[0]
+
+
+class Diary:
+    lines = ()
+
+    def add(self, line):
+        self.lines += (line.strip(),)
+        return self.lines
+
+    @workflow
+    async def add_in_run(self, line):
+        self.lines += (line,)
+
+
+@pytest.fixture
+def island():
+    with testing.island() as island:
+        yield island
+
+
+@pytest.fixture
+def diary(island):
+    diary = island.actors("diaries", Diary, hosts=1)["ann"]
+    diary.add("first")
+    return diary
+
+
+def test_a_call_whose_key_is_hidden_counts_once(monkeypatch, diary):
+    add = diary.add.options(idempotency_key="key")
+    add("once")
+    hidden = misread_once(monkeypatch, MessageRouter, "stored_result", lambda _: True)
+    assert add("once") == ("first", "once")
+    assert type(hidden[0]) is tuple
+
+
+def test_a_hidden_run_is_not_started_again(monkeypatch, diary):
+    monkeypatch.setattr(MessageRouter, "stored_result", lambda *_: True)  # keys expire before runs
+    add = diary.add_in_run.options(idempotency_key="key")
+    add("once")
+    hidden = misread_once(monkeypatch, Journals, "page", lambda _: UNKNOWN_RUN)
+    add("once")
+    assert diary.add("last") == ("first", "once", "last")
+    assert hidden[0].total
+
+
+def test_a_hidden_message_is_not_overtaken(monkeypatch, diary):
+    hidden = misread_once(monkeypatch, ActorMail, "waiting", lambda _: iter(()))
+    diary.add.send("hidden".ljust(2 * PUBLISHED_BYTES))  # so that the host reads it
+    assert diary.add("last") == ("first", "hidden", "last")
+    assert hidden
+
+
+def test_a_handled_message_does_not_come_back(monkeypatch, island, diary):
+    taken = []
+    take = Host._take_message
+    monkeypatch.setattr(Host, "_take_message", lambda *each: taken.append(each[2:]) or take(*each))
+    diary.add.send("once")
+    diary.add("then")
+    shown = misread_once(monkeypatch, ActorMail, "waiting", lambda _: iter(taken))
+    island.kill_hosts()
+    assert diary.add("last") == ("first", "once", "then", "last")
+    assert shown
+
+
+@pytest.mark.parametrize("is_number_used", [False, True])
+def test_a_message_that_only_the_leader_has_changes_nothing(monkeypatch, diary, is_number_used):
+    """A leader adds one if it misses the key of a repeated message, or the run of a start."""
+    taken = []
+    take = Host._take_message
+
+    def take_a_copy(host, slot, number, mail):
+        taken.append(mail)
+        take(host, slot, number, taken[0] if is_number_used and len(taken) == 2 else mail)
+        if not is_number_used and len(taken) == 2:
+            take(host, slot, number + 1, taken[0])
+
+    monkeypatch.setattr(Host, "_take_message", take_a_copy)
+    diary.add.send("once")
+    diary.add.send("then")
+    assert diary.add("last") == ("first", "once", "then", "last")

@@ -82,7 +82,12 @@ class CheckedSlotCommit(NamedTuple):
     - under an actor's key, the `checksum_of` its state;
     - under `("items", key, collection, start, end)`, the number of items in that range;
     - under `("replies", caller, after, last)`, the number of commits with such replies;
-    - under `("entries", key, id, start, most)`, the `checksum_of` that part of a run's journal."""
+    - under `("entries", key, id, start, most)`, the `checksum_of` that part of a run's journal;
+    - under `("start", key, id)`, 1 if the run that the commit starts has entries, and else 0;
+    - under `("result", key)`, the `checksum_of` the digest of a call whose idempotency key was new;
+    - under `("mail", after, last, signals)`, the number of such messages besides those signals;
+    - under `("message", number)`, the `checksum_of_mail` for the latest message. If one replica
+      alone has added a message, all later ones have other numbers there."""
 
     slot: int
     epoch: int
@@ -97,6 +102,13 @@ ABSENT: Final = -1
 def checksum_of(state: bytes, timers: bytes = b"") -> int:
     """That of a `StoredState`, or of joined entries. It is part of `Feature.CHECKED_STATES`."""
     return crc32(timers, crc32(state)) if state else ABSENT
+
+
+def checksum_of_mail(mail: Mail) -> int:
+    """The checksum of a message. It leaves out the payload, whose pickle may differ between
+    healthy citizens. It is part of `Feature.CHECKED_STATES`."""
+    text = f"{mail.key} {mail.method} {mail.id} {mail.size}"
+    return crc32(text.encode(errors="surrogatepass"))
 
 
 class StateRow(NamedTuple):
