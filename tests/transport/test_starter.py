@@ -14,7 +14,7 @@ from tests.machines.shop import Shop
 def test_starters_do_not_pile_up_while_no_new_host_joins() -> None:
     store = Store(Shop(ScriptedLog()))
     client = SimpleNamespace(
-        read=lambda query: SimpleNamespace(result=lambda: store.shop.replica.query(*query))
+        read=lambda query: SimpleNamespace(result=lambda _: store.shop.replica.query(*query))
     )
 
     def is_needed(id: str) -> bool:

@@ -17,7 +17,7 @@ from paxos_ray.storage.page_source import PagePart, PageRequest
 from paxos_ray.storage.state_copy import CopyPosition
 from paxos_ray.transport.peer import Peer
 
-_PREFIX: Final = b"\0pages 1\0"  # with the version of requests and parts
+_PREFIX: Final = b"\x00pages 1\x00"  # with the version of requests and parts
 _POLL_INTERVAL_S: Final = 0.02
 
 

@@ -18,6 +18,7 @@ from paxos_ray.durable.calling.waiters import Blocking, finish
 from paxos_ray.durable.status import alarms_of
 from paxos_ray.durable.workflows.reports import read_history
 from paxos_ray.island.viewer import Viewer
+from paxos_ray.machines.actors.calls import query_of
 from paxos_ray.machines.actors.schema.keys import encode_key
 from paxos_ray.machines.actors.schema.step_rows import IN_USE, MISSING
 from paxos_ray.testing.local.processes import _LocalProcess
@@ -175,8 +176,8 @@ def test_a_run_without_detached_steps_is_read_as_before(shop, jobs):
     methods = set()
 
     def ask(method, *arguments):
-        methods.add(method)
-        return Blocking(run._client).ask("jobs", method, *arguments)
+        methods.add(method.__name__)
+        return Blocking(run._client).ask(query_of("jobs", method, *arguments))
 
     history = finish(read_history(ask, encode_key("a"), run.id))
     assert history.status.waits_for == "the step train"
