@@ -10,7 +10,7 @@ import ray
 from paxos_ray.transport.ray_calls import named
 from paxos_ray.wire.settings import CITIZEN
 from tests.island.ledgers import launch_filled
-from tests.support.soon import SOON_S, await_status
+from tests.support.soon import SOON_S, await_status, is_whole, until
 
 pytestmark = [pytest.mark.slow, pytest.mark.filterwarnings("ignore::paxos_ray.SharedDisk")]
 
@@ -45,7 +45,7 @@ def test_a_slow_sync_causes_a_handover_and_a_hanging_read_an_election(name, tmp_
 
     second = island.government().leader
     delay(island, second, "get", 10 * SOON_S)
-    island.actors("ledgers")["a new key"].add(b"entry")
-    assert island.government().leader != second
+    until(lambda: ledgers.add(island) or island.government().leader != second)
     assert any("its disk hangs" in event.text for event in island.events())
     ledgers.check(island)
+    await_status(island, is_whole)

@@ -107,6 +107,12 @@ def shop(tmp_path_factory: pytest.TempPathFactory) -> Iterator[Shop]:
         yield shop
 
 
+def test_the_new_citizens_have_checksums_of_their_pages(shop: Shop) -> None:
+    for file in shop.new.ask("[citizen.storage_file for citizen in island.status().citizens]"):
+        reserved_bytes = Path(f"{file}-state").read_bytes()[20]  # in SQLite's header
+        assert reserved_bytes == 8
+
+
 def test_a_pinned_run_keeps_its_code(shop: Shop) -> None:
     start(shop.new, "fresh", "place", "dock")
     for key in ("pinned", "fresh"):
