@@ -71,6 +71,7 @@ class Starter:
         self, cls: type, options: Mapping[str, Any], arguments: tuple[Any, ...]
     ) -> bytes:
         """See `create_actor`. The handle is pickled, since loading it waits for Ray."""
+        self._grace = Deadline(0)  # a deployment has named it, perhaps only between two checks
         return await asyncio.to_thread(lambda: pickle.dumps(create_actor(cls, options, arguments)))
 
     async def _end_when_unused(self) -> None:
@@ -87,13 +88,14 @@ class Starter:
         from paxos_ray.durable.data.deployment_fields import environment_of
         from paxos_ray.machines.actors.calls import Store, query_of
 
+        is_new = not self._grace.expired  # before the read, which a deployment may overtake
         client = self._connect(self._island, self._credentials)
         try:
             kept = call_store(
                 client, query_of(self._name, Store.deployments, ["environment"]), None
             )
         except (UnknownObject, WrongKind):
-            return not self._grace.expired
+            return is_new
         except IslandReplaced:
             return False
         except IslandShutDown:  # it can be recovered while it has citizens
@@ -101,7 +103,7 @@ class Starter:
         if any(record and record.starter == self._id for record in map(environment_of, kept)):
             self._grace = Deadline(0)
             return True
-        return not self._grace.expired
+        return is_new
 
 
 @signed_methods
