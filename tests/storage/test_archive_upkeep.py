@@ -1,4 +1,4 @@
-"""Who continues an archive, and which of its files and large values are deleted."""
+"""Which writer continues an archive, and which of its files and large values are deleted."""
 
 from __future__ import annotations
 

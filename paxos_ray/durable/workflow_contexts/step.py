@@ -60,7 +60,7 @@ _first_use = threading.RLock()
 
 
 class _Checkpoint(NamedTuple):
-    """It is stored as a plain tuple. It counts the step's equal `calls`, and its `outputs`."""
+    """A step's checkpoint, stored as a plain tuple. It counts equal `calls`, and `outputs`."""
 
     payload: bytes
     generation: int

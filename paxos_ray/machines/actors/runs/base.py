@@ -47,7 +47,7 @@ from paxos_ray.machines.standard.base import natural
 
 
 class RunsBase:
-    """It changes no run. The store sets the `island`, and the name of the `group`."""
+    """Reads runs, and changes none. The store sets the `island`, and the name of the `group`."""
 
     __slots__ = (
         *("_expiry", "_hosts", "_last", "_mail", "_of_timers", "_places", "_runs", "_tables"),
@@ -135,7 +135,7 @@ class RunsBase:
         return holder_of_run(self._hosts.group_id, key, id)
 
     def parent_id(self, run: RunRecord) -> ParentId:
-        """That by which the children of a run know it."""
+        """The id by which the children of a run know it."""
         return self._hosts.group_id, run.number
 
     def is_open(self, holder: str) -> bool:

@@ -100,7 +100,7 @@ ABSENT: Final = -1
 
 
 def checksum_of(state: bytes, timers: bytes = b"") -> int:
-    """That of a `StoredState`, or of joined entries. It is part of `Feature.CHECKED_STATES`."""
+    """The checksum of a `StoredState` or of joined entries, fixed by `Feature.CHECKED_STATES`."""
     return crc32(timers, crc32(state)) if state else ABSENT
 
 

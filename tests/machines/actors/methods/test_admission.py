@@ -1,4 +1,4 @@
-"""Who waits for a limit, in which order, and what the status says about it."""
+"""Which runs and steps wait for a limit, in which order, and what the status says about it."""
 
 from __future__ import annotations
 
