@@ -3,12 +3,14 @@
 from __future__ import annotations
 
 import json
+import os
 from collections import defaultdict
 from contextlib import ExitStack
 from pathlib import Path
 from statistics import harmonic_mean
 from subprocess import Popen
 from tempfile import TemporaryDirectory
+from time import sleep
 from typing import Any
 
 from rich.console import Console
@@ -32,6 +34,11 @@ _KINDS = {
 """For each method of `Subject`, its share of the measured runs, and the rounds that they take."""
 
 _MAX_DBOS_RUNS = 500  # in a round
+
+_IDLE_SHARE = 0.7
+"""A turn begins when the processors are idle for this share of a second."""
+
+_MAX_WAIT_S = 15
 
 
 def measure(console: Console, stored: int, runs: int, cache_bytes: int) -> Report:
@@ -75,13 +82,28 @@ def _add_rates(
     rates = defaultdict(list)
     for _ in range(rounds):
         for name, process in callers.items():
+            _wait_until_idle()
             rates[name].append(_ask({name: process}, kind, count)[name])
         if hasattr(dbos, kind):
+            _wait_until_idle()
             rates["dbos"].append(getattr(dbos, kind)(min(count, _MAX_DBOS_RUNS)))
     per_s = {name: harmonic_mean(each) for name, each in rates.items()}
     report.details[f"short.{kind}_per_s"] = per_s
     if (key := f"short.{kind}") in TARGETS:
         report.figures[key] = per_s[CHECKOUT] / per_s[BASELINE]
+
+
+def _wait_until_idle() -> None:
+    """Keep the last checkpoint of one system out of the turn of the next."""
+    for _ in range(_MAX_WAIT_S):
+        before_s = _idle_s()
+        sleep(1)
+        if _idle_s() - before_s > _IDLE_SHARE * (os.cpu_count() or 1):
+            return
+
+
+def _idle_s() -> float:
+    return float(Path("/proc/uptime").read_text().split()[1])
 
 
 def _add_costs(report: Report, costs: dict[str, Any]) -> None:
