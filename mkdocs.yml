@@ -70,6 +70,9 @@ nav:
       - actors.md
       - collections.md
       - workflows.md
+      - failures.md
+      - new-code.md
+      - logs.md
       - applications.md
       - ray-steps.md
       - many-runs.md
