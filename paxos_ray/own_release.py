@@ -54,7 +54,7 @@ class _Finder:
     def find_spec(
         self, name: str, path: Sequence[str] | None = None, target: ModuleType | None = None
     ) -> ModuleSpec | None:
-        """For `sys.meta_path`."""
+        """Find a module, as a member of `sys.meta_path`."""
         package, *parts = name.split(".")
         if package != _PACKAGE:
             return None
@@ -102,7 +102,8 @@ def _install(root: str, sources: dict[str, bytes]) -> None:
 
 
 def _finder() -> _Finder | None:
-    """It is known by name, since that of a child process is of an earlier run of this module."""
+    """The finder that this module has installed. It is known by name, since that of a child process
+    is of an earlier run of this module."""
     finders: list[Any] = sys.meta_path
     return next((each for each in finders if type(each).__module__ == __name__), None)
 

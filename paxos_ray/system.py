@@ -96,7 +96,8 @@ def keep_sockets_from_forks() -> None:
     sockets = _open_sockets()
 
     def replace_sockets() -> None:
-        """Their numbers stay in use, since their owners may still close them."""
+        """Replace the sockets in a child. Their numbers stay in use, since their owners may still
+        close them."""
         with open(os.devnull, "rb+") as null:
             for file, status in sockets.items():
                 with suppress(OSError):
@@ -430,7 +431,7 @@ def processes() -> dict[int, Process]:
 
 
 def with_descendants(pids: set[int], table: dict[int, Process]) -> set[int]:
-    """These processes, and their descendants in a `table` of all `processes`."""
+    """The given processes, and their descendants in a `table` of all `processes`."""
     while children := {pid for pid in table.keys() - pids if table[pid].parent in pids}:
         pids = pids | children
     return pids
@@ -466,7 +467,7 @@ def _read_proc(pid: int, name: str) -> str:
 
 
 def _ps(pid: int, *columns: str) -> str:
-    """These columns of `ps` for a process; empty if the process has ended."""
+    """The given columns of `ps` for a process; empty if the process has ended."""
     return _output("ps", "-ww", "-p", str(pid), *(f"-o{column}=" for column in columns)).strip()
 
 

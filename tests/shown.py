@@ -3,15 +3,17 @@
 from __future__ import annotations
 
 import re
+import textwrap
 from pathlib import Path
 
 ROOT = Path(__file__).resolve().parent.parent
+EXAMPLE = re.compile(r"^ *```python\n(.*?)^ *```$", re.MULTILINE | re.DOTALL)
 
 
 def programs(page: str) -> list[str]:
-    """The Python examples of a page, given by its path in the repository."""
+    """The Python examples of a page or a module, given by its path in the repository."""
     text = (ROOT / page).read_text()
-    return re.findall(r"^```python\n(.*?)^```$", text, re.MULTILINE | re.DOTALL)
+    return [textwrap.dedent(example) for example in EXAMPLE.findall(text)]
 
 
 def not_printed(program: str, printed: str) -> list[str]:

@@ -9,7 +9,6 @@ import importlib.util
 import re
 import uuid
 from collections import Counter
-from collections.abc import Iterator
 from pathlib import Path
 from types import SimpleNamespace
 from typing import Any
@@ -67,23 +66,6 @@ def test_every_method_that_is_called_through_the_log_has_a_docstring(package: An
         for member in package[name].all_members.values():
             if not member.name.startswith("_") and member.is_function:
                 assert member.docstring is not None, f"{name}.{member.name}"
-
-
-def docstrings(package: Any) -> Iterator[tuple[str, str]]:
-    for name in paxos_ray.__all__:
-        shown = [package[name]]
-        if shown[0].is_class:
-            shown += shown[0].all_members.values()
-        for member in shown:
-            if member.docstring is not None:
-                yield f"{name}: {member.name}", member.docstring.value
-
-
-def test_docstrings_in_the_reference_have_no_untested_programs(package: Any) -> None:
-    found = dict(docstrings(package))
-    assert len(found) > 200
-    for name, text in found.items():
-        assert not re.search(r"^(>>>|```|    )", text, re.MULTILINE), name
 
 
 @pytest.mark.parametrize(

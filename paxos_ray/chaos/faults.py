@@ -234,7 +234,7 @@ FAULTS: dict[str, Callable[[Target, Strike, Undo], str]] = {
     "host-freeze": freeze_host,
     "host-scale": scale_hosts,
 }
-"""All kinds but those that last for the whole run."""
+"""All kinds of faults but those that last for the whole run."""
 
 
 def check(kinds: Sequence[str], target: Target) -> None:

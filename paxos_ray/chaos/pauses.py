@@ -33,8 +33,8 @@ class Event(NamedTuple):
 
     @property
     def times(self) -> tuple[str, ...]:
-        """As text: when it began, how long it lasted, how long the island then took to recover, and
-        the pause. Of a skipped fault, only the first is not empty."""
+        """The event's times as text: when it began, how long it lasted, how long the island then
+        took to recover, and the pause. Of a skipped fault, only the first is not empty."""
         began = f"{self.began_s:.1f} s"
         if not self.happened:
             return began, "", "", ""
@@ -72,7 +72,7 @@ def waits(calls: Sequence[CallReport], began_ns: int) -> list[Wait]:
 
 
 def transfer_waits(transfers: Iterable[Transfer], began_ns: int) -> list[Wait]:
-    """As `waits`, for the transfers between durable actors."""
+    """The `waits` of the transfers between durable actors."""
     return [
         Wait((transfer.began - began_ns) / 1e9, (transfer.ended - began_ns) / 1e9)
         for transfer in transfers

@@ -108,7 +108,7 @@ class ChangedRows:
         self.moving_bytes = 0 if replica.is_in_file else replica.table_bytes
 
     def end(self) -> None:
-        """It was written, or has failed."""
+        """The checkpoint with rows was written, or has failed."""
         self._frozen_weight = None
         self.moving_bytes = 0
 

@@ -300,7 +300,8 @@ class Citizen:
             self._apply()
 
     def _watch_quota(self) -> None:
-        """As leader, measure the state, and write to the log when it is full or has room again."""
+        """If this citizen leads, measure the state, and write to the log when it is full or has
+        room again."""
         state, watch = self.state, self.state.maintenance.quota_watch
         if not self._leads or self._paused:
             watch.stop()
@@ -464,7 +465,8 @@ class Citizen:
             self._apply()
 
     def pause_writes(self, seconds: float) -> None:
-        """As leader, add nothing to the log for this time: the island is being shut down."""
+        """If this citizen leads, add nothing to the log for this time: the island is being shut
+        down."""
         self._paused_until = time.monotonic() + seconds
 
     def install_snapshot(self, owner: str, known: int, pieces: list[Any]) -> TurnResult:

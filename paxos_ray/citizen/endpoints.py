@@ -110,8 +110,9 @@ class CitizenEndpoints:
     def portray(
         self, digest: bool, events: tuple[Rows, Mark | None] | None = None
     ) -> CitizenReport | tuple[Rows, Mark]:
-        """With `events`, this is `EventCopy.exchange` instead. That has no method of its own: a
-        citizen that an earlier release has launched has only that release's methods."""
+        """Report the citizen's status. With `events`, this is `EventCopy.exchange` instead. That
+        has no method of its own: a citizen that an earlier release has launched has only that
+        release's methods."""
         if events is not None:
             return self.citizen.status.event_copy.exchange(*events)
         return self.citizen.status.report_status(digest)

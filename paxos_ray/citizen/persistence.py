@@ -264,8 +264,9 @@ class Persistence:
                 self._is_checkpointing = False
 
     def rows_if_due(self, applied_s: float = 0.0) -> None:
-        """As `checkpoint_if_due`, for the changes of a state file. A follower has few ticks.
-        `applied_s` is the processor time of the entries that were applied since the last call."""
+        """Write the changes of a state file in a checkpoint, if one is due. A follower has few
+        ticks. `applied_s` is the processor time of the entries that were applied since the last
+        call."""
         self._changed_rows.replay_s += applied_s
         # Before a coordinator calls, a checkpoint would make an unfinished restore look complete.
         if self._state.applied_log.replica.is_in_file and self._state.has_coordinator:

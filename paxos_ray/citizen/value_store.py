@@ -177,8 +177,8 @@ class LargeValues:
                 self._verified(content, copy)
 
     def lacking(self, referenced: Iterable[Content]) -> list[Content]:
-        """Those of the referenced values that are not complete here, or are known to be damaged.
-        Deletes values that were neither referenced nor used lately."""
+        """The referenced values that are not complete here, or are known to be damaged. Deletes
+        values that were neither referenced nor used lately."""
         contents = {content.id: content for content in referenced}
         now = time.monotonic()
         with self._lock:

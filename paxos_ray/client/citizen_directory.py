@@ -116,6 +116,6 @@ class CitizenDirectory:
         return self._avoided_until
 
     def available(self, ids: Iterable[str]) -> list[str]:
-        """Those of `ids` that are not avoided now."""
+        """The citizens among `ids` that are not avoided now."""
         avoided = self.avoided()
         return [id for id in ids if id not in avoided]

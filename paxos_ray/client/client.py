@@ -97,7 +97,7 @@ class Client:
         self.callers: dict[str, Caller] = {}
         """The calls to durable actors, by the name of their group."""
         self.recipients: dict[str, object] = {}
-        """The classes that it has sent messages to: see `handles.recipients`."""
+        """The classes that the client has sent messages to: see `handles.recipients`."""
         self.level = FIRST
         """The island's feature level, as of the last answer. See `feature_level.require`."""
         self.answered_at = float("-inf")

@@ -113,7 +113,7 @@ class Waker:
                 raise
 
     def from_loop(self) -> None:
-        """The same for a callback of the loop itself, which saves two system calls."""
+        """Schedule the work from a callback of the loop itself, which saves two system calls."""
         if not self._scheduled:
             self._scheduled = True
             self._loop.call_soon(self._run)

@@ -10,7 +10,7 @@ from contextvars import ContextVar
 from typing import Any
 
 home: ContextVar[Any] = ContextVar("paxos_ray home", default=None)
-"""While this is a client, clients of its island are pickled as `home_client`."""
+"""While this variable is a client, clients of its island are pickled as `home_client`."""
 
 
 class AtHome:

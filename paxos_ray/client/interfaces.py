@@ -116,13 +116,13 @@ class Environments(Protocol):
     process raise `CallFailed`."""
 
     def own(self) -> Environment:
-        """That of this process."""
+        """The environment of this process."""
 
     def of_launcher(self, limit_s: float) -> Environment | None:
-        """That of the coordinator; None if its release knows no starters."""
+        """The environment of the coordinator; None if its release knows no starters."""
 
     def origin(self, starter: str, limit_s: float) -> Origin | None:
-        """That of the starter with this id; None if it is gone."""
+        """The environment of the starter with this id; None if it is gone."""
 
     def portable(self, runtime_env: RuntimeEnv) -> RuntimeEnv:
         """A `runtime_env` with its local requirements read, and its local files uploaded. Raises
@@ -190,13 +190,13 @@ class Caller(Protocol):
 
     @property
     def busy(self) -> bool:
-        """Whether one is unanswered."""
+        """Whether a call is unanswered."""
 
     def unanswered(self) -> Iterable[Any]:
-        """Their responses."""
+        """The responses of the unanswered calls."""
 
     def end(self, error: Exception) -> None:
-        """Fail them all with this error."""
+        """Fail all unanswered calls with this error."""
 
 
 class ArgumentFailed(Exception):

@@ -39,7 +39,7 @@ class CallDeadline:
         self._action, self._limit_s = action, limit_s
         self._deadline = Deadline(limit_s)
         self.trouble = ""
-        """Why it may take long, for errors; empty if nothing is known."""
+        """Why the call may take long, for errors; empty if nothing is known."""
 
     @property
     def left_s(self) -> float | None:

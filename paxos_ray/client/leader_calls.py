@@ -35,7 +35,7 @@ CALL_TIMEOUT_S = 20.0
 gives up earlier."""
 
 READ_TIMEOUT_S = CALL_TIMEOUT_S + PENDING_ANSWER_TIMEOUT_S
-"""The same for a read, as its answer may take long to compute."""
+"""The value that replaces `CALL_TIMEOUT_S` for a read, as its answer may take long to compute."""
 
 TRANSFER_S = 1.0
 """The additional time of a call for each `STRETCH_BYTES` that it has."""
@@ -73,12 +73,12 @@ class LeaderCall:
 
     @property
     def transfer_s(self) -> float:
-        """The time that its bytes may take, in addition to all limits."""
+        """The time that the call's bytes may take, in addition to all limits."""
         return 0.0 if self.batch is None else TRANSFER_S * (self.batch.weight // STRETCH_BYTES)
 
     @property
     def responses(self) -> list[Response[Any]]:
-        """The responses of its operations or queries."""
+        """The responses of the call's operations or queries."""
         return self.batch.responses if self.batch else [response for _, response in self.queries]
 
     @property

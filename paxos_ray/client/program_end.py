@@ -37,7 +37,8 @@ def end_daemon_thread() -> None:
 
 
 async def suspend_daemon_task() -> None:
-    """As `end_daemon_thread`, for a coroutine: it then waits until it is cancelled."""
+    """In a daemon thread of a program that is ending, let this coroutine wait until it is
+    cancelled: see `end_daemon_thread`."""
     if _ending and _in_daemon_thread():
         never: asyncio.Future[None] = asyncio.get_running_loop().create_future()
         _suspended.append(never)

@@ -20,7 +20,7 @@ class Answer(Generic[T]):
         self._result = result
 
     def done(self) -> bool:
-        """Always true."""
+        """Whether the answer is there, which is always true."""
         return True
 
     def result(self, timeout_s: Duration | None = None) -> T:

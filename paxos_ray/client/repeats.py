@@ -22,7 +22,8 @@ class Repeat(NamedTuple):
 
 
 repeats: dict[object, Repeat] = {}
-"""Those under way in this process, by their contexts. It is usually empty."""
+"""The repeated methods and steps that are under way in this process, by their contexts. It is
+usually empty."""
 
 
 def is_repeating(client: Any) -> bool:

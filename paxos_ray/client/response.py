@@ -39,6 +39,11 @@ class Response(Generic[T], metaclass=_WithAdvice):
     """The response to a call. `result()` waits for the result in a thread, `await` in a coroutine.
     To wait for several responses, use `paxos_ray.wait` or `paxos_ray.gather`.
 
+    ```python
+    response = island.counter("sold").increment.remote(2)
+    print(response.result(timeout_s=60))  # 2
+    ```
+
     The call continues even if nothing waits for it. A response is not a `ray.ObjectRef` and cannot
     be pickled: pass the result instead.
     """
@@ -182,8 +187,8 @@ class Response(Generic[T], metaclass=_WithAdvice):
         return partial(self._forget, callback)
 
     def _call_when_done(self, callback: Callable[[], object]) -> None:
-        """Both this and `set_result` write before they read, so one of them always sees the
-        other."""
+        """Register a callback. Both this method and `set_result` write before they read, so one of
+        them always sees the other."""
         self._callbacks.append(callback)
         if self._done:
             callback()

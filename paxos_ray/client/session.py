@@ -69,7 +69,7 @@ Answered = tuple[Response[Any], Reply]
 
 
 def value_for(response: Response[Any], reply: Reply) -> Any:
-    """As `value_of`, with the classes of the code that has made the call."""
+    """The value of a reply, with the classes of the code that has made the call."""
     token = receiver.set(response.receiver)
     try:
         return value_of(reply)

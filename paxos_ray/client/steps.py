@@ -29,11 +29,11 @@ class TaskOrigin(NamedTuple):
 
 
 task_origin: ContextVar[TaskOrigin | None] = ContextVar("paxos_ray task origin", default=None)
-"""That of the task in `task_of_step`, if it matters."""
+"""The origin of the task in `task_of_step`, if it matters."""
 
 
 def origin_of_task() -> TaskOrigin | None:
-    """That of the Ray task that is running, if any."""
+    """The origin of the Ray task that is running, if any."""
     is_running = task_of_step.get()
     return task_origin.get() if is_running is not None and is_running() else None
 

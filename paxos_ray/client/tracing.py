@@ -142,7 +142,7 @@ def make_current(api: Any, span: Any) -> None:
 
 
 def continue_trace(header: str) -> None:
-    """As `make_current`, for the span of another process."""
+    """Make the span of another process the current one: see `make_current`."""
     api = active_api()
     if api is not None and (context := from_header(api, header)) is not None:
         make_current(api, api.NonRecordingSpan(context))

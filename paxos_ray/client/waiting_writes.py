@@ -33,7 +33,8 @@ _OVERTAKEN: Final = "It could not wait for room, since a later call of its step 
 
 @dataclass(slots=True, eq=False)
 class _Write:
-    """While it `is_postponed`, it is not under way, but has its weight in the `flow_control`."""
+    """A write of a step. While it `is_postponed`, it is not under way, but has its weight in the
+    `flow_control`."""
 
     response: Response[Any]
     send: Callable[[], None]
@@ -58,8 +59,9 @@ class _Queue:
 
 
 class WaitingWrites:
-    """Those of one attempt, for any thread. `is_full` says whether it knows that sending is futile.
-    They wait until `is_over` says so; without that, only while somebody awaits one of them."""
+    """The unanswered writes of one attempt, for any thread. `is_full` says whether it knows that
+    sending is futile. They wait until `is_over` says so; without that, only while somebody awaits
+    one of them."""
 
     def __init__(
         self, is_full: Callable[[], bool] = bool, is_over: Callable[[], bool] | None = None
@@ -164,8 +166,8 @@ class WaitingWrites:
 
 
 def target_of(operation: Operation) -> Hashable:
-    """That of an operation in the log. Locks and the consumers of a queue wait behind nothing: they
-    may be the ones that make room."""
+    """The target of an operation in the log. Locks and the consumers of a queue wait behind
+    nothing: they may be the ones that make room."""
     name, method, arguments = without_key(operation)
     if (name, method) == (REGISTRY, "messages.post"):
         return "messages", arguments[0]
@@ -180,7 +182,7 @@ def _remove(queue: _Queue, write: _Write) -> None:
 
 
 def _send_first(queue: _Queue) -> None:
-    """Unless a write is under way."""
+    """Send the first write of a queue, unless a write is under way."""
     if queue.postponed == len(queue.writes):
         write = queue.first
         write.is_postponed = False

@@ -105,10 +105,10 @@ def _why_degraded(
 
 
 def degrading_alarms_in(island: str, report: IslandReport) -> dict[str, str]:
-    """As `alarms_in`, without those about failed runs. A failed run holds up nothing, and a busy
-    service always has some, so it would hide the changes of the island's own health. A distant
-    citizen does not count either, since that may be intended. Nor does an unusable file, whose
-    citizen is replaced."""
+    """The alarms of `alarms_in`, without those about failed runs. A failed run holds up nothing,
+    and a busy service always has some, so it would hide the changes of the island's own health. A
+    distant citizen does not count either, since that may be intended. Nor does an unusable file,
+    whose citizen is replaced."""
     harmless = set(map(failed_runs_alarm, report.groups))
     harmless |= set(map(_file_alarm, report.unusable_files))
     harmless |= {_distance_alarm(citizen.id) for citizen in report.citizen_reports}

@@ -130,7 +130,7 @@ class Government(_Model):
     @computed_field(repr=False)  # type: ignore[prop-decorator]
     @property
     def promise(self) -> Position:
-        """The same as `position`."""
+        """An alias of `position`."""
         return self.position
 
     @cached_property

@@ -173,8 +173,8 @@ def _is_register(register: Any, top: Position) -> bool:
 
 
 def _is_report(report: Any) -> bool:
-    """Whether this has the form of a report. It may be from an earlier government, and name removed
-    citizens."""
+    """Whether the value has the form of a report. It may be from an earlier government, and name
+    removed citizens."""
     if type(report) is not Report:
         return False
     government, minimum, silent = report[0], report[1], report[4]

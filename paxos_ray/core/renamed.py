@@ -41,6 +41,6 @@ def _taking_promise(function: Callable[..., R]) -> Callable[..., R]:
 
 
 def _position_of(self: Any) -> Position:
-    """The same as `position`."""
+    """An alias of `position`."""
     position: Position = self.position
     return position

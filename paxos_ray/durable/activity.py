@@ -72,7 +72,7 @@ class HostActivity(_HostFields):
         return changed
 
     def plain(self) -> Fields:
-        """As it is sent."""
+        """The activity as plain values, for a message."""
         turns = [(encode_key(key), *rest) for key, *rest in self.turns]
         methods = {name: tuple(stats) for name, stats in self.methods.items()}
         fields = {**self._asdict(), "turns": turns, "methods": methods}

@@ -125,7 +125,7 @@ class ActorContext(CallingContext):
         self._sent_messages: list[Outgoing] = []
         self._deletes_actor = False
         self._why_closed = ""
-        """Why it can have no more effects, if so."""
+        """Why the method can have no more effects, if so."""
 
     if not TYPE_CHECKING:  # or a type checker would allow every name
 
@@ -179,7 +179,7 @@ class ActorContext(CallingContext):
 
     @property
     def _cause_id(self) -> str:
-        """The id of its call, message or run."""
+        """The id of the method's call, message or run."""
         return self._invocation.id
 
     @property
@@ -211,8 +211,8 @@ class ActorContext(CallingContext):
     def every(
         self, ms: Duration, method: str | Callable[..., Any], /, *args: Any, name: str | None = None
     ) -> str:
-        """As `after`, but again every `ms` milliseconds, until it is cancelled. Times are skipped
-        while the last message still waits."""
+        """Send this actor a message for `method` every `ms` milliseconds, until the timer is
+        cancelled. Times are skipped while the last message still waits."""
         every_ms = milliseconds("the interval", ms, 1)
         return self._set_timer(name, AFTER, every_ms, every_ms, method, args)
 
@@ -225,8 +225,9 @@ class ActorContext(CallingContext):
         name: str | None = None,
         every_ms: Duration | None = None,
     ) -> str:
-        """As `after`, at a time of the wall clock, and from then on every `every_ms`. If the island
-        is down then, the timer fires when it is back. A time without a zone is the host's.
+        """Send this actor a message for `method` at a time of the wall clock, and from then on
+        every `every_ms`. If the island is down then, the timer fires when it is back. A time
+        without a zone is the host's.
 
         `every_ms` ignores changes of the clocks, so use `cron` for a time of day. The host warns of
         whole days in a zone that has such changes."""
@@ -255,8 +256,9 @@ class ActorContext(CallingContext):
         zone: str | ZoneInfo = "UTC",
         name: str | None = None,
     ) -> str:
-        """As `after`, at each time after `now` at which the clocks of `zone` match `expression`,
-        until it is cancelled. The method can read its `scheduled_time`.
+        """Send this actor a message for `method` at each time after `now` at which the clocks of
+        `zone` match `expression`, until the timer is cancelled. The method can read its
+        `scheduled_time`.
 
         The five fields are the minute, the hour, the day of the month, the month, and the day of
         the week, where 0 and 7 are Sunday. They take lists, ranges, steps and names, as in
@@ -326,16 +328,17 @@ class ActorContext(CallingContext):
         return blake2b(f"{self.call_id} {subject} {count}".encode(), digest_size=16).hexdigest()
 
     def _is_of(self, island: str, actor: ActorName | None) -> bool:
-        """Whether that is this actor."""
+        """Whether the given actor is this actor."""
         own_name = self._group.name, self._invocation.actor_key
         return island == self._group.island.name and actor == own_name
 
     def _is_timer_of(self, island: str, actor: ActorName) -> bool:
-        """Whether that is this actor, and one of its timers has called this method."""
+        """Whether the given actor is this actor, and one of its timers has called this method."""
         return self._invocation.timer is not None and self._is_of(island, actor)
 
     def _handles_failures_of(self, island: str, actor: ActorName) -> bool:
-        """Whether that is this actor, and a workflow names this method as its `on_failure`."""
+        """Whether the given actor is this actor, and a workflow names this method as its
+        `on_failure`."""
         handlers = map(failure_handler, self._group.functions.values())
         method = self._invocation.method
         return bool(method) and self._is_of(island, actor) and method in handlers
@@ -442,7 +445,8 @@ class ActorContext(CallingContext):
             wait.add_done_callback(self._waits.pop)
 
     def _note_grant(self, handle: GrantingHandle, token: int) -> None:
-        """It has acquired a lock or permits, without a lease or a `with` block."""
+        """Note that the method has acquired a lock or permits, without a lease or a `with`
+        block."""
         self._grants[handle.name] = handle, token
 
     def _warn_of_grants(self, name: str) -> None:
@@ -462,7 +466,8 @@ class ActorContext(CallingContext):
             in_background(check(handle, token))
 
     def _awaited_actors(self) -> list[ActorName]:
-        """The actors that its unanswered calls and its waits for runs need. For any thread."""
+        """The actors that the method's unanswered calls and its waits for runs need. For any
+        thread."""
         calls = self._calls.copy().items()
         called = [target for response, target in calls if target and not response.done()]
         return [*called, *self._waits.copy().values()]

@@ -234,7 +234,7 @@ class ActorMethod(ObjectMethod):
 
     @property
     def _is_workflow(self) -> bool:
-        """As far as that is known without asking the island."""
+        """Whether the method is a workflow, as far as that is known without asking the island."""
         return self._method in ActorCaller.of(self._client, self._object).workflows
 
     @property

@@ -51,7 +51,7 @@ class StoredObject:
 
     class_name: str
     fields: dict[str, Any]
-    """Its attributes by name."""
+    """The instance's attributes by name."""
     values: list[Any]
     """All that is stored without a name, such as the items of a subclass of `list`."""
 
@@ -299,7 +299,7 @@ class _StandIn(StoredObject, metaclass=_Name):
         return _name(repr(self))(*args)
 
     def __reduce__(self) -> tuple[Any, ...]:
-        """Its class has no name by which another process could find it."""
+        """The class of a stand-in has no name by which another process could find it."""
         return StoredObject, (), vars(self)
 
     def __setstate__(self, state: Any) -> None:

@@ -95,9 +95,21 @@ class IslandActors(IslandObjects):
         timeout_s: Duration | None = None,
         progress: bool | None = None,
     ) -> Actors[Any]:
-        """The durable actors called `name`: instances of `cls` by key. Their methods run in hosts,
-        which are Ray actors, and the island keeps their states. Without `cls`, this only finds
-        them.
+        """Deploy the durable actors called `name`: instances of `cls` by key. Their methods run in
+        hosts, which are Ray actors, and the island keeps their states. Without `cls`, this only
+        finds them.
+
+        ```python
+        class Account:
+            balance = 0
+
+            def deposit(self, amount):
+                self.balance += amount
+                return self.balance
+
+        island.actors("accounts", Account)["ann"].deposit(100)
+        print(island.actors("accounts")["ann"].deposit(20))  # 120
+        ```
 
         `cls` is an ordinary class, or one with `@ray.remote`. If its code has changed, the hosts
         are replaced one by one. If it was replaced by newer code before, that stays, unless

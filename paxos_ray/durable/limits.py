@@ -35,6 +35,16 @@ class Limit:
     """A limit on the steps that name it in `step.options(limit=...)`, in all hosts of a group; or,
     as `max_runs`, on its runs. None is no bound. Raises `InvalidArgument`.
 
+    ```python
+    class Page:
+        @paxos_ray.workflow
+        async def translate(self, text):
+            return await paxos_ray.step.options(limit="api")(str.upper, text)
+
+    pages = island.actors("pages", Page, limits={"api": paxos_ray.Limit(at_once=10)})
+    print(pages[1].translate("rope"))  # ROPE
+    ```
+
     - `at_once`: the most attempts that run.
     - `rate`, `period_s`: the most that begin within any such period, from 1 ms to 366 days.
     - `per_minute`: short for a `rate` with a period of 60 s.
@@ -109,7 +119,8 @@ class GivenLimits(NamedTuple):
 
     @classmethod
     def checked(cls, max_runs: object, limits: object) -> Self | None:
-        """None if it has passed neither. Raises `InvalidArgument`."""
+        """The limits that a program has passed; None if it has passed neither. Raises
+        `InvalidArgument`."""
         if max_runs is None and limits is None:
             return None
         limits = {} if limits is None else limits
@@ -124,7 +135,7 @@ class GivenLimits(NamedTuple):
 
     @property
     def feature(self) -> int:
-        """That which the island needs for them."""
+        """The feature level that the island needs for these limits."""
         values = [self.max_runs, *self.limits.values()]
         is_wide = any(type(each) is tuple and len(each) > len(Bounds._fields) for each in values)
         return Feature.ADMISSION if is_wide else Feature.LIMITS

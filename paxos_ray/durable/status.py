@@ -245,7 +245,7 @@ def stalls_of(group: ActorsStatus, silent_hosts: Mapping[str, float]) -> Iterato
 
 
 def fill_of(backlog: BacklogCounts) -> float:
-    """The share of its limit that a store's messages take, by their number or by their bytes."""
+    """The share of a store's limit that its messages take, by their number or by their bytes."""
     by_number = (backlog["waiting"] + backlog["dead"]) / backlog["max_waiting"]
     return max(by_number, backlog["bytes"] / MAX_WAITING_BYTES)
 

@@ -177,7 +177,7 @@ def obtain(spec: RequestSpec[Any]) -> Steps[tuple[tuple[Any, ...], Any]]:
 
 
 def acquire(spec: RequestSpec[T]) -> Steps[T]:
-    """Like `obtain`, but return the caller's result."""
+    """Make a request, wait until it is granted, and return the caller's result: see `obtain`."""
     return spec.value(*(yield from obtain(spec)))
 
 

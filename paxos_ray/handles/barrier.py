@@ -75,9 +75,9 @@ class Barrier(GrantingHandle):
     def enter(
         self, parties: int, *, timeout_s: Duration | None = None, label: Any = None
     ) -> Inside:
-        """Like `wait`, but the party then stays inside until it calls `exit`: a double barrier,
-        where all enter together and leave together. If a party dies inside, it leaves when its
-        session ends."""
+        """Wait for the other parties, as `wait` does. The party then stays inside until it calls
+        `exit`: a double barrier, where all enter together and leave together. If a party dies
+        inside, it leaves when its session ends."""
         return wait(self._enter(parties, True, label), timeout_s)
 
     async def enter_async(

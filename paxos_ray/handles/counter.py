@@ -84,7 +84,8 @@ class CompareAndSet(CounterMethod[bool]):
         return await self._submit((expected, new), {})
 
     def __call__(self, expected: int, new: int, *, timeout_s: Duration | None = None) -> bool:
-        """Like `remote`, but wait for the result, at most `timeout_s` seconds."""
+        """Set the counter to `new` if it equals `expected`, as `remote` does. Wait for the result,
+        at most `timeout_s` seconds."""
         return self._wait((expected, new), {}, timeout_s)
 
 
@@ -106,7 +107,8 @@ class SetValue(CounterMethod[int]):
         return await self._submit((new,), {})
 
     def __call__(self, new: int, *, timeout_s: Duration | None = None) -> int:
-        """Like `remote`, but wait for the result, at most `timeout_s` seconds."""
+        """Set the counter to `new`, as `remote` does. Wait for the result, at most `timeout_s`
+        seconds."""
         return self._wait((new,), {}, timeout_s)
 
     def _operation(self, args: tuple[Any, ...], kwargs: dict[str, Any]) -> tuple[Operation, int]:
@@ -128,7 +130,7 @@ class Value(CounterMethod[int]):
         return await self._submit((), {})
 
     def __call__(self, *, timeout_s: Duration | None = None) -> int:
-        """Like `remote`, but wait for the result, at most `timeout_s` seconds."""
+        """Read the counter's value. Wait for the result, at most `timeout_s` seconds."""
         return self._wait((), {}, timeout_s)
 
     @property
@@ -146,6 +148,12 @@ class Value(CounterMethod[int]):
 
 class Counter(Identified):
     """A replicated integer, 0 before its first change.
+
+    ```python
+    sold = island.counter("sold")
+    sold.increment(2)
+    print(sold.value())  # 2
+    ```
 
     A handle can be passed to tasks and actors, where it has a session of its own.
     """

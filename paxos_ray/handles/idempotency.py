@@ -106,8 +106,8 @@ class IdempotencyKey(NamedTuple):
         return self if isinstance(self.compared, StepKeys) else self._replace(compared=values)
 
     def attach_to_standard(self, operation: Operation) -> Operation:
-        """As `attach`, for an operation of a standard object. Raises `InvalidArgument` if its
-        effect ends with the session."""
+        """The operation of a standard object with this key: see `attach`. Raises `InvalidArgument`
+        if its effect ends with the session."""
         name, method, arguments = operation
         if ends_with_session(method, arguments):
             raise InvalidArgument(

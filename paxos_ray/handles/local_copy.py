@@ -67,7 +67,7 @@ class LocalCopy(LocalView, Mapping[str, V]):
         return {key: value for key, (value, _) in self.entries().items()}
 
     def entries(self) -> dict[str, tuple[V, int]]:
-        """As `snapshot`, with the version of each key beside its value."""
+        """All keys with their values and versions, as they were at one moment."""
         rows = self._rows()
         for row in rows.values():
             _readable(row)

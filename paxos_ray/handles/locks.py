@@ -57,6 +57,11 @@ class EnterableHandle(GrantingHandle):
 class Lock(EnterableHandle):
     """A replicated lock. Requests are granted in order, each with a fencing token.
 
+    ```python
+    with island.lock("report"):
+        print("one at a time")  # one at a time
+    ```
+
     `acquire` and `held` wait until the lock is granted. `ask` does not: it returns a token, or a
     ticket for a place in the wait queue. `with lock:` is short for `with lock.held():`.
     """

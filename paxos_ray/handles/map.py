@@ -19,7 +19,14 @@ from paxos_ray.released_names import keep_names
 class Map(StandardObject, Generic[V]):
     """A replicated map from text keys to values, in the order of the keys. It has versions, times
     to live, keys that are deleted when the session that put them ends, and transactions.
-    `Map[Order]` is the type of `island.map(name, of=Order)`."""
+    `Map[Order]` is the type of `island.map(name, of=Order)`.
+
+    ```python
+    stock = island.map("stock")
+    stock.put("rope", 3)
+    print(stock.get("rope"))  # 3
+    ```
+    """
 
     __slots__ = ()
 

@@ -93,7 +93,7 @@ class Method(Identified, Generic[T]):
 
     @property
     def _reads(self) -> bool:
-        """Whether it is a query."""
+        """Whether the method is a query."""
         return False
 
     def options(
@@ -246,7 +246,7 @@ class Method(Identified, Generic[T]):
         return step._key_for_call((self, args, kwargs)) if is_keyed else None
 
     def _warn_of_repeat(self, operation: Operation) -> None:
-        """For a call without an idempotency key."""
+        """Warn of a possible repeat of a call without an idempotency key."""
         _, method, arguments = operation
         is_doubled = suits_a_step_key(method, arguments) and can_be_doubled(method)
         if is_doubled and is_repeating(self._client):

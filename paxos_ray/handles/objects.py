@@ -86,7 +86,7 @@ class ObjectMethod(Method[Any]):
 
     @property
     def _reads(self) -> bool:
-        """Whether it is a query."""
+        """Whether the method is a query."""
         return bool(self._about["methods"][self._method])
 
     def remote(self, /, *args: Any, **kwargs: Any) -> Response[Any]:
@@ -104,7 +104,7 @@ class ObjectMethod(Method[Any]):
         return await self._submit(args, kwargs)
 
     def __call__(self, /, *args: Any, **kwargs: Any) -> Any:
-        """Like `remote`, but wait for the result: at most `timeout_s` seconds, unless the method
+        """Send the call, and wait for the result: at most `timeout_s` seconds, unless the method
         has an argument of that name."""
         timeout_s = self._timeout_of(kwargs)
         return self._wait(args, kwargs, timeout_s)
@@ -149,7 +149,8 @@ class ObjectMethod(Method[Any]):
 
     @property
     def _recipient_key(self) -> str:
-        """The same for all objects of a class, so that it is read only once."""
+        """The key of the recipient's description. It is the same for all objects of a class, so
+        that it is read only once."""
         return str(self._about["fingerprint"])
 
     def _read_recipient(self, limit_s: float) -> Recipient | None:
@@ -195,10 +196,11 @@ class ClassHandle(Identified, Generic[T]):
     @overload
     def call(self, /, *, method: Callable[..., R], **kwargs: Any) -> Response[R]: ...
     def call(self, /, *args: Any, **kwargs: Any) -> Response[Any]:
-        """Like `remote` of the method, but with types: `handle.call(Inventory.reserve, "sku", 2)`
-        is a `Response` of the type that `Inventory.reserve` returns. Raises the errors of `remote`,
-        and `InvalidArgument` if `method` is not a method, or is an alias that could mean two
-        different methods of the class."""
+        """Send a call as `remote` does, with types:
+        `handle.call(Inventory.reserve, "sku", 2)` is a `Response` of the type that
+        `Inventory.reserve` returns. Raises the errors of `remote`, and `InvalidArgument` if
+        `method` is not a method, or is an alias that could mean two different methods of the
+        class."""
         method, *rest = args or (kwargs.pop("method", None),)
         if type(getattr(method, "__name__", None)) is not str:
             raise InvalidArgument(

@@ -40,6 +40,14 @@ class Queue(GrantingHandle, Generic[V]):
     """A replicated queue with priorities. Each item is taken by one client, and removed when that
     client acknowledges it.
 
+    ```python
+    jobs = island.queue("jobs")
+    jobs.put("resize")
+    taken = jobs.take()
+    print(taken.value)  # resize
+    jobs.acknowledge(taken)
+    ```
+
     `put` waits for room, `take` for an item, and `call` for the result of an item. `offer`, `ask`
     and `request` do the same without waiting: `offer` and `request` raise `QueueFull` if there is
     no room; `ask` returns an item or a ticket for a place in the wait queue, and `request` a number

@@ -126,7 +126,7 @@ class MachineMethod(Generic[P, R]):
     `StandardCall`."""
 
     reads: ClassVar[bool]
-    """Whether it is a query."""
+    """Whether the method is a query."""
 
     def __init__(self, function: Callable[..., R]) -> None:
         self.name = function.__name__

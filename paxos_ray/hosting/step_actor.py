@@ -155,7 +155,8 @@ class RayStepProcesses:
 
     @property
     def prefix(self) -> str:
-        """That of their names. A restored island must not adopt the processes of the original."""
+        """The prefix of the processes' names. A restored island must not adopt the processes of the
+        original."""
         return f"{STEP}{self.credentials.root}/"
 
     def named(self, name: str) -> _RayProcess:
@@ -242,7 +243,7 @@ class _RayProcess:
             await in_thread(await_exit, [self._actor])
 
     async def request(self) -> ActorRecord | None:
-        """What it asks of Ray; None if it does not exist."""
+        """What the process asks of Ray; None if it does not exist."""
         return await actor_record(self._actor) if await self.exists() else None
 
     async def _has_lost_group(self, is_gone: bool) -> bool:

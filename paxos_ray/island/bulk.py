@@ -56,7 +56,8 @@ _PAGE_RUNS: Final = 200  # a longer page has less room for the latest output of 
 def list_runs(
     actors: Actors[Any], wanted: RunFilter, before: int, most: int, timeout_s: float
 ) -> Iterator[RunStatus]:
-    """As `Actors.runs`, for any number of runs. Each is yielded as soon as a query has found it."""
+    """List any number of runs, in the order of `Actors.runs`. Each is yielded as soon as a query
+    has found it."""
     waiter = Blocking(actors._client)  # noqa: SLF001 - it stands beside the handle
     finish(waiter.require(level_for(wanted), timeout_s))
     ask = waiter.reader(actors.name, timeout_s)
@@ -77,7 +78,7 @@ class Listed(NamedTuple):
     stage: Fields
 
     def in_any_state(self) -> Listed:
-        """The same run, whatever it has done since."""
+        """A copy that matches this run, whatever it has done since."""
         return self._replace(stage=self.stage[:1])
 
 
@@ -113,7 +114,7 @@ class ListedRequests(RunRequests):
     async def begin_retry(
         self, from_step: str | None, new_keys: bool | None, keep_version: bool
     ) -> None:
-        """As `retry`, without waiting to learn which code a pinned run takes."""
+        """Retry the run, without waiting to learn which code a pinned run takes."""
         await self._retry(from_step, new_keys, keep_version)
 
     async def _write(self, operation: calls.Change[T]) -> T:
@@ -136,9 +137,10 @@ Change = Callable[[ListedRequests], Awaitable[object]]
 
 
 class Bulk:
-    """For one group. The island has `timeout_s` for each query, and for each batch of changes.
-    A terminal shows the progress. The changes take runs as `find` returns them, and count them in
-    `tally`. They raise `TimedOut`, and other errors that concern the whole island."""
+    """Finds and changes many runs of one group. The island has `timeout_s` for each query, and for
+    each batch of changes. A terminal shows the progress. The changes take runs as `find` returns
+    them, and count them in `tally`. They raise `TimedOut`, and other errors that concern the whole
+    island."""
 
     def __init__(self, actors: Actors[Any], timeout_s: float) -> None:
         self.tally = Tally()
@@ -170,7 +172,7 @@ class Bulk:
         return listed
 
     def find_open(self, wanted: RunFilter) -> list[Listed]:
-        """As `find`, together with the failed runs that are about to be retried."""
+        """All matching runs, together with the failed runs that are about to be retried."""
         runs = self.find(wanted._replace(states=(*wanted.states, FAILED)))
         failed = self._dependencies_of([run for run in runs if run.state == FAILED])
         return [run for run in runs if run.state != FAILED or failed[run.number].may_go_on]

@@ -76,7 +76,7 @@ class Island(IslandActors):
 
     @property
     def authority(self) -> Credentials:
-        """The same as `credentials`."""
+        """An alias of `credentials`."""
         return self.credentials
 
     @property

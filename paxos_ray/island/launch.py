@@ -72,6 +72,11 @@ def launch(
     """Create the island `name` with `citizens` replicas. Return it when all of them have caught up
     and the parliament (the citizens that vote) has reached its size.
 
+    ```python
+    island = paxos_ray.launch("shop", citizens=3, storage="~/islands", get_if_exists=True)
+    print(island.counter("sold").increment(2))  # 2
+    ```
+
     - `parliament_size`: how many citizens vote, at most. An odd number.
     - `parliament_floor`: the parliament never shrinks below this. An odd number.
     - `num_cpus`: the CPUs that each citizen reserves in Ray. By default it reserves none, so that

@@ -99,7 +99,7 @@ class _Node:
 
 
 def _why_unreachable(node_id: str) -> str:
-    """Empty if the node lives."""
+    """Why a node cannot be reached; empty if it lives."""
     if not node_id:
         return "its node was not recorded"
     is_alive = {node["NodeID"]: node["Alive"] for node in call_ray(ray.nodes)}.get(node_id)

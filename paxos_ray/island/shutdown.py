@@ -242,9 +242,9 @@ def _ask_citizens(
     killed: Collection[str],
     no_coordinator: bool,
 ) -> tuple[list[str], list[str]]:
-    """The same result as `_find_own_actors`, from the answers of the citizens. `no_coordinator`
-    says that no coordinator has the name. The remaining actors then belong to the same island as
-    the citizens."""
+    """Find the island's actors as `_find_own_actors` does, but from the answers of the citizens.
+    `no_coordinator` says that no coordinator has the name. The remaining actors then belong to the
+    same island as the citizens."""
     citizens = {name: actor for name, actor in actors.items() if name.startswith(CITIZEN)}
     roots = roots_of(citizens, credentials, _ANSWER_TIMEOUT_S)
     own = [name for name, root in roots.items() if root == credentials.root != STRANGER]

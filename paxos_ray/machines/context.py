@@ -161,7 +161,7 @@ class Context:
 
     @property
     def promise(self) -> Position:
-        """The same as `position`."""
+        """An alias of `position`."""
         return self.position
 
     @property
@@ -242,8 +242,9 @@ class Context:
     def every(
         self, ms: Duration, method: str | Callable[..., Any], /, *args: Any, name: str | None = None
     ) -> str:
-        """As `after`, but repeat the call every `ms` milliseconds until the timer is cancelled.
-        Calls whose time has passed while there were no entries in the log are skipped."""
+        """Have the island call a method of this object every `ms` milliseconds until the timer is
+        cancelled. Calls whose time has passed while there were no entries in the log are
+        skipped."""
         return self._set_timer("every", ms, method, args, name)
 
     def cancel(self, name: str) -> None:

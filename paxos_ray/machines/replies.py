@@ -72,8 +72,8 @@ def encode_replies(replies: Sequence[Reply]) -> bytes:
 
 
 def write_replies(replies: Sequence[Reply], sink: Any) -> None:
-    """As `encode_replies`, but written to `sink` piece by piece. If its `write` is a Python
-    function, other threads run in between."""
+    """Encode replies as `encode_replies` does, and write them to `sink` piece by piece. If its
+    `write` is a Python function, other threads run in between."""
     pickle.Pickler(sink, protocol=5).dump(_columns(replies))
 
 

@@ -99,7 +99,7 @@ class Shifter(Cursor[T], Consumer[T]):
 
     @property
     def lag(self) -> int:
-        """How many values it has not shifted yet."""
+        """How many values this consumer has not shifted yet."""
         queue, node = self._queue, self._node()
         return ((queue._head.sequence - node.sequence) & queue._mask) + len(queue._fresh)
 

@@ -172,24 +172,24 @@ class Outlet(Consumer[T]):
         self._shifter = shifter
 
     def shift(self) -> T | Absent:
-        """As `Shifter.shift`."""
+        """Take the next value: see `Shifter.shift`."""
         with self._throttle._lock:
             value = self._shifter.shift()
             self._throttle._admit()
             return value
 
     def peek(self) -> T | Absent:
-        """As `Shifter.peek`."""
+        """The next value, without taking it: see `Shifter.peek`."""
         with self._throttle._lock:
             return self._shifter.peek()
 
     def shifter(self) -> Outlet[T]:
-        """As `Shifter.shifter`."""
+        """A new consumer with the same next value."""
         with self._throttle._lock:
             return Outlet(self._throttle, self._shifter.shifter())
 
     def destroy(self) -> None:
-        """As `Shifter.destroy`. After the last consumer, the held values are kept for the next."""
+        """End this consumer. After the last consumer, the held values are kept for the next."""
         throttle = self._throttle
         with throttle._lock:
             if not self._shifter.destroyed:
@@ -200,7 +200,7 @@ class Outlet(Consumer[T]):
 
     @property
     def lag(self) -> int:
-        """As `Shifter.lag`."""
+        """How far this consumer is behind: see `Shifter.lag`."""
         with self._throttle._lock:
             return self._shifter.lag
 

@@ -41,7 +41,7 @@ class Walk(Generic[T]):
         return node
 
     def rest(self) -> list[Node[T]]:
-        """All nodes that it has not handed out yet: the same as `list(walk)`, but faster."""
+        """All nodes that the walk has not handed out yet: the same as `list(walk)`, but faster."""
         self._queue._link()
         nodes: list[Node[T]] = []
         append, node = nodes.append, self._next

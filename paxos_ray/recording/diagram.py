@@ -92,7 +92,8 @@ class Diagram:
     tracks: list[Track]
     messages: list[Message]
     governments: dict[int, Seats] = field(default_factory=dict)
-    """By number. Elections skip numbers, and a government that was sent to nobody is missing."""
+    """The seats of each government, by its number. Elections skip numbers, and a government that
+    was sent to nobody is missing."""
 
     @property
     def duration(self) -> float:
@@ -384,7 +385,7 @@ def _exchanges(result: Diagram, request: _Request) -> Iterator[Exchange]:
 
 
 def _departure(messages: list[Message], at: float) -> Message | None:
-    """Of equal messages, the one that arrived at this time. None if that has arrived before: the
+    """The one among equal messages that arrived at this time. None if that has arrived before: the
     network has doubled it."""
 
     def distance(message: Message) -> float:

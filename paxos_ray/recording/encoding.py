@@ -219,7 +219,7 @@ class Encoder:
         return f'{{"!":{self.value(value)}}}'
 
     def _optional(self, value: object) -> str:
-        """Like `_other`, for a field that may be None."""
+        """Encode a value of an unexpected type in a field that may be None."""
         return "null" if value is None else self._other(value)
 
     def position(self, position: object) -> str:

@@ -52,7 +52,7 @@ class _Waiter:
         self._idle_until = NOTHING
 
     def wake(self, top: Position) -> None:
-        """Wake it: there may be events for it after the position `top`."""
+        """Wake the call: there may be events for it after the position `top`."""
         if not self.woken.is_set():
             self._idle_until = top
             self.woken.set()

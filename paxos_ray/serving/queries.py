@@ -18,7 +18,7 @@ QUERY_GROUP = "looks"
 """The Ray concurrency group of these reads, so that pulses do not queue behind them."""
 
 QUERY_THREADS = 4
-"""The number of its threads. One of them never waits for the log."""
+"""The number of threads in `QUERY_GROUP`. One of them never waits for the log."""
 
 
 class ReplicaQueries:

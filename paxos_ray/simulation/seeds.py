@@ -55,7 +55,8 @@ class Workload(StrEnum):
 
     @property
     def has_citizens(self) -> bool:
-        """Whether its island runs Paxos. Only then can a schedule be recorded or shrunk."""
+        """Whether the workload's island runs Paxos. Only then can a schedule be recorded or
+        shrunk."""
         return self not in _ON_ONE_LOG
 
 

@@ -50,7 +50,8 @@ MAX_LOG_BYTES = 1 << 20
 """The size at which a log file is closed. At a path, the file is rewritten as it grows."""
 
 MAX_REMOTE_LOG_BYTES = 4 << 20
-"""The same for a URL, where it is written once, and closing it costs several requests."""
+"""The size at which a log file is closed at a URL, where it is written once, and closing it costs
+several requests."""
 
 _WRITER_ID_LENGTH = 8  # a writer's random id follows the id of the launch
 _ROW_BYTES = 64  # the approximate size of a row without its body

@@ -110,7 +110,7 @@ class Container:
             self.text = self._file.read(kind.about)
             """The description, as it was signed."""
             self.proof = self._file.read(_PROOF)
-            """The same text with a signature."""
+            """The description with a signature."""
             self.about: dict[str, Any] = json.loads(self.text)
             """The description."""
             version = self.about["format"]

@@ -92,9 +92,10 @@ class Disk:
         self.writes = 0
         """How often changes of the log were written."""
         self.syncs = MeanTime()
-        """The time of such a write. A large one counts once more for each `PIECE_BYTES`."""
+        """The time of a write of the log. A large one counts once more for each
+        `PIECE_BYTES`."""
         self.written_at = float("-inf")
-        """The time of the last such write, by the monotonic clock."""
+        """The time of the last write of the log, by the monotonic clock."""
         self.full = False
         """Whether only the reserve is left, see `disk_space.RESERVE_BYTES`."""
         self._on_failure = on_failure

@@ -18,7 +18,7 @@ def usable_bytes(path: Path) -> int:
 
 
 def usable_bytes_for(directory: str) -> int:
-    """The same for a directory that need not exist yet. Other releases run this task by its
-    name."""
+    """The `usable_bytes` of a directory that need not exist yet. Other releases run this task by
+    its name."""
     path = Path(directory)
     return usable_bytes(next(each for each in (path, *path.parents) if each.exists()))

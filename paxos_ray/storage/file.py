@@ -254,7 +254,7 @@ class CitizenFile:
 
     @property
     def has_page_sums(self) -> bool:
-        """Whether its pages have checksums."""
+        """Whether the file's pages have checksums."""
         return self._format >= WITH_PAGE_SUMS
 
     def add_page_sums(self) -> None:
@@ -291,8 +291,8 @@ class CitizenFile:
             self._wal.check()
 
     def store_options(self, settings: Settings, target: TargetSize) -> None:
-        """Store these in `FileOwner.about`, unless the file has newer ones. A recovery from the
-        files uses them."""
+        """Store the settings and the target in `FileOwner.about`, unless the file has newer ones. A
+        recovery from the files uses them."""
         owner = self.owner()
         stored = decode_options(owner.about)
         if stored is None or (stored[0].launch, stored[1]) < (settings.launch, target):
@@ -530,7 +530,8 @@ class CitizenFile:
         return labels if current and current.number in labels else {}
 
     def check_structure(self) -> None:
-        """Have SQLite check all its pages. No checksum of a row shows that the row is missing."""
+        """Have SQLite check all pages of the file. No checksum of a row shows that the row is
+        missing."""
         with as_storage_error(self.path):
             verdict = value_of(self._db, "PRAGMA integrity_check(1)")
         if verdict != "ok":

@@ -224,8 +224,8 @@ def _is_old_copy(
 def distinct_files(
     files: Iterable[StoredCitizen], unfit: Container[str] = ()
 ) -> list[StoredCitizen]:
-    """These files without duplicates: nodes may share a disk. The citizens are spread over the
-    nodes that see their files, and get an `unfit` node only if no other does."""
+    """The files without duplicates: nodes may share a disk. The citizens are spread over the nodes
+    that see their files, and get an `unfit` node only if no other does."""
     seen: dict[tuple[str, str], list[StoredCitizen]] = {}
     for file in files:
         seen.setdefault((file.path, file.cookie), []).append(file)

@@ -103,7 +103,8 @@ def undo_foreign_move(path: Path) -> None:
 
 
 def _has_unsummed_page_of(wal: Path, path: Path) -> bool:
-    """Such a page shows that the log belongs to this file, and not to one that it has replaced."""
+    """Whether a write-ahead log has a page that the file has without a checksum. Such a page shows
+    that the log belongs to this file, and not to one that it has replaced."""
     with path.open("rb") as file, closing(connect()) as db:
         if os.pread(file.fileno(), 1, _RESERVE_OFFSET) != bytes([_SUM_BYTES]):
             return False

@@ -123,7 +123,7 @@ def finish_checkpoint(file: CitizenFile) -> None:
 
 
 def check_rows(file: CitizenFile) -> None:
-    """As `check_pair`, but also reads the whole state file."""
+    """Check the files as `check_pair` does, and read the whole state file."""
     check_pair(file)
     if not file.labels():
         return

@@ -26,7 +26,7 @@ _SORTED_KEY_BYTES: Final = 7  # that a key takes in a sort, besides its own
 _FIRST_ESTIMATE_S: Final = 2.0
 
 END_OF_PARTS: Final = _LENGTH.pack(0)
-"""It follows the last part in a stream."""
+"""The marker that follows the last part in a stream."""
 
 
 class CopyPosition(NamedTuple):
@@ -61,18 +61,18 @@ class CopyPart(NamedTuple):
 
     @property
     def builds_index(self) -> bool:
-        """Whether it has the last of the rows that were there when the copy began. Those have
+        """Whether the part has the last of the rows that were there when the copy began. Those have
         different keys, and no mark concerns them, so they are stored without an index. Otherwise
         each small row with a random key would rewrite a page."""
         began = self.before.began
         return self.before.last < began <= self.last or not (began or self.before.last)
 
     def plain(self) -> tuple[object, ...]:
-        """Its fields as plain values."""
+        """The part's fields as plain values."""
         return tuple(self.before), *self[1:]
 
     def framed(self) -> bytes:
-        """Its bytes in a stream, see `parts_in`."""
+        """The part's bytes in a stream, see `parts_in`."""
         pickled = dumps(self.plain())
         return _LENGTH.pack(len(pickled)) + pickled
 
@@ -172,7 +172,7 @@ class CopyProgress:
         self._began = time.monotonic()
 
     def add(self, part: CopyPart) -> str:
-        """As `add_bytes`, for a part."""
+        """Count the bytes of a part: see `add_bytes`."""
         if not part.before.last:
             self._before = self.done_bytes = 0
             self._began = time.monotonic()

@@ -28,7 +28,7 @@ PAGE_BYTES: Final = 1 << 20
 """A page ends with the record that reaches this size."""
 
 SEARCH_BYTES: Final = 32 << 20
-"""It also ends when this much was searched, so that each answer comes soon."""
+"""A page also ends when this much was searched, so that each answer comes soon."""
 
 _MAX_LINE_BYTES: Final = 1 << 20  # a longer line is read in pieces
 _MAX_EARLIER_LINES: Final = 10_000  # of a record whose mark is at its end
@@ -108,7 +108,7 @@ class LogFiles:
         self._files.close()
 
     def _lines(self, files: list[BinaryIO]) -> Iterator[bytes]:
-        """Those that are there now: a worker may write faster than this reads."""
+        """The lines that are there now: a worker may write faster than this reads."""
         for file in files:
             left = file.seek(0, os.SEEK_END)
             file.seek(0)

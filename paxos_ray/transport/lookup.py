@@ -21,7 +21,8 @@ IDENTIFY_TIMEOUT_S = 20.0
 """How long to ask an island before `TimedOut` is raised: Ray may be restarting its coordinator."""
 
 NO_SECRET_TIMEOUT_S = 5.0
-"""The same for an island attached by name without a secret. After that it can still be used."""
+"""The value that replaces `IDENTIFY_TIMEOUT_S` for an island attached by name without a secret.
+After that it can still be used."""
 
 STRANGER = ""
 """The root of an actor that rejects the caller's credentials."""

@@ -65,7 +65,8 @@ class Peer:
         return PendingCall(call_ray(remote, signed), self, method)
 
     def ask(self, method: str, arguments: tuple[Any, ...], done: Done) -> None:
-        """Like `submit`, but with Ray's errors translated into those of `client.interfaces`."""
+        """Call a method as `submit` does, but with Ray's errors translated into those of
+        `client.interfaces`."""
 
         def answered(result: Any, error: Exception | None) -> None:
             done(result, None if error is None else translate_error(error))
@@ -155,7 +156,7 @@ class PendingCall:
         return ray_client.cancellable(self.reference).__await__()
 
     def get(self, timeout: float | None = None) -> Any:
-        """As `wait`, but by `ray.get`: while a worker waits there, others can use its CPUs."""
+        """Wait for the result by `ray.get`: while a worker waits there, others can use its CPUs."""
         try:
             return self.read(call_ray(ray.get, self.reference, timeout=timeout))
         except RayError as error:

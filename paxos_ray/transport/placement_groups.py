@@ -35,8 +35,8 @@ async def is_removed(group: PlacementGroup) -> bool:
 
 
 async def poll_removed(group: PlacementGroup) -> bool:
-    """As `is_removed`, for thousands of steps that wait in one group. While it exists, Ray is asked
-    only every `POLL_S`."""
+    """Whether a placement group was removed, for thousands of steps that wait in one group. While
+    it exists, Ray is asked only every `POLL_S`."""
     for known, deadline in _next_polls.copy().items():
         if deadline.expired:
             _next_polls.pop(known, None)

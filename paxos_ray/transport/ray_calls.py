@@ -121,7 +121,7 @@ def named(actor: str, island: str) -> Any:
 
 
 def find_named(actor: str, island: str) -> Any | None:
-    """Like `named`, but None if there is no such actor."""
+    """The island's actor called `actor`; None if there is no such actor."""
     try:
         return named(actor, island)
     except ValueError:

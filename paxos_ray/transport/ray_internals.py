@@ -419,7 +419,7 @@ TEXT_RECORD_START = re.compile(rb"\d{4}-\d\d-\d\d \d\d:\d\d:\d\d,\d{3}\t")
 
 
 def log_directory() -> Path:
-    """That of this process's node."""
+    """The directory of Ray's logs on this process's node."""
     node: Any = ray._private.worker._global_node  # noqa: SLF001
     return Path(node.get_logs_dir_path())
 

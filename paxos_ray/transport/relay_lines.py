@@ -38,7 +38,7 @@ MAX_RECONNECT_DELAY_S = 30.0
 """The back-off after a failed attempt to open a line to the coordinator."""
 
 MAX_RESTART_DELAY_S = 0.3
-"""Its maximum once there has been a line: a lost coordinator is back in a second."""
+"""The longest back-off once there has been a line: a lost coordinator is back in a second."""
 
 _COORDINATOR_REPORT, _DEPUTY_REPORT = "progress", "known"
 """The methods whose results have the address of a relay's lines. Earlier releases have these, too,

@@ -64,7 +64,7 @@ class Starter:
         spawn(self._end_when_unused())
 
     async def origin(self) -> Origin:
-        """The environments from which its own was made."""
+        """The environments from which the starter's own was made."""
         return self._origin
 
     async def create(

@@ -31,8 +31,8 @@ class Environment(NamedTuple):
         return self._replace(runtime_env=layered(launcher.runtime_env, self.runtime_env))
 
     def parts(self, override: RuntimeEnv) -> dict[str, object]:
-        """All that it has under the `override`, by the names that users are told. What Ray and
-        this package set for themselves is left out."""
+        """All that the environment has under the `override`, by the names that users are told. What
+        Ray and this package set for themselves is left out."""
         fields = layered(self.runtime_env, override)
         variables = fields.pop("env_vars", {})
         return {
@@ -63,7 +63,7 @@ class Origin(NamedTuple):
 
     @property
     def environment(self) -> Environment:
-        """That of the hosts, without their `ray_options`."""
+        """The environment of the hosts, without their `ray_options`."""
         return self.deployer.over(self.launcher)
 
 
@@ -85,8 +85,8 @@ def layered(lower: RuntimeEnv, upper: RuntimeEnv) -> dict[str, Any]:
 
 
 def has_uploads(runtime_env: RuntimeEnv) -> bool:
-    """Whether it names files that were uploaded to the cluster. Ray deletes these when the last job
-    or detached actor that has them ends."""
+    """Whether a `runtime_env` names files that were uploaded to the cluster. Ray deletes these when
+    the last job or detached actor that has them ends."""
     files = [runtime_env.get("working_dir") or "", *(runtime_env.get("py_modules") or ())]
     return any(str(each).startswith(_UPLOADED) for each in files)
 

@@ -120,7 +120,7 @@ def event_now(kind: str, severity: Severity, text: str, **fields: Any) -> Island
 
 
 def to_rows(events: Iterable[IslandEvent]) -> Rows:
-    """These events, for a message."""
+    """The events as rows, for a message."""
     return tuple(map(_fields, events))
 
 
@@ -149,7 +149,7 @@ class EventList:
         self._events: dict[str, IslandEvent] = {}
         self._numbers: dict[str, int] = {}  # `_count` at the arrival of each event
         self.has_damage = False
-        """Whether it has had an event of a kind in `DAMAGE`."""
+        """Whether the list has had an event of a kind in `DAMAGE`."""
 
     @property
     def events(self) -> list[IslandEvent]:
@@ -195,7 +195,7 @@ _order = attrgetter("time", "id")
 
 
 def counted(number: int, noun: str) -> str:
-    """Such as `1 host` or `2 hosts`."""
+    """A number with its noun, such as `1 host` or `2 hosts`."""
     return f"{number:,} {noun}{'' if number == 1 else 's'}"
 
 
@@ -207,7 +207,7 @@ def sentence(clause: str) -> str:
 
 
 def duration(seconds: float) -> str:
-    """Such as `41 ms`, `2.5 s` or `12 min`."""
+    """A duration as text, such as `41 ms`, `2.5 s` or `12 min`."""
     if seconds < 0.9995:
         return f"{max(1, round(1000 * seconds))} ms"
     return f"{seconds:.1f} s" if seconds < 120 else f"{seconds / 60:,.0f} min"

@@ -32,7 +32,7 @@ ANSWER_PENDING = "its answer is being made"
 of other releases compare this text."""
 
 PENDING_ANSWER_TIMEOUT_S = 60.0
-"""The additional time that such a read may take before it is sent again."""
+"""The additional time that a read with a pending answer may take before it is sent again."""
 
 
 class RelayedCall(NamedTuple):

@@ -79,12 +79,12 @@ class Holdings(NamedTuple):
 
     @property
     def has_state(self) -> bool:
-        """Whether it has an application state, even if its log has restarted since."""
+        """Whether the citizen has an application state, even if its log has restarted since."""
         return self.stateful or self.applied > NOTHING
 
     @property
     def retired(self) -> bool:
-        """Whether it has stopped taking part in the island, for a recovery."""
+        """Whether the citizen has stopped taking part in the island, for a recovery."""
         return self.retirements > 0
 
 
@@ -322,7 +322,7 @@ class IslandReport:
 
     @property
     def groups(self) -> dict[str, Summary]:
-        """Those of the `stores` that are groups of durable actors."""
+        """The `stores` that are groups of durable actors."""
         found = {name: group_summary(name, backlog) for name, backlog in self.stores.items()}
         return {name: summary for name, summary in found.items() if summary is not None}
 
@@ -352,7 +352,7 @@ class Divergence(NamedTuple):
 
     @property
     def promise(self) -> Position:
-        """The same as `position`."""
+        """An alias of `position`."""
         return self.position
 
     def __str__(self) -> str:
@@ -369,9 +369,10 @@ class NodeClass(IntEnum):
 
     PLAIN = 0
     ACCELERATOR = 1
-    """It is expensive, so the autoscaler should release it when its own work is done."""
+    """A node with an accelerator. It is expensive, so the autoscaler should release it when its own
+    work is done."""
     SPOT = 2
-    """It can be taken away at any time, together with all others of its kind."""
+    """A spot node. It can be taken away at any time, together with all others of its kind."""
 
 
 class Node(NamedTuple):
@@ -396,7 +397,7 @@ class Node(NamedTuple):
 
     @property
     def node_class(self) -> NodeClass:
-        """Its class. This is no field, because earlier releases could not load one."""
+        """The node's class. This is no field, because earlier releases could not load one."""
         if self.is_spot:
             return NodeClass.SPOT
         return NodeClass.ACCELERATOR if self.has_accelerators else NodeClass.PLAIN

@@ -72,7 +72,7 @@ class Garbage:
         self._parts = parts
 
     def let_go(self) -> bool:
-        """Free some of them. Returns False if none are left."""
+        """Free some of the values. Returns False if none are left."""
         parts = self._parts
         for _ in range(_PARTS_PER_STEP):
             if not parts:

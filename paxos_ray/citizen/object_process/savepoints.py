@@ -29,7 +29,7 @@ INTERVAL_S = 0.05
 """When the calls since the last savepoint have taken longer than this, a new savepoint is made."""
 
 INTERVAL_AFTER_FAILURE_S = 0.01
-"""The same limit after a failed call, since further failures are likely."""
+"""The value that replaces `INTERVAL_S` after a failed call, since further failures are likely."""
 
 
 class Rollback(NamedTuple):

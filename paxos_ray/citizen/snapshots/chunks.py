@@ -73,7 +73,7 @@ class SnapshotWriter:
         self.references: list[Any] = []
         """The pieces so far."""
         self.on_piece: Callable[[], None] = lambda: None
-        """Is called after each full piece. It may wait."""
+        """A callback that is called after each full piece. It may wait."""
         self._parts: list[bytes | memoryview] = []
         self._size = 0
 

@@ -127,8 +127,8 @@ class SnapshotSender:
         return in_store(request.references)
 
     def fetch_small(self, number: int) -> list[bytes] | int | None:
-        """As `fetch`, but returns the pieces themselves. None if the snapshot is too large for
-        that: then `fetch` still has it."""
+        """The pieces of a snapshot, instead of the references that `fetch` returns. None if the
+        snapshot is too large for that: then `fetch` still has it."""
         request = self._requests[number]
         pieces, written = request.references, request.snapshot.writer.written
         if pieces is None:

@@ -98,7 +98,7 @@ class Descendants:
         return ordered
 
     def kill(self) -> None:
-        """Kill them all, and wait until they have ended."""
+        """Kill all descendants, and wait until they have ended."""
         while found := list(self.find()):
             _send(found, signal.SIGKILL)
             time.sleep(POLL_INTERVAL_S)

@@ -33,7 +33,7 @@ _EVENT_NAMES = {
 
 
 def duration(time: timedelta) -> str:
-    """Such as `12 ms`, `1.5 s` or `7 days`."""
+    """A duration as text, such as `12 ms`, `1.5 s` or `7 days`."""
     if (seconds := max(time.total_seconds(), 0)) < 1:
         return f"{1000 * seconds:.0f} ms"
     unit = next((unit for unit, unit_s in _UNITS_S.items() if seconds >= 2 * unit_s), "s")
@@ -80,7 +80,7 @@ def status_row(run: RunStatus) -> list[object]:
 
 
 def version_text(run: RunStatus) -> str:
-    """Such as `3` or `3, pinned`; empty if the run has no version."""
+    """A run's version as text, such as `3` or `3, pinned`; empty if the run has no version."""
     return f"{run.version or ''}{', pinned' if run.is_pinned else ''}"
 
 

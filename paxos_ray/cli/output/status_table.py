@@ -113,7 +113,7 @@ def actors_table(groups: Iterable[ActorsStatus]) -> Table:
 
 
 def runs_text(group: ActorsStatus) -> str:
-    """Such as `2 running, 1 failed`."""
+    """The numbers of a group's runs as text, such as `2 running, 1 failed`."""
     return ", ".join(f"{count:,} {state}" for state, count in group.runs.items())
 
 

@@ -56,7 +56,8 @@ class Incident:
 
     @property
     def cause(self) -> IslandEvent:
-        """The event that describes it best: a death, if silence has turned out to be one."""
+        """The event that describes the incident best: a death, if silence has turned out to be
+        one."""
         return next((event for event in self.events if event.kind == "died"), self.events[0])
 
     @property

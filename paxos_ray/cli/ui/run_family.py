@@ -15,7 +15,8 @@ _COLUMNS = ["Run", "Group", "Actor", "Method", "State"]
 
 
 def family_tables(family: Family, tones: dict[str, str]) -> list[Table]:
-    """Only those that have something to show. The `tones` are those of the states."""
+    """The tables of a run's family that have something to show. The `tones` are those of the
+    states."""
 
     def row(relative: Relative) -> list[Cell]:
         group, run = relative

@@ -60,7 +60,8 @@ def plain(text: str, length: int = CELL_LENGTH) -> str:
 
 
 def lines(text: str, length: int) -> str:
-    """Like `plain`, but it keeps line breaks, and the end of a long text: for tracebacks."""
+    """A traceback with escapes for invisible characters. Unlike `plain`, it keeps line breaks, and
+    the end of a long text."""
     kept = text if len(text) <= length else f"…{text[-length:]}"
     return "\n".join(plain(line, len(line)) for line in kept.strip().split("\n"))
 
@@ -78,7 +79,7 @@ def call(method: str, args: Iterable[Any] | None, kwargs: Mapping[str, Any]) -> 
 
 
 def count(number: int, noun: str) -> str:
-    """Such as `1 key` or `1,200 keys`."""
+    """A number with its noun, such as `1 key` or `1,200 keys`."""
     return f"{number:,} {noun}{'' if number == 1 else 's'}"
 
 

@@ -54,7 +54,8 @@ class Bar(NamedTuple):
 
 
 class Row(NamedTuple):
-    """Its `kind` is `"step"`, or that of an event. `tone` is the name of its colour."""
+    """A row of a timeline. Its `kind` is `"step"`, or that of an event. `tone` is the name of its
+    colour."""
 
     number: int
     kind: str

@@ -55,8 +55,8 @@ CALL_TIMEOUT_S = 0.5
 attempt."""
 
 LONG_CALL_TIMEOUT_S = 20.0
-"""The same for queries whose answer may be long, see `may_be_long`: reading a million map entries
-takes seconds. If the citizen dies, that is noticed at once."""
+"""The value that replaces `CALL_TIMEOUT_S` for queries whose answer may be long, see `may_be_long`:
+reading a million map entries takes seconds. If the citizen dies, that is noticed at once."""
 
 NO_QUORUM_AFTER_S = 2.0
 """If no citizen has answered within this time, the caller gets `NoQuorum`."""

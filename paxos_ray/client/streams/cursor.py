@@ -30,7 +30,7 @@ class Positioned(Protocol):
 
     @property
     def position(self) -> Position:
-        """The position of its log entry."""
+        """The position of the item's log entry."""
 
 
 T = TypeVar("T", bound=Positioned)
@@ -194,7 +194,7 @@ class TrimSearch:
         self._earliest.clear()
 
     def candidates(self, ids: Iterable[str]) -> list[str]:
-        """Those of `ids` that are not known to have trimmed the items."""
+        """The citizens among `ids` that are not known to have trimmed the items."""
         return [id for id in ids if id not in self._earliest]
 
     def exhausted(self, all_ids: Sequence[str]) -> bool:

@@ -31,7 +31,7 @@ class Change:
 
     @property
     def promise(self) -> Position:
-        """The same as `position`."""
+        """An alias of `position`."""
         return self.position
 
 

@@ -75,8 +75,8 @@ class WatchPoll:
 
 
 class EventReader:
-    """One for each client. `add` and `wake` can be called from any thread; all else runs in the
-    clients' event loop."""
+    """Reads the events for all watches of one client. `add` and `wake` can be called from any
+    thread; all else runs in the clients' event loop."""
 
     def __init__(self, client: EventSource) -> None:
         self._client = client

@@ -39,7 +39,7 @@ class FailureEvents:
         self._groups: dict[str, _Recorded] | None = None
 
     def on_summaries(self, summaries: Mapping[str, Summary], now: float) -> None:
-        """Take those of all groups, at this monotonic time."""
+        """Take the summaries of all groups, at this monotonic time."""
         known = self._inherited(summaries) if self._groups is None else self._groups
         self._groups = {name: known.get(name) or _Recorded(0) for name in summaries}
         for name, recorded in self._groups.items():

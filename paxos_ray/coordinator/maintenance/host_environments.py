@@ -52,7 +52,7 @@ class HostEnvironments:
 
     @cached_property
     def launcher(self) -> Environment:
-        """That of this process. Hosts get it if they have no starter."""
+        """The environment of this process. Hosts get it if they have no starter."""
         return own_environment()
 
     async def find_starter(self, name: str, deployment: Mapping[str, Any]) -> Peer | None:

@@ -32,7 +32,8 @@ VARIABLE = "PAXOS_RAY_METRICS"
 """There are no metrics if this variable is 0 in the environment of the nodes."""
 
 MIN_EXPORT_INTERVAL_S = 4.5
-"""So the quantiles cover five seconds, even while the citizens are surveyed every second."""
+"""The least time between two exports. With it, the quantiles cover five seconds, even while the
+citizens are surveyed every second."""
 
 PREFIX = "paxos_ray_"
 

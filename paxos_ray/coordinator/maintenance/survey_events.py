@@ -28,7 +28,8 @@ UNHEALTHY_AFTER_S = 10.0
 """A shorter time without health is no event: its cause has one."""
 
 PLANNED_CHANGE_S = 60.0
-"""The same time for an island that is being launched or scaled, and has had no failure."""
+"""The value that replaces `UNHEALTHY_AFTER_S` for an island that is being launched or scaled, and
+has had no failure."""
 
 CALM_S = 2.0
 """A survey may have begun this long ago, so it does not show the effects of later failures."""

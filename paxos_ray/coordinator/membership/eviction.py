@@ -21,7 +21,7 @@ OCCUPIED_S = 3.0
 """For how long the placeholder runs. Ray chooses a node at once when an actor has ended."""
 
 QUEUED_AFTER_S = 0.5
-"""The time for its request to reach the slow node, which Ray does not confirm."""
+"""The time for the placeholder's request to reach the slow node, which Ray does not confirm."""
 
 _NAME = "placeholder"
 

@@ -429,7 +429,7 @@ class Membership:
         return misplaced if self._can_leave(misplaced) else None
 
     def _can_leave(self, id: str | None) -> bool:
-        """Whether another citizen can take its seat. An only voter has no successor."""
+        """Whether another citizen can take this citizen's seat. An only voter has no successor."""
         government = self._router.government
         seats = () if government is None else government.parliament
         return id not in seats or len(seats) > 2

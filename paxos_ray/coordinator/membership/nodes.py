@@ -187,7 +187,7 @@ class Nodes:
     def __init__(self, island: str, needs: Needs, clock: Callable[[], float]) -> None:
         self.here = str(ray.get_runtime_context().get_node_id())
         self.needs = needs
-        """Those of a citizen."""
+        """What a citizen needs of its node."""
         self.eligible: list[Node] = []
         self.all: list[Node] = []
         self._island = island

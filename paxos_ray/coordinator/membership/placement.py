@@ -36,7 +36,7 @@ class Needs(NamedTuple):
 
     @classmethod
     def of_citizen(cls, settings: Settings) -> Needs:
-        """Those of a citizen of an island with these settings."""
+        """The needs of a citizen of an island with these settings."""
         reserved = {"CPU": settings.reserved_cpus} if settings.reserved_cpus else {}
         return cls(settings.num_cpus, settings.label_selector, reserved)
 
@@ -49,11 +49,11 @@ class Needs(NamedTuple):
         )
 
     def eligible(self, nodes: Iterable[Node]) -> list[Node]:
-        """The nodes that it fits, and that are not being drained."""
+        """The nodes that the process fits, and that are not being drained."""
         return [node for node in nodes if self.fits(node) and not node.draining]
 
     def with_room(self, nodes: Iterable[Node]) -> list[Node]:
-        """The eligible nodes on which it could start at once."""
+        """The eligible nodes on which the process could start at once."""
         return [node for node in self.eligible(nodes) if covers(node.free, self.reserved)]
 
 
@@ -131,7 +131,8 @@ def choose(
 
 
 def _is_busy(node: Node) -> bool:
-    """Whether other work has all its CPUs. A process that reserves none can still start there."""
+    """Whether other work has all CPUs of a node. A process that reserves none can still start
+    there."""
     return node.free.get("CPU", 0.0) < _PRECISION
 
 
@@ -208,7 +209,7 @@ def at_launch(nodes: Sequence[Node], seats: int) -> list[str]:
 # -- other processes --------------------------------------------------------------------------
 
 Suitable = Callable[[Sequence[Node]], list[Node]]
-"""Returns those of the eligible nodes on which a process should run."""
+"""A function that returns the eligible nodes on which a process should run."""
 
 
 def best_class(nodes: Sequence[Node]) -> list[Node]:

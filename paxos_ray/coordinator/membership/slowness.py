@@ -46,8 +46,8 @@ class Delay(NamedTuple):
     usual: float
 
     def is_bad(self, computing: float) -> bool:
-        """Whether it is too long for a citizen that is `computing` for this share of the time. Its
-        threads then wait for each other, as during a checkpoint, so more is allowed."""
+        """Whether the delay is too long for a citizen that is `computing` for this share of the
+        time. Its threads then wait for each other, as during a checkpoint, so more is allowed."""
         if self.cause is Cause.PROCESSOR:
             return self.own > max(self.usual + MAX_EXTRA_SHARE, 0.3 + 2 * computing)
         return self.own > max(FACTOR * self.usual, 0.01 + 0.06 * computing)

@@ -122,8 +122,8 @@ class CitizenCalls:
     async def attempt(
         self, member: Member, awaitable: Awaitable[Any], limit_s: float | None = None
     ) -> Any:
-        """As `call`, but returns None instead of raising `CallLost`. With a limit, no answer is
-        owed within that time."""
+        """The result of a call to a citizen; None where `call` would raise `CallLost`. With a
+        limit, no answer is owed within that time."""
         try:
             return await self.call(member, awaitable, limit_s, owed=limit_s is None)
         except CallLost:

@@ -143,7 +143,8 @@ class EventLog:
         return lacking
 
     async def _exchange(self, member: Member, contact: _Contact) -> None:
-        """This bypasses `CitizenCalls`, so that it cannot make a citizen a suspect."""
+        """Exchange events with a citizen. This bypasses `CitizenCalls`, so that it cannot make a
+        citizen a suspect."""
         mark, rows = self.known.mark, to_rows(self.known.since(contact.sent))
         request = rows, None if self.is_deputy else contact.received
         try:

@@ -202,28 +202,28 @@ class Member:
 
     @property
     def number(self) -> int:
-        """The number of its government at its last introduction."""
+        """The number of the citizen's government at its last introduction."""
         return 0 if self.introduction is None else self.introduction.number
 
     @property
     def in_pieces(self) -> bool:
-        """Whether it reads snapshots in pieces, as citizens of releases after 0.2.0 do."""
+        """Whether the citizen reads snapshots in pieces, as citizens of releases after 0.2.0 do."""
         return self.introduction is not None and self.introduction.in_pieces
 
     @property
     def streams(self) -> bool:
-        """Whether it sends and reads snapshots as streams."""
+        """Whether the citizen sends and reads snapshots as streams."""
         introduction = self.introduction
         return introduction is not None and introduction.level >= Feature.STREAMED_SNAPSHOTS
 
     @property
     def stored(self) -> bool:
-        """Whether it has a file, and restarts when its process has ended."""
+        """Whether the citizen has a file, and restarts when its process has ended."""
         return self.introduction is not None and self.introduction.settings.storage is not None
 
     @property
     def able(self) -> bool:
-        """Whether it can be expected to answer a call."""
+        """Whether the citizen can be expected to answer a call."""
         return not (self.dead or self.stopped or self.hung_at is not None)
 
     def extend_deadlines(self, until: float) -> None:
@@ -238,7 +238,7 @@ class Member:
                 answer.expire()
 
     def give_up(self) -> None:
-        """End all pending calls to it, soon."""
+        """End all pending calls to the citizen, soon."""
         loop = asyncio.get_running_loop()
         for answer in self.calls:
             loop.call_soon(answer.expire)

@@ -29,7 +29,8 @@ class PauseMeter:
         self._ended_at = inf
 
     def end(self) -> None:
-        """Note that they can. The result is reported after the next answer, or by `sweep`."""
+        """Note that writes can be answered again. The result is reported after the next answer, or
+        by `sweep`."""
         self._ended_at = min(self._ended_at, self._clock())
 
     def sweep(self) -> None:

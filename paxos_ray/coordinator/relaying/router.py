@@ -146,7 +146,8 @@ class Router:
         return await future
 
     def submit(self, kind: str, payload: Any, future: ResultSink) -> None:
-        """Like `ask`, but sets the result or the error in `future`. Raises `Overloaded`."""
+        """Give the leader a call as `ask` does, and set the result or the error in `future`. Raises
+        `Overloaded`."""
         self.queue.add(kind, payload, future)
         leader = self.leader
         if leader is not None and self._ready and not leader.busy and leader.able:

@@ -61,7 +61,7 @@ class ActorCaller:
         self.concurrent: frozenset[str] | None = None
         """The methods that have `query(waits=False)`, once they are known."""
         self.workflows: frozenset[str] = frozenset()
-        """Likewise, the workflows."""
+        """The methods that are workflows, once they are known."""
         self._source_fields: Mapping[str, Any] | None = None  # while `about` is unknown
         self._source_read: Response[Any] | None = None
         self._source_deadline = Deadline(0)

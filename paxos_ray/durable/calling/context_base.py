@@ -27,7 +27,7 @@ class CallingContext:
         return self._id_for(call)
 
     def _step_holder_on(self, island: str) -> str:
-        """The holder of its idempotency keys on an island; empty unless it is a step."""
+        """The holder of the context's idempotency keys on an island; empty unless it is a step."""
         return ""
 
     def _holder_on(self, island: str) -> str:

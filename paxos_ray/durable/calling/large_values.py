@@ -48,7 +48,7 @@ T = TypeVar("T")
 log = logging.getLogger("paxos_ray")
 
 LARGE_BYTES: Final = (1 << 30) + (1 << 16)
-"""The limit for such a pickle: 1 GiB, and room for what pickling adds to it."""
+"""The limit for a large pickle: 1 GiB, and room for what pickling adds to it."""
 
 _RETRY_DELAY_S: Final = 0.2
 
@@ -61,7 +61,7 @@ class RunName(NamedTuple):
     id: str
 
     def keeping(self, content: Content, change: Operation | None = None) -> Change[Any]:
-        """The operation that lets it keep a value, together with a `change` of its store."""
+        """The operation that lets the run keep a value, together with a `change` of its store."""
         _, method, arguments = change or ("", "", ())
         value = self.key, self.id, content.id, content.reference
         return change_of(self.group, Store.keep_value, *value, method, arguments)
@@ -186,7 +186,8 @@ class Loan:
             raise StorageError(error.path, f"{why}: {advice}") from None
 
     def end(self) -> None:
-        """Delete its key, after this process's earlier writes. For any thread; it does not wait."""
+        """Delete the loan's key, after this process's earlier writes. For any thread; it does not
+        wait."""
         shared_loop().call_soon_threadsafe(self._client.submit, self._deletion, Response(), False)
 
     def end_with(self, response: Response[Any]) -> None:

@@ -67,7 +67,7 @@ class Waiter:
             await _within(check, limit_s, "the call was not made")
 
     async def has_level(self, level: int, limit_s: float | None = None) -> bool:
-        """As `require`, but it returns whether the island has the level."""
+        """Whether the island has a feature level. It waits as `require` does."""
         try:
             await self.require(level, limit_s)
         except UpgradeNeeded:

@@ -69,8 +69,8 @@ class RunCheck:
     """The number of runs that were checked."""
 
     problems: list[RunStatus] = field(default_factory=list)
-    """Those of them that could not go on, each with the `state` and the `error` that it would get.
-    A run is `"paused"` if the code does not fit its journal, or its migration raises. It has
+    """The checked runs that could not go on, each with the `state` and the `error` that it would
+    get. A run is `"paused"` if the code does not fit its journal, or its migration raises. It has
     `"failed"` if the method raises where the run now stands, or does not take the arguments of a
     queued run. It is `"cancelled"` if a migration deletes its actor.
 

@@ -82,7 +82,7 @@ class _Items:
         self._read_stored = read_stored
         self.migration = Outcome(NO_RESULT)
         self.error: PaxosError | None = None
-        """That of a read which has failed. It is no fault of the code that gets it."""
+        """The error of a read which has failed. It is no fault of the code that gets it."""
 
     def read(self, request: PageRequest) -> ItemsPage:
         try:

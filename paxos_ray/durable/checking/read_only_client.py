@@ -31,7 +31,8 @@ class ReadOnlyClient(Client):
         self.callers = {}
         self.recipients = {}
         self.refusals = 0
-        """The number of calls that it has refused. The users' code may catch the errors."""
+        """The number of calls that this client has refused. The users' code may catch the
+        errors."""
 
     def __getattr__(self, name: str) -> Any:
         return getattr(self._real, name)

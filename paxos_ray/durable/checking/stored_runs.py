@@ -50,7 +50,7 @@ class StoredRuns:
         self._ask = ask
 
     def read(self, statuses: Sequence[RunStatus]) -> Iterator[StoredRun]:
-        """These runs, with the first pages of their journals. Each read has about 1 MiB."""
+        """Read these runs, with the first pages of their journals. Each read has about 1 MiB."""
         keys = [encode_key(status.key) for status in statuses]
         epochs = self._epochs(sorted(set(map(slot_of, keys))))
         requests: list[tuple[Any, ...]] = []

@@ -219,7 +219,7 @@ def _warn_of_seeded(name: str, users: Iterable[str]) -> None:
 
 
 def _packed(classes: Iterable[type]) -> dict[type, bytes]:
-    """Those of the classes that have a small pickle. Others arrive with their instances."""
+    """The classes that have a small pickle. Others arrive with their instances."""
     packed = {}
     for cls in classes:
         with suppress(Exception):  # many classes have nothing to do with the actors

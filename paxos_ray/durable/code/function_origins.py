@@ -49,11 +49,12 @@ class Origin(NamedTuple):
 
     @property
     def name(self) -> str:
-        """The last part of its name."""
+        """The last part of the function's name."""
         return self.qualified_name.rpartition(".")[2]
 
     def succeeds(self, earlier: Origin) -> bool:
-        """Whether it is the `earlier` function, which may have either changed or moved."""
+        """Whether this function is the `earlier` function, which may have either changed or
+        moved."""
         if self.digest and self.digest == earlier.digest:
             return True
         # The actor's module is `__main__` in one program, and imported by the next.
@@ -152,7 +153,7 @@ def _definitions_of(function: Any) -> list[Any]:
 
 
 def _digest_of(definition: Any) -> bytes:
-    """Empty if the definition cannot be read."""
+    """The digest of a definition; empty if the definition cannot be read."""
     for depth in _DEPTHS:
         with suppress(Exception):  # it is too large, or a step is changing a variable
             return _hashed(_ContentReader(definition).read(depth))
@@ -180,7 +181,7 @@ class _ContentReader:
             raise OverflowError
 
     def _content(self, value: Any, depth: int, names: Iterable[str] = ()) -> object:
-        """Of a module, only the members with these `names` count."""
+        """The content of one value. Of a module, only the members with these `names` count."""
         kind = type(value)
         self._spend(1 + len(value) // 10_000 if kind in (str, bytes) else 1)
         if issubclass(kind, _BY_TEXT):

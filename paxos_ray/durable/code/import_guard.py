@@ -78,12 +78,12 @@ class ImportGuard:
 
 
 import_guard: ContextVar[ImportGuard | None] = ContextVar("paxos_ray import guard", default=None)
-"""That of the present run, if it is pinned and its code imports files."""
+"""The import guard of the present run, if it is pinned and its code imports files."""
 
 
 def note_imported(modules: Iterable[str]) -> dict[str, str | None]:
-    """The digests of those of the modules that this process has imported. Call it after each
-    import, since the file can be put back."""
+    """The digests of the given modules that this process has imported. Call it after each import,
+    since the file can be put back."""
     digests = {}
     for module in modules:
         if (spec := getattr(sys.modules.get(module), "__spec__", None)) is not None:

@@ -124,7 +124,7 @@ def _compiled(module: str) -> CodeType:
 
 
 def _spec(name: str) -> ModuleSpec | None:
-    """As `find_spec`, but imports no package."""
+    """Find the spec of a module. Unlike `find_spec`, this imports no package."""
     package = name.rpartition(".")[0]
     if not package or name in sys.modules:
         return find_spec(name)

@@ -300,7 +300,7 @@ class MigrationPlan:
         self._active.append(new)
 
     def _bring_back(self, digests: Collection[str]) -> None:
-        """Make those of these migrations active that are withdrawn, each at its former place."""
+        """Reactivate the withdrawn migrations among these, each at its former place."""
         for rank, digest in enumerate(self._order):
             if digest in digests and digest in self._withdrawn:
                 earlier = self._order[:rank]

@@ -52,7 +52,7 @@ def has_other_handles(stored: Code, code: Code) -> bool:
 
 
 def load_handle(*arguments: Any) -> Any:
-    """In place of `HANDLE_LOADER`."""
+    """Loads the handle of a Ray actor, in place of `HANDLE_LOADER`."""
     handle = _known_handle(arguments, home_client().link.hosts)
     return LostHandle(arguments) if handle is None else handle
 

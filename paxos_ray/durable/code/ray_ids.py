@@ -25,8 +25,8 @@ _lock = threading.Lock()
 
 
 class RayIds:
-    """Those of the code that `identity` stands for. Further copies of it in this process, as on a
-    test island, get other ids while this object exists. `variant` tells only functions apart."""
+    """Ray's ids of the code that `identity` stands for. Further copies of it in this process, as on
+    a test island, get other ids while this object exists. `variant` tells only functions apart."""
 
     def __init__(self, identity: bytes, variant: str = "") -> None:
         digest = blake2b(identity, digest_size=16).hexdigest()

@@ -227,7 +227,7 @@ def _values_named(dotted: str, scope: dict[str, Any]) -> list[Any]:
 
 
 def _is_current(cls: type) -> bool:
-    """Whether its module has the class, and not another one of its name."""
+    """Whether the module of a class has that class, and not another one of its name."""
     return getattr(sys.modules.get(cls.__module__), cls.__qualname__, None) is cls
 
 

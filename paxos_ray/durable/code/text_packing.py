@@ -272,7 +272,8 @@ def _call(function: Any, *arguments: Any) -> _Part:
 
 
 def _place_of(namespace: Namespace) -> Namespace:
-    """For relative imports and loggers. Digests leave it out, so that a migration can move."""
+    """The variables that locate a module, for relative imports and loggers. Digests leave it out,
+    so that a migration can move."""
     return {name: namespace.get(name) for name in ("__name__", "__package__")}
 
 
@@ -295,7 +296,8 @@ def _is_literal(namespace: Namespace, name: str) -> bool:
 
 
 def _structure(node: Any) -> str:
-    """As `ast.dump`, but without the empty fields and strings in which Pythons differ."""
+    """The text of `ast.dump` for a node, without the empty fields and strings in which Pythons
+    differ."""
     if isinstance(node, list):
         return f"[{','.join(map(_structure, node))}]"
     if isinstance(node, ast.JoinedStr):

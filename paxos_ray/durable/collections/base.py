@@ -31,7 +31,8 @@ class Reference(NamedTuple):
 
 
 def atomic(method: Method) -> Method:
-    """For the methods that use the table. The threads of a turn can share a collection."""
+    """A decorator for the methods that use the table. The threads of a turn can share a
+    collection."""
 
     @wraps(method)
     def guarded(self: DurableCollection, /, *args: Any, **kwargs: Any) -> Any:
@@ -49,7 +50,8 @@ def atomic(method: Method) -> Method:
 
 
 class DurableCollection:
-    """Its private members are also for `ActorCollections`."""
+    """The base of `DurableList` and `DurableDict`. Its private members are also for
+    `ActorCollections`."""
 
     __slots__ = ("_first", "_length", "_lock", "_table")
 
@@ -104,8 +106,8 @@ class DurableCollection:
 
     @classmethod
     def __get_pydantic_core_schema__(cls, _source: Any, _handler: Any) -> Any:
-        """As a field of a pydantic model, it is made from a plain one, and its items are not
-        validated: that would load them all."""
+        """In a field of a pydantic model, a collection is made from a plain one, and its items are
+        not validated: that would load them all."""
         from pydantic_core import core_schema
 
         as_plain = core_schema.plain_serializer_function_ser_schema(cls.copy)
@@ -141,7 +143,7 @@ class DurableCollection:
 
     @property
     def _unused_from(self) -> str:
-        """The key from which on it has no items, and would not notice any."""
+        """The key from which on the collection has no items, and would not notice any."""
         raise NotImplementedError
 
     @property

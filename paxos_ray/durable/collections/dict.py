@@ -48,7 +48,7 @@ class DurableDict(DurableCollection, MutableMapping[K, V]):
 
     @classmethod
     def fromkeys(cls, keys: Iterable[K], value: Any = None, /) -> DurableDict[K, Any]:
-        """As `dict.fromkeys`."""
+        """A new dict in which all these keys have the same value."""
         return cls((key, value) for key in keys)
 
     def __reduce__(self) -> tuple[Any, ...]:
@@ -165,7 +165,8 @@ class DurableDict(DurableCollection, MutableMapping[K, V]):
         return self._table.first(start, end, reverse)
 
     def _unchanged(self, keys: Iterator[K]) -> Iterator[K]:
-        """These keys. As for a `dict`, a change of size meanwhile raises `RuntimeError`."""
+        """Iterate over these keys. As for a `dict`, a change of size meanwhile raises
+        `RuntimeError`."""
         length = self._length
         for key in keys:
             yield key

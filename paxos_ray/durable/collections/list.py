@@ -18,6 +18,18 @@ class DurableList(DurableCollection, MutableSequence[T]):
     """A list for an attribute of a durable actor that grows. A turn loads only the items that it
     uses, and stores only those that it has changed, also in place.
 
+    ```python
+    class Diary:
+        def __init__(self):
+            self.notes = paxos_ray.DurableList[str]()
+
+        def add(self, note):
+            self.notes.append(note)
+            return self.notes[-10:]
+
+    print(island.actors("diaries", Diary)["ann"].add("rain"))  # ['rain']
+    ```
+
     Changes at the ends and assignments to an index are quick. Inserting or deleting elsewhere
     rewrites all items up to the nearer end. A slice is a plain `list`, and so is the whole as a
     result or an argument, or after `copy` or `+`. Outside an actor it is kept in memory.
@@ -157,7 +169,7 @@ class DurableList(DurableCollection, MutableSequence[T]):
 
     @atomic
     def sort(self, *, key: Callable[[T], Any] | None = None, reverse: bool = False) -> None:
-        """As `list.sort`. This rewrites all items."""
+        """Sort the items in place, as `list.sort` does. This rewrites all items."""
         items: list[Any] = self.copy()
         self[:] = sorted(items, key=key, reverse=reverse)
 

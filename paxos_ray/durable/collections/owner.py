@@ -28,7 +28,7 @@ from paxos_ray.machines.errors import NoContext
 from paxos_ray.machines.pickling.changed_classes import FieldMatcher
 
 current_collections: ContextVar[ActorCollections] = ContextVar("paxos_ray collections")
-"""Those of the actor whose turn runs."""
+"""The collections of the actor whose turn runs."""
 
 _COLLECTION_BYTES = 1_500  # the memory of an empty one
 
@@ -46,8 +46,9 @@ class ItemCodec(Protocol):
 
 
 class ActorCollections:
-    """They keep up to `cache_bytes` of items in memory. To store them, pickle the state with
-    `refer` within a `with` block of this object, and call `changes` and `settle` in it."""
+    """The collections of one actor. They keep up to `cache_bytes` of items in memory. To store
+    them, pickle the state with `refer` within a `with` block of this object, and call `changes` and
+    `settle` in it."""
 
     __slots__ = (
         *("_codec", "_found", "_last_number", "_stored"),
@@ -62,9 +63,10 @@ class ActorCollections:
         self.migration: FieldMatcher | None = None
         """The loader of the state, while migrations run."""
         self.size = 0
-        """About their memory after the last turn."""
+        """The approximate memory of the collections after the last turn."""
         self.known: dict[int, DurableCollection] = {}
-        """By their numbers, as are the following ones."""
+        """The actor's collections by their numbers, which are also the keys of the next
+        attributes."""
         self._stored: dict[int, int] = {}  # those of the last state, with a guess at their bytes
         self._found: dict[int, Reference] = {}  # those of the new state, which are locked
         self._last_number = 0
@@ -157,7 +159,8 @@ class ActorCollections:
         return [item for each in self._collections() for item in each._table.touched.values()]
 
     def close(self) -> None:
-        """Their actor leaves the memory. This frees their items without the garbage collector."""
+        """The actor of these collections leaves the memory. This frees their items without the
+        garbage collector."""
         self.known = {}
 
     def keeps(self, changes: ItemChanges) -> bool:

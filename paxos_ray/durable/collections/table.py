@@ -88,7 +88,7 @@ class ItemTable:
 
     @property
     def size(self) -> int:
-        """About its memory between turns."""
+        """The table's approximate memory between turns."""
         return self._rows_bytes + ITEM_BYTES * len(self._known)
 
     def has_loaded(self, key: str) -> bool:

@@ -29,7 +29,8 @@ class Cron(NamedTuple):
 
     @classmethod
     def of(cls, expression: object, zone: object) -> Self:
-        """From a user's arguments. Raises `InvalidArgument`; `next_ms` finds further mistakes."""
+        """Make a schedule from a user's arguments. Raises `InvalidArgument`; `next_ms` finds
+        further mistakes."""
         fields = text("a cron expression", expression).split()
         joined = " ".join(fields)
         if len(joined) > MAX_EXPRESSION_LENGTH:
@@ -54,7 +55,7 @@ class Cron(NamedTuple):
         return cls(joined, text("zone, the name of a time zone such as 'Europe/Berlin',", name))
 
     def pack(self) -> bytes:
-        """As the store keeps it."""
+        """The schedule in the form in which the store keeps it."""
         return f"{self.expression}\n{self.zone}".encode()
 
     @classmethod
@@ -63,7 +64,7 @@ class Cron(NamedTuple):
         return cls(*packed.decode().split("\n", 1))
 
     def next_ms(self, after_ms: int) -> int:
-        """Its first time after this one, in ms since 1970. Raises `InvalidArgument`."""
+        """The schedule's first time after this one, in ms since 1970. Raises `InvalidArgument`."""
         after = datetime.fromtimestamp(after_ms // 1000, _load_zone(self.zone))
         try:
             # It reads SUN as 0, with which no range from another day could end.

@@ -254,7 +254,7 @@ class SourceRecord(NamedTuple):
     """The files of a deployment, and where its class is in them."""
 
     digest: str
-    """Of the names and the contents of all files. The store has them under it."""
+    """The digest of the names and the contents of all files. The store has them under it."""
     packages: list[str]
     """The names of the top-level packages and modules among the files."""
     module: str
@@ -275,7 +275,7 @@ def source_of(deployment: Mapping[str, Any]) -> SourceRecord | None:
 
 
 def imports_of(deployment: Deployment) -> list[str]:
-    """The user's modules that its functions import in their bodies."""
+    """The user's modules that a deployment's functions import in their bodies."""
     return deployment["imports"] if has_related(deployment) else []
 
 

@@ -14,7 +14,7 @@ class Invocation(Protocol):
 
     @property
     def actor_key(self) -> str:
-        """The encoded key of its actor."""
+        """The encoded key of the invoked actor."""
 
     @property
     def id(self) -> str:
@@ -22,11 +22,11 @@ class Invocation(Protocol):
 
     @property
     def method(self) -> str:
-        """The name of its method; empty for a step."""
+        """The name of the invoked method; empty for a step."""
 
     @property
     def attempts(self) -> int:
-        """How often it has failed before."""
+        """How often the invocation has failed before."""
 
     @property
     def is_call(self) -> bool:
@@ -38,11 +38,11 @@ class Invocation(Protocol):
 
     @property
     def timer(self) -> FiredTimer | None:
-        """The timer that has caused it, if any."""
+        """The timer that has caused the invocation, if any."""
 
     @property
     def active_timers(self) -> Mapping[str, ActiveTimer]:
-        """Its actor's timers by name, without its own changes."""
+        """The actor's timers by name, without the changes of this invocation."""
 
     @property
     def instance(self) -> Any:
@@ -50,7 +50,7 @@ class Invocation(Protocol):
 
     @property
     def is_cancelled(self) -> bool:
-        """Whether its turn was given up."""
+        """Whether the invocation's turn was given up."""
 
 
 class DetachedInvocation(NamedTuple):

@@ -181,14 +181,14 @@ DELETE: Final = "<delete>"
 """In place of a method, for a call that deletes the actor."""
 
 BARRIER: Final = "<barrier>"
-"""Likewise, for one that only waits for the actor's run and its earlier calls."""
+"""In place of a method, for a call that only waits for the actor's run and its earlier calls."""
 
 CANCEL_TURN: Final = "<cancel>"
 DROP_MESSAGE: Final = "<drop>"
 FORCE_DELETE: Final = "<force>"
 RESTART_STEP: Final = "<restart step>"
 STOPPING: Final = frozenset((CANCEL_TURN, DROP_MESSAGE, FORCE_DELETE, RESTART_STEP))
-"""Likewise, for the calls that stop other turns or steps: see `host.stopping`."""
+"""In place of a method, for the calls that stop other turns or steps: see `host.stopping`."""
 
 CONFIRM_BYTES: Final = 4_096
 """Replies of this size in one slot are confirmed soon. Smaller ones are by the next call."""
@@ -229,7 +229,7 @@ def encode_failure(reply: Reply) -> bytes:
 
 
 def encode_error(error: MachineError) -> bytes:
-    """As `encode_failure`, for an error of this package."""
+    """A reply with an error of this package: see `encode_failure`."""
     return encode_failure(Reply(ERROR, describe(error)))
 
 

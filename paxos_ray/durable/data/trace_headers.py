@@ -28,7 +28,7 @@ def with_header(payload: bytes, context: Any) -> bytes:
 
 
 def with_current_header(payload: bytes) -> bytes:
-    """As `with_header`, for the current span."""
+    """The arguments with the trace header of the current span: see `with_header`."""
     api = active_api()
     return payload if api is None else with_header(payload, current_parent(api))
 

@@ -94,8 +94,8 @@ class CodeChoice(NamedTuple):
         return Described(describe_source(self.cls, self.args, self.kwargs, options, files), files)
 
     def _as_before(self, options: Source) -> Described:
-        """For a group that has source. The files of a program from before that are unknown, and
-        must not pass for a new release."""
+        """Choose the code for a group that has source. The files of a program from before that are
+        unknown, and must not pass for a new release."""
         assert self.current is not None
         try:
             described = self._from_source(options)

@@ -77,8 +77,9 @@ def with_variables(
     reset: bool,
     deadline: Deadline,
 ) -> Deployment | None:
-    """Like `with_environment`, but the hosts keep their environment unless it is `reset`. That of
-    this job, and the `variables`, are added to it. Also raises as `changed_parts` does."""
+    """The deployment that follows `current`, as from `with_environment`, but the hosts keep their
+    environment unless it is `reset`. That of this job, and the `variables`, are added to it. Also
+    raises as `changed_parts` does."""
     environments = client.link.hosts.environments
     following = new or current
     if environments is None or following is None:

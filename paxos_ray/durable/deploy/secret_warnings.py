@@ -104,7 +104,7 @@ def _has_secret(values: Iterable[Any]) -> bool:
 
 
 def _secret_types() -> tuple[type, ...]:
-    """Empty unless the program has imported pydantic."""
+    """The types of pydantic's secrets; empty unless the program has imported pydantic."""
     modules = map(sys.modules.get, ("pydantic.types", "pydantic.v1.types"))
     names = "Secret", "SecretStr", "SecretBytes"
     return tuple(getattr(each, name) for each in modules for name in names if hasattr(each, name))

@@ -135,7 +135,7 @@ class Host:
 
     @property
     def idle(self) -> bool:
-        """Whether it has nothing to do until the next call, message or timer."""
+        """Whether the host has nothing to do until the next call, message or timer."""
         scheduler = self.turns.scheduler
         is_running = any(slot.running for slot in self.slots.values())
         is_due = scheduler.ready or scheduler.postponed or self.turns.runs.steps.collecting
@@ -143,7 +143,7 @@ class Host:
 
     @property
     def is_leaving(self) -> bool:
-        """Whether it has slots that are assigned to another host."""
+        """Whether the host has slots that are assigned to another host."""
         return bool(self._leaving)
 
     @property

@@ -62,7 +62,7 @@ class ItemReads:
         self.copies.setdefault(turn.actor.key, {})[turn] = {}
 
     def remove_copy(self, turn: Turn) -> None:
-        """That query has ended."""
+        """A query that had a copy of its actor has ended."""
         queries = self.copies[turn.actor.key]
         del queries[turn]
         if not queries:

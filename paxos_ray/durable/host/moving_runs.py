@@ -26,7 +26,7 @@ class MovingRuns:
         self._give_up = give_up
         self._drain_s = drain_s
         self.waiting: dict[ActiveRun, tuple[Actor, float]] = {}
-        """With their actors, and since when."""
+        """The runs that wait to be moved, each with its actor and the time since when it waits."""
 
     def hold(self, run: ActiveRun, message: Turn, now: float) -> bool:
         """Keep a message that asks for a move, unless the run has yet to read its journal. The

@@ -21,8 +21,8 @@ START_S: Final = 1.0
 has been called, even in a busy host."""
 
 CALLED_S: Final = 0.2
-"""One that is known to be called is reported after this time already. A report takes a commit, but
-until then the attempt's period under a rate does not begin."""
+"""An attempt that is known to be called is reported after this time already. A report takes a
+commit, but until then the attempt's period under a rate does not begin."""
 
 MAX_ASKED: Final = 1_000
 """The most permits that one activation asks for, apart from those of detached attempts."""
@@ -99,7 +99,7 @@ class Permits:
 
 
 def to_ask_for(attempts: list[Attempt]) -> list[Attempt]:
-    """Those of an activation's attempts for which it asks for permits. The others are put back, and
+    """The attempts of an activation for which it asks for permits. The others are put back, and
     join their queues in later commits, so that no entry keeps the island busy for seconds."""
     for attempt in attempts[MAX_ASKED:]:
         if not attempt.is_detached:  # only the store can refuse the order for its process

@@ -26,10 +26,12 @@ SLOW_GROWTH_FROM: Final = 4 * MAX_RUNNING
 """From this number of turns on, those that methods wait for start one at a time."""
 
 MAX_NESTED: Final = 5 * MAX_RUNNING
-"""From this number on, they wait. Only the reserves for calls and for awaited runs are left."""
+"""From this number of turns on, even nested ones wait. Only the reserves for calls and for
+awaited runs are left."""
 
 REFUSE_AFTER_S: Final = 10.0
-"""If none of them could start for this time, the calls of methods are refused, the latest first."""
+"""If no nested turn could start for this time, the calls of methods are refused, the latest
+first."""
 
 
 class Scheduler:
@@ -108,8 +110,8 @@ class Scheduler:
             self._awaited.append(turn)
 
     def call_to_refuse(self, now: float) -> Turn | None:
-        """To be called often. A method's call that is ready or behind a turn that is, if the host
-        is stuck."""
+        """If the host is stuck, a method's call that is ready, or is behind a turn that is. Call
+        this often."""
         if len(self.running) < MAX_NESTED:
             self._stuck_since = None
             return None

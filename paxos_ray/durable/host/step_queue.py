@@ -68,9 +68,10 @@ class StepQueue:
         self.is_island_full = False
         self.running: dict[Attempt, None] = {}
         self.postponed: list[Attempt] = []
-        """Those that may not begin now: their slot or run is moving, or the island is full."""
+        """The attempts that may not begin now: their slot or run is moving, or the island is
+        full."""
         self.abandoned: set[Attempt] = set()
-        """Those that were stopped, and still have a thread."""
+        """The attempts that were stopped, and still have a thread."""
         self.collecting: dict[Actor, None] = {}
         """The actors whose runs have results that they were not told of: see `MANY_STEPS`."""
         self.behind_callees: dict[Attempt, float] = {}
@@ -314,7 +315,8 @@ class StepQueue:
         self._advance(attempt.actor)
 
     def _note_start(self, attempt: Attempt) -> None:
-        """If it kills the host, the journal must say that it ran. It keeps its place meanwhile."""
+        """If an attempt kills the host, the journal must say that it ran. It keeps its place
+        meanwhile."""
         attempt.step.notes_start = False
         self._note(attempt, Entry(STARTED), partial(self._brief.append, attempt))
 

@@ -30,7 +30,7 @@ class StepThreads:
         self.waiting: dict[Attempt, int] = {}
         """The attempts without a thread, and their depths."""
         self.taken: dict[Attempt, int] = {}
-        """Those with one, and the depths at which they got it."""
+        """The attempts with a thread, and the depths at which they got it."""
 
     @property
     def is_full(self) -> bool:

@@ -16,7 +16,8 @@ def is_frame(state: Any) -> bool:
 
 
 def frame_shape(state: dict[str, Any]) -> tuple[int, ...] | None:
-    """The shape in such a state; None if this version of pandas pickles it in an unknown way."""
+    """The shape in the pickled state of a frame; None if this version of pandas pickles it in an
+    unknown way."""
     try:
         first, second, *_ = state["_mgr"].values
         axes = first if state["_typ"] == "series" else second
@@ -26,7 +27,7 @@ def frame_shape(state: dict[str, Any]) -> tuple[int, ...] | None:
 
 
 def _length(index: Any) -> int:
-    """That of an index is the length of the nearest array in it. Raises `LookupError`."""
+    """The length of an index, which is that of the nearest array in it. Raises `LookupError`."""
     _, arguments = index.values
     if "stop" in arguments:
         return len(range(arguments["start"], arguments["stop"], arguments["step"]))

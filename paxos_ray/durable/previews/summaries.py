@@ -45,8 +45,8 @@ class Summary(NamedTuple):
 
 
 def summary_of(module: str, name: str, args: tuple[Any, ...]) -> Summary | None:
-    """That of the value which the function or class of this name makes from its arguments or its
-    state. None for other libraries, and if this version of one pickles it in an unknown way."""
+    """The summary of the value which the function or class of this name makes from its arguments or
+    its state. None for other libraries, and if this version of one pickles it in an unknown way."""
     with suppress(*_UNKNOWN_FORM):
         match module.partition(".")[0]:
             case "torch":

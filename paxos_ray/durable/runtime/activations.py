@@ -78,8 +78,8 @@ class _RunInstance:
 
 
 class Activations:
-    """For the actors of `runner`. `runner_of` returns that of an earlier version, and raises
-    `Misfit`. Nothing that a user's code raises leaves `run`."""
+    """Activates the runs of the actors of `runner`. `runner_of` returns that of an earlier version,
+    and raises `Misfit`. Nothing that a user's code raises leaves `run`."""
 
     _has_spans = True
 
@@ -90,7 +90,7 @@ class Activations:
         self._runner_of = runner_of
         self._most_bytes = cache_bytes // CACHE_SHARE
         self.host: journal.PackedProcess | None = None
-        """The process that runs them."""
+        """The process that runs the activations."""
         self.needs_import: Callable[[int], bool] = lambda _: False
         """See `EarlierCode.needs_import`."""
 
@@ -164,7 +164,7 @@ class Activations:
             return self._runner_of(version)
 
     def _needed_runner(self, turn: Turn, version: int) -> WorkflowRunner:
-        """As `_runner_for`, for a turn that must wait if that version's import fails."""
+        """The runner of a version, for a turn that must wait if that version's import fails."""
         try:
             return self._runner_for(turn, version)
         except ImportPending as pending:

@@ -66,7 +66,7 @@ class AttemptReports:
         self.is_island_full = False
         self.must_end = False
         self.is_moving = False
-        """Whether it must end because of a drain."""
+        """Whether the attempt must end because of a drain."""
 
     def drain(self, deadline_ms: float, has_room_elsewhere: bool) -> None:
         """The node is drained. The process leaves it at the deadline, which may be infinite; or

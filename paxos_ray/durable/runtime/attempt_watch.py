@@ -78,7 +78,7 @@ class AttemptWatch:
         self._end = ""  # how its process has ended. Only the first answer has the reason
 
     async def outcome(self) -> Entry | None:
-        """That of the attempt, once its process is gone. None if this host has left it."""
+        """The outcome of the attempt, once its process is gone. None if this host has left it."""
         attempt = self._attempt
         try:
             view = await self._follow()
@@ -120,7 +120,8 @@ class AttemptWatch:
                 await self._wait_if_stopped(other)
 
     async def _wait_if_stopped(self, name: AttemptName) -> None:
-        """It leaves the record alone, since another watch may still need the outcome."""
+        """Wait for the process of an attempt that was stopped. It leaves the record alone, since
+        another watch may still need the outcome."""
         process = self._processes.named(name.process)
         while not (self._attempt.is_over or self._attempt.is_left):
             view = await self._read(name)
@@ -164,8 +165,9 @@ class AttemptWatch:
         return None
 
     async def _wait(self, record: AttemptRecord) -> str:
-        """As `StepProcess.wait`. Thousands of attempts may wait for one GPU, so this lasts up to a
-        tenth of the time for which the attempt has been waiting."""
+        """Wait a moment, or until the attempt's process is gone: see `StepProcess.wait`. Thousands
+        of attempts may wait for one GPU, so this lasts up to a tenth of the time for which the
+        attempt has been waiting."""
         attempt = self._attempt
         waits = min(1 + self._waits // 10, MAX_WAITS_PER_READ) if record.state == ASKED else 1
         how = ""

@@ -25,7 +25,7 @@ from paxos_ray.machines.errors import InvalidClass, format_error
 from paxos_ray.machines.pickling.applications import turn_imports
 
 KEPT_VERSIONS: Final = 16
-"""So many stay loaded although no run in memory has them."""
+"""The number of versions that stay loaded although no run in memory has them."""
 
 IMPORT_WAIT_S: Final = 15.0
 """The turns of a host wait for so long after an import has begun. Then their runs pause."""
@@ -52,8 +52,8 @@ class _Import(threading.Thread):
 
 
 class EarlierCode:
-    """For the actors of the `current` runner. `make` returns the runner of a deployment. For any
-    thread, which waits up to `wait_s` for an import."""
+    """Loads earlier code for the actors of the `current` runner. `make` returns the runner of a
+    deployment. For any thread, which waits up to `wait_s` for an import."""
 
     def __init__(
         self,

@@ -93,8 +93,8 @@ class _UserWorkflow:
 
 
 class _Active:
-    """Within this, a turn can read these collections, and run the method of a `run` if it has one.
-    Unlike `contextmanager`, a class needs no generator for each activation."""
+    """Within this `with` block, a turn can read these collections, and run the method of a `run` if
+    it has one. Unlike `contextmanager`, a class needs no generator for each activation."""
 
     __slots__ = (
         "_collections",
@@ -171,7 +171,7 @@ class LoadedRun:
 
     @property
     def memory_bytes(self) -> int:
-        """About its memory, if the method has kept all that it has got."""
+        """The run's approximate memory, if the method has kept all that it has got."""
         return RUN_BYTES + self.size + self.workflow.value_bytes
 
     def note_given(self) -> None:
@@ -179,7 +179,7 @@ class LoadedRun:
         self.workflow.on_read = self.execution.arguments.note_given
 
     def active(self, turn: Turn) -> _Active:
-        """Within this, the method can run."""
+        """Within this `with` block, the method can run."""
         return _Active(self.runner, turn, self.instance.collections, self)
 
 

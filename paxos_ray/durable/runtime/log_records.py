@@ -43,7 +43,8 @@ def current_mark() -> str:
 
 
 def _attributes() -> _Attributes:
-    """Those for the present context. Ray's text format would print control characters."""
+    """The attributes of a log record for the present context. Ray's text format would print control
+    characters."""
     context = current_context.get()
     if not isinstance(context, ActorContext):
         return _Attributes()

@@ -54,7 +54,7 @@ def has_tasks(loop: asyncio.AbstractEventLoop) -> bool:
 
 
 def has_tasks_with(loop: asyncio.AbstractEventLoop, actor: object) -> bool:
-    """As `has_tasks`, but only those count whose coroutines have this actor in a variable."""
+    """Whether a loop has unfinished tasks whose coroutines have this actor in a variable."""
     tasks = (task for task in asyncio.all_tasks(loop) if not task.cancelling())
     frames = (frame for task in tasks for frame in task.get_stack(limit=1))
     return any(value is actor for frame in frames for value in frame.f_locals.values())

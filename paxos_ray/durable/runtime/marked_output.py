@@ -142,7 +142,8 @@ class MarkingBuffer(io.BufferedIOBase):
             self._send_lines(with_mark(bytes(line.data), line.mark) + b"\n")
 
     def _send_lines(self, lines: bytes) -> None:
-        """They begin on a new line, or the output of other code would count for their run."""
+        """Write lines of a run. They begin on a new line, or the output of other code would count
+        for their run."""
         self._send(b"\n" + lines if self._is_within_line else lines)
 
     def _send(self, content: bytes) -> None:

@@ -65,8 +65,8 @@ def exit_actor() -> None:
 
 
 def explain_exit(error: BaseException, advice: str) -> BaseException:
-    """The same error, unless a method has tried to exit. A test island has Ray's own `exit_actor`,
-    which raises a `TypeError` there."""
+    """Return `error` unchanged, unless a method has tried to exit. A test island has Ray's own
+    `exit_actor`, which raises a `TypeError` there."""
     callers = (
         (frame.f_globals.get("__name__"), frame.f_code.co_name)
         for frame, _ in walk_tb(error.__traceback__)

@@ -121,7 +121,8 @@ def _stall_by_undo(host: Host) -> str:
 
 
 def _stall_by_step(host: Host) -> str:
-    """Even if no turn waits for such a step, a deployment and the slot's other runs do."""
+    """The stall that a step causes. Even if no turn waits for such a step, a deployment and the
+    slot's other runs do."""
     for slot, handover in host.turns.handovers.items():
         if slot.steps and host.turns.now - handover.began >= activity.STALL_S:
             step = next(iter(slot.steps))

@@ -122,7 +122,7 @@ class Notices:
                 log.warning("%s", escaped_lines(text))
 
     def alarm_soon(self, text: str) -> None:
-        """As `alarm`, without waiting, and only once for each text."""
+        """Raise an alarm without waiting, and only once for each text."""
         is_new = text[:MAX_NOTICE_LENGTH] not in self._logged and len(self._logged) < MAX_NOTICES
         if is_new:
             self.warn(text)

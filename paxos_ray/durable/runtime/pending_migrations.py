@@ -59,7 +59,7 @@ class Migrated(NamedTuple):
 
     @property
     def size(self) -> int:
-        """About its memory."""
+        """The approximate memory of the migrated actor."""
         stored, _ = self.source
         items = (item for each in self.outcome.items for item in (*each.keys, *each.items))
         item_bytes = sum(ITEM_BYTES + len(item) for item in items)

@@ -505,7 +505,8 @@ class Runner:
         return loop.run_until_complete(_cancellable(turn, coroutine))
 
     def _leave_loop(self, instance: Instance, loop: asyncio.AbstractEventLoop) -> None:
-        """After a turn. Transient values may be bound to the loop, so it stays while they do."""
+        """Deal with an actor's event loop after a turn. Transient values may be bound to the loop,
+        so it stays while they do."""
         if self._has_transients(instance) and not self._loops.closed:
             if loop in self._kept:
                 return

@@ -88,7 +88,8 @@ class WatchedActivations(Activations):
 def shared_contents(
     run: LoadedRun, transients: Container[str], with_closures: bool = False
 ) -> Contents:
-    """Those of a run between two activations; empty if they cannot be read."""
+    """The contents that steps can reach in a run between two activations; empty if they cannot be
+    read."""
     steps = list(islice(run.execution._steps.values(), _WATCHED_STEPS))
     attributes = stored_attributes(run, transients) if steps else ()
     values = {("", name): value for name, value in attributes}
@@ -116,7 +117,7 @@ def change_since(run: LoadedRun, after: Contents) -> str:
 
 
 def stored_attributes(run: LoadedRun, transients: Container[str]) -> Iterator[tuple[str, Any]]:
-    """Those of a run's actor, with descriptions."""
+    """The stored attributes of a run's actor, with descriptions."""
     for name, value in attributes_of(run.instance.object).copy().items():
         if name not in transients:
             yield f"self.{name}", value

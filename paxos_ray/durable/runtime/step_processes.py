@@ -49,30 +49,31 @@ class Unclaimed(NamedTuple):
 
 
 class StepProcess(Protocol):
-    """Whichever process has the name of one attempt."""
+    """The process that currently has the name of one attempt."""
 
     async def start(self, options: Mapping[str, Any], job: StepJob) -> None:
-        """Create it, unless it exists. Raises `InvalidArgument` if Ray rejects the options."""
+        """Create the process, unless it exists. Raises `InvalidArgument` if Ray rejects the
+        options."""
 
     async def exists(self) -> bool:
-        """Whether it runs, or waits for resources."""
+        """Whether the process runs, or waits for resources."""
 
     async def wait(self) -> str:
         """Wait a moment, or until it is gone. Returns how it has ended; empty if it has not.
         Raises `InvalidArgument` if Ray could not start it with its options."""
 
     async def kill(self) -> None:
-        """End it, and wait until it is gone."""
+        """End the process, and wait until it is gone."""
 
 
 class StepProcesses(Protocol):
-    """Those of one island."""
+    """The processes for the detached steps of one island."""
 
     def named(self, name: str) -> StepProcess:
-        """The one with this `AttemptName.process`."""
+        """The process with this `AttemptName.process`."""
 
     async def names(self) -> list[str]:
-        """Those of all that exist."""
+        """The names of all processes that exist."""
 
 
 class ProcessSweeper:

@@ -125,8 +125,8 @@ class _Threads(ThreadPoolExecutor):
 
 
 class StepRunner:
-    """For the actors of `runner`. `report` is as `StepQueue.report`, for any thread. Unless its
-    event loop `has_own_thread`, call `serve`."""
+    """Runs the steps of the actors of `runner`. `report` is as `StepQueue.report`, for any thread.
+    Unless its event loop `has_own_thread`, call `serve`."""
 
     def __init__(
         self,
@@ -230,7 +230,7 @@ class StepRunner:
 
     def _pass_to_loop(self, attempt: Attempt, awaitable: Any) -> None:
         def close_coroutine(_: object = None) -> None:
-            """Python warns of one that never begins, as when the host ends first."""
+            """Python warns of a coroutine that never begins, as when the host ends first."""
             if inspect.iscoroutine(awaitable):
                 awaitable.close()
 
@@ -392,7 +392,7 @@ class StepRunner:
         return entry
 
     def _shared_loop(self) -> asyncio.AbstractEventLoop:
-        """Call it with the lock."""
+        """The event loop that coroutine steps share. The caller must hold the lock."""
         if self._loop is None:
             # A loop for turns lacks the socket that signal handlers need.
             self._loop = new_loop() if self._has_own_thread else asyncio.new_event_loop()

@@ -29,15 +29,16 @@ from paxos_ray.machines.pickling.converted import reduce_converted
 
 
 class StepValues:
-    """For the steps of `runner`. Call its methods in the context of the attempt."""
+    """Reads and stores the large values of the steps of `runner`. Call its methods in the context
+    of the attempt."""
 
     def __init__(self, client: Client, runner: Runner) -> None:
         self._client = client
         self._runner = runner
 
     def call_of(self, attempt: Attempt) -> Callable[[], Any]:
-        """Its call, with values in place of `Stored` arguments. It blocks, unless the step is a Ray
-        task. Raises `ValueLost`, `UpgradeNeeded`, `TurnCancelled`."""
+        """The attempt's call, with values in place of `Stored` arguments. It blocks, unless the
+        step is a Ray task. Raises `ValueLost`, `UpgradeNeeded`, `TurnCancelled`."""
         step = attempt.step
         call = step.call
         if step.options.by_reference:  # before the work is done
@@ -108,7 +109,7 @@ class StepValues:
 
 
 def _code_of(attempt: Attempt) -> ActorClass:
-    """That of its run, which may be pinned to an earlier version."""
+    """The code of an attempt's run, which may be pinned to an earlier version."""
     code: ActorClass = attempt.context._group.code  # noqa: SLF001 - not for users
     return code
 
@@ -128,7 +129,8 @@ class _Keeper:
 
 
 def _pack_for_anybody(client: Client, value: Any) -> bytes:
-    """As the argument of a call: it has the code of its classes, which a program may lack."""
+    """Pickle a value like the argument of a call: it has the code of its classes, which a program
+    may lack."""
     arguments: Any = (value,), {}
     with AtHome(client):
         return plain_pickle(arguments) or pack(arguments, reduce=reduce_converted)

@@ -58,7 +58,7 @@ class Instance:
 
 
 class StateWriter:
-    """For the actors of a deployment. `full` returns `Host.full`."""
+    """Pickles the states of the actors of a deployment. `full` returns `Host.full`."""
 
     def __init__(
         self,
@@ -77,7 +77,7 @@ class StateWriter:
         self._limit = limits.StateLimit(code, deployment["state_bytes"], warn)
 
     def new_collections(self) -> ActorCollections:
-        """Those of an actor that is yet to be loaded."""
+        """The collections of an actor that is yet to be loaded."""
         return ActorCollections(self._codec, self._cache_bytes // CACHE_SHARE)
 
     def before_query(self, instance: Instance) -> list[ItemChanges]:

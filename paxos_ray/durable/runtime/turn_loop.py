@@ -68,7 +68,7 @@ class _TurnLoop(_Loop):  # type: ignore[misc]
         return handle
 
     def _make_self_pipe(self) -> None:
-        """The selector asks for it when it is needed."""
+        """The selector asks for the loop's pipe when that is needed."""
 
     def _close_self_pipe(self) -> None:
         if self._ssock is not None:

@@ -33,7 +33,8 @@ class FileSearch:
         self.paths: dict[str, Path] = {}
         """The files by their names in the deployment."""
         self.left_out: set[str] = set()
-        """The names of those that were left out unasked, although the application may need them."""
+        """The names of the files that were left out unasked, although the application may need
+        them."""
         self._sizes: dict[str, int] = {}
         self._exclude = [
             PurePosixPath(pattern if "/" in pattern.rstrip("/") else f"**/{pattern}").parts

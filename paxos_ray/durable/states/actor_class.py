@@ -95,7 +95,7 @@ class ActorClass:
     ) -> None:
         self._client = client
         self.fresh_values: WeakValueDictionary[bytes, FreshValue] = WeakValueDictionary()
-        """By their placeholders. Their attempts hold them."""
+        """The fresh large values, by their placeholders. Their attempts hold them."""
         self._deployment = deployment
         self._warn = warn
         self._refuses_renames = False
@@ -103,7 +103,7 @@ class ActorClass:
         self.generation = deployment["generation"]
         self.fingerprint = deployment["fingerprint"]
         self.version = f"{self.fingerprint} {self.generation}"
-        """It changes with the code, and with each new migration."""
+        """A string that changes with the code, and with each new migration."""
         self._code: LoadedCode
         if (source := source_of(deployment)) is None:
             self._code = PickledCode(client, deployment, warn)
@@ -135,15 +135,16 @@ class ActorClass:
         self._strict = copy(self)
         self._strict._refuses_renames = True  # noqa: SLF001 - of this class
         self.call_arguments = self._strict.arguments
-        """As `arguments`, but `strictly`: a call may be older than this code."""
+        """Loads the arguments of a call `strictly`: a call may be older than this code."""
 
     @property
     def layouts(self) -> Mapping[Key, Layout]:
-        """The layouts of its classes that declare fields or members."""
+        """The layouts of the deployment's classes that declare fields or members."""
         return self._code.layouts()
 
     def import_guard(self) -> ImportGuard | None:
-        """One for a run that is pinned to this code; None if it imports no file of the user."""
+        """An import guard for a run that is pinned to this code; None if it imports no file of the
+        user."""
         has_files = imports_of(self._deployment) or self._installed
         return ImportGuard(self._deployment, self._installed) if has_files else None
 

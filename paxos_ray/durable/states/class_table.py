@@ -50,9 +50,9 @@ class ClassTable:
         self.functions: dict[Key, Any] = {}
         """The first that was loaded of each name, with its decorators."""
         self.builtins = {**vars(builtins), "__import__": self._import}
-        """Those of the functions that import a module of the user."""
+        """The builtins of the functions that import a module of the user."""
         self.constants: dict[int, UnequalConstant] = {}
-        """By their `id`."""
+        """The constants that are not equal to their copies, by their `id`."""
         self._arrived: dict[Key, dict[int, str]] = {}  # a digest of code, by the hash of a pickle
         self.imports = imports
         self._warn = warn

@@ -73,7 +73,7 @@ class ImportedCode(LoadedCode):
 
     @override
     def reduce_for_step(self, value: Any) -> None:
-        """Its process imports the same files."""
+        """How a value is pickled for a detached step. Its process imports the same files."""
 
     @override
     def load_function(self, packed: bytes) -> Any:

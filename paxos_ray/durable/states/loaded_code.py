@@ -28,16 +28,17 @@ class LoadedCode(Protocol):
     has_finalizers: bool
 
     def layouts(self) -> Mapping[Key, Layout]:
-        """The layouts of its classes that declare fields or members."""
+        """The layouts of the code's classes that declare fields or members."""
 
     def find_class(self, key: Key) -> type | None:
-        """Its class of this name, if it has one. This may import a module."""
+        """The code's class of this name, if it has one. This may import a module."""
 
     def known_class(self, key: Key) -> type | None:
-        """Its class of this name, to replace one within the pickled code of another class."""
+        """The code's class of this name, to replace one within the pickled code of another
+        class."""
 
     def find_function(self, key: Key) -> FunctionType | None:
-        """Its function of this name, to replace one whose code is in a pickle."""
+        """The code's function of this name, to replace one whose code is in a pickle."""
 
     def has_namesake(self, cls: type) -> bool:
         """Whether the instances of this class would be loaded as those of an unrelated one."""

@@ -124,7 +124,8 @@ def stored_code(key: str) -> bytes:
 
 
 def state_digest(state: Any) -> bytes:
-    """As `structural_digest`, but collections count by their identity, and so are not loaded."""
+    """The `structural_digest` of a state, in which collections count by their identity, and so are
+    not loaded."""
     _, encoded = read_with(_StateReader, state)
     return encoded
 
@@ -136,8 +137,8 @@ class _StateReader(StructureReader):
 
 
 def named_functions(functions: Iterable[FunctionType]) -> dict[Key, FunctionType]:
-    """Those of the functions that their names identify. A state has the code of each function and
-    method in it, which would otherwise be outdated, and unequal to the deployed one."""
+    """The functions that their names identify. A state has the code of each function and method in
+    it, which would otherwise be outdated, and unequal to the deployed one."""
     keyed = [(_function_key(function), function) for function in functions]
     counts = Counter(key for key, _ in keyed)
     return {

@@ -155,7 +155,8 @@ class RunContext(ContextOfRun):
         return self._execution.patched(text("a patch's name", name))
 
     def _add_message(self, message: Message) -> None:
-        """For handles. A full store does not refuse it, since a replay could not repeat that."""
+        """Add a message that a handle sends. A full store does not refuse it, since a replay could
+        not repeat that."""
         self._check_message(message)
         target, method, arguments = unwrapped(message.operation)
         if method == wire_name(Store.deliver):

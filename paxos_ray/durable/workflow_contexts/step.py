@@ -92,8 +92,8 @@ class _Room(NamedTuple):
         return self.attempt.is_over or self.group.island._client.closed  # noqa: SLF001
 
     def gives_up(self) -> bool:
-        """As `is_over`. Without its writes, the attempt counts as cancelled, whatever it
-        returns."""
+        """Whether the attempt stops waiting for room: see `is_over`. Without its writes, the
+        attempt counts as cancelled, whatever it returns."""
         if self.is_over():
             self.attempt.has_noticed = True
         return self.attempt.has_noticed
@@ -209,7 +209,8 @@ class StepContext(CallingStep):
         return self._writes
 
     def _waits_for_room(self) -> bool:
-        """Whether its outcome must wait, or some of its output or of its writes would be lost."""
+        """Whether the step's outcome must wait, or some of its output or of its writes would be
+        lost."""
         if self._writes is not None and self._writes.may_be_waiting:
             return not _Room(self._group, self._attempt, self._report).gives_up()
         return self._unsent is not None and self._unsent.is_waiting()

@@ -53,8 +53,8 @@ class CallingStep(ContextOfRun):
 
     @property
     def is_cancelled(self) -> bool:
-        """Whether its outcome is no longer wanted. A thread cannot be stopped, but it can ask.
-        Once it was told so, it counts as cancelled, whatever it returns."""
+        """Whether the step's outcome is no longer wanted. A thread cannot be stopped, but it can
+        ask. Once it was told so, it counts as cancelled, whatever it returns."""
         if self._attempt.is_over:
             self._attempt.has_noticed = True
         return self._attempt.has_noticed
@@ -186,7 +186,7 @@ class CallingStep(ContextOfRun):
         response.when_done(partial(self._queries.discard, response))
 
     def _awaited_runs(self) -> list[ActorName]:
-        """As `_awaited_actors`, but only those whose runs have to go on. For any thread."""
+        """The `_awaited_actors` whose runs have to go on. For any thread."""
         calls = self._calls.copy().items()
         changes = (each for each in calls if each[0] not in self._queries)
         called = [target for response, target in changes if target and not response.done()]

@@ -47,6 +47,16 @@ def workflow(
     """Mark an `async` method of a durable actor as a workflow: after a crash it goes on at the
     `step` where it stopped, and while it waits it holds no thread.
 
+    ```python
+    class Greeter:
+        @paxos_ray.workflow
+        async def greet(self, name):
+            return await paxos_ray.step(str.title, f"hello, {name}")
+
+    run = island.actors("greeters", Greeter)["ann"].greet.start("ann")
+    print(run.result())  # Hello, Ann
+    ```
+
     The code between its steps runs again in each replay, so it must be deterministic. The actor's
     attributes change once, when the method returns. Raises `InvalidClass`.
 
@@ -123,7 +133,10 @@ def workflow(
 
 
 class StepCaller:
-    """The type of `step`.
+    """The type of `step`, which calls a function from a workflow and records its outcome. Write
+    `await step(charge, order)`, or `await step.options(attempts=3)(charge, order)`.
+
+    The following rules matter when you change the code of open runs, or when a step runs twice.
 
     A replay recognizes a step by its function's name, its arguments, and how often this combination
     has occurred. Plain values, buffers, numpy's arrays and pandas' frames count by their content,
@@ -394,7 +407,24 @@ class StepCaller:
 _DEFAULTS: Final = StepOptions()
 
 step: Final = StepCaller(_DEFAULTS)
-"""Calls a function from a workflow, and records its outcome: see `StepCaller`."""
+"""Calls a function from a workflow, and records its result or its exception. After a crash, the
+workflow gets the recorded outcome, and the function does not run again.
+
+```python
+def charge(cents):
+    return f"paid {cents}"
+
+class Order:
+    @paxos_ray.workflow
+    async def place(self):
+        deposit = await paxos_ray.step(charge, 50)
+        rest = await paxos_ray.step.options(attempts=3, timeout_s=30)(charge, 200)
+        return f"{deposit}, {rest}"
+
+print(island.actors("orders", Order)[17].place())  # paid 50, paid 200
+```
+
+`StepCaller.options` has the options, and `StepCaller` the exact rules of replays."""
 
 
 def _checked_label(label: object) -> str | None:

@@ -60,7 +60,8 @@ class Difference(NamedTuple):
 
 
 class ArgumentCheck:
-    """For a run of this `actor`. `code` is the version of its class."""
+    """Compares the arguments of steps with the journal, for a run of this `actor`. `code` is the
+    version of its class."""
 
     def __init__(self, actor: object, code: str, warn: Callable[[str, str], None]) -> None:
         self._warn = warn
@@ -71,9 +72,9 @@ class ArgumentCheck:
         self._messages: Counter[str] = Counter()
         self._differing: dict[str, _Digests] = {}  # by key, all digests of a call that differs
         self.differences: dict[Difference, tuple[_Field, str]] = {}
-        """Those of a replay, each with its field, and a description of its argument."""
+        """The differences of a replay, each with its field, and a description of its argument."""
         self.unrecorded: list[tuple[str, bytes]] = []
-        """For `Entry.contents`."""
+        """The digests that are yet to be recorded in `Entry.contents`."""
 
     def begin_replay(self, recorded: Mapping[str, bytes], changing: bytes) -> None:
         """Compare the following calls with these parts of a `History`."""

@@ -33,7 +33,7 @@ def fields_of(record: Any) -> list[Field] | None:
 
 
 def declared_fields(record: Any) -> list[Field] | None:
-    """As `fields_of`, also for a record that can change."""
+    """The compared fields as from `fields_of`, also for a record that can change."""
     kind: Any = type(record)
     declared: list[tuple[str, Any, Any]]
     extra: dict[str, Any] = {}
@@ -92,7 +92,8 @@ def array_content(value: Any) -> list[Any] | None:
 
 
 def _numpy_content(value: Any) -> list[Any]:
-    """Neither the layout in memory nor padding counts, since a copy may differ in these."""
+    """The content of an array. Neither the layout in memory nor padding counts, since a copy may
+    differ in these."""
     dtype = value.dtype
     if dtype.kind not in _PACKED_KINDS:
         return [value.shape, value.tolist()]

@@ -110,11 +110,12 @@ class Execution:
         if version > journal.VERSION:
             raise Misfit("it was begun by a later release of paxos_ray than that of its host")
         self.version = version
-        """That of its journal: see `Version`."""
+        """The version of the run's journal: see `Version`."""
         self.reads_contents = version >= Version.CONTENTS
         self.reads_functions = version >= Version.FUNCTIONS
-        """Whether those two checks see its steps. With an older journal, only a replay may ask for
-        that, to compare two versions of the code."""
+        """Whether the check of functions sees the run's steps. `reads_contents` says so for the
+        check of arguments. With an older journal, only a replay may ask for that, to compare two
+        versions of the code."""
         self.loop = RunLoop(int(random_hex[:12], 16), self._report, version)
         self.continuations = start.number
         """How often the run has continued as new."""
@@ -124,7 +125,7 @@ class Execution:
         """Sets further variables in the context of the method, before it begins."""
         self.host: journal.PackedProcess | None = None
         self.is_host_named = False
-        """Whether that is the last host which the journal names: see `Entry.process`."""
+        """Whether this host is the last host which the journal names: see `Entry.process`."""
         self.is_replaying = False
         self.is_closed = False
         self.is_cancelled = False
@@ -162,12 +163,12 @@ class Execution:
 
     @property
     def open_steps(self) -> Collection[Step]:
-        """Those that the method waits for."""
+        """The steps that the method waits for."""
         return self._steps.values()
 
     @property
     def wake_ms(self) -> int:
-        """When its next timer or attempt is due; 0 if there is none."""
+        """When the run's next timer or attempt is due; 0 if there is none."""
         timer = self.loop.next_timer()
         step = self._due.first()
         return min([each.due_ms for each in (timer, step) if each]) if timer or step else 0

@@ -30,8 +30,9 @@ class _Failure(NamedTuple):
 
 
 class FailedChildren:
-    """For an attempt of the run `parent`. `count_calls` returns how many of its calls have got an
-    idempotency key or have started a run. Only the store knows which runs are children."""
+    """The failed children of an attempt of the run `parent`. `count_calls` returns how many of its
+    calls have got an idempotency key or have started a run. Only the store knows which runs are
+    children."""
 
     def __init__(self, parent: Parent, count_calls: Callable[[], int]) -> None:
         self._parent = tuple(parent)
@@ -39,7 +40,7 @@ class FailedChildren:
         self._failures: list[_Failure] = []
         self._calls_at_end: int | None = None  # None: the attempt has handled all errors
         self.error: BaseException | None = None
-        """That with which the attempt has ended."""
+        """The error with which the attempt has ended."""
 
     def retrying(self, run: RunName) -> Change[bool]:
         """The operation that comes before the attempt gets the error of a run."""

@@ -51,7 +51,7 @@ ARRAYS: Final = ""
 """Stands for the tensors and tables that are in no record."""
 
 Digests = dict[str, str]
-"""By names such as `Order.id` and `Order.notes['at']`."""
+"""The digests of fields, by names such as `Order.id` and `Order.notes['at']`."""
 
 
 class _Part(NamedTuple):
@@ -113,7 +113,7 @@ class FieldReader:
             self._seen = {}
 
     def _has_any(self, argument: Any) -> bool:
-        """Whether it has content that the identity of its step lacks."""
+        """Whether an argument has content that the identity of its step lacks."""
         if type(argument) in _ATOMS:
             return False
         if id(argument) in self._large or self.can_read(argument):
@@ -191,7 +191,7 @@ class FieldReader:
         return _Part(digest_of(kind.__name__), found)
 
     def _fields(self, value: Any) -> dict[str, Any] | None:
-        """Those that count, by name; None if it is no record."""
+        """The fields of a value that count, by name; None if it is no record."""
         kind = type(value)
         if value is self._actor or kind.__module__.startswith("paxos_ray."):
             return None
@@ -225,7 +225,8 @@ class FieldReader:
         all_large[key] = _Large(part, _revision(value), members, reference, is_checked=is_array)
 
     def _holds(self, large: _Large, value: Any) -> bool:
-        """This misses a change deep within the value, except by the first step that gets it."""
+        """Whether the remembered digest of a large value still holds. This misses a change deep
+        within the value, except by the first step that gets it."""
         if self._is_after_step and not large.is_checked:
             large.is_checked = True
             return False

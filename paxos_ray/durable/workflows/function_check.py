@@ -31,7 +31,7 @@ class FunctionCheck:
         self.replaced: dict[str, str] = {}
         """The keys of the steps that have another function than in the journal, with the errors."""
         self.unrecorded: list[tuple[str, Origins]] = []
-        """For `Entry.functions`."""
+        """The origins that are yet to be recorded in `Entry.functions`."""
 
     def add_step(self, key: str, name: str, callables: list[Any]) -> None:
         """The method asks for a step that calls or passes these functions."""

@@ -75,7 +75,8 @@ class RunTask(asyncio.Task[Any]):
         return None
 
     def leave_until_seen(self) -> None:
-        """It is about to return a signal. A task group waits for that, but never looks at it."""
+        """The task is about to return a signal. A task group waits for that, but never looks at
+        it."""
         self.is_left = not self._is_in_group
 
     def cancel(self, msg: Any = None) -> bool:
@@ -96,7 +97,7 @@ class RunTask(asyncio.Task[Any]):
         return super().result()
 
     def has_returned(self, any_value: bool) -> bool:
-        """Whether it has a result: one other than None, unless `any_value`. It stays left."""
+        """Whether the task has a result: one other than None, unless `any_value`. It stays left."""
         if not super().done() or super().cancelled():
             return False
         return any_value or (super().exception() is None and super().result() is not None)
@@ -132,7 +133,8 @@ def _number_of(future: Any) -> int:
 
 
 class Future(asyncio.Future[Any]):
-    """It has the name of asyncio's class, since that can be part of the digest of a step."""
+    """A future of a run. It has the name of asyncio's class, since that can be part of the digest
+    of a step."""
 
     _number: int | None = None
     __hash__ = _number_of

@@ -42,7 +42,7 @@ class History:
         self.attempts: Counter[str] = Counter()
         """How often each step has begun."""
         self.taken_back: Counter[str] = Counter()
-        """Those of the `attempts` that never ran, because of a limit or a handover."""
+        """The `attempts` that never ran, because of a limit or a handover."""
         self.late: dict[str, Entry] = {}
         """The results that steps have, but that the method has not got."""
         self.redone: Counter[str] = Counter()
@@ -52,11 +52,11 @@ class History:
         self.dropped_starts: dict[str, None] = {}
         """The starts of runs, as in `Entry.sent`, that this retry has the method send again."""
         self.undone_starts: set[str] = set()
-        """Likewise, for all retries with new keys. These starts get other ids."""
+        """The `dropped_starts` of all retries with new keys. These starts get other ids."""
         self.contents: dict[str, bytes] = {}
         """See `Entry.contents`."""
         self.changing = b""
-        """All that those have under the key `CHANGING`."""
+        """All that the entries' `contents` have under the key `CHANGING`."""
         self.functions: dict[str, Origins] = {}
         """See `Entry.functions`."""
         self.callees: dict[str, list[list[str]]] = {}

@@ -53,7 +53,8 @@ class _Receiver:
 
 
 class Inbox:
-    """For a journal of this `version`. `warn` gets a text, and the values for its fields."""
+    """The signals of a run with a journal of this `version`. `warn` gets a text, and the values for
+    its fields."""
 
     def __init__(self, loop: RunLoop, version: int, warn: Callable[..., None]) -> None:
         self._loop = loop
@@ -65,7 +66,7 @@ class Inbox:
         self._stranded: dict[str, RunTask] = {}  # by name, one of those that a wait has given up
         self._taken: list[int] = []
         self.total = 0
-        """The number of signals that it has got."""
+        """The number of signals that the run has got."""
 
     def describe_waits(self) -> list[str]:
         """Names the first signals that the method waits for."""

@@ -37,8 +37,8 @@ class Version:
 
 
 VERSION: Final = 4
-"""That of new journals. Whatever changes the digest of a step, or the order in which a method sees
-things, needs another version: a run keeps the rules with which it began."""
+"""The version of new journals. Whatever changes the digest of a step, or the order in which a
+method sees things, needs another version: a run keeps the rules with which it began."""
 
 BEGIN: Final = "begin"
 RESULT: Final = "result"
@@ -71,13 +71,13 @@ PROGRESS: Final = OUTPUT, CHECKPOINT
 """The kinds of entries that an attempt can report before its outcome."""
 
 EMITTED: Final = ""
-"""Among the recipients in `Entry.sent`, for the method's own output."""
+"""The recipient in `Entry.sent` that stands for the method's own output."""
 
 KEEP: Final = "keep"
 """An emitted value is pickled as the argument of a call. This keyword has `RunOutput.keep`."""
 
 CHANGING: Final = ""
-"""Among the keys in `Entry.contents`, for a field that replays do not compare."""
+"""The key in `Entry.contents` for a field that replays do not compare."""
 
 PackedProcess = tuple[str, int, bytes, bytes]
 """See `Process`."""
@@ -154,12 +154,12 @@ class Entry(NamedTuple):
     functions: tuple[tuple[str, tuple[PackedOrigin, ...]], ...] = ()
 
     def plain(self) -> tuple[object, ...]:
-        """Its fields as a tuple, without the empty ones at its end from `labels` on."""
+        """The entry's fields as a tuple, without the empty ones at its end from `labels` on."""
         return _trimmed(self)
 
     def pack(self, changes: Mapping[str, object] = {}) -> bytes:
-        """As it is stored, with other values for the fields named in `changes`. That costs far less
-        than `_replace`, which visits all fields."""
+        """The entry as it is stored, with other values for the fields named in `changes`. That
+        costs far less than `_replace`, which visits all fields."""
         fields: list[object] = list(self)
         for name, value in changes.items():
             fields[_PLACES[name]] = value
@@ -192,12 +192,12 @@ class OutputRow(NamedTuple):
     payload: bytes = b""
 
     def pack(self) -> bytes:
-        """As it is stored."""
+        """The row as it is stored."""
         return pickle.dumps(tuple(self), 5)
 
 
 def version_at(level: int) -> int:
-    """That of a new journal, on an island of this feature level."""
+    """The version of a new journal, on an island of this feature level."""
     if level < Feature.JOURNALS_2:
         return Version.FIRST
     if level < Feature.JOURNALS_3:

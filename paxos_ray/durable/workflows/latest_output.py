@@ -34,7 +34,7 @@ def _value(payload: bytes, deployment: Layouts | None) -> Any:
 
 
 def _large_value(size: int) -> StoredObject:
-    """It looks like a large result among the steps of a run."""
+    """The stand-in for a large output. It looks like a large result among the steps of a run."""
     value = StoredObject()
     value.class_name = "LargeValue"
     value.fields = {"size": size}

@@ -16,7 +16,8 @@ from paxos_ray.machines.actors.schema.run_rows import RunRecord
 from paxos_ray.machines.actors.schema.step_rows import AttemptName, AttemptRecord
 
 REPLAY_SUFFIX: Final = "-replay"
-"""It follows the mark in the records that a workflow's method logs while it is replayed."""
+"""The suffix that follows the mark in the records that a workflow's method logs while it is
+replayed."""
 
 _MARK_LENGTH: Final = 12
 
@@ -47,7 +48,7 @@ def mark_of(seed: str) -> str:
 
 
 async def read_log_sources(ask: AsyncStoreReader, key: str, id: str) -> LogSources:
-    """Those of a run. Raises `UnknownRun`."""
+    """The sources of the logs of a run. Raises `UnknownRun`."""
     reader = _Reader()
     await read_entries(ask, RunRecord._make(await ask(Store.run, key, id, False)), reader.add)
     if reader.detached:  # no host may have noted the latest processes yet

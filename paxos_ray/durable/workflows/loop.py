@@ -56,12 +56,12 @@ class RunLoop(_Loop):  # type: ignore[misc]
         self.version = version
         self.now_ms = 0
         self.is_spinning = False
-        """Whether its tasks have exceeded `MAX_CALLBACKS`. Only `unwind` runs them again."""
+        """Whether the loop's tasks have exceeded `MAX_CALLBACKS`. Only `unwind` runs them again."""
         self.has_error = False
         """Whether, in the present `run`, an error has ended a task, or a task was cancelled while
         one was being handled. The `TimeoutError` of asyncio does not count."""
         self.orphans: list[RunTask] = []
-        """Those that no step has overtaken yet."""
+        """The orphaned tasks that no step has overtaken yet."""
         self.has_had_orphans = False
         self.overlooked: list[RunTask] = []
         """Some of the tasks that may be so."""

@@ -18,7 +18,7 @@ class Process(NamedTuple):
     worker: str = ""
 
     def pack(self) -> PackedProcess:
-        """As `Entry.process` has it."""
+        """The process as `Entry.process` has it."""
         return self.address, self.pid, bytes.fromhex(self.node_id), bytes.fromhex(self.worker)
 
     @classmethod
@@ -28,7 +28,7 @@ class Process(NamedTuple):
         return cls(address, pid, node_id.hex(), worker.hex())
 
     def claimant(self, token: str) -> str:
-        """Its `AttemptRecord.claimant`, with a random `token`."""
+        """The process's `AttemptRecord.claimant`, with a random `token`."""
         return f"{token}/{self.node_id}/{self.worker}"
 
     @classmethod

@@ -6,7 +6,7 @@ from collections import Counter
 
 
 class QueuedSteps:
-    """They are known by their keys."""
+    """The steps of a run that wait for a limit, by their keys."""
 
     def __init__(self) -> None:
         self._limits: dict[str, str] = {}

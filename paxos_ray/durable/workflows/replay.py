@@ -170,8 +170,8 @@ class Replay:
                 run._stopped.append(key)
 
     def _late_results(self) -> dict[str, Entry]:
-        """Those of the steps that the method waits for: rule "late outcomes". A step whose result
-        the present code cannot load runs again."""
+        """The late results of the steps that the method waits for: rule "late outcomes". A step
+        whose result the present code cannot load runs again."""
         run = self._run
         history = self._history
         results = {}

@@ -101,7 +101,7 @@ class RunStatus:
 
     @property
     def has_ended(self) -> bool:
-        """Whether it has completed, has failed, or was cancelled."""
+        """Whether the run has completed, has failed, or was cancelled."""
         return self.state in ENDED
 
 
@@ -159,7 +159,8 @@ class RunStep:
 
     @property
     def state(self) -> AttemptState:
-        """That of its last attempt, unless that has ended, and another one has completed late."""
+        """The state of the step's last attempt, unless that has ended, and another one has
+        completed late."""
         state = self.attempts[-1].state
         is_done = any(each.is_late and each.state == "completed" for each in self.attempts)
         return "completed" if is_done and state != "running" else state

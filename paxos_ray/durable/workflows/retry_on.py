@@ -14,7 +14,7 @@ RetryOn: TypeAlias = type[BaseException] | tuple[type[BaseException], ...] | Cal
 
 
 def checked_retry_on(retry_on: Any) -> Any:
-    """The same value. Raises `InvalidArgument` unless it is a `RetryOn`."""
+    """Return `retry_on` unchanged. Raises `InvalidArgument` unless it is a `RetryOn`."""
     if isinstance(retry_on, type | tuple):
         classes = retry_on if isinstance(retry_on, tuple) else (retry_on,)
         is_valid = all(isinstance(cls, type) and issubclass(cls, BaseException) for cls in classes)

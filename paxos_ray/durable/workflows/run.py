@@ -60,7 +60,20 @@ _pickled_ids: ContextVar[set[str] | None] = ContextVar("paxos_ray pickled runs",
 
 
 class Run(Identified, Generic[R]):
-    """The run `id` of the actor `key` in the group called `group`, whose result has the type `R`.
+    """A handle of one invocation of a workflow, with which you await, watch and steer it.
+
+    ```python
+    class Refund:
+        @paxos_ray.workflow
+        async def request(self):
+            return await paxos_ray.context().receive("approval")
+
+    run = island.actors("refunds", Refund)["order 17"].request.start()
+    run.signal("approval", True)
+    print(run.result())  # True
+    ```
+
+    It names the run `id` of the actor `key` in the `group`. The run's result has the type `R`.
     `method.start(…)` and `Actors.run` return one. Each method that waits has an async version,
     such as `status_async`, and `await run` is short for `result_async()`.
 
@@ -144,7 +157,7 @@ class Run(Identified, Generic[R]):
         return self.result_async().__await__()
 
     def status(self, *, timeout_s: Duration = TIMEOUT_S) -> RunStatus:
-        """Its state, its latest output, and what it waits for or why it has failed."""
+        """The run's state, its latest output, and what it waits for or why it has failed."""
         return finish(self._blocking.status(timeout_s))
 
     async def status_async(self, *, timeout_s: Duration = TIMEOUT_S) -> RunStatus:
@@ -152,7 +165,8 @@ class Run(Identified, Generic[R]):
         return await self._awaiting.status(timeout_s)
 
     def steps(self) -> list[RunStep]:
-        """Its steps, in the order in which they began, each with its attempts and its result."""
+        """The run's steps, in the order in which they began, each with its attempts and its
+        result."""
         return self.history().steps
 
     async def steps_async(self) -> list[RunStep]:
@@ -160,8 +174,8 @@ class Run(Identified, Generic[R]):
         return (await self.history_async()).steps
 
     def history(self) -> RunHistory:
-        """Its status and steps, and also its timers, signals and replays. It needs neither your
-        classes nor a host."""
+        """The run's status and steps, and also its timers, signals and replays. It needs neither
+        your classes nor a host."""
         return finish(self._blocking.history())
 
     async def history_async(self) -> RunHistory:
@@ -198,8 +212,9 @@ class Run(Identified, Generic[R]):
         return list(map(self._handle_of, family.children))
 
     def follow(self, after: int = 0, *, timeout_s: Duration | None = None) -> RunFollower:
-        """Iterate over its output with `for` or `async for`, until the run has ended. It begins
-        after the offset `after`, and raises `TimedOut` if nothing comes for `timeout_s` seconds.
+        """Iterate over the run's output with `for` or `async for`, until the run has ended. It
+        begins after the offset `after`, and raises `TimedOut` if nothing comes for `timeout_s`
+        seconds.
 
         If the run has dropped the next output, it logs a warning, and goes on with the oldest that
         is left: see `RunOutput.dropped`. It also logs a warning with the reason if the run is
@@ -415,7 +430,8 @@ class Run(Identified, Generic[R]):
         return Run(self._client, relative.group, relative.status.key, relative.status.id)
 
     def _reply(self, is_needed: bool) -> Future[bytes]:
-        """Its actor `is_needed` if a step waits for this run, and that has not ended."""
+        """Wait for the run's reply. Its actor `is_needed` if a step waits for this run, and that
+        has not ended."""
         refuse_nested_call(self._client.island)
         wait_of_step = Response[None]()  # lets the hosts find a cycle that this wait is part of
         if is_needed:
@@ -468,7 +484,7 @@ class RunFollower:
         self._limit_s = limit_s
         self._rows: deque[bytes] = deque()
         self.offset = after
-        """That of the last output that it has returned."""
+        """The offset of the last output that this follower has returned."""
 
     def __iter__(self) -> Self:
         return self
@@ -544,8 +560,8 @@ def note_pickled(id: str) -> None:
 
 @contextmanager
 def noting_runs(ids: set[str]) -> Iterator[None]:
-    """Within this, `ids` gets those of the runs whose handles are pickled, and the digest of each
-    `Stored`."""
+    """Within this `with` block, `ids` gets the ids of the runs whose handles are pickled, and the
+    digest of each `Stored`."""
     token = _pickled_ids.set(ids)
     try:
         yield
@@ -564,7 +580,7 @@ def checked_id(id: object) -> str:
 
 
 def _answer_s(limit_s: float | None) -> float | None:
-    """Even within a short time limit, the island may take this long for one answer."""
+    """The time that the island may take for one answer, even within a short time limit."""
     return None if limit_s is None else max(limit_s, ANSWER_S)
 
 

@@ -86,9 +86,9 @@ _CHILD_ADVICE: Final = (
 
 
 class RunRequests:
-    """For the run with this `name`. Its `handle` stands for it in errors, and in the digests of
-    messages. The `owner` is the run whose code has made or loaded that handle. The methods are
-    described in `Run`."""
+    """The requests to the store for the run with this `name`. Its `handle` stands for it in errors,
+    and in the digests of messages. The `owner` is the run whose code has made or loaded that
+    handle. The methods are described in `Run`."""
 
     __slots__ = ("_ask", "_client", "_handle", "_name", "_owner", "_waiter")
 

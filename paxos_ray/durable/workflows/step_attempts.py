@@ -16,7 +16,8 @@ from paxos_ray.machines.level import FIRST, Feature
 
 
 class StepAttempts:
-    """Its methods add to the `effects` of the present activation."""
+    """Begins and ends the attempts of a run. Its methods add to the `effects` of the present
+    activation."""
 
     def __init__(self, undos: UndoSteps) -> None:
         self._undos = undos

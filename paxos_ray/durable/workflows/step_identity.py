@@ -42,7 +42,7 @@ class Seen(dict[int, tuple[bytes, Any]]):
     """The encoding of each object that a digest has read, and the object, by its id."""
 
     by_type: list[Any] | tuple[()] = ()
-    """Those of the objects whose content it has ignored."""
+    """The objects whose content the digest has ignored."""
 
 
 def target_of(function: Callable[..., Any]) -> Target:
@@ -68,8 +68,8 @@ def target_of(function: Callable[..., Any]) -> Target:
 
 
 def _counts_by_name(function: Any) -> bool:
-    """Whether it is a plain function that hides no arguments. Only its name counts then, so the
-    caches have that as their key: they keep no function alive, and none can make them stale."""
+    """Whether `function` is a plain function that hides no arguments. Only its name counts then, so
+    the caches have that as their key: they keep no function alive, and none can make them stale."""
     return (
         type(function) is FunctionType
         and type(function.__name__) is str
@@ -89,7 +89,8 @@ def _encode_function(name: str) -> bytes:
 
 
 def digest_of_call(call: Call, version: int, seen: Seen) -> str:
-    """The same as `digest_of`, but quicker for the usual call of a step."""
+    """The digest of a step's call. It equals that of `digest_of`, but is quicker for usual
+    calls."""
     function, args, kwargs = call
     if not _counts_by_name(function):
         return digest_of(call, version, seen)
@@ -175,8 +176,8 @@ _EMPTY: Final = _joined(())
 
 
 def parts_of(value: Any, seen: Seen, version: int) -> Any:
-    """None if only the type counts. All that can be in a set by its value counts by that, since
-    sets are in any order."""
+    """The parts of a value that count for its digest; None if only the type counts. All that can be
+    in a set by its value counts by that, since sets are in any order."""
     kind: Any = type(value)
     if kind is tuple or kind is list:
         return value
@@ -226,7 +227,7 @@ def _parts_by_name(record: Any, fields: list[Field], seen: Seen) -> Iterator[Any
 
 
 def _parts_by_position(value: Any) -> list[Any] | None:
-    """Those of a record in version 1."""
+    """The parts of a record in version 1."""
     kind: Any = type(value)
     if is_hashed_by_value(kind):
         if dataclasses.is_dataclass(kind):

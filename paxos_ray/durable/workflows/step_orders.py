@@ -47,7 +47,7 @@ def describe_needs(amounts: Mapping[str, float], labels: Mapping[str, str]) -> s
 
 
 def order_to_begin(attempt: Attempt) -> StepOrder:
-    """For the commit that begins an attempt."""
+    """The order for the commit that begins an attempt."""
     step = attempt.step
     options = step.options.ray_options or {}
     needs = describe_needs(resources_in(options), {})

@@ -32,8 +32,8 @@ class WaitingOutput:
         self._payloads.append(payload)
 
     def pass_on(self, loop: asyncio.AbstractEventLoop | None) -> bool:
-        """As `wait`. But the steps' event `loop` must not block, so there it returns True at once,
-        and the values are reported later."""
+        """Pass the kept values on, as `wait` does. But the steps' event `loop` must not block, so
+        there it returns True at once, and the values are reported later."""
         if loop is None or not _is_running(loop):
             return self.wait()
         if not self._is_watched:
@@ -49,7 +49,8 @@ class WaitingOutput:
         return True
 
     def is_waiting(self) -> bool:
-        """Report what it can. Returns whether values are left, and are still wanted."""
+        """Report as much output as possible. Returns whether values are left, and are still
+        wanted."""
         return not (self.flush() or self._is_over())
 
     def flush(self) -> bool:

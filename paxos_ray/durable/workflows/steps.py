@@ -77,8 +77,8 @@ class StepOptions(NamedTuple):
     undo: bool = False
 
     def __reduce_ex__(self, protocol: SupportsIndex) -> tuple[Any, ...]:
-        """Deployed classes contain it. Unless they use later options, they keep the fingerprints
-        that they had in earlier releases, whose hosts can load them."""
+        """Deployed classes contain these options. Unless they use later options, they keep the
+        fingerprints that they had in earlier releases, whose hosts can load them."""
         fields = list(self)
         defaults = StepOptions()
         while len(fields) > _FIRST_OPTIONS and fields[-1] == defaults[len(fields) - 1]:
@@ -117,7 +117,7 @@ class Step:
 
     @property
     def tag(self) -> str:
-        """Its part of a holder, and its name in the store: see `actors.holders`."""
+        """The step's part of a holder, and its name in the store: see `actors.holders`."""
         return tag_of_step(self.seed, self.key, self.redone)
 
     @property
@@ -132,7 +132,7 @@ class Step:
 
     @property
     def pause_ms(self) -> int:
-        """The time between its present attempt, if that fails, and the next."""
+        """The time between the step's present attempt, if that fails, and the next."""
         doublings = min(self.failures - self.restarts, 40)
         pause_s = self.options.pause_s * (1 << doublings)
         return int(1000 * min(pause_s, self.options.max_pause_s, 1e9))
@@ -155,7 +155,8 @@ class Step:
             self.call = self.first_arguments.restore(call)
 
     def note_losses(self, lost: Unfinished, notes_start: bool) -> None:
-        """It may be what kills its hosts. Each step gets another delay, which sets them apart."""
+        """Note the step's lost attempts. It may be what kills its hosts. Each step gets another
+        delay, which sets them apart."""
         self.resuming = self.begun + 1
         if self.target.is_remote:
             return
@@ -225,11 +226,11 @@ class Attempt:
 
     @property
     def method(self) -> str:
-        """The name of its step."""
+        """The name of the attempt's step."""
         return self.step.target.name
 
     def note_saved(self) -> None:
-        """Its checkpoint is committed."""
+        """The attempt's checkpoint is committed."""
         on_saved = self.on_saved
         self.on_saved = None
         if on_saved is not None:
@@ -320,7 +321,7 @@ class DueSteps:
         heapq.heappush(self._heap, (step.due_ms, next(self._numbers), step))
 
     def first(self) -> Step | None:
-        """The next one that the method still waits for."""
+        """The next due step that the method still waits for."""
         while self._heap:
             _, _, step = self._heap[0]
             if not step.future.done():

@@ -58,7 +58,7 @@ class Stored(Identified, Generic[T_co]):
 
     @property
     def digest(self) -> str:
-        """That of the value's bytes, in hex."""
+        """The digest of the value's bytes, in hex."""
         return digest_in(self._key)
 
     def get(self, *, timeout_s: Duration | None = None) -> T_co:

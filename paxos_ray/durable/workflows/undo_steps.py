@@ -18,18 +18,19 @@ from paxos_ray.wire.errors import PaxosError
 
 
 class UndoSteps:
-    """`open_steps` are those that the method waits for, by key, in the order of its calls."""
+    """The undos of a run. `open_steps` are those that the method waits for, by key, in the order of
+    its calls."""
 
     def __init__(self, open_steps: dict[str, Step]) -> None:
         self._open_steps = open_steps
         self.waiting: dict[str, Step] = {}
-        """By key."""
+        """The undos that wait, by their keys."""
         self.open: dict[str, Step] = {}
-        """Likewise, all that have no outcome."""
+        """All undos that have no outcome, by their keys."""
         self.callees: dict[str, list[Callees]] = {}
-        """By step, those of the attempts that have ended without a result."""
+        """By step, the callees of the attempts that have ended without a result."""
         self.unrecorded: list[tuple[str, ...]] = []
-        """For the next `Entry.callees`."""
+        """The callees to record in the next `Entry.callees`."""
 
     def restore(self, recorded: Mapping[str, list[list[str]]]) -> None:
         """See `History.callees`."""
@@ -76,8 +77,8 @@ class UndoSteps:
 
 
 def _only_callee(attempt: Attempt) -> Callee | None:
-    """That of a step which is just one wait or call. The attempt may be about to begin it, or a
-    lost one may have done so."""
+    """The callee of a step which is just one wait or call. The attempt may be about to begin it, or
+    a lost one may have done so."""
     step = attempt.step
     if not step.target.is_repeatable:
         return None

@@ -25,7 +25,7 @@ class Holdings:
     def __init__(self) -> None:
         self._rows: Pages[Holding, Fields] = Pages()  # the values mean nothing
         self.released: deque[Pages[Holding, Fields]] = deque()
-        """Empty unless `take_released` has work to do."""
+        """The released holdings; empty unless `take_released` has work to do."""
 
     def __contains__(self, holding: Holding) -> bool:
         return holding in self._rows
@@ -52,7 +52,7 @@ class Holdings:
         return ((first, second) for (_, first, second), _ in rows)
 
     def named(self, holder: str, name: str) -> list[Holding]:
-        """Those of exactly this holder that have this first name."""
+        """The holdings of exactly this holder that have this first name."""
         rows = self._rows.items((holder, name, ""), (holder, name + "\0", ""))
         return [holding for holding, _ in rows]
 

@@ -72,7 +72,8 @@ def call_digest(
 def content_digest(
     method: str, parameters: Parameters, args: Sequence[Any], kwargs: Mapping[str, Any]
 ) -> bytes:
-    """As `call_digest`, where no digest of an earlier release has to match."""
+    """The digest of a call. Use it instead of `call_digest` where no digest of an earlier release
+    has to match."""
     _, encoded = read_with(_ContentReader, (method, _named(parameters, args, kwargs)))
     return blake2b(encoded, digest_size=DIGEST_BYTES).digest()
 

@@ -152,13 +152,14 @@ class ObjectState:
             raise Refused(CannotSnapshot(why + self._advice(value))) from None
 
     def new_checkpoint(self) -> bytes:
-        """As `pack`, after a test that the pickle can be loaded: not every pickle can."""
+        """The pickle of the state, after a test that the pickle can be loaded: not every pickle
+        can."""
         packed = self.pack()
         self.check_loadable(packed)
         return packed
 
     def checkpoint_or_raise(self) -> bytes:
-        """As `new_checkpoint`, outside of a call. Raises `CannotSnapshot`."""
+        """Make a `new_checkpoint` outside of a call. Raises `CannotSnapshot`."""
         try:
             return retry_on_recursion_error(self.new_checkpoint)
         except Refused as refused:

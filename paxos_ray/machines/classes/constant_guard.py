@@ -60,7 +60,8 @@ class ConstantGuard:
         return result
 
     def watch_query(self, work: Callable[[], Any]) -> Any:
-        """As `watch`, for queries. They may not change constants at any feature level."""
+        """Run a query as `watch` runs other work. Queries may not change constants at any feature
+        level."""
         return (self if self.guarded else ConstantGuard(self._cls, self._functions)).watch(work)
 
     def unchanged(self, checks: Sequence[Callable[[], bool]] | None = None) -> bool:

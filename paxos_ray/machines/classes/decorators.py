@@ -70,6 +70,19 @@ def replicated(
     """Mark a class, so that its instances can be deployed on an island. The class itself is not
     changed.
 
+    ```python
+    @paxos_ray.replicated
+    class Auction:
+        def __init__(self):
+            self.highest = 0
+
+        def bid(self, amount):
+            self.highest = max(self.highest, amount)
+            return self.highest
+
+    print(island.deploy("auction", Auction).bid(30))  # 30
+    ```
+
     Its public methods are called through the log, on every citizen, except those marked with
     `query`. They must be deterministic: no clock, no random numbers, no order of a set, nothing
     from outside. Use `paxos_ray.context()` instead.
@@ -117,6 +130,17 @@ def query(method: F) -> F: ...
 def query(*, waits: bool = ...) -> Callable[[F], F]: ...
 def query(method: F | None = None, *, waits: bool = True) -> F | Callable[[F], F]:
     """Mark a method that only reads. It does not go through the log.
+
+    ```python
+    class Account:
+        cents = 0
+
+        @paxos_ray.query
+        def balance(self):
+            return self.cents
+
+    print(island.actors("accounts", Account)["ann"].balance())  # 0
+    ```
 
     With `waits=False`, a durable actor answers it even while another of its methods runs, from the
     state before that one. So it may overtake calls that are not answered yet. For a replicated

@@ -84,11 +84,12 @@ class DeployedClass:
                 self.own_classes.setdefault(key_of(own), own)
             guard = _guard_of(cls, self.functions)
         self.includes_package = any(not is_user_module(module) for module, _ in self.own_classes)
-        """Whether it was sent with the code of its package, although that is installed."""
+        """Whether the class was sent with the code of its package, although that is installed."""
         self.has_blind_spots = guard is None or guard.has_blind_spots
-        """Whether its methods may be able to change constants unnoticed."""
+        """Whether the class's methods may be able to change constants unnoticed."""
         self.constants = guard or None
-        """None if it has no constants that need a guard, as most classes."""
+        """The guard of the constants; None if the class has no constants that need a guard, as most
+        classes."""
         if self.constants is not None:
             self.constants.guarded = guarded
 

@@ -56,7 +56,7 @@ class DeployedObject:
         self.checkpoints = Checkpoints(large=code.options.checks_first)
         self.timers = Timers()
         self.upgrades = UpgradeHistory()
-        """The registry keeps it."""
+        """The history of the object's upgrades, which the registry keeps."""
         self.failures: Failures | None = None
         """Records the calls that fail; None until the object is part of a replica."""
         self.sent: MutableSequence[Any] = []
@@ -101,8 +101,8 @@ class DeployedObject:
     def upgraded(
         self, code: DeployedClass, successor: Successor, context: Context
     ) -> tuple[DeployedObject | None, Reply]:
-        """As `deploy`, for an object of the class `code` with the state of this one, which remains
-        as it is. Raises `InvalidClass`."""
+        """Create, as `deploy` does, an object of the class `code` with the state of this one, which
+        remains as it is. Raises `InvalidClass`."""
         new, process = DeployedObject(self.name, code, self._services), self.process
         states = new._state, self._state
         try:
@@ -340,8 +340,8 @@ class DeployedObject:
 
     @property
     def has_slow_digest(self) -> bool:
-        """Whether its digest is made apart from the replica's: because another process runs it, or
-        because it is large and has changed."""
+        """Whether the object's digest is made apart from the replica's: because another process
+        runs it, or because it is large and has changed."""
         return self.process is not None or (self.checkpoints.large and self.known_digest is None)
 
     # -- snapshots ----------------------------------------------------------------------------

@@ -45,7 +45,7 @@ class ObjectWithoutClass(DeployedObject):
         self._missed: list[tuple[str, tuple[Any, ...]]] = list(snapshot.get("missed", ()))
         self.timers = Timers(snapshot.get("timers", ()))
         self.was_due: int | None = snapshot.get("due")
-        """When it was due next, as of the snapshot."""
+        """When the object was due next, as of the snapshot."""
 
     def _check_call(self, method: str, arguments: tuple[Any, ...], query: bool) -> NoReturn:
         raise self.needs_class()
@@ -84,7 +84,7 @@ class ObjectWithoutClass(DeployedObject):
         return True
 
     def due(self) -> int | None:
-        """Never, as nothing can be done."""
+        """The object is never due, as nothing can be done."""
         return None
 
     @property

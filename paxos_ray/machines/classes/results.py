@@ -66,8 +66,8 @@ _skip_digests: ContextVar[bool] = ContextVar("paxos_ray without_digests", defaul
 
 @contextmanager
 def without_digests() -> Iterator[None]:
-    """Within this, the results of queries get no digest. Making it takes ten times as long as
-    pickling, and only a comparison of several citizens' answers needs it."""
+    """Within this `with` block, the results of queries get no digest. Making it takes ten times as
+    long as pickling, and only a comparison of several citizens' answers needs it."""
     token = _skip_digests.set(True)
     try:
         yield

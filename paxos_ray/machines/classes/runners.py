@@ -146,7 +146,8 @@ class LocalRunner:
         successor: Successor,
         context: Context,
     ) -> tuple[CallOutcome, bytes]:
-        """As `create`, from the state of an object of another class, which `pack_old` pickles."""
+        """Create the instance as `create` does, but from the state of an object of another class,
+        which `pack_old` pickles."""
         state, cls, checkpoint = self._state, self._state.code.cls, b""
 
         def inherit() -> Reply:

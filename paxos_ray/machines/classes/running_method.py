@@ -59,7 +59,7 @@ def in_workflow() -> bool:
 
 @contextmanager
 def outside_workflow() -> Iterator[None]:
-    """Within this, this thread can make calls although it runs a workflow."""
+    """Within this `with` block, this thread can make calls although it runs a workflow."""
     own = workflow_threads & {get_ident()}
     workflow_threads.difference_update(own)
     try:

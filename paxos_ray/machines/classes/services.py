@@ -41,7 +41,7 @@ class ObjectProcess(Protocol):
         ...
 
     def start_digest(self) -> Callable[[], bytes]:
-        """As `start_checkpoint`, for the digest of the present state."""
+        """Begin to make the digest of the present state, in the manner of `start_checkpoint`."""
         ...
 
 

@@ -175,7 +175,7 @@ class Timers:
         return self._schedule.is_due(now)
 
     def take(self, now: int) -> tuple[str, tuple[str, bytes]]:
-        """As `Schedule.take`, with the method and the payload."""
+        """Take a timer that is due as `Schedule.take` does, with the method and the payload."""
         name, row = self._schedule.take(now)
         return name, (row.method, row.payload)
 

@@ -35,7 +35,7 @@ class UpgradeHistory(NamedTuple):
         return self._replace(migrations=(*others, record))
 
     def plain(self) -> Fields:
-        """As it is stored and sent."""
+        """The history as it is stored and sent."""
         return self.former, tuple(map(tuple, self.migrations))
 
     @classmethod

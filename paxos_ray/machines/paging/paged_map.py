@@ -189,7 +189,8 @@ class Pages(Generic[K, V]):
                 yield page.keys[offset], page.values[offset]
 
     def slices(self, start: K, end: K | None) -> Iterator[tuple[Sequence[K], Sequence[V]]]:
-        """As `items`, but the keys and the values of each page at once."""
+        """Iterate over a range as `items` does, but yield the keys and the values of each page at
+        once."""
         (low, first), (high, last) = self._locate(start), self._locate(end, len(self._pages))
         for page_index in range(low, min(high + 1, len(self._pages))):
             page = self._pages[page_index]
@@ -264,7 +265,8 @@ class Pages(Generic[K, V]):
         return removed
 
     def discard(self, start: K, end: K) -> int:
-        """As `cut`, but frees the keys, and returns their number. It is quicker for one."""
+        """Remove and free the keys of a range, and return their number. For one key, it is quicker
+        than `cut`."""
         before = self._size
         page_index, offset = self._locate(start)
         if page_index < len(self._pages):

@@ -21,14 +21,15 @@ def annotations_of(owner: type | FunctionType) -> dict[str, Any]:
 
 
 def signature_of(function: Callable[..., Any]) -> inspect.Signature:
-    """As `inspect.signature`, but annotations may have undefined names."""
+    """The signature of a function. Unlike for `inspect.signature`, annotations may have undefined
+    names."""
     if sys.version_info >= (3, 14):
         return inspect.signature(function, annotation_format=Format.FORWARDREF)
     return inspect.signature(function)
 
 
 cached_signature = lru_cache(maxsize=1024)(signature_of)
-"""The same for the methods of a deployed class, which do not change."""
+"""A cached `signature_of`, for the methods of a deployed class, which do not change."""
 
 
 def holds_scope(value: Any) -> bool:

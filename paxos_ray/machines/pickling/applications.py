@@ -58,7 +58,7 @@ class Application:
         self.packages = frozenset(packages)
 
     def owns(self, module: object) -> bool:
-        """Whether this is the name of one of its modules, in any version."""
+        """Whether this is the name of one of the application's modules, in any version."""
         if not isinstance(module, str):
             return False
         return with_ordinary_names(module).partition(".")[0] in self.packages
@@ -68,7 +68,8 @@ class Application:
         return import_module(name)
 
     def module_for_value(self, name: str) -> ModuleType:
-        """As `module`, for a value that is being loaded: see `turn_imports`."""
+        """The module with this ordinary name, for a value that is being loaded: see
+        `turn_imports`."""
         try:
             with turn_imports.untimed():
                 return self.module(name)
@@ -79,8 +80,8 @@ class Application:
             raise
 
     def find(self, module: str, qualname: str) -> Any:
-        """The member of one of its modules; None if either does not exist. Raises whatever the
-        import of the module raises."""
+        """The member of one of the application's modules; None if either does not exist. Raises
+        whatever the import of the module raises."""
         if not self.owns(module):
             return None
         name = with_ordinary_names(module)

@@ -105,7 +105,7 @@ class Catalogue:
         return self._classes.get(key) or self.former.get(key)
 
     def get_by_name(self, module: str, name: str) -> type | None:
-        """As `get`, in the form of a `Find`."""
+        """The class of this name or None, in the form of a `Find`."""
         return self.get((module, name))
 
     def find(self, key: Key, packed: bytes) -> type:
@@ -143,7 +143,7 @@ class Catalogue:
 
     @contextmanager
     def sharing(self, shares: bool) -> Iterator[None]:
-        """Within this, the attribute `shares` has this value."""
+        """Within this `with` block, the attribute `shares` has this value."""
         before, self.shares = self.shares, shares
         try:
             yield
@@ -270,7 +270,7 @@ def unpack(
 
 @contextmanager
 def using(catalogue: Catalogue | None) -> Iterator[None]:
-    """Within this, any unpickler finds classes as `unpack` does."""
+    """Within this `with` block, any unpickler finds classes as `unpack` does."""
     token = _catalogue.set(catalogue)
     try:
         yield
@@ -320,7 +320,7 @@ class LimitedBuffer(BytesIO):
 
     @property
     def is_exceeded(self) -> bool:
-        """Whether it has refused bytes."""
+        """Whether the buffer has refused bytes."""
         return self._left < 0
 
     def write(self, data: Any) -> int:
@@ -436,7 +436,8 @@ def _application_for(value: Any, known: Catalogue | None) -> Application | None:
 
 
 def _pack_using(cls: type, application: Application) -> bytes:
-    """As `pack_class`, but all that the class uses of an application is pickled by name."""
+    """Pickle a class as `pack_class` does, but all that the class uses of an application is pickled
+    by name."""
     packages, packed = _pickles_using.get(cls, (None, b""))
     if packages != application.packages:
         with _by_value():
@@ -565,7 +566,7 @@ def resolve(module: str, name: str, packed: bytes) -> type:
 
 
 def class_of_caller(key: Key, packed: bytes, load: Callable[[bytes], type]) -> type:
-    """As `resolve` without a catalogue. `load` makes the packed class."""
+    """Find a class as `resolve` does without a catalogue. `load` makes the packed class."""
     module, name = key
     if is_outline(packed):
         return _class_in_use(key) or error_stand_in(packed, _class_in_use) or pickle.loads(packed)
@@ -621,7 +622,8 @@ def _is_sent_by_value(cls: type) -> bool:
 
 @contextmanager
 def _by_value() -> Iterator[None]:
-    """Within this, all loaded modules of the user's own are pickled with their code."""
+    """Within this `with` block, all loaded modules of the user's own are pickled with their
+    code."""
     with _lock:
         pickling = _pickling
         before = pickling.list_registry_pickle_by_value()

@@ -49,10 +49,10 @@ class Receiver(Protocol):
     """Code that has classes of its own, apart from those of its process."""
 
     def load(self, packed: bytes) -> Any:
-        """As `unpack_result`, with those classes."""
+        """Unpickle a result as `unpack_result` does, with the receiver's classes."""
 
     def load_large(self, packed: memoryview, *, buffers: Sequence[memoryview]) -> Any:
-        """Likewise, for a pickle from `pack_in_parts`."""
+        """Load a pickle from `pack_in_parts`, with the receiver's classes."""
 
 
 receiver: ContextVar[Receiver | None] = ContextVar("paxos_ray receiver", default=None)
@@ -102,7 +102,8 @@ class FieldMatcher:
             raise
 
     def load_complete(self, packed: bytes) -> Any:
-        """As `load`, but all instances have exactly the fields of their classes."""
+        """The value of the pickle, in which all instances have exactly the fields of their
+        classes."""
         value = self.load(packed)
         if self._unset:
             raise Mismatch(min(min(reasons.values()) for _, reasons in self._unset.values()))

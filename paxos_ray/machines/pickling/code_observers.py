@@ -16,7 +16,7 @@ on_loaded: ContextVar[Observer | None] = ContextVar("paxos_ray on loaded", defau
 
 @contextmanager
 def observing(event: ContextVar[Observer | None], observer: Observer | None) -> Iterator[None]:
-    """Within this, `on_packed` or `on_loaded` has this observer."""
+    """Within this `with` block, `on_packed` or `on_loaded` has this observer."""
     token = event.set(observer)
     try:
         yield

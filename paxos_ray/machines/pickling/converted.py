@@ -16,7 +16,7 @@ _HOOKS = frozenset(("__reduce__", "__reduce_ex__", "__getnewargs__", "__getnewar
 
 
 def reduce_converted(value: Any) -> tuple[Any, ...] | None:
-    """The reduction of such an instance, without its `__new__`; None for other values."""
+    """The reduction of a converted instance, without its `__new__`; None for other values."""
     cls: type = type(value)
     if not isinstance(value, _BASES) or not converts(cls):
         return None

@@ -59,7 +59,7 @@ def pack_raised(error: BaseException) -> bytes:
 
 
 def _checked(packed: bytes) -> bytes:
-    """The same bytes. Raises if they cannot be unpickled."""
+    """Return the bytes unchanged. Raises if they cannot be unpickled."""
     unpack(packed)
     return packed
 
@@ -114,7 +114,8 @@ def _round_trip(error: BaseException) -> BaseException | None:
 
 
 def _survives_pickling(error: BaseException) -> bool:
-    """Whether pickle restores it with the same `args` and attributes, or as its class defines."""
+    """Whether pickle restores an error with the same `args` and attributes, or as its class
+    defines."""
     namespaces = [vars(cls) for cls in type(error).__mro__ if cls.__flags__ & HEAP_TYPE]
     if not any(
         name in names for names in namespaces for name in ("__init__", "__new__", "__slots__")
@@ -132,7 +133,7 @@ def _survives_pickling(error: BaseException) -> bool:
 
 
 def _own_state(error: BaseException) -> Any:
-    """Its `args` and attributes, except the `name` of an `AttributeError`, which pickle
+    """An error's `args` and attributes, except the `name` of an `AttributeError`, which pickle
     drops."""
     members = members_of(error)
     members.pop("name", None)

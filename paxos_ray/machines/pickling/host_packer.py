@@ -20,7 +20,7 @@ from paxos_ray.machines.pickling.converted import reduce_converted
 
 
 class _Reduced:
-    """Is pickled as this reduction."""
+    """A stand-in that is pickled as this reduction."""
 
     def __init__(self, *reduction: Any) -> None:
         self._reduction = reduction

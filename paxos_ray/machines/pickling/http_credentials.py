@@ -39,7 +39,8 @@ _USER_IN_URL: Final = re.compile(r'://[^\s/?#"]*@')
 _PARAMETER: Final = re.compile(r"""((?:^|[?&])([\w.-]{1,64})=)[^\s?&#'"<>\\]+""")
 _REFUSED_HEADER: Final = re.compile(r"""(header value:? )b?('[^'\n]*'|"[^"\n]*")""")
 _ERROR_IN_TRACEBACK: Final = re.compile(rf"\n({'|'.join(_CLIENTS)})\.[\w.]+: ")
-"""Of an error that it cannot pickle, Ray passes on only the traceback."""
+"""Finds an HTTP client's error in a traceback. Of an error that it cannot pickle, Ray passes on
+only the traceback."""
 
 
 class Redactor:

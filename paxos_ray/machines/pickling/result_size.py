@@ -42,7 +42,7 @@ class _SizeReader(StructureReader):
         return encoded
 
     def _tensor(self, value: Any) -> None:
-        """Its pickle has all of its storage, even if it is a small view of that."""
+        """The pickle of a tensor has all of its storage, even if it is a small view of that."""
 
     def _class(self, cls: type) -> bytes:
         if is_user_module(cls.__module__):

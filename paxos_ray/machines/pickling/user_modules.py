@@ -34,7 +34,8 @@ _included_package: ContextVar[str] = ContextVar("paxos_ray included", default=""
 
 @contextmanager
 def including_package_of(cls: type) -> Iterator[None]:
-    """Within this, the package of a class counts as the user's own, even if it is installed."""
+    """Within this `with` block, the package of a class counts as the user's own, even if it is
+    installed."""
     top = cls.__module__.partition(".")[0]
     token = _included_package.set("" if is_on_every_node(top) else top)
     try:

@@ -118,7 +118,7 @@ class EventRing:
 
     def __init__(self, limit: int) -> None:
         self.weight = 0
-        """In bytes."""
+        """The weight of the events, in bytes."""
         self.earliest = NOTHING
         """All events after this position are held, except where there are gaps."""
         self.top = NOTHING

@@ -82,7 +82,7 @@ class _Call(NamedTuple):
 
 class _Result(NamedTuple):
     packed: bytes
-    """Its pickle, which may differ between citizens."""
+    """The result's pickle, which may differ between citizens."""
 
 
 class IdempotencyKeys:
@@ -105,9 +105,10 @@ class IdempotencyKeys:
         self.holdings = Holdings()
         """The keys of steps, by holder, object and key. They are not part of `snapshot`."""
         self.retired = RetiredKeys(at("successors"))
-        """Nor are these."""
+        """The keys of retired objects. They are not part of `snapshot`."""
         self.is_island_stored = False
-        """As the log says, see `SetStored`. Replies must not depend on the `place`."""
+        """Whether the island is stored, as the log says, see `SetStored`. Replies must not depend
+        on the `place`."""
         self.next_expiry: float = inf
         """No key expires up to this stamp. Only `expire` raises it, so other removals read less."""
 

@@ -74,7 +74,7 @@ class LogEntry:
 
     @property
     def promise(self) -> Position:
-        """The same as `position`."""
+        """An alias of `position`."""
         return self.position
 
 

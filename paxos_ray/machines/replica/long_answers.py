@@ -160,8 +160,8 @@ def answer_query(replica: Replica, query: Operation) -> Reply | LongAnswer:
 
 
 def limit_size(reply: Reply, max_bytes: int) -> Reply:
-    """The same reply; or the reply `TooLarge`, if it has more than `max_bytes` bytes. Up to `PIECE`
-    values of a standard object are exempt."""
+    """Return `reply` unchanged; or the reply `TooLarge`, if it has more than `max_bytes` bytes. Up
+    to `PIECE` values of a standard object are exempt."""
     if reply.status is RESULT and len(reply.value[1]) > max_bytes:
         return too_large(max_bytes)
     if type(reply) is ManyValues and heft_of(reply.value, max_bytes) > max_bytes:

@@ -188,7 +188,7 @@ class MessageRouter:
                 return
 
     def _failure(self, operation: Operation, reply: Reply) -> tuple[str | None, bool]:
-        """The error in its reply, or None; and whether another attempt would be in vain."""
+        """The error in a message's reply, or None; and whether another attempt would be in vain."""
         if reply.status in (OK, RESULT):
             return None, False
         if reply.status is ERROR and reply.value == describe(result_gone()):

@@ -41,7 +41,7 @@ class StateMeter:
         self.growth = 0
         """The bytes that the last round has added to `total`."""
         self.largest: dict[str, int] = {}
-        """The bytes of its `MAX_LISTED` largest objects, in falling order."""
+        """The bytes of the state's `MAX_LISTED` largest objects, in falling order."""
 
     def close(self) -> None:
         """Stop following the changes."""

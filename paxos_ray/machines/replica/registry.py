@@ -284,8 +284,8 @@ class ObjectRegistry:
             return Reply(ERROR, describe(error))
 
     def _refine_error(self, error: Exception, name: str, method: str) -> Exception:
-        """The same error; or `WrongKind`, if the object's kind is not the one in the method's
-        name."""
+        """Return `error` unchanged; or `WrongKind`, if the object's kind is not the one in the
+        method's name."""
         kind, present = kind_in_name(method), self._kinds[name]
         if kind is None or kind == present or not isinstance(error, UnknownMethod):
             return error

@@ -258,7 +258,7 @@ class Replica:
 
     @property
     def is_in_file(self) -> bool:
-        """Whether its snapshots need the rows of its state file."""
+        """Whether the replica's snapshots need the rows of its state file."""
         return self.stored is not None and self.stored.is_in_file
 
     @property
@@ -288,7 +288,7 @@ class Replica:
         return deepcopy(self._objects.query(object, method, arguments))
 
     def ask(self, object: str, method: str, arguments: tuple[Any, ...] = ()) -> Reply:
-        """As `query`, for objects of all kinds. An error is returned as the reply."""
+        """Ask an object of any kind, as `query` does. An error is returned as the reply."""
         reading = Reading(self.applied, self.last_stamp)
         return self._objects.ask(object, method, arguments, reading)
 
@@ -333,7 +333,7 @@ class Replica:
 
     @property
     def services(self) -> ObjectServices:
-        """The services for its deployed objects. A citizen fills them in."""
+        """The services for the replica's deployed objects. A citizen fills them in."""
         return self._objects.services
 
     host = services  # its released name
@@ -479,8 +479,8 @@ class Replica:
         return run_steps(self._digesting(list(self._objects.kinds())))
 
     def digesting(self) -> Generator[None, None, dict[str, str]]:
-        """As `digests`, in short steps, of the present state: the replica can change meanwhile, and
-        another thread can do the steps. Objects with a slow digest are left out."""
+        """Compute in short steps the `digests` of the present state: the replica can change
+        meanwhile, and another thread can do the steps. Objects with a slow digest are left out."""
         kinds = self._objects.kinds()
         names = [
             name

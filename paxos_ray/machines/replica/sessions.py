@@ -207,7 +207,7 @@ class _SessionPages(Pages[tuple[int, int], Fields]):
         self._alike = alike
 
     def copy(self) -> _SessionPages:
-        """Itself, as it never changes."""
+        """Return this object itself, as it never changes."""
         return self
 
     def pages(self) -> Iterator[tuple[list[tuple[int, int]], list[Fields]]]:

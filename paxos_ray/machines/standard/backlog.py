@@ -23,7 +23,7 @@ MAX_WAITING: Final = 1_000_000
 """The default limit of the messages in one store, delayed and dead ones included."""
 
 MAX_WAITING_BYTES: Final = 256 << 20
-"""The limit of their arguments."""
+"""The limit for the arguments of the messages in one store."""
 
 MAX_REVIVED: Final = 5_000
 """The most dead messages that one call revives or drops."""
@@ -80,7 +80,7 @@ class DeadRow(NamedTuple):
 
     @property
     def letter(self) -> DeadLetter:
-        """With all its fields side by side."""
+        """The dead message with all its fields side by side."""
         return DeadLetter(self.target, self.method, self.attempts, self.size, *self.opaque)
 
 
@@ -154,7 +154,7 @@ class Backlog:
         return len(letters)
 
     def snapshot(self) -> dict[str, Any]:
-        """Its part of the store's snapshot."""
+        """The backlog's part of the store's snapshot."""
         return {"counts": (self._count, self._bytes, self._last_dead)}
 
     def load(self, snapshot: Any) -> None:

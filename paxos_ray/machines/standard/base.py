@@ -119,7 +119,8 @@ class Standard:
                 release(part)
 
     def weighing(self) -> Weighing:
-        """The approximate bytes of its contents. The object may change between the steps."""
+        """The approximate bytes of the object's contents. The object may change between the
+        steps."""
         total = 0
         for field in self._attributes():
             part = getattr(self, field)

@@ -45,7 +45,7 @@ class Election(Grants):
 
     @change(term=NATURAL, value=PLAIN)
     def proclaim(self, context: Context, term: int, value: Any) -> None:
-        """As the leader, show observers another value. Raises `NotHeld` if `term` is over."""
+        """Let the leader show observers another value. Raises `NotHeld` if `term` is over."""
         self.held[term] = self.mine(context, term)._replace(label=value)
         context.publish(("proclaimed", term, value), term)
 

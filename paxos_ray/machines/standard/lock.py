@@ -58,7 +58,8 @@ class Lock(TokenGrants):
         wait: bool = True,
         label: Any = None,
     ) -> tuple[bool, int | None]:
-        """As `acquire`, but together with other sessions that share the lock."""
+        """Ask for the lock as `acquire` does, but to hold it together with other sessions that
+        share the lock."""
         return self.ask(context, 0, lease_ms, wait, label)
 
     @query()

@@ -106,7 +106,8 @@ class Map(MapEntries, Generic[V]):
         ttl_ms: Duration | None = None,
         ephemeral: bool = False,
     ) -> int | None:
-        """As `put` if the key is absent; else None, and nothing changes."""
+        """Set the key's value if the key is absent, and return its version. Otherwise return None,
+        and change nothing."""
         if key in self._rows:
             return None
         return self.put(context, key, value, ttl_ms, ephemeral)
@@ -121,8 +122,8 @@ class Map(MapEntries, Generic[V]):
         ttl_ms: Duration | None = None,
         ephemeral: bool = False,
     ) -> int | None:
-        """As `put` if the key has this version (0: it is absent); else None, and nothing
-        changes."""
+        """Set the key's value if the key has this version (0: it is absent), and return its new
+        version. Otherwise return None, and change nothing."""
         if self._version(key) != version:
             return None
         return self.put(context, key, value, ttl_ms, ephemeral)
@@ -308,8 +309,8 @@ class Map(MapEntries, Generic[V]):
     def prefix(
         self, prefix: str, limit: int | None = None, cursor: str | None = None
     ) -> tuple[list[tuple[str, V, int]], str | None]:
-        """As `range`, for the keys that begin with `prefix`; `cursor` is that of the last
-        answer."""
+        """The entries, in the form of `range`, of the keys that begin with `prefix`; `cursor` is
+        that of the last answer."""
         start = prefix if cursor is None else max(prefix, cursor)
         return self.range(start, prefix_end(prefix), limit)
 
@@ -318,8 +319,8 @@ class Map(MapEntries, Generic[V]):
     def page(
         self, prefix: str = "", cursor: str | None = None, limit_bytes: int = PAGE_BYTES
     ) -> tuple[list[tuple[str, V, int]], str | None]:
-        """As `prefix`, but with as many entries as fit into about `limit_bytes` bytes: at least
-        one, and at most 1,000."""
+        """The entries whose keys begin with `prefix`: as many as fit into about `limit_bytes`
+        bytes: at least one, and at most 1,000."""
         entries, following = self.prefix(prefix, PAGE_ENTRIES, cursor)
         fitting = list(within_bytes(entries, limit_bytes))
         return fitting, following if len(fitting) == len(entries) else entries[len(fitting)][0]

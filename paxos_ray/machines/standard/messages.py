@@ -96,7 +96,7 @@ class ObjectMessages(Standard):
 
     @property
     def was_used(self) -> bool:
-        """Whether it differs from a new one."""
+        """Whether this store of messages differs from a new one."""
         return self._last > 0 or bool(self._retired)
 
     @property

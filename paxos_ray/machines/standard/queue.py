@@ -117,8 +117,8 @@ class Queue(Jobs[V]):
     @since(Feature.QUEUE_JOBS)
     @change(delivery=NATURAL, result=PLAIN)
     def answer(self, context: Context, delivery: int, result: Any) -> None:
-        """As `acknowledge`, with a result for the caller that requested the item, if one did. If
-        the result is to be kept and there is no room for it, the item is dead instead, with that
+        """Acknowledge a delivery, with a result for the caller that requested the item, if one did.
+        If the result is to be kept and there is no room for it, the item is dead instead, with that
         reason. Raises `NotHeld`."""
         id = self._mine(context, delivery)[1]
         if self._request_by_item.get(id) in self._kept and not self._can_keep(

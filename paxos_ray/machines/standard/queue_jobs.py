@@ -54,7 +54,7 @@ class Jobs(Items[V]):
     @since(Feature.QUEUE_JOBS)
     @change(value=PLAIN, delay_ms=DELAY, priority=INTEGER)
     def put_later(self, context: Context, value: V, delay_ms: Duration, priority: int = 0) -> int:
-        """As `put`, for an item that can be taken after `delay_ms` milliseconds of log time."""
+        """Add an item that can be taken after `delay_ms` milliseconds of log time."""
         id = self._put(context, value, priority, ready_at(context, delay_ms))
         self.serve(context)
         return id
@@ -135,9 +135,10 @@ class Jobs(Items[V]):
     @since(Feature.QUEUE_REMOVE)
     @change(ticket=NATURAL)
     def cancel_unless_id(self, context: Context, ticket: int) -> str:
-        """As `cancel`, for a number that may not be a ticket. Raises `InvalidArguments` if it is or
-        was the id of an item, unless it is also an open ticket of the caller's session: programs
-        for earlier releases keep tickets as plain integers. Tickets of `claim` do not count."""
+        """Cancel a request as `cancel` does, for a number that may not be a ticket. Raises
+        `InvalidArguments` if it is or was the id of an item, unless it is also an open ticket of
+        the caller's session: programs for earlier releases keep tickets as plain integers. Tickets
+        of `claim` do not count."""
         request = self.held.get(ticket) or self.waiting.get(ticket)
         own = (
             request is not None
@@ -158,8 +159,8 @@ class Jobs(Items[V]):
     def claim(
         self, context: Context, lease_ms: Duration | None = None, wait: bool = True
     ) -> tuple[bool, int | None, tuple[int, V, int, int] | None]:
-        """As `take`. But the caller may die while it waits, so a delivery after a wait needs
-        `confirm`: if its lease or session ends before that, it was no attempt."""
+        """Take an item as `take` does. But the caller may die while it waits, so a delivery after a
+        wait needs `confirm`: if its lease or session ends before that, it was no attempt."""
         taken, number, item = self.take(context, lease_ms, wait)
         if not taken and number is not None:
             self._unconfirmed[number] = None

@@ -14,7 +14,7 @@ from paxos_ray.machines.values.reprs import describe_number
 
 
 class Semaphore(TokenGrants):
-    """Like a `Lock`, with several permits: 1 until `configure` or `resize` sets their number.
+    """A lock with several permits: 1 until `configure` or `resize` sets their number.
 
     Requests are granted strictly in order: a request for many permits is not overtaken by those for
     few, so none starves. Numbers, leases and events are those of `Lock`; there is also the event
@@ -90,7 +90,7 @@ class Semaphore(TokenGrants):
         return self.wait_queue(most)
 
     def snapshot(self) -> Any:
-        """Whether it was configured, and the snapshot of the grants."""
+        """Whether the semaphore was configured, and the snapshot of the grants."""
         return self._configured, super().snapshot()
 
     def load(self, snapshot: Any) -> None:

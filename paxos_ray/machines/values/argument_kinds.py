@@ -29,7 +29,7 @@ class ArgumentKind(NamedTuple):
 
 
 def maybe(kind: ArgumentKind) -> ArgumentKind:
-    """The same kind, or None."""
+    """The kind of an argument that is of this `kind`, or None."""
     fits = kind.fits
     return ArgumentKind(f"{kind.description} or None", lambda value: value is None or fits(value))
 

@@ -115,8 +115,9 @@ class InFile:
 
 
 class _FreedWhenWritten:
-    """Is unpickled as these bytes. A pickler keeps all objects that it has written, which for pages
-    would be a second copy of the state. Of this one, it keeps only an empty buffer."""
+    """A stand-in that is unpickled as these bytes. A pickler keeps all objects that it has written,
+    which for pages would be a second copy of the state. Of this one, it keeps only an empty
+    buffer."""
 
     __slots__ = ("_buffer",)
 

@@ -29,8 +29,8 @@ def escaped(text: str, keep: str = "") -> str:
 
 
 def escaped_lines(text: str) -> str:
-    """Like `escaped`, for a traceback in a log. Its line breaks stay, but the lines after the first
-    are indented, so that none can pass for another record."""
+    """A traceback for a log, with its control characters `escaped`. Its line breaks stay, but the
+    lines after the first are indented, so that none can pass for another record."""
     return escaped(text, keep="\n").replace("\n", "\n    ")
 
 

@@ -67,9 +67,9 @@ class ActorIsland:
         self.refused: list[str] = []
         """The permits that the latest commit with permits has not got."""
         self.after_entry: Callable[[Operation | None], None] | None = None
-        """It gets the operation of each entry that was applied, or None."""
+        """A callback that gets the operation of each entry that was applied, or None."""
         self.contents = {0: Contents([], {})} if random.random() < 0.5 else None
-        """Those of the collections in each state, if the actors have any."""
+        """The contents of the collections in each state, if the actors have any."""
         self._states = [("state", key) for key in ledger.history]
         self.append(encode_raise(Feature.STATE_FILE, ()))
         self.append(encode_clock(WALL_OFFSET_MS, bytes(SEED_BYTES)))
@@ -227,7 +227,7 @@ class Process:
 
     @property
     def is_frozen(self) -> bool:
-        """Whether it is stopped for a while."""
+        """Whether the process is stopped for a while."""
         return self._backlog is not None
 
     def after(self, delay_ms: int, action: Callable[..., object], *arguments: Any) -> None:

@@ -79,13 +79,13 @@ class Job:
 
     @property
     def payload(self) -> bytes:
-        """Its arguments."""
+        """The job's arguments."""
         return b"%d" % self.id
 
     def operation(
         self, method: ChangeMethod[[str, str, bytes, int, int], int], delay_ms: int
     ) -> Operation:
-        """The operation that sends it as a message."""
+        """The operation that sends the job as a message."""
         return change_of(GROUP, method, self.key, self.kind, self.payload, delay_ms, self.size)
 
 
@@ -137,7 +137,7 @@ class Ledger:
         return job
 
     def made(self, job: Job) -> None:
-        """Its sender has made a job. It must not count before the sender's earlier ones."""
+        """A sender has made a job. It must not count before the sender's earlier ones."""
         job.since = len(self.history[job.key]) - 1
         if not (job.due_ms or job.overtakes):
             line = self._open[job.sender, job.key]

@@ -87,10 +87,10 @@ class ActorSchedule:
     """The schedule of a seed. `note` is called with a line for each event."""
 
     stored_share = 0.25
-    """The probability that it also has a replica with a state file."""
+    """The probability that a schedule also has a replica with a state file."""
 
     last_entry: int | None = None
-    """If set, it ends after about so many entries, without coming to rest."""
+    """If set, the schedule ends after about so many entries, without coming to rest."""
 
     upgrade_ms: int | None = None
     """Until this time, the island has the feature level of the first release with state files."""
@@ -218,7 +218,7 @@ class ActorSchedule:
                 island.restore()
 
     def _plan_stored_twin(self) -> None:
-        """Some schedules get one, at once or by converting a later state."""
+        """Some schedules get a stored twin, at once or by converting a later state."""
         random = Random(f"state file {self.seed}")
         if self.last_entry is not None:
             self._island.add_stored_twin(random)

@@ -139,7 +139,7 @@ class AdmissionLedger:
 
 
 def _resumed_permits(operation: Operation | None) -> list[tuple[str, str]]:
-    """Those of a commit's attempts that replace lost ones. They have had their turn."""
+    """The permits of a commit's attempts that replace lost ones. They have had their turn."""
     if operation is None:
         return []
     _, method, arguments = operation

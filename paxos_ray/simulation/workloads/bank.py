@@ -122,8 +122,8 @@ class Bank:
 
 @replicated(checks_first=True)
 class CarefulBank(Bank):
-    """The same bank, but it checks before it changes anything. It is recovered from a journal of
-    calls, not from its pickled state."""
+    """A `Bank` that checks before it changes anything. It is recovered from a journal of calls, not
+    from its pickled state."""
 
     def transfer(self, source: str, target: str, amount: int) -> tuple[int, int]:
         """See `Bank.transfer`."""
@@ -153,7 +153,7 @@ class CarefulBank(Bank):
 
 @replicated
 class TimedBank(Bank):
-    """The same bank, but each hold has a timer. It needs a feature level with timers."""
+    """A `Bank` in which each hold has a timer. It needs a feature level with timers."""
 
     due = tick = None  # type: ignore[assignment]
 

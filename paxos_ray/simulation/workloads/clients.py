@@ -64,7 +64,7 @@ class CallGenerator(Protocol):
         """Remember the result of a write. Returns it in its form for the history."""
 
     def on_query_result(self, call: Operation, result: Any) -> Any:
-        """The same for a query."""
+        """Remember the result of a query. Returns it in its form for the history."""
 
 
 class SimulatedClient:

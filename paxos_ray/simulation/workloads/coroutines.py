@@ -29,7 +29,8 @@ def until(begin: Callable[[Callable[..., None]], object]) -> Generator[Any, Any,
 
 
 async def sleep(process: Process, time_ms: int) -> None:
-    """It takes longer if the process is frozen, and never returns if that dies."""
+    """Sleep in simulated time. It takes longer if the process is frozen, and never returns if that
+    dies."""
     await until(partial(process.after, time_ms))
 
 

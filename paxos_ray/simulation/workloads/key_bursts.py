@@ -25,7 +25,8 @@ class _Stored(NamedTuple):
 
 
 class KeyBursts:
-    """They come within `duration_ms` from now on. Their choices come from their own `random`."""
+    """Bursts of calls with idempotency keys, which come within `duration_ms` from now on. Their
+    choices come from their own `random`."""
 
     def __init__(self, island: ActorIsland, random: Random, duration_ms: int) -> None:
         self._island = island

@@ -24,7 +24,7 @@ class LimitLedger:
     def __init__(self) -> None:
         self.highest: dict[str, Bounds] = {}
         self.highest_shares: dict[str, Bounds] = {}
-        """Likewise for each tenant's share, if the runs have tenants."""
+        """The highest bounds of each tenant's share, if the runs have tenants."""
         self.tenant_of: Callable[[str], str] = lambda _: ""
         """The tenant of the runs of an actor."""
         self.notes_calls = False

@@ -95,7 +95,7 @@ class LimitSchedule(WorkflowSchedule):
             self._clock.after(self._random.choice((5, 50, 300)), self._free_permits)
 
     def _free_permits(self) -> None:
-        """As the supervisor: end the hosts that have departed, and only then say so."""
+        """Act as the supervisor: end the hosts that have departed, and only then say so."""
         self._is_freeing = False
         for id in self._island.ask(Store.summary).get("departed", ()):
             self._ledger.counts["host departs with permits"] += 1

@@ -26,7 +26,8 @@ REPORTED: Final = "one message for each failure"
 
 
 class RetentionIsland(WorkflowIsland):
-    """Also looks at the failed runs after each entry, and at each deletion of an idle actor."""
+    """A simulated island that also looks at the failed runs after each entry, and at each deletion
+    of an idle actor."""
 
     def __init__(
         self,

@@ -49,7 +49,7 @@ class Checkpoint(NamedTuple):
     tokens: tuple[int, ...]
 
     def pack(self) -> bytes:
-        """As it is stored."""
+        """The checkpoint as it is stored."""
         return pickle.dumps(tuple(self), 5)
 
     @classmethod

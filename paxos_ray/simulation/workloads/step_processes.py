@@ -84,7 +84,7 @@ class StepActor(Process):
         self._reports = AttemptReports(GROUP, self._attempt, self.name, lambda _: None)
 
     def end(self) -> None:
-        """End it. Ray notices that a little later."""
+        """End the process. Ray notices that a little later."""
         if self.alive:
             self.alive = False
             self.island.note(self.name, "ends")
@@ -156,16 +156,16 @@ class SimulatedRay:
         self.named: dict[str, StepActor] = {}
         self.created: list[StepActor] = []
         self.creations = 0
-        """The number of those that are on their way."""
+        """The number of processes that are on their way."""
 
     @property
     def has_processes(self) -> bool:
-        """Whether any is left, even one that it has forgotten."""
+        """Whether any process is left, even one that Ray has forgotten."""
         is_any_running = any(each.alive and each.has_resources for each in self.created)
         return bool(self.creations or self.named) or is_any_running
 
     def has(self, actor: StepActor) -> bool:
-        """Whether it takes a process for alive."""
+        """Whether Ray takes a process for alive."""
         return self.named.get(actor.job.name.process) is actor
 
     def check_alone(self, name: AttemptName) -> None:

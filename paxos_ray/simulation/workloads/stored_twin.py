@@ -36,8 +36,9 @@ _Steps = Iterator[None]
 
 
 class StoredTwin:
-    """It begins with the present state of the `original`, and adds what happens to `counts`. Its
-    choices come from its own `random`, so the rest of a schedule is the same without it."""
+    """A replica whose tables lie in a state file. It begins with the present state of the
+    `original`, and adds what happens to `counts`. Its choices come from its own `random`, so the
+    rest of a schedule is the same without it."""
 
     _replica: Replica
     _tables: StoredTables
@@ -295,6 +296,6 @@ def _expect_sound(damaged: list[TableName]) -> None:
 
 
 def _figures_of(replica: Replica) -> tuple[int | None, int | None]:
-    """Those that decide about later entries of the log."""
+    """The figures of a replica that decide about later entries of the log."""
     store = replica.standard(GROUP, ActorStore)
     return replica.due(), None if store is None else store.size_bytes

@@ -299,7 +299,7 @@ class WorkflowHost(HostProcess):
             loaded.execution.unwind()
 
     def flush(self) -> None:
-        """Also begin the steps that are ready."""
+        """Flush the host, and begin the steps that are ready."""
         super().flush()
         self._steps.now = self.host.turns.now
         while self.alive and (attempt := self._steps.next()) is not None:
@@ -316,7 +316,7 @@ class WorkflowHost(HostProcess):
             self.after(0, self._activate, turn)
 
     def _handle_failure(self, turn: Turn) -> None:
-        """It may retry the failed runs of its actor."""
+        """Run a handler, which may retry the failed runs of its actor."""
         island = self.island
         island.ledger.counts["failure is handled"] += 1
         retries = []

@@ -52,7 +52,7 @@ RATES: Final = {
     "kill its host": 0.1,
     "cancel": 0.8,
 }
-"""These add to those of the workload `actors`, or replace them."""
+"""The rates that add to those of the workload `actors`, or replace them."""
 
 LONG_RATES: Final = {
     "step is restarted": 0.5,
@@ -66,11 +66,11 @@ LONG_RATES: Final = {
     "late exit": 0.5,
     "repeated operation": 0.5,
 }
-"""These add to them in the schedules with long steps: those with checkpoints, which may be
-detached."""
+"""The rates that add to `RATES` in the schedules with long steps: those with checkpoints, which may
+be detached."""
 
 DRAIN_RATES: Final = {"node is drained": 1.0}
-"""These add to them in some of those schedules."""
+"""The rates that add to `LONG_RATES` in some of the schedules with long steps."""
 
 ORDERS: Final = {SIGNAL_RUN: 6, CANCEL_RUN: 2, END_RUN: 1, "retry_run": 6, "delete_run": 2}
 """What the operator does to runs, with its weight."""
@@ -143,7 +143,7 @@ class WorkflowSchedule(ActorSchedule):
         )
 
     def _earlier_code(self, version: int, current: Code) -> Code:
-        """Only its shape matters, as long as no run is pinned."""
+        """The code of an earlier version. Only its shape matters, as long as no run is pinned."""
         return current
 
     def _new_host(self, id: str, version: int) -> WorkflowHost:

@@ -80,19 +80,19 @@ class SimulatedCitizen:
 
     @property
     def leads(self) -> bool:
-        """Whether it considers itself leader."""
+        """Whether the citizen considers itself leader."""
         legislator = self.legislator
         return legislator.leader == self.id and not legislator.collapsed
 
     @property
     def listed(self) -> bool:
-        """Whether it is a citizen according to the government that it knows."""
+        """Whether this process is a citizen according to the government that it knows."""
         government = self.legislator.government
         return government is not None and government.lists(self.id, self.cookie)
 
     def unapplied(self) -> Iterable[Entry]:
-        """The committed entries that its application has not applied; the whole log if some are
-        missing."""
+        """The committed entries that the citizen's application has not applied; the whole log if
+        some are missing."""
         return entries_after(self.legislator, self.application.state.applied)
 
     def restore(self, snapshot: Any) -> bool:

@@ -19,7 +19,8 @@ class Saved(NamedTuple):
 
 
 class SimulatedCitizenFile:
-    """It begins with the `first` checkpoint. All but the end of the log is synced at once."""
+    """The file of a simulated citizen. It begins with the `first` checkpoint. All but the end of
+    the log is synced at once."""
 
     def __init__(self, first: Saved) -> None:
         self.checkpoints = {0: first}

@@ -155,8 +155,8 @@ class Twice(Generic[T]):
         return self._method(name).remote(*rest, **kwargs)
 
     def client(self, lifetime_ms: Duration = FOREVER_MS) -> Twice[T]:
-        """The same object for another client, which has its own session. The session ends if it is
-        not used for `lifetime_ms` of log time. Raises `InvalidArgument`."""
+        """A handle of this object for another client, which has its own session. The session ends
+        if it is not used for `lifetime_ms` of log time. Raises `InvalidArgument`."""
         lifetime_ms = milliseconds("lifetime_ms", lifetime_ms, least=1)
         return Twice(self._cls, self._pair, PairSession(lifetime_ms))
 

@@ -22,7 +22,7 @@ from paxos_ray.machines.pickling.user_modules import is_user_module
 
 _CLOCKS: Final = ("time", "monotonic", "perf_counter", "process_time", "clock_gettime")
 _NOW_BY_DEFAULT: Final = {"localtime": 0, "gmtime": 0, "ctime": 0, "asctime": 0, "strftime": 1}
-"""These read the clock if they get this many arguments."""
+"""The functions that read the clock if they get this many arguments."""
 
 _GLOBAL_RANDOM: Final = vars(random)["_inst"]
 _EXEMPT: Final = ("logging", "importlib._bootstrap", "paxos_ray.durable.transient")

@@ -74,8 +74,8 @@ class LocalIsland(IslandActors):
         self.shutdown()
 
     def another_client(self) -> LocalIsland:
-        """The same island for another client, as for another process: it has its own session, and
-        so its own locks."""
+        """A handle of this island for another client, as for another process: it has its own
+        session, and so its own locks."""
         return LocalIsland(self.name, self._server, self._hosts)
 
     def advance(self, ms: Duration, *, hanging: StepName | Iterable[StepName] = ()) -> None:

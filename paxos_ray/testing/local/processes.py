@@ -30,9 +30,9 @@ class LocalProcesses:
         self.patches = patches
         self.new_client = new_client
         self.clients: dict[str, Client] = {}
-        """Those of the living processes, by their names."""
+        """The clients of the living processes, by their names."""
         self.attempts: dict[str, AttemptProcess] = {}
-        """Likewise."""
+        """The attempts of the living processes, by the names of these."""
 
     def named(self, name: str) -> _LocalProcess:
         """See `StepProcesses.named`."""

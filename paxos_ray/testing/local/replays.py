@@ -93,7 +93,7 @@ class _TracedRun(LoadedRun):
 
 
 class LocalActivations(WatchedActivations):
-    """Those of a test island with this `plan`."""
+    """The activations of a test island with this `plan`."""
 
     def __init__(
         self, plan: Plan, runner: Runner, runner_of: Callable[[int], Runner], cache_bytes: int

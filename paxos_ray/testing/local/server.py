@@ -127,7 +127,7 @@ class LocalServer:
         return known | self._unused_sessions
 
     def _next_due(self, stop_ms: int | None) -> int | None:
-        """As `Replica.due`, without the ends of the sessions that will be renewed."""
+        """The next time of `Replica.due`, without the ends of the sessions that will be renewed."""
         sessions, objects = self._replica._sessions._open, self._replica._objects  # noqa: SLF001
         ends = [sessions[name].deadline + 1 for name in sessions.keys() - self._live_sessions()]
         stop = None if stop_ms is None else stop_ms - self._began_ms

@@ -33,7 +33,7 @@ def disconnect(client: Client) -> None:
 
 
 class LocalService(HostService):
-    """Create it in the task that runs it, with a client of its own."""
+    """A host of a test island. Create it in the task that runs it, with a client of its own."""
 
     def __init__(
         self,
@@ -57,7 +57,7 @@ class LocalService(HostService):
 
     @property
     def name(self) -> str:
-        """That of its group."""
+        """The name of the host's group."""
         return self._name
 
     @property
@@ -79,8 +79,8 @@ class LocalService(HostService):
             disconnect(self._client)  # before any `finally` block can release a lock
 
     def steps_if_idle(self, slots: Mapping[int, int], now_ms: int) -> list[Attempt] | None:
-        """The steps under way, if it has nothing else to do, and has seen the messages of these
-        slots up to these numbers. First it ends the steps whose time is up."""
+        """The steps under way, if the host has nothing else to do, and has seen the messages of
+        these slots up to these numbers. First it ends the steps whose time is up."""
         with self._lock:
             self._end_late_steps(now_ms)
             owned, steps = self.host.slots, self.host.turns.runs.steps
@@ -98,7 +98,7 @@ class LocalService(HostService):
             return [each.awaited_callee for each in undos if each.is_following and not each.is_over]
 
     def awaits_hint(self, name: ActorName, depth: int) -> bool:
-        """Whether it has this actor, and has yet to hurry it at this depth."""
+        """Whether the host has this actor, and has yet to hurry it at this depth."""
         slot = self.host.slots.get(slot_of(name.key)) if name.group == self._name else None
         actor = None if slot is None else slot.actors.get(name.key)
         return actor is not None and actor.depth < depth

@@ -39,7 +39,8 @@ class Waiter(NamedTuple):
 
 
 class AdmissionQueue:
-    """That of one group. Change the table of the waiting runs or steps, and then tell it."""
+    """The admission queue of one group. Change the table of the waiting runs or steps, and then
+    tell it."""
 
     __slots__ = ("_fronts", "_permits", "_tables", "_turns")
 
@@ -51,7 +52,7 @@ class AdmissionQueue:
         permits.on_change = self.refresh
 
     def first(self, limit: str) -> Waiter | None:
-        """The one that a limit serves next, when it has room."""
+        """The run or step that a limit serves next, when it has room."""
         for (_, priority, _), (_, tenant) in self._tables.open_fronts.items(*span(limit)):
             _, name = next(self._waiting(limit, tenant, priority))
             return Waiter(Lane(limit, tenant, priority), name)
@@ -74,12 +75,13 @@ class AdmissionQueue:
         return first is None or first.name == name or lane.priority < first.lane.priority
 
     def is_tenant_full(self, lane: Lane) -> bool:
-        """Whether those in a lane wait for the bound of their tenant."""
+        """Whether the waiters in a lane wait for the bound of their tenant."""
         front = self._fronts.get((lane.limit, lane.tenant))
         return front is not None and not front.has_room
 
     def full_tenants(self, limit: str) -> Iterator[str]:
-        """Those that wait for their own bounds: first the one that was not served for longest."""
+        """The tenants that wait for their own bounds: first the one that was not served for
+        longest."""
         return (tenant for _, (_, tenant) in self._tables.closed_fronts.items(*span(limit)))
 
     # -- changes --------------------------------------------------------------------------------
@@ -176,7 +178,7 @@ class AdmissionQueue:
                 self._permits.drop_old_starts(scope, stamp)
 
     def rebuild(self) -> None:
-        """Fill its tables, when all others are loaded."""
+        """Fill the queue's tables, when all others are loaded."""
         limits = [MAX_RUNS, *self._tables.requests_per_limit]
         for scope in (
             *(share_of(limit, "") for limit in limits),

@@ -43,7 +43,7 @@ class ActorPermits:
     )
 
     on_change: Callable[[str], None]
-    """It gets each scope whose use has changed. A share stands for its limit, too."""
+    """A callback that gets each scope whose use has changed. A share stands for its limit, too."""
 
     def __init__(self, tables: Tables) -> None:
         self._tables = tables
@@ -54,7 +54,7 @@ class ActorPermits:
         self.bounds: dict[str, Fields] = {}
         """The plain bounds of each named limit: see `bounds_in`."""
         self.max_runs: int | Fields = NO_BOUND
-        """Likewise for runs."""
+        """The plain bounds of the group's runs: see `bounds_in`."""
         self.declared: dict[str, Any] = {}
         """The limits that programs have last passed with the class."""
         self.stopped: dict[str, None] = {}
@@ -72,7 +72,7 @@ class ActorPermits:
         return self.max_runs if limit == MAX_RUNS else self.bounds.get(limit, NO_BOUND)
 
     def bounds_of(self, scope: str) -> Bounds:
-        """Those of a limit, or of each of its shares."""
+        """The bounds of a limit, or of each of its shares."""
         limit, tenant = parts_of(scope)
         return bounds_in(self.plain_bounds(limit), of_tenant=tenant is not None)
 
@@ -109,7 +109,7 @@ class ActorPermits:
         return room
 
     def scopes_with_starts(self) -> Iterator[str]:
-        """Their order may differ between citizens."""
+        """The scopes that have counted starts. Their order may differ between citizens."""
         return iter(self._starts_per_scope)
 
     def end_of_oldest_start(self, scope: str) -> int | None:
@@ -189,7 +189,7 @@ class ActorPermits:
             self.on_change(scope)
 
     def snapshot(self) -> dict[str, Any]:
-        """Its part of the head."""
+        """The part of the store's head that describes the permits."""
         head: dict[str, Any] = {"bounds": self.bounds.copy(), "last ticket": self._last_ticket}
         later = {  # snapshots of earlier feature levels must not have these keys
             "declared limits": self.declared.copy(),

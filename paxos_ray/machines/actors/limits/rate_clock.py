@@ -26,11 +26,11 @@ class RateClock(NamedTuple):
     setback_stamp: int = 0
 
     def time_at(self, stamp: int) -> int:
-        """Its time at this stamp of the log."""
+        """The clock's time at this stamp of the log."""
         return stamp + self.skipped_ms
 
     def stamp_at(self, time_ms: int) -> int:
-        """The first stamp at which it has reached this time."""
+        """The first stamp at which the clock has reached this time."""
         return max(time_ms - self.skipped_ms, 0)
 
     def after_jump(self, jump_ms: int, stamp: int) -> RateClock:

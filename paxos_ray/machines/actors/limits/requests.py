@@ -25,7 +25,8 @@ from paxos_ray.machines.standard.table import span
 
 
 class StepRequests:
-    """They get the `permits` of one group, in the order of its `queue`."""
+    """The steps that wait for limits. They get the `permits` of one group, in the order of its
+    `queue`."""
 
     __slots__ = ("_permits", "_queue", "_requests", "_tables")
 
@@ -36,7 +37,7 @@ class StepRequests:
         self._requests = tables.requests
 
     def lanes_of(self, *prefix: str) -> Iterator[Lane]:
-        """Those of the waiting steps of an actor, or of one of its runs."""
+        """The lanes of the waiting steps of an actor, or of one of its runs."""
         return (lane_in(request.lane) for _, request in self._requests.items(*span(*prefix)))
 
     def blocks(self, limit: str, key: str) -> bool:
@@ -105,7 +106,7 @@ class StepRequests:
             yield first.name
 
     def _request(self, name: StepName, limit: str) -> Request:
-        """The one that a step has for this limit, or else a new one."""
+        """The request that a step has for this limit, or else a new one."""
         request = self._requests.get(name)
         if request is not None and lane_in(request.lane).limit == limit:
             return request

@@ -14,7 +14,7 @@ from paxos_ray.machines.context import Context
 
 
 class RunLimit:
-    """That of one group. The ticket of a run is its number."""
+    """The limit `max_runs` of one group. The ticket of a run is its number."""
 
     __slots__ = ("_permits", "_queue", "_tables")
 
@@ -40,7 +40,8 @@ class RunLimit:
 
     @contextmanager
     def changing_attributes(self, name: RunKey) -> Iterator[None]:
-        """Within this, a run may get another tenant and priority. It need not exist yet."""
+        """Within this `with` block, a run may get another tenant and priority. It need not exist
+        yet."""
         run = self._tables.runs.get(name)
         if run is None or run.state == QUEUED:
             yield

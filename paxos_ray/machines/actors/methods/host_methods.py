@@ -76,7 +76,7 @@ class HostMethods(StoreBase):
 
     @query(fields=list_of(TEXT))
     def deployment(self, fields: list[str]) -> dict[str, object]:
-        """These fields of the current deployment, or all; and its `version`, and the `id`."""
+        """The given fields of the current deployment, or all; and its `version`, and the `id`."""
         current = self._hosts.deployment
         names = fields or current.keys()
         chosen = {name: current.get(name) for name in names}
@@ -84,7 +84,7 @@ class HostMethods(StoreBase):
 
     @query(fields=list_of(TEXT))
     def deployments(self, fields: list[str]) -> list[dict[str, object]]:
-        """These fields of each of `ActorHosts.deployments`."""
+        """The given fields of each of `ActorHosts.deployments`."""
         return [{name: each.get(name) for name in fields} for each in self._hosts.deployments]
 
     @change(hosts=_HOSTS, is_declared=FLAG)
@@ -113,7 +113,7 @@ class HostMethods(StoreBase):
     @since_level(Feature.DISMISSED_HOSTS)
     @change(host=TEXT, old=TEXT)
     def evict(self, context: Context, host: str, old: str) -> None:
-        """As `make_room`, where it is the host `old` that is in the way."""
+        """Make room for a new host where the host `old` is in the way: see `make_room`."""
         self._hosts.make_room(context, host, old)
 
     @since_level(Feature.DISMISSED_HOSTS)
@@ -132,7 +132,8 @@ class HostMethods(StoreBase):
 
     @change(host=TEXT, slots=list_of(SLOT))
     def claim(self, context: Context, host: str, slots: list[int]) -> list[Fields]:
-        """As `claim_with_crashes`, without the field that earlier releases lack."""
+        """A host takes slots. The answer is that of `claim_with_crashes`, without the field that
+        earlier releases lack."""
         return [row[:-1] for row in self.claim_with_crashes(context, host, slots)]
 
     @since_level(Feature.REPEATED_MESSAGES)
@@ -146,7 +147,8 @@ class HostMethods(StoreBase):
     def claim_and_watch(
         self, context: Context, host: str, slots: list[int], keep_ms: int
     ) -> list[Fields]:
-        """As `claim_with_crashes`, for a host that reports uses: see `idle_actors`."""
+        """Take slots as `claim_with_crashes` does, for a host that reports uses: see
+        `idle_actors`."""
         claimed = self._hosts.claim(host, slots)
         self._idle.note_claim(context, [each.slot for each in claimed], keep_ms)
         self._items.drop_drafts([each.slot for each in claimed])

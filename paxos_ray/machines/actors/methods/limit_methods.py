@@ -105,7 +105,8 @@ class LimitMethods(StoreBase):
         limits: dict[str, Fields | None],
         is_declared: bool,
     ) -> None:
-        """As `set_limits`, but it replaces all bounds, also those of tenants: see `bounds_in`."""
+        """Set limits as `set_limits` does, but replace all bounds, also those of tenants: see
+        `bounds_in`."""
         self._set_limits(max_runs, limits, is_declared, keeps_unseen=False)
 
     def _set_limits(
@@ -179,7 +180,7 @@ class LimitMethods(StoreBase):
     @_for_limits
     @query(keys=list_of(TEXT))
     def held_runs(self, keys: list[str]) -> list[str] | None:
-        """Those of these actors whose runs wait for `max_runs`; None if there is no such limit.
+        """The actors among `keys` whose runs wait for `max_runs`; None if there is no such limit.
         The name is part of the protocol."""
         if not self._permits.limits_runs:
             return None
@@ -188,7 +189,7 @@ class LimitMethods(StoreBase):
     @since(Feature.QUEUED_ACTORS)
     @query(limit=TEXT, keys=list_of(TEXT))
     def queued_actors(self, limit: str, keys: list[str]) -> list[str]:
-        """Those of these actors that a limit `blocks`."""
+        """The actors among `keys` that a limit `blocks`."""
         return [key for key in keys if self._runs.requests.blocks(limit, key)]
 
     @_for_limits
@@ -230,7 +231,8 @@ class LimitMethods(StoreBase):
         return Refusals(queued, unknown, sorted(bounds) if unknown else [])
 
     def _departed_hosts(self) -> list[str]:
-        """Those that the group has given up or let go, and whose attempts may still be running."""
+        """The hosts that the group has given up or let go, and whose attempts may still be
+        running."""
         return [host for host in self._permits.hosts() if self._hosts.view(host) is None]
 
     def _blockage(self) -> tuple[str | None, Blockage] | None:
@@ -245,7 +247,7 @@ class LimitMethods(StoreBase):
         return None
 
     def _begun_runs(self, tenant: str | None) -> Iterable[RunRecord]:
-        """Those of a tenant, or else all. The latest come first."""
+        """The begun runs of a tenant, or else all. The latest come first."""
         tables = self._tables
         if tenant:
             rows = tables.begun_of_tenants.items(*span(tenant), reverse=True)

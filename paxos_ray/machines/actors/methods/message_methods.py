@@ -33,7 +33,7 @@ class MessageMethods(StoreBase):
     def deliver(
         self, context: Context, key: str, method: str, payload: bytes, delay_ms: int, size: int
     ) -> int:
-        """As `post`, for a message from a method: that was committed, so it is never refused."""
+        """Accept a message from a method: that was committed, so it is never refused."""
         return self._mail.add(context, key, method, payload, delay_ms, size)
 
     @property
@@ -53,7 +53,7 @@ class MessageMethods(StoreBase):
 
     @change(id=maybe(NATURAL))
     def revive(self, context: Context, id: int | None = None) -> int:
-        """As `ObjectMessages.revive`."""
+        """Revive dead messages, as `ObjectMessages.revive` does."""
         letters = self._backlog.take_dead(id)
         for letter in letters:
             self._mail.revive(context, letter)

@@ -47,7 +47,7 @@ class RetryMethods(StoreBase):
 
     @property
     def dependencies(self) -> Dependencies:
-        """The dependencies of its runs, for the other stores."""
+        """The dependencies of the group's runs, for the other stores."""
         return self._runs.dependencies
 
     # -- retries ------------------------------------------------------------------------------
@@ -61,7 +61,7 @@ class RetryMethods(StoreBase):
     @since(Feature.JOURNALS_2)
     @change(key=TEXT, id=TEXT, options=BYTES)
     def retry_run_with(self, context: Context, key: str, id: str, options: bytes) -> int | None:
-        """As `retry_run`, for a failed run. Its host reads the `options`."""
+        """Have a failed run replayed, as `retry_run` does. Its host reads the `options`."""
         return self._retry(context, self._known(key, id), options, may_move=True)
 
     @_for_dependencies
@@ -75,8 +75,8 @@ class RetryMethods(StoreBase):
         may_move: bool,
         asking: Fields | None,
     ) -> int | None:
-        """As `retry_run_with`. A pinned run keeps its version unless it `may_move`. For the step of
-        a handler, an obstacle is no error."""
+        """Retry a failed run, as `retry_run_with` does. A pinned run keeps its version unless it
+        `may_move`. For the step of a handler, an obstacle is no error."""
         run = self._known(key, id)
         caller = _named(asking)
         dependencies = self.dependencies
@@ -91,7 +91,7 @@ class RetryMethods(StoreBase):
     @since(Feature.FAILURE_HANDLERS)
     @change(key=TEXT, id=TEXT, options=BYTES)
     def retry_if_failed(self, context: Context, key: str, id: str, options: bytes) -> None:
-        """As `retry_run_with`, for a handler's message. It has no effect in place of an error."""
+        """Retry a failed run for a handler's message. It has no effect in place of an error."""
         run = self._runs.get(key, id)
         if run is None or run.state != FAILED:
             return
@@ -147,8 +147,8 @@ class RetryMethods(StoreBase):
         return self._version_after_retry(context, run, may_move)
 
     def _version_after_retry(self, context: Context, run: RunRecord, may_move: bool) -> int | None:
-        """0 if its host has yet to choose between two. None below `Feature.PINNED_RUNS`, and for a
-        run that is not pinned and may pause again."""
+        """The version of a retried run; 0 if its host has yet to choose between two. None below
+        `Feature.PINNED_RUNS`, and for a run that is not pinned and may pause again."""
         if context.level < Feature.PINNED_RUNS:
             return None
         row = self._runs.versions.of(run)
@@ -174,8 +174,9 @@ class RetryMethods(StoreBase):
     def delete_for(
         self, context: Context, key: str, id: str, force: bool, asking: Fields | None
     ) -> tuple[int, int] | None:
-        """As `delete_run`. Only `force` removes a run that another one needs. For the step of a
-        handler, such a run goes when it is free, and this returns None."""
+        """Remove a run that has ended, as `delete_run` does. Only `force` removes a run that
+        another one needs. For the step of a handler, such a run goes when it is free, and this
+        returns None."""
         run = self._known(key, id)
         if run.state not in ENDED:
             raise WrongRunState(f"the run {id!r} is {run.state}: cancel it before you delete it")
@@ -193,8 +194,8 @@ class RetryMethods(StoreBase):
     @since(Feature.FAILURE_HANDLERS)
     @change(key=TEXT, id=TEXT)
     def delete_if_ended(self, context: Context, key: str, id: str) -> None:
-        """As `delete_run`, for a handler's message. It has no effect in place of an error. A parent
-        may not have read the run's error yet."""
+        """Remove a run that has ended, for a handler's message. It has no effect in place of an
+        error. A parent may not have read the run's error yet."""
         run = self._runs.get(key, id)
         if run is not None and run.state in ENDED:
             self._runs.delete_when_freed(context, run)
@@ -221,7 +222,8 @@ class RetryMethods(StoreBase):
     def if_unchanged(
         self, context: Context, key: str, id: str, stage: Fields, method: str, arguments: Fields
     ) -> list[Any]:
-        """As `change_listed`, for clients of release 0.13, to which an obstacle is an error."""
+        """The form of `change_listed` for clients of release 0.13, to which an obstacle is an
+        error."""
         result = self.change_listed(context, key, id, stage, method, arguments)
         if isinstance(result, str):
             raise WrongRunState(f"the run {id!r} was left as it is: {OBSTACLES[result]}")

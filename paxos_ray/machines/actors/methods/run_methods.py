@@ -120,8 +120,8 @@ class RunMethods(StoreBase):
         is_committed: bool,
         holder: str,
     ) -> int:
-        """As `start_run`, for another run, which retains this one. If the `holder` is a step, the
-        id serves as one of its keys."""
+        """Create a run as `start_run` does, for another run, which retains this one. If the
+        `holder` is a step, the id serves as one of its keys."""
         number = self.start_run(context, key, id, method, payload, digest, is_committed)
         if context.level >= Feature.NEW_KEYS and len(holder) > RUN_HOLDER_LENGTH:
             self.island.note_key(holder, self.name, f"{len(key)}:{key}{id}")
@@ -208,25 +208,25 @@ class RunMethods(StoreBase):
     @since(Feature.LATEST_OUTPUT)
     @query(key=TEXT, id=TEXT, with_reply=FLAG)
     def run_with_output(self, key: str, id: str, with_reply: bool) -> Fields:
-        """As `run`, in a `RunsWithOutput`."""
+        """The answer of `run`, in a `RunsWithOutput`."""
         return self._with_output([self.run(key, id, with_reply)])[:_RELEASED_FIELDS]
 
     @since(Feature.LATEST_OUTPUT)
     @query(states=list_of(TEXT), before=POSITIVE, most=POSITIVE)
     def runs_with_output(self, states: list[str], before: int, most: int) -> Fields:
-        """As `runs`, in a `RunsWithOutput`."""
+        """The answer of `runs`, in a `RunsWithOutput`."""
         return self._with_output(self.runs(states, before, most))[:_RELEASED_FIELDS]
 
     @since(Feature.PINNED_RUNS)
     @query(key=TEXT, id=TEXT, with_reply=FLAG)
     def run_with_version(self, key: str, id: str, with_reply: bool) -> Fields:
-        """As `run_with_output`, with the `versions` and the `attributes`."""
+        """The answer of `run_with_output`, with the `versions` and the `attributes`."""
         return self._with_versions([self.run(key, id, with_reply)])
 
     @since(Feature.PINNED_RUNS)
     @query(states=list_of(TEXT), before=POSITIVE, most=POSITIVE)
     def runs_with_versions(self, states: list[str], before: int, most: int) -> Fields:
-        """As `runs_with_output`, with the `versions` and the `attributes`."""
+        """The answer of `runs_with_output`, with the `versions` and the `attributes`."""
         return self._with_versions(self.runs(states, before, most))
 
     @since(Feature.RUN_SEARCH)
@@ -280,7 +280,7 @@ class RunMethods(StoreBase):
 
     @property
     def holder(self) -> str:
-        """The holder of which those of all its runs are parts."""
+        """The group's holder, of which the holders of all its runs are parts."""
         return tag_of(self._hosts.group_id)
 
     def is_open(self, holder: str) -> bool:

@@ -47,7 +47,7 @@ class StepMethods(StoreBase):
     @_for_steps
     @query(key=TEXT, id=TEXT, tag=TEXT)
     def last_checkpoint(self, key: str, id: str, tag: str) -> bytes:
-        """That of a step; empty if it has none."""
+        """The last checkpoint of a step; empty if it has none."""
         return self._runs.steps.progress(key, id, tag).checkpoint
 
     @_for_steps
@@ -160,6 +160,6 @@ class StepMethods(StoreBase):
         self._runs.steps.forget(AttemptName._make(name))
 
     def _count_as_begun(self, context: Context, name: AttemptName) -> None:
-        """Its process has reported, or is gone. A claim alone is too early for the rule "starts
-        counted late", since loading the function can take long."""
+        """The attempt's process has reported, or is gone. A claim alone is too early for the rule
+        "starts counted late", since loading the function can take long."""
         self._permits.note_begun(PROCESSES, name.process, context)

@@ -79,7 +79,7 @@ class VersionMethods(StoreBase):
     @_for_pinned_runs
     @query(version=POSITIVE)
     def deployment_of(self, version: int) -> dict[str, object]:
-        """As `deployment` with all fields, for a version that runs have."""
+        """All fields of the deployment for a version that runs have."""
         deployment = self._hosts.deployment_of(version)
         if deployment is None:
             raise UnknownObject(f"the actors {self.name!r} have no version {version} any more")

@@ -168,7 +168,7 @@ class RunsBase:
             yield self._runs[name]
 
     def snapshot(self) -> dict[str, Any]:
-        """Its part of the head."""
+        """The part of the store's head that describes the runs."""
         head = {"last run": self._last, **self.families.snapshot(), **self._expiry.snapshot()}
         head |= self.versions.snapshot() | self.failures.snapshot()
         return head

@@ -61,7 +61,8 @@ class BlockedRuns(RunTransitions):
             self.send(context, key, id, OFFER, step.encode(errors="surrogatepass"))
 
     def _must_wait(self, run: RunRecord) -> bool:
-        """For `max_runs`. A run that is ahead of a guest at its actor passes the limit, too."""
+        """Whether a run must wait for `max_runs`. A run that is ahead of a guest at its actor
+        passes the limit, too."""
         return not (self._limit.may_begin(run) or self._has_guest(run.key))
 
     def _has_guest(self, key: str) -> bool:

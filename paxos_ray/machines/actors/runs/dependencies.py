@@ -224,7 +224,8 @@ class Dependencies:
                 group.retained.copy(holder_of_run(self.group_id, run.key, run.id), heir)
 
     def pass_on_late_child(self, name: RunKey) -> None:
-        """As `pass_on_holdings`, for a start that has left together with its parent's result."""
+        """Pass a child on as `pass_on_holdings` does, for a start that has left together with its
+        parent's result."""
         if (run := self._tables.runs.get(name)) is not None:
             parent, group, _ = next(self._ancestors(run))
             if heir := group._parents_holder(parent):  # noqa: SLF001 - of the same class
@@ -264,8 +265,9 @@ class Dependencies:
         return self._is_in_mail(run, facts.handler_message)
 
     def _may_await_handler(self, failed: RunRecord) -> bool:
-        """For a failure before the upgrade. Looking through its actor's messages would take too
-        long, so any may be for the handler, unless the first is a later start."""
+        """Whether a run may still await its handler, for a failure before the upgrade. Looking
+        through its actor's messages would take too long, so any may be for the handler, unless the
+        first is a later start."""
         runs = self._tables.runs
         mail = next(self._mail.for_actor(failed.key), None)
         queued = None if mail is None else runs.get((failed.key, mail.id))

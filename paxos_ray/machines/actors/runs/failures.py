@@ -25,7 +25,7 @@ class Handler(NamedTuple):
 
 
 class Failures:
-    """Those of one group, from `Feature.FAILURE_HANDLERS` on."""
+    """The failures of the runs of one group, from `Feature.FAILURE_HANDLERS` on."""
 
     __slots__ = ("_hosts", "_versions", "count")
 
@@ -36,8 +36,8 @@ class Failures:
         """How often a run has failed. Neither a retry nor a deletion lowers it."""
 
     def handler_of(self, run: RunRecord) -> Handler | None:
-        """That which the code of a pinned run names, or else the code of its actor's host. During
-        a deployment, that host may lack the methods of the current code."""
+        """The handler that the code of a pinned run names, or else the code of its actor's host.
+        During a deployment, that host may lack the methods of the current code."""
         hosts = self._hosts
         hosted: Any = hosts.deployment_of(hosts.version_for(run.key)) or hosts.deployment
         workflows = hosted.get("workflows", ())
@@ -53,7 +53,8 @@ class Failures:
         return Handler(method, method in workflows) if method else None
 
     def snapshot(self) -> dict[str, Any]:
-        """Its part of the head. Snapshots of earlier feature levels must not have that key."""
+        """The part of the store's head that describes the failures. Snapshots of earlier feature
+        levels must not have that key."""
         return {"failures": self.count} if self.count else {}
 
     def load(self, head: Any) -> None:

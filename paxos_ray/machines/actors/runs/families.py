@@ -194,7 +194,7 @@ class Families:
     # -- snapshots ----------------------------------------------------------------------------
 
     def snapshot(self) -> dict[str, Any]:
-        """Its part of the head."""
+        """The part of the store's head that describes the families."""
         return {"last place": self._last_place}
 
     def load(self, head: Any) -> None:

@@ -54,7 +54,7 @@ _QUESTION: Final = Delivery(NO_TIMER, "", 0, b"")  # a host of an earlier releas
 
 
 class IdleActors:
-    """Those of one group. It has nothing to do unless it `is_active`."""
+    """Deletes the idle actors of one group. It has nothing to do unless it `is_active`."""
 
     __slots__ = (
         *("_asked", "_checks", "_hosts", "_keep_ms", "_mail", "_next_swept", "_states", "_tables"),
@@ -219,7 +219,8 @@ class IdleActors:
     # -- snapshots ----------------------------------------------------------------------------
 
     def snapshot(self) -> dict[str, Any]:
-        """Its part of the head. A group without the setting has none."""
+        """The part of the store's head that describes the idle actors. A group without the setting
+        has none."""
         if not (self._keep_ms or self._watches):
             return {}
         watches = {slot: tuple(watch) for slot, watch in sorted(self._watches.items())}

@@ -29,11 +29,11 @@ class RetainedRuns:
         return any(self._by_run.items(*span(key, id)))
 
     def is_retained_by_run(self, key: str, id: str) -> bool:
-        """Whether another run retains it, and not only a step."""
+        """Whether another run retains this run, and not only a step."""
         return RUN_HOLDER_LENGTH in map(len, self.holders(key, id))
 
     def holders(self, key: str, id: str) -> list[str]:
-        """Those of a run."""
+        """The holders of a run."""
         return [holder for (_, _, holder), _ in self._by_run.items(*span(key, id))]
 
     def present_holders(self, key: str, id: str) -> Iterator[str]:

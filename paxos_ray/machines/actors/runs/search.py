@@ -85,7 +85,7 @@ class _AnyOf:
     __slots__ = ("_cursors", "name")
 
     name: RunKey
-    """That of the run which was found last."""
+    """The name of the run which was found last."""
 
     def __init__(self, *cursors: _Cursor) -> None:
         self._cursors = cursors
@@ -158,7 +158,7 @@ class RunSearch:
             yield partial(_in_bitmap, _Cursor(tables.runs_by_method, wanted.method))
 
     def _exact_conditions(self, wanted: RunFilter) -> list[_AnyOf]:
-        """There is at least one."""
+        """The conditions of a filter that indexes answer exactly. There is at least one."""
         tables = self._tables
         terms = _terms(wanted.tenant, wanted.tags)
         conditions = [_AnyOf(_Cursor(tables.runs_by_attribute, *term)) for term in terms]

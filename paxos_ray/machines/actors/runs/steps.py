@@ -39,8 +39,9 @@ from paxos_ray.machines.values.paged_snapshot import Fields
 
 
 class ActorSteps:
-    """Those of one group. A step is named by its actor's key, its run's id and its tag. A
-    detached attempt keeps its permit for as long as its function may run."""
+    """The checkpoints and detached attempts of one group. A step is named by its actor's key, its
+    run's id and its tag. A detached attempt keeps its permit for as long as its function may
+    run."""
 
     __slots__ = ("_attempts", "_callees", "_deaths", "_permits", "_progress", "_tables")
 
@@ -62,7 +63,7 @@ class ActorSteps:
         return self._attempts.get(tuple(name))
 
     def attempts(self, *prefix: str) -> Iterator[tuple[AttemptName, AttemptRecord]]:
-        """Those of the group, of a run or of a step."""
+        """The detached attempts of the group, of a run or of a step."""
         for name, record in self._attempts.items(*span(*prefix)):
             yield AttemptName._make(name), record
 
@@ -76,7 +77,7 @@ class ActorSteps:
         return len(waiting), name, tuple(self._attempts[name])
 
     def progress(self, key: str, id: str, tag: str) -> StepProgress:
-        """That of a step."""
+        """The progress of a step."""
         return self._progress.get((key, id, tag)) or StepProgress()
 
     def losses(self, key: str, id: str, tag: str) -> int:

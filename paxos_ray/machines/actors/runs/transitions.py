@@ -85,7 +85,8 @@ class RunTransitions(RunsBase):
         self.journals.delete(run)
 
     def delete_when_freed(self, context: Context, run: RunRecord) -> None:
-        """As `delete`, but a run that is retained waits for its holders, unless it is retried."""
+        """Remove a run that has ended. A run that is retained waits for its holders, unless it is
+        retried."""
         if self.retained.is_retained(run.key, run.id):
             self._expiry.discard((run.key, run.id))
         else:

@@ -244,8 +244,8 @@ class _Hold(TypedDict, total=False):
 
 
 class Blockage(NamedTuple):
-    """So many `parents` fill `max_runs`, and each has had a descendant that waits for this limit
-    since `since_ms` of the wall clock, or longer. The `examples` have the key and the id of a
+    """A number of `parents` fill `max_runs`, and each has had a descendant that waits for this
+    limit since `since_ms` of the wall clock, or longer. The `examples` have the key and the id of a
     parent, and those of its descendant."""
 
     parents: int

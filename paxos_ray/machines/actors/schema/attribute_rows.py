@@ -42,7 +42,8 @@ class GivenAttributes(NamedTuple):
     tags: Tags | None = None
 
     def over(self, others: tuple[Any, ...]) -> tuple[Any, ...]:
-        """These as a plain tuple, with the `others` in place of those that were not given."""
+        """The attributes as a plain tuple, with the `others` in place of those that were not
+        given."""
         pairs = zip(self, others, strict=True)
         return tuple(other if own is None else own for own, other in pairs)
 

@@ -28,7 +28,7 @@ class Question(NamedTuple):
     cron: bytes
 
     def pack(self) -> bytes:
-        """The payload of its message."""
+        """The payload of the question's message."""
         return b"%d %b" % self
 
     @classmethod

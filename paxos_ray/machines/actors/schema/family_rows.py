@@ -43,7 +43,7 @@ class Order(NamedTuple):
     has_effect: bool
 
     def concerns(self, link: Link) -> bool:
-        """Whether it applies to this child now."""
+        """Whether the order applies to this child now."""
         return self.has_effect and (self.force or not link.is_cleanup)
 
 

@@ -76,7 +76,7 @@ def with_entries(tail: Tail, entries: tuple[bytes, ...]) -> bytes | None:
 
 
 def without_journal(tail: Tail) -> Tail:
-    """The rest of a tail."""
+    """A tail without its journal."""
     if type(tail) is not bytes:
         return tail
     return () if tail.startswith(_EMPTY) else tail[: _HEADER.size]

@@ -44,7 +44,7 @@ def encode_key(key: object, subject: str = "an actor's key") -> str:
 
 
 def encode_index(index: int) -> str:
-    """As `encode_key`, but quicker, for the index of a row in a journal or an output."""
+    """Encode the index of a row in a journal or an output, as `encode_key` does, but quicker."""
     return f"i1{index:016x}"
 
 

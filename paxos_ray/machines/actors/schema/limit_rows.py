@@ -36,12 +36,13 @@ class Lane(NamedTuple):
 
     @property
     def is_plain(self) -> bool:
-        """Whether it has neither a tenant nor a priority, as all have below feature level 17."""
+        """Whether the lane has neither a tenant nor a priority, as all have below feature level
+        17."""
         return not (self.tenant or self.priority)
 
     @property
     def key(self) -> tuple[str, str, int]:
-        """Its fields as a plain tuple."""
+        """The lane's fields as a plain tuple."""
         return self.limit, self.tenant, self.priority
 
     @property
@@ -50,7 +51,7 @@ class Lane(NamedTuple):
         return share_of(self.limit, self.tenant)
 
     def plain(self) -> PlainLane:
-        """As it is stored."""
+        """The lane as it is stored."""
         return self.limit if self.is_plain else self.key
 
 
@@ -79,8 +80,8 @@ class Request(NamedTuple):
 
 
 class Permit(NamedTuple):
-    """Until it is known that its attempt `has_begun`, that may begin at any later time. So it takes
-    room in each period of a rate: rule "starts counted late"."""
+    """A permit of a limit. Until it is known that its attempt `has_begun`, that may begin at any
+    later time. So it takes room in each period of a rate: rule "starts counted late"."""
 
     lane: PlainLane
     has_begun: bool = False
@@ -109,8 +110,8 @@ class OldestStart(NamedTuple):
 
 
 class Bounds(NamedTuple):
-    """So many attempts or runs may run `at_once`, and as many as the `rate` may begin within any
-    `period_ms`."""
+    """The number of attempts or runs that may run `at_once`, and the `rate` of those that may begin
+    within any `period_ms`."""
 
     at_once: int = NO_BOUND
     rate: int = NO_BOUND
@@ -165,7 +166,7 @@ class LimitUse(NamedTuple):
 
 
 class LimitDetails(NamedTuple):
-    """That which a `LimitUse` cannot say: the plain `bounds` for `bounds_in`, the number of
+    """The facts that a `LimitUse` cannot say: the plain `bounds` for `bounds_in`, the number of
     attempts or runs that have begun `in_period`, and whether admission `is_stopped`."""
 
     bounds: int | tuple[int, ...]

@@ -32,8 +32,8 @@ since 1970 for `AT`."""
 
 CRON: Final = 3
 NEXT: Final = 4
-"""Likewise, for a timer that was set with `AT`: see `cron_timers`. `CRON` makes it follow the
-expression in the row's payload. Both give it its next time."""
+"""What a commit does with a timer that was set with `AT`: see `cron_timers`. `CRON` makes it follow
+the expression in the row's payload. Both give it its next time."""
 
 USED: Final = 5
 IDLE: Final = 6
@@ -52,13 +52,13 @@ Row = TypeVar("Row", bound=Fields)
 
 
 def named(shape: type[Row], rows: Iterable[Fields]) -> list[Row]:
-    """These plain rows with their names. It is faster than `_make`, since it runs no Python
+    """Give plain rows the names of their fields. It is faster than `_make`, since it runs no Python
     code for a row, and does not check its length."""
     return list(map(tuple.__new__, repeat(shape), rows))
 
 
 def plain(rows: Iterable[Fields]) -> list[Fields]:
-    """These rows as plain tuples."""
+    """Convert rows to plain tuples."""
     return list(map(tuple, rows))
 
 
@@ -166,7 +166,7 @@ class SentRow(NamedTuple):
 
     @property
     def operation(self) -> Operation:
-        """The operation that delivers it."""
+        """The operation that delivers the message."""
         return self.target, self.method, self.arguments
 
 
@@ -224,7 +224,7 @@ _SHAPES: Final[tuple[type[Fields], ...]] = (
     *(SlotCommit, StateRow, RepliesRow, AttemptRow),
     *(TimerRow, SentRow, StartRow, ResultRow),
 )
-"""Those of the lists of a `Commit`. The first field of each is its slot."""
+"""The row types of the lists of a `Commit`. The first field of each is its slot."""
 
 
 def _are_replies(row: RepliesRow) -> bool:
@@ -250,7 +250,7 @@ def _are_slot_commits(rows: Any) -> bool:
 _SLOT_ROWS = rows_of(SlotCommit)
 _CHECKED_SLOT_ROWS = rows_of(CheckedSlotCommit)
 SLOT_COMMITS: Final = ArgumentKind(_SLOT_ROWS.description, _are_slot_commits)
-"""Either all rows are checked, or none."""
+"""The kind of argument for the rows of a commit's slots. Either all rows are checked, or none."""
 
 _REPLIES_ROWS = rows_of(RepliesRow)
 _SENT_ROWS = rows_of(SentRow)
@@ -326,7 +326,7 @@ class StoredTimer(NamedTuple):
 
     @property
     def call(self) -> Delivery:
-        """The call that it makes."""
+        """The call that the timer makes."""
         return Delivery(self.name, self.method, self.size, self.payload)
 
 

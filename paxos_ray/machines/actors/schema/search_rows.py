@@ -42,17 +42,17 @@ class RunFilter(NamedTuple):
 
     @property
     def has_only_states(self) -> bool:
-        """Whether it has no other condition."""
+        """Whether the filter has no condition other than states."""
         return self == RunFilter(self.states)
 
     @property
     def has_time(self) -> bool:
-        """Whether it has `since_ms` or `until_ms`."""
+        """Whether the filter has `since_ms` or `until_ms`."""
         return (self.since_ms, self.until_ms) != (-maxsize, maxsize)
 
     @property
     def has_end(self) -> bool:
-        """Whether it has `ended_since_ms` or `ended_until_ms`."""
+        """Whether the filter has `ended_since_ms` or `ended_until_ms`."""
         return (self.ended_since_ms, self.ended_until_ms) != (-maxsize, maxsize)
 
 
@@ -92,7 +92,7 @@ def fold_times(times: Fields | None, created_ms: int, change: int) -> Fields | N
 
 
 def fold_bitmap(bits: int | None, number: int, change: int) -> int | None:
-    """The same for an integer with a bit for each run of a block."""
+    """The bitmap of a block that has gained or lost a run: an integer with a bit for each run."""
     return (bits or 0) + (change << number % BITMAP_RUNS) or None
 
 

@@ -13,7 +13,8 @@ DIGEST_BYTES: Final = 32
 
 
 class Piece(NamedTuple):
-    """The joined digests of its `children`, and its own `data`, which the island has compressed."""
+    """The joined digests of a piece's `children`, and its own `data`, which the island has
+    compressed."""
 
     children: bytes
     data: bytes

@@ -31,7 +31,8 @@ _MAX_PHRASES: Final = 5
 
 
 class Whereabouts(NamedTuple):
-    """Those of the attempt `number` at the `step` with this key. It `is_wanted` by its run."""
+    """The whereabouts of the attempt `number` at the `step` with this key. It `is_wanted` by its
+    run."""
 
     step: str
     number: int
@@ -43,7 +44,7 @@ class Whereabouts(NamedTuple):
 
 
 def whereabouts_of(attempts: Iterable[tuple[AttemptName, AttemptRecord]]) -> Iterator[Whereabouts]:
-    """Those of a run's attempts, which come in the order of their names."""
+    """The whereabouts of a run's attempts, which come in the order of their names."""
     tags = set()
     for name, record in attempts:
         phase = _phase_of(record, has_earlier=name.tag in tags)
@@ -55,7 +56,7 @@ def whereabouts_of(attempts: Iterable[tuple[AttemptName, AttemptRecord]]) -> Ite
 def describe_phase(
     phase: Phase, resources: str | None, address: str | None, pid: int | None
 ) -> str:
-    """Such as `running in process 12 on 10.0.0.3`."""
+    """The phase of an attempt as text, such as `running in process 12 on 10.0.0.3`."""
     if phase == "waiting for resources":
         return f"{phase} ({resources})"
     if phase == "waiting for a node":
@@ -66,7 +67,7 @@ def describe_phase(
 
 
 def describe_attempts(attempts: Sequence[Whereabouts]) -> str:
-    """For the status of their run."""
+    """Describe detached attempts for the status of their run."""
     has_places = len(attempts) <= _MAX_PLACES
     counts = Counter(
         describe_phase(each.phase, each.resources, each.address, each.pid if has_places else None)

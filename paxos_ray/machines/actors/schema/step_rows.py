@@ -68,7 +68,8 @@ class AttemptName(NamedTuple):
 
     @property
     def process(self) -> str:
-        """The name of its process within the island. The tag is unique, even among runs."""
+        """The name of the attempt's process within the island. The tag is unique, even among
+        runs."""
         return f"{self.tag}-{self.number}"
 
 
@@ -153,7 +154,7 @@ class AttemptView(NamedTuple):
     is_island_full: bool
 
     def plain(self) -> tuple[object, ...]:
-        """As it is sent."""
+        """The view as it is sent."""
         return tuple(self._replace(record=tuple(self.record)))  # type: ignore[arg-type]
 
     @classmethod

@@ -76,7 +76,7 @@ class ActorCallers:
         return len([*self._replies.items((caller, slot, after + 1), (caller, slot, last + 1))])
 
     def snapshot(self) -> dict[str, Any]:
-        """Its part of the head."""
+        """The part of the store's head that describes the callers."""
         return {"callers": self._sessions.copy()}
 
     def load(self, head: Any) -> None:

@@ -11,7 +11,8 @@ MAX_ALARMS: Final = 10
 
 
 class CodeFaults:
-    """Only those that concern the current deployment of `hosts` are reported."""
+    """The faults that hosts have found in a group's code. Only those that concern the current
+    deployment of `hosts` are reported."""
 
     __slots__ = ("_alarms", "_alarms_version", "_failed_migrations", "_hosts")
 
@@ -32,7 +33,7 @@ class CodeFaults:
             self._alarms.append(text)
 
     def alarms(self) -> list[str]:
-        """Those of the current deployment."""
+        """The alarms of the current deployment."""
         return self._alarms.copy() if self._alarms_version == self._hosts.version else []
 
     def note_failed_migration(self, digest: str, error: str) -> None:
@@ -49,7 +50,7 @@ class CodeFaults:
         }
 
     def snapshot(self) -> dict[str, Any]:
-        """Its part of the head."""
+        """The part of the store's head that describes the faults of the code."""
         head: dict[str, Any] = {"failed migrations": self._failed_migrations.copy()}
         if self._alarms:  # snapshots of earlier feature levels must not have this key
             head["alarms"] = self._alarms_version, self._alarms.copy()

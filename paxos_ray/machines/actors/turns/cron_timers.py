@@ -18,11 +18,13 @@ from paxos_ray.machines.actors.tables import Tables
 from paxos_ray.machines.context import Context
 
 REPEAT_QUESTION_MS: Final = 60_000
-"""It is part of `Feature.CRON`."""
+"""The time after which an unanswered question for a schedule's next time is repeated. It is part of
+`Feature.CRON`."""
 
 
 class CronTimers:
-    """These timers are among those of the wall clock, and repeated questions among the others."""
+    """The timers that follow a cron expression. They are among those of the wall clock, and
+    repeated questions among the others."""
 
     __slots__ = ("_crons", "_timers", "_wall_timers")
 

@@ -182,7 +182,7 @@ class ActorHosts:
         return version if is_known else self.version
 
     def count_runs(self, version: int, is_failed: bool, change: int) -> None:
-        """So many more runs need this version."""
+        """Add `change` to the number of runs that need this version."""
         self.kept.count(version, is_failed, change)
         if version not in self._deployments and not any(self.kept.uses[version]):
             self._drop_unused()
@@ -243,7 +243,7 @@ class ActorHosts:
         return [slot.host for slot in self.slots]
 
     def summary(self) -> HostsSummary:
-        """Its part of the store's summary."""
+        """The hosts' part of the store's summary."""
         owners = self.routes()
         version = self.version
         hosts = [
@@ -361,8 +361,8 @@ class ActorHosts:
         ]
 
     def claim(self, host: str, indices: list[int]) -> list[ClaimedSlot]:
-        """Take those of the slots that are assigned to this host and not owned by another, each in
-        a new epoch."""
+        """Take the given slots that are assigned to this host and not owned by another, each in a
+        new epoch."""
         claimed = []
         for index in indices:
             slot = self.slots[index]
@@ -468,7 +468,7 @@ class ActorHosts:
     # -- snapshots ----------------------------------------------------------------------------
 
     def snapshot(self) -> dict[str, Any]:
-        """Its part of the head."""
+        """The part of the store's head that describes the hosts."""
         last = (self._last_version, self._last_host)
         error = None if self._error is None else tuple(self._error)
         snapshot: dict[str, Any] = {

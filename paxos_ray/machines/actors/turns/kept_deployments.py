@@ -12,7 +12,8 @@ from paxos_ray.machines.actors.turns.sources import Sources
 
 
 class KeptDeployments:
-    """Also counts the runs that need each version, whether that was replaced or not."""
+    """The replaced deployments that runs still need. It also counts the runs that need each
+    version, whether that was replaced or not."""
 
     __slots__ = ("_rows", "sources", "uses")
 
@@ -21,7 +22,7 @@ class KeptDeployments:
         self.sources = Sources(tables)
         """A deployment retains its source until it is dropped here."""
         self.uses: dict[int, VersionUse] = {}
-        """By version. All that are kept are among them."""
+        """The uses of each version. All that are kept are among them."""
 
     def get(self, version: int) -> Any:
         """The deployment of this version, if it is kept."""
@@ -34,7 +35,7 @@ class KeptDeployments:
         self.uses.setdefault(version, VersionUse())
 
     def count(self, version: int, is_failed: bool, change: int) -> None:
-        """So many more runs need this version."""
+        """Add `change` to the number of runs that need this version."""
         open, failed = self.uses.get(version, (0, 0))
         use = (open, failed + change) if is_failed else (open + change, failed)
         self.uses[version] = tuple.__new__(VersionUse, use)
@@ -49,7 +50,8 @@ class KeptDeployments:
                     self.sources.release(root)
 
     def snapshot(self) -> dict[str, Any]:
-        """Its part of the head. Snapshots of earlier feature levels must not have that key."""
+        """The part of the store's head that describes the kept deployments. Snapshots of earlier
+        feature levels must not have that key."""
         uses = {version: tuple(use) for version, use in self.uses.items()}
         return {"version uses": uses} if uses else {}
 

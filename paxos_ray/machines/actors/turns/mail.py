@@ -55,7 +55,8 @@ class FiredMessage(NamedTuple):
 
 
 class ActorMail:
-    """Counts its messages in `backlog`, and tells the owners of the slots in `hosts` of them."""
+    """The messages and timers of a group's actors. It counts its messages in `backlog`, and tells
+    the owners of the slots in `hosts` of them."""
 
     __slots__ = (
         *("_backlog", "_cron", "_hosts", "_last_delayed", "_mail", "_tables", "_timers"),
@@ -100,12 +101,12 @@ class ActorMail:
         self._backlog.remove(timer.size)
 
     def add_for_run(self, context: Context, key: str, id: str, call: Delivery) -> int:
-        """As `add`, for a message that has the id of a run."""
+        """Add a message that has the id of a run."""
         self._backlog.add(call.size)
         return self._append(context, key, call, id=id)
 
     def add_marked(self, context: Context, key: str, call: Delivery, mark: str) -> int:
-        """As `add`, for a message of the store's own, with this `mark` in its id."""
+        """Add a message of the store's own, with this `mark` in its id."""
         self._backlog.add(call.size)
         return self._append(context, key, call, mark=mark)
 
@@ -284,7 +285,8 @@ class ActorMail:
                     yield listed._replace(due_ms=timer.due % PARKED_MS, every_ms=None), cron
 
     def timer_calls(self, is_wall_time: bool, start: TimerName) -> Iterator[TimerCall]:
-        """Those of all actors that follow one of the two clocks, from `start` on."""
+        """The calls of the timers of all actors that follow one of the two clocks, from `start`
+        on."""
         timers = self._wall_timers if is_wall_time else self._timers
         for (key, id), timer in timers.items(start):
             yield TimerCall(key, id, timer.name, timer.method, timer.payload)
@@ -292,7 +294,7 @@ class ActorMail:
     # -- snapshots ----------------------------------------------------------------------------
 
     def snapshot(self) -> dict[str, Any]:
-        """Its part of the head."""
+        """The part of the store's head that describes the messages and timers."""
         return {"last delayed": self._last_delayed}
 
     def load(self, head: Any) -> None:

@@ -94,7 +94,8 @@ class Retention:
         return len({each.get(name) for each in self._deployments.values()}) > 1
 
     def snapshot(self) -> dict[str, Any]:
-        """Its part of the head. There is none at earlier feature levels."""
+        """The part of the store's head that describes the times of retention. There is none at
+        earlier feature levels."""
         overrides = {name: tuple(each) for name, each in self._overrides.items()}
         part = self._is_pending, overrides, self._deleted.copy()
         return {"retention": part} if any(part) else {}

@@ -9,7 +9,8 @@ from paxos_ray.machines.standard.base import first
 
 
 class ActorStates:
-    """They go by encoded keys. An actor that is deleted loses its `items`, too."""
+    """The pickled states of a group's actors, by their encoded keys. An actor that is deleted loses
+    its `items`, too."""
 
     __slots__ = ("_items", "_states")
 
@@ -18,7 +19,7 @@ class ActorStates:
         self._items = items
 
     def get(self, key: str) -> StoredState | None:
-        """That of an actor, if it has one."""
+        """The state of an actor, if it has one."""
         return self._states.get(key)
 
     def checksum(self, key: str) -> int:

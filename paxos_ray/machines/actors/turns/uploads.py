@@ -50,7 +50,8 @@ class Uploads:
                 del self.deadlines[group]
 
     def snapshot(self) -> dict[str, Any]:
-        """Its part of the replica's snapshot. Those of earlier feature levels must not have it."""
+        """The uploads' part of the replica's snapshot. Those of earlier feature levels must not
+        have it."""
         if not self.deadlines:
             return {}
         return {"uploads": (sorted(self.deadlines.items()), self._pieces.frozen())}

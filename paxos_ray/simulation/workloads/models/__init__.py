@@ -31,7 +31,7 @@ STANDARD: dict[str, ObjectModel] = {
 """The model of each kind of standard object."""
 
 MODELS = {**STANDARD, BANK: BankModel()}
-"""The same, and the model of the bank."""
+"""The models of the standard objects, and the model of the bank."""
 
 __all__ = [
     "BANK",
