@@ -73,7 +73,13 @@ from paxos_ray.machines.actors.schema.answers import (
     Owner,
     RepliesPage,
 )
-from paxos_ray.machines.actors.schema.rows import NO_CALLER, Mail, named
+from paxos_ray.machines.actors.schema.rows import (
+    KEYED_MARK,
+    NO_CALLER,
+    Mail,
+    checksum_of_mail,
+    named,
+)
 from paxos_ray.machines.actors.schema.run_rows import FOR_RUNS, SIGNAL_RUN
 from paxos_ray.machines.level import Feature
 from paxos_ray.machines.standard.backlog import OVER_QUOTA
@@ -449,6 +455,9 @@ class Host:
         slot.cursor = number
         if self.turns.runs.level >= Feature.CHECKED_STATES:
             slot.unchecked_mail = number, mail
+            if KEYED_MARK in mail.id:
+                seen = checksum_of_mail(mail)
+                self._store.note_read(slot, self.turns.runs.level, ("message", number), seen)
         turn = Turn(
             TurnKind.RUN_MESSAGE if mail.method in FOR_RUNS else TurnKind.MESSAGE,
             self.turns.cache.get(slot, mail.key, self.turns.now),

@@ -22,6 +22,7 @@ from paxos_ray.machines.actors.schema.item_rows import (
     KeyRange,
     PageRequest,
     after,
+    checksum_of_items,
 )
 
 _ALL_COLLECTIONS: Final = 0  # no collection has this number
@@ -107,7 +108,8 @@ class ItemReads:
             actor = turn.actor
             if not actor.is_copy:
                 read = "items", actor.key, request.collection, page.start, page.end
-                self._store.note_read(actor.slot, self._level(), read, len(page.keys), page.size)
+                seen = checksum_of_items(page.items)
+                self._store.note_read(actor.slot, self._level(), read, seen, page.size)
             then(page)
 
     def _is_overtaken(self, turn: Turn, collection: int, page: ItemsPage) -> bool:

@@ -47,7 +47,7 @@ class MessageRouter:
 
     __slots__ = (
         *("_alarms", "_keys", "clock", "extra_calls", "is_held", "quota", "sent", "stores"),
-        *("needs_audit", "uploads", "values", "waiting"),
+        *("latest_key", "needs_audit", "uploads", "values", "waiting"),
     )
 
     def __init__(
@@ -59,6 +59,7 @@ class MessageRouter:
         self.extra_calls = 0
         self.is_held = False
         self.needs_audit = False
+        self.latest_key = ""
         self.quota = Quota()
         self.sent: deque[Message] = deque()
         """The messages of the present entry. It is empty between entries."""

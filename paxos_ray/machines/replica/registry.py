@@ -130,7 +130,7 @@ class ObjectRegistry:
         self, name: str, method: str, arguments: tuple[Any, ...], context: Context
     ) -> Reply:
         if method == KEYED and context.level >= Feature.IDEMPOTENCY_KEYS:
-            apply = partial(self._apply_keyed, context)
+            apply = partial(self._apply_keyed, context, arguments)
             store = self.messages.stores.get(name)
             reply = self.keys.call((name, method, arguments), context, apply, store)
             if reply.status is not ERROR:
@@ -206,7 +206,8 @@ class ObjectRegistry:
         names += [name for name, store in self.messages.stores.items() if store.has_pending]
         return sorted(set(names))
 
-    def _apply_keyed(self, context: Context, operation: Operation) -> Reply:
+    def _apply_keyed(self, context: Context, keyed: tuple[Any, ...], operation: Operation) -> Reply:
+        self.messages.latest_key, *_ = keyed
         replies: list[Reply] = []
         context.keyed = True
         self.perform([operation], context, replies)

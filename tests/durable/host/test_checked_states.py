@@ -4,8 +4,10 @@ import pytest
 
 from paxos_ray import DurableDict, context, testing, workflow
 from paxos_ray.durable.host.host import Host
+from paxos_ray.durable.host.runs import Runs
+from paxos_ray.durable.host.turns import Turns
 from paxos_ray.machines.actors.runs.journals import Journals
-from paxos_ray.machines.actors.schema.run_rows import UNKNOWN_RUN
+from paxos_ray.machines.actors.schema.run_rows import FAILED, NO_VERSION, UNKNOWN_RUN
 from paxos_ray.machines.actors.store import ActorStore
 from paxos_ray.machines.actors.turns.callers import ActorCallers
 from paxos_ray.machines.actors.turns.items import ActorItems
@@ -51,6 +53,9 @@ class Bank:
         self.balances[name] = self.balances.get(name, 0) + amount
         return self.balances[name]
 
+    def close(self, name):
+        del self.balances[name]
+
     @workflow
     async def collect(self):
         return [await context().receive("amount") for _ in range(3)]
@@ -68,6 +73,20 @@ def misread_once(monkeypatch, owner, name, spoil):
 
     monkeypatch.setattr(owner, name, misread)
     return results
+
+
+def mishear_once(monkeypatch, owner, name, spoil):
+    """Spoil the last argument of a method's next call. Returns a list that gets the right one."""
+    method = getattr(owner, name)
+    answers = []
+
+    def mishear(*arguments):
+        monkeypatch.setattr(owner, name, method)
+        answers.append(arguments[-1])
+        return method(*arguments[:-1], spoil(answers[0]))
+
+    monkeypatch.setattr(owner, name, mishear)
+    return answers
 
 
 def test_a_hidden_item_is_not_overwritten(monkeypatch):
@@ -189,3 +208,107 @@ def test_a_message_that_only_the_leader_has_changes_nothing(monkeypatch, diary, 
     diary.add.send("once")
     diary.add.send("then")
     assert diary.add("last") == ("first", "once", "then", "last")
+
+
+def test_a_repeated_message_does_not_replace_one_of_its_size(monkeypatch, diary):
+    taken = []
+    take = Host._take_message
+
+    def take_a_copy(host, slot, number, mail):
+        taken.append(mail)
+        if len(taken) == 2:
+            prefix, _, _ = taken[0].id.rpartition("-")
+            mail = taken[0]._replace(id=f"{prefix}-{number}")
+        take(host, slot, number, mail)
+
+    monkeypatch.setattr(Host, "_take_message", take_a_copy)
+    for line in ("once", "then"):
+        diary.add.options(idempotency_key=line).send(line)
+    assert diary.add("last") == ("first", "once", "then", "last")
+
+
+@pytest.mark.parametrize("is_removed", [False, True])
+def test_an_old_item_does_not_come_back(monkeypatch, island, is_removed):
+    bank = island.actors("banks", Bank, hosts=1)["first"]
+    bank.deposit("ann", 100)
+    bank.deposit("bob", 1)
+    island.kill_hosts()
+    old = misread_once(monkeypatch, ActorItems, "page", lambda page: page)
+    bank.deposit("ann", 900)
+    if is_removed:
+        bank.close("ann")
+    island.kill_hosts()
+    hidden = misread_once(monkeypatch, ActorItems, "page", lambda _: old[0])
+    assert bank.deposit("ann", 5) == (5 if is_removed else 1_005)
+    assert hidden
+
+
+@pytest.fixture
+def collecting(island):
+    """A run that has taken the first of its three signals."""
+    run = island.actors("banks", Bank, hosts=1)["first"].collect.start()
+    run.signal("amount", 1)
+    island.advance(1)
+    return run
+
+
+def test_a_received_signal_does_not_come_back(monkeypatch, island, collecting):
+    taken = []
+    take = Host._take_message
+    monkeypatch.setattr(Host, "_take_message", lambda *each: taken.append(each[2:]) or take(*each))
+    collecting.signal("amount", 2)
+    island.advance(1)
+    shown = misread_once(monkeypatch, ActorMail, "waiting", lambda _: iter(taken[:1]))
+    island.kill_hosts()
+    island.advance(1)
+    collecting.signal("amount", 3)
+    assert collecting.result(10) == [1, 2, 3]
+    assert shown
+
+
+@pytest.mark.parametrize(
+    ("owner", "spoil"),
+    [
+        (Turns, lambda stored: stored._replace(run="")),
+        (Runs, lambda page: page._replace(rows=page.rows[:1], total=1)),
+    ],
+    ids=["the run is hidden", "its last entries are hidden"],
+)
+def test_an_open_run_loses_no_signal(monkeypatch, island, collecting, owner, spoil):
+    island.kill_hosts()
+    right = mishear_once(
+        monkeypatch, owner, "_on_state" if owner is Turns else "_on_journal", spoil
+    )
+    for amount in (2, 3):
+        collecting.signal("amount", amount)
+    assert collecting.result(10) == [1, 2, 3]
+    assert right
+
+
+def test_a_queued_run_that_is_shown_as_failed_is_not_cancelled(monkeypatch, diary):
+    right = mishear_once(monkeypatch, Runs, "_on_record", lambda page: page._replace(state=FAILED))
+    diary.add_in_run.start("once").result(10)
+    assert diary.add("last") == ("first", "once", "last")
+    assert right
+
+
+def test_a_run_whose_pin_is_hidden_keeps_its_code(monkeypatch, island):
+    def release(name):
+        class Order:
+            @workflow(pinned=True)
+            async def wait(self):
+                await context().receive("go")
+                return name
+
+        return island.actors("orders", Order, hosts=1)
+
+    run = release("old")["a"].wait.start()
+    island.advance(1)
+    release("new")
+    island.kill_hosts()
+    right = mishear_once(
+        monkeypatch, Runs, "_on_journal", lambda page: page._replace(version=NO_VERSION)
+    )
+    run.signal("go")
+    assert run.result(10) == "old"
+    assert right[0].version.is_pinned

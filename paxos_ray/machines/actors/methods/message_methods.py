@@ -3,8 +3,10 @@
 from __future__ import annotations
 
 from paxos_ray.machines.actors.methods.base import StoreBase
+from paxos_ray.machines.actors.schema.rows import KEYED_MARK, NO_TIMER, Delivery, checksum_of_id
 from paxos_ray.machines.context import Context
 from paxos_ray.machines.errors import UnknownMethod
+from paxos_ray.machines.level import Feature
 from paxos_ray.machines.standard.backlog import BacklogCounts
 from paxos_ray.machines.standard.method_spec import change, query
 from paxos_ray.machines.values.argument_kinds import BYTES, DELAY, NATURAL, POSITIVE, TEXT, maybe
@@ -27,13 +29,17 @@ class MessageMethods(StoreBase):
             listed = ", ".join(map(str, current["methods"]))
             raise UnknownMethod(f"{current['class']} has no public method {method!r}, but {listed}")
         self._check_room(context)
-        return self._mail.add(context, key, method, payload, delay_ms, size)
+        return self.deliver(context, key, method, payload, delay_ms, size)
 
     @change(key=TEXT, method=TEXT, payload=BYTES, delay_ms=DELAY, size=NATURAL)
     def deliver(
         self, context: Context, key: str, method: str, payload: bytes, delay_ms: int, size: int
     ) -> int:
         """Accept a message from a method: that was committed, so it is never refused."""
+        if context.keyed and not delay_ms and context.level >= Feature.CHECKED_STATES:
+            mark = f"{KEYED_MARK}{checksum_of_id(self.island.latest_key):x}"
+            call = Delivery(NO_TIMER, method, size, payload)
+            return self._mail.add_marked(context, key, call, mark)
         return self._mail.add(context, key, method, payload, delay_ms, size)
 
     @property

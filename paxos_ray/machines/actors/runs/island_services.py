@@ -25,6 +25,9 @@ class IslandServices(Protocol):
     is_held: bool
     """See `Replica.hold`."""
 
+    latest_key: str
+    """The idempotency key of the current call, if its context is `keyed`."""
+
     needs_audit: bool
     """See `Replica.needs_audit`. It is no part of the state."""
 

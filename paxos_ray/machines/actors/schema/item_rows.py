@@ -5,6 +5,7 @@ from __future__ import annotations
 from collections.abc import Collection, Iterable
 from operator import itemgetter
 from typing import Any, Final, NamedTuple, Self
+from zlib import crc32
 
 from paxos_ray.machines.actors.schema.rows import named, plain
 from paxos_ray.machines.values.argument_kinds import ArgumentKind, rows_of
@@ -84,6 +85,11 @@ class ItemsPage(NamedTuple):
     def size(self) -> int:
         """See `size_of`."""
         return size_of(self.keys, map(packed_of, self.items))
+
+
+def checksum_of_items(items: Iterable[Fields]) -> int:
+    """A sum over the versions and the pickles of items, fixed by `Feature.CHECKED_STATES`."""
+    return sum([crc32(packed, version) for version, packed in items])
 
 
 def size_of(keys: Collection[str], items: Iterable[bytes]) -> int:

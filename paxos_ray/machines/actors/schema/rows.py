@@ -80,20 +80,29 @@ class CheckedSlotCommit(NamedTuple):
     That has:
 
     - under an actor's key, the `checksum_of` its state;
-    - under `("items", key, collection, start, end)`, the number of items in that range;
+    - under `("items", key, collection, start, end)`, the `checksum_of_items` in that range;
     - under `("replies", caller, after, last)`, the number of commits with such replies;
     - under `("entries", key, id, start, most)`, the `checksum_of` that part of a run's journal;
     - under `("start", key, id)`, 1 if the run that the commit starts has entries, and else 0;
+    - under `("no start", key, id)`, 0, if the host drops a start because its run is not queued;
+    - under `("no pin", key, id)`, the version of a run that the host takes for unpinned;
+    - under `("open run", key)`, the `checksum_of_id` of the run that occupies the actor;
+    - under `("signal", number)`, the `checksum_of` the payload of a signal that a run gets;
     - under `("result", key)`, the `checksum_of` the digest of a call whose idempotency key was new;
     - under `("mail", after, last, signals)`, the number of such messages besides those signals;
-    - under `("message", number)`, the `checksum_of_mail` for the latest message. If one replica
-      alone has added a message, all later ones have other numbers there."""
+    - under `("message", number)`, the `checksum_of_mail` for the latest message, and for each with
+      a `KEYED_MARK`. If one replica alone has added a message, all later ones have other numbers
+      there."""
 
     slot: int
     epoch: int
     number: int
     loaded: dict[str | Fields, int]
 
+
+KEYED_MARK: Final = "-key"
+"""The id of a message with an idempotency key has this text, and the checksum of that key. So a
+repetition that only a damaged replica has accepted differs from the others' next message."""
 
 ABSENT: Final = -1
 """In place of the checksum of an actor that does not exist."""
@@ -102,6 +111,11 @@ ABSENT: Final = -1
 def checksum_of(state: bytes, timers: bytes = b"") -> int:
     """The checksum of a `StoredState` or of joined entries, fixed by `Feature.CHECKED_STATES`."""
     return crc32(timers, crc32(state)) if state else ABSENT
+
+
+def checksum_of_id(id: str) -> int:
+    """The checksum of a run's id or an idempotency key, fixed by `Feature.CHECKED_STATES`."""
+    return crc32(id.encode(errors="surrogatepass"))
 
 
 def checksum_of_mail(mail: Mail) -> int:

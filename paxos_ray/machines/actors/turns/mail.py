@@ -106,7 +106,7 @@ class ActorMail:
         return self._append(context, key, call, id=id)
 
     def add_marked(self, context: Context, key: str, call: Delivery, mark: str) -> int:
-        """Add a message of the store's own, with this `mark` in its id."""
+        """Add a message without a delay, with this `mark` in its id."""
         self._backlog.add(call.size)
         return self._append(context, key, call, mark=mark)
 
