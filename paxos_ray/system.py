@@ -9,6 +9,7 @@ It imports nothing of the package, since it is also the program of `start_watche
 
 from __future__ import annotations
 
+import gc
 import os
 import re
 import select
@@ -22,6 +23,7 @@ from contextlib import suppress
 from functools import cache
 from pathlib import Path
 from stat import S_ISSOCK
+from types import FrameType
 from typing import Any, NamedTuple
 
 if sys.platform == "win32":
@@ -584,3 +586,36 @@ def _limits_of(pid: int) -> str:
 if __name__ == "__main__":
     _lock, *_marks = map(int, sys.argv[3:])
     _watch(_lock, range(*_marks))
+
+
+# -- the stacks of other threads --------------------------------------------------------------
+
+_stack_lock = threading.Lock()
+
+
+def frames_of(thread: int, coroutine: object = None) -> list[FrameType]:
+    """The frames of a thread, and then those of a coroutine; the innermost first.
+
+    Python 3.11 may collect garbage while it creates the object for a frame. That can let the other
+    thread leave the frame, which crashes the process. So the collector is paused."""
+    with _stack_lock:
+        was_enabled = gc.isenabled()
+        gc.disable()
+        try:
+            return [*_frames_of_thread(thread), *reversed([*_frames_of_coroutine(coroutine)])]
+        finally:
+            if was_enabled:
+                gc.enable()
+
+
+def _frames_of_thread(thread: int) -> Iterator[FrameType]:
+    frame = sys._current_frames().get(thread)  # noqa: SLF001 - it is documented
+    while frame is not None:
+        yield frame
+        frame = frame.f_back
+
+
+def _frames_of_coroutine(coroutine: object) -> Iterator[FrameType]:
+    while frame := getattr(coroutine, "cr_frame", None):
+        yield frame
+        coroutine = getattr(coroutine, "cr_await", None)

@@ -3,7 +3,6 @@
 from __future__ import annotations
 
 import logging
-import sys
 import threading
 import time
 import traceback
@@ -11,6 +10,7 @@ from functools import cache
 from typing import NamedTuple
 
 from paxos_ray.machines.classes.running_method import RunningMethod, running
+from paxos_ray.system import frames_of
 
 log = logging.getLogger("paxos_ray")
 
@@ -52,8 +52,9 @@ class Watchdog:
                 stuck.append(StuckMethod(call.object, call.method, seconds))
             if seconds >= self._log_after_s[call]:
                 self._log_after_s[call] = 2 * seconds
-                frame = sys._current_frames().get(threads[call])  # noqa: SLF001 - it is documented
-                stack = "".join(traceback.format_stack(frame, _LOGGED_FRAMES) if frame else ())
+                frames = reversed(frames_of(threads[call])[:_LOGGED_FRAMES])
+                lines = traceback.StackSummary.extract((each, each.f_lineno) for each in frames)
+                stack = "".join(lines.format())
                 text = "%s of %r has not returned for %.0f s. It is at:\n%s"
                 log.warning(text, call.method, call.object, seconds, stack.rstrip())
         self.stuck = max(stuck, key=lambda method: method.seconds, default=None)

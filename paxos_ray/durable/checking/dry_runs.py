@@ -6,7 +6,6 @@ begin the steps. So all that is replaced here are the few things that an activat
 
 from __future__ import annotations
 
-import sys
 from collections.abc import Callable
 from concurrent.futures import Future, wait
 from contextlib import suppress
@@ -183,8 +182,7 @@ class DryRuns:
             if self._items.error is not None:
                 raise self._items.error
             return outcome.result()
-        frame = sys._current_frames().get(turn.thread)  # noqa: SLF001 - it is documented
-        line = line_of(turn, frame, self._runner.package)
+        line = line_of(turn, self._runner.package)
         turn.is_cancelled = True
         self._runner.interrupt(turn)
         raise TimedOut(

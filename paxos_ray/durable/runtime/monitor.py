@@ -3,12 +3,9 @@
 from __future__ import annotations
 
 import heapq
-import sys
 from collections.abc import Iterator
 from math import inf
 from pathlib import PurePath
-from traceback import walk_stack
-from types import FrameType
 
 from paxos_ray.durable import activity
 from paxos_ray.durable.activity import LISTED_TURNS, HostActivity, MethodStats, RunningTurn
@@ -17,6 +14,7 @@ from paxos_ray.durable.host.slots import Actor, Turn
 from paxos_ray.durable.workflows.steps import Attempt
 from paxos_ray.machines.actors.schema.keys import decode_key
 from paxos_ray.machines.pickling.user_modules import is_user_module
+from paxos_ray.system import frames_of
 
 
 def activity_of(host: Host, package: str, key: str | None, stall: str = "") -> HostActivity:
@@ -27,18 +25,16 @@ def activity_of(host: Host, package: str, key: str | None, stall: str = "") -> H
     chosen = (t for t in scheduler.running if key in (None, t.actor.key))
     # First the turns that others wait for, and among these the oldest.
     listed = heapq.nsmallest(LISTED_TURNS, chosen, key=lambda t: (not t.actor.queue, t.began))
-    frames = sys._current_frames() if listed else {}  # noqa: SLF001 - it is documented
     described = tuple(
         RunningTurn(
             decode_key(turn.actor.key),
             turn.method,
             turns.now - turn.began,
-            line_of(turn, frames.get(turn.thread), package),
+            line_of(turn, package),
             len(turn.actor.queue),
         )
         for turn in listed
     )
-    frames.clear()  # they include this frame, and the cycle would keep the variables of all threads
     not_begun = scheduler.ready, scheduler.postponed, turns.isolation.waiting, _left_waiting(host)
     steps = turns.runs.steps.running
     return HostActivity(
@@ -167,25 +163,12 @@ def _waits_for_actors(step: Attempt) -> bool:
     return context is not None and bool(context._awaited_actors())  # noqa: SLF001 - not for users
 
 
-def line_of(turn: Turn, top: FrameType | None, package: str) -> str:
-    """The line of the users' code at which a turn is, whose thread has the frame `top`."""
-    for frame in _frames_of(turn, top):
+def line_of(turn: Turn, package: str) -> str:
+    """The line of the users' code at which a turn is."""
+    task = turn.task
+    for frame in frames_of(turn.thread, task and task.get_coro()):
         module = str(frame.f_globals.get("__name__"))
         if is_user_module(module) or module.partition(".")[0] == package:
             code = frame.f_code
             return f"{PurePath(code.co_filename).name}:{frame.f_lineno} in {code.co_name}"
     return ""
-
-
-def _frames_of(turn: Turn, top: FrameType | None) -> Iterator[FrameType]:
-    """The frames of a turn's thread, and then of the coroutine that it waits in; the innermost
-    first."""
-    if top is not None:
-        yield from (frame for frame, _ in walk_stack(top))
-    task = turn.task
-    frames = []
-    coroutine = None if task is None else task.get_coro()
-    while frame := getattr(coroutine, "cr_frame", None):
-        frames.append(frame)
-        coroutine = getattr(coroutine, "cr_await", None)
-    yield from reversed(frames)
