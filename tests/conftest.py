@@ -112,6 +112,7 @@ def pytest_xdist_auto_num_workers(config: pytest.Config) -> int:
 
 def pytest_configure(config: pytest.Config) -> None:
     """Run the files that the command line names with their slow tests, and let Ctrl-C work."""
+    config.pluginmanager.import_plugin("tests.support.crash_stacks")
     if names_files(config) and config.option.markexpr == QUICK:
         if not any(QUICK in str(argument) for argument in config.invocation_params.args):
             config.option.markexpr = ""
