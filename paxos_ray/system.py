@@ -19,7 +19,7 @@ import sys
 import threading
 import time
 from collections.abc import Callable, Iterator
-from contextlib import suppress
+from contextlib import contextmanager, suppress
 from functools import cache
 from pathlib import Path
 from stat import S_ISSOCK
@@ -588,9 +588,33 @@ if __name__ == "__main__":
     _watch(_lock, range(*_marks))
 
 
-# -- the stacks of other threads --------------------------------------------------------------
+# -- frames -----------------------------------------------------------------------------------
 
 _stack_lock = threading.Lock()
+
+
+@contextmanager
+def profiling(on_event: Callable[[FrameType, str, Any], None]) -> Iterator[None]:
+    """Give this thread a function for `sys.setprofile`, until the block ends or replaces it.
+
+    Before Python 3.11.3, the garbage collector can then read freed objects on the stack of a
+    coroutine, and crash (CPython's issue 101975). Any trace function prevents that."""
+    outer = sys.getprofile()
+    is_tracing = sys.version_info[:3] < (3, 11, 3) and sys.gettrace() is None
+    if is_tracing:
+        sys.settrace(_trace_nothing)
+    sys.setprofile(on_event)
+    try:
+        yield
+    finally:
+        if sys.getprofile() is on_event:
+            sys.setprofile(outer if callable(outer) else None)
+        if is_tracing and sys.gettrace() is _trace_nothing:  # unless a debugger has taken over
+            sys.settrace(None)
+
+
+def _trace_nothing(*_: object) -> None:
+    pass
 
 
 def frames_of(thread: int, coroutine: object = None) -> list[FrameType]:

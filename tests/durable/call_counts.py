@@ -15,6 +15,7 @@ from typing import Any, NamedTuple
 
 import paxos_ray
 from paxos_ray.durable.runtime.activations import Activations
+from paxos_ray.system import profiling
 from tests.durable.lockstep import Lockstep
 
 PACKAGE = f"{Path(paxos_ray.__file__).parent}/"
@@ -94,12 +95,9 @@ def calls_of(lockstep: Lockstep, work: Callable[[], object]) -> list[Call]:
             frame.f_trace_lines = False  # marks the frame as seen
             stack.append(party)
 
-    sys.setprofile(note)
-    try:
+    with profiling(note):
         work()
         lockstep.settle()
-    finally:
-        sys.setprofile(None)
     return calls
 
 

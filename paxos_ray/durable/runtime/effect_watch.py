@@ -18,6 +18,7 @@ from paxos_ray.durable.workflows.loop import RunLoop
 from paxos_ray.machines.classes.running_method import in_workflow
 from paxos_ray.machines.context import current_context
 from paxos_ray.machines.pickling.user_modules import is_user_module
+from paxos_ray.system import profiling
 
 _WATCHED_RUNS: Final = 5  # of each workflow, in each host
 _WATCHED_EVENTS: Final = 300_000  # the calls and returns in all of these runs
@@ -150,9 +151,5 @@ class EffectWatch:
 
         self.runs.add(run)
         self.runs_left = _WATCHED_RUNS - len(self.runs)
-        sys.setprofile(on_event)
-        try:
+        with profiling(on_event):
             yield findings
-        finally:
-            if sys.getprofile() is on_event:
-                sys.setprofile(None)

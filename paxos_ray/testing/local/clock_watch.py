@@ -19,6 +19,7 @@ from typing import Any, Final
 from paxos_ray.durable.runtime.effect_watch import effect_of, module_of, place_of
 from paxos_ray.machines.classes.running_method import workflow_threads
 from paxos_ray.machines.pickling.user_modules import is_user_module
+from paxos_ray.system import profiling
 
 _CLOCKS: Final = ("time", "monotonic", "perf_counter", "process_time", "clock_gettime")
 _NOW_BY_DEFAULT: Final = {"localtime": 0, "gmtime": 0, "ctime": 0, "asctime": 0, "strftime": 1}
@@ -44,12 +45,8 @@ class ClockWatch:
     @contextmanager
     def watching(self) -> Iterator[None]:
         """Watch this thread."""
-        outer = sys.getprofile()
-        sys.setprofile(self._on_event)
-        try:
+        with profiling(self._on_event):
             yield
-        finally:
-            sys.setprofile(outer if callable(outer) else None)
 
     def _on_event(self, frame: FrameType, event: str, function: Any) -> None:
         if effect := effect_of(frame, event, function, self._package):

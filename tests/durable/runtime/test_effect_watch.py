@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import logging
+import subprocess
 import sys
 import threading
 from http.server import BaseHTTPRequestHandler, ThreadingHTTPServer
@@ -183,3 +184,24 @@ def test_a_check_stops_before_it_repeats_an_effect(island, start, tmp_path):
     with pytest.raises(InvalidClass, match="starts a process"):
         check_runs(island.actors("orders"), sys.modules["orders"].Order)
     assert file.read_text() == "paid\n"
+
+
+COLLECTING_RUN = """
+import asyncio, gc
+from paxos_ray import testing, workflow
+
+class Job:
+    @workflow
+    async def work(self, size):
+        values = [1, 2, 3, 4, bytes(size), await asyncio.sleep(0)]
+        del values
+        gc.collect()
+
+with testing.island() as island:
+    island.actors("jobs", Job)["a"].work(50_000_000)
+"""
+
+
+@pytest.mark.slow
+def test_a_garbage_collection_does_not_crash_a_watched_run():
+    subprocess.run([sys.executable, "-c", COLLECTING_RUN], check=True, timeout=120)
