@@ -174,6 +174,7 @@ if TYPE_CHECKING:  # the names that `_WHERE` lists, for type checkers
     from paxos_ray.machines.errors import TooManyKeys as TooManyKeys
     from paxos_ray.machines.errors import TooManyMessages as TooManyMessages
     from paxos_ray.machines.errors import TurnCancelled as TurnCancelled
+    from paxos_ray.machines.errors import UnknownActor as UnknownActor
     from paxos_ray.machines.errors import UnknownMethod as UnknownMethod
     from paxos_ray.machines.errors import UnknownObject as UnknownObject
     from paxos_ray.machines.errors import UnknownRun as UnknownRun
@@ -292,7 +293,7 @@ _WHERE = {
         "IdempotencyConflict InvalidArguments InvalidClass MachineError NestedCall NoContext "
         "NotHeld OperationFailed OutOfRange QueryWrites QueueFull RemoteTraceback TooLarge "
         "TooManyKeys UnknownMethod UnknownObject WrongKind WrongValue "
-        "DoNotRetry RunCancelled TurnCancelled UnknownRun WrongRunState "
+        "DoNotRetry RunCancelled TurnCancelled UnknownActor UnknownRun WrongRunState "
         "CircularCall HandleLost HostCrashed IslandHeld MigrationChanged MigrationFailed "
         "IslandFull TooManyMessages"
     ),

@@ -9,7 +9,7 @@ from concurrent.futures import Future, wait
 from datetime import date
 from functools import partial
 from sys import maxsize
-from typing import Any, Generic, TypeVar, cast, overload
+from typing import Any, Generic, Literal, TypeVar, cast, overload
 
 from paxos_ray.client import feature_level
 from paxos_ray.client.client import Client
@@ -17,6 +17,7 @@ from paxos_ray.client.event_loop import shared_loop
 from paxos_ray.client.live_iterator import limit_of
 from paxos_ray.client.progress import display
 from paxos_ray.durable.activity import HostActivity, RunningTurn
+from paxos_ray.durable.calling.descriptions import about
 from paxos_ray.durable.calling.waiters import Blocking, Waiter, awaiting, finish
 from paxos_ray.durable.collections.stored_items import read_items
 from paxos_ray.durable.data.deployment_fields import Layouts
@@ -121,6 +122,15 @@ class Actors(Messages, Generic[T]):
 
     def __iter__(self) -> Iterator[ActorKey]:
         return self.scan()
+
+    def methods(self) -> dict[str, Literal["method", "query", "workflow"]]:
+        """The kind of each public method of the deployed class, by its name."""
+        described = about(self._client, self.name, fresh=True)
+        workflows = described.get("workflows") or ()
+        return {
+            name: "query" if is_query else "workflow" if name in workflows else "method"
+            for name, is_query in described["methods"].items()
+        }
 
     def count(self, prefix: str | None = None) -> int:
         """The number of actors, or of those whose key is a string that begins with `prefix`."""

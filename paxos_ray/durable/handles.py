@@ -25,7 +25,7 @@ from paxos_ray.durable.calling.large_values import (
 )
 from paxos_ray.durable.calling.pending_calls import Call
 from paxos_ray.durable.calling.waiters import Blocking, awaiting, finish
-from paxos_ray.durable.data.protocol import STOPPING, ActorName, Keyed
+from paxos_ray.durable.data.protocol import MUST_EXIST, STOPPING, ActorName, Keyed
 from paxos_ray.durable.data.trace_headers import with_current_header, with_header
 from paxos_ray.durable.data.values import MESSAGE_BYTES, pack_arguments, too_large
 from paxos_ray.durable.workflows.run import Run, checked_id
@@ -55,10 +55,10 @@ from paxos_ray.machines.errors import (
     UnknownMethod,
     UnknownObject,
 )
-from paxos_ray.machines.level import FIRST
+from paxos_ray.machines.level import FIRST, Feature
 from paxos_ray.machines.operations import KEYED, Operation, with_key
 from paxos_ray.machines.pickling.by_value import Catalogue
-from paxos_ray.machines.values.checks import Duration, flag
+from paxos_ray.machines.values.checks import Duration, flag, text
 from paxos_ray.wire.errors import InvalidArgument, PaxosError
 
 T = TypeVar("T")
@@ -111,10 +111,12 @@ class ActorMethod(ObjectMethod):
     result, `remote(…)` returns a response, and `send(…)` sends a message. Queries are always
     linearizable. For a workflow, each of these starts a run, and so does `start(…)`."""
 
-    __slots__ = ("_actor", "_attributes", "_in_parents_place", "_run_id")
+    __slots__ = ("_actor", "_attributes", "_compare_by", "_create", "_in_parents_place", "_run_id")
 
     # These are set only if they were given, since earlier releases cannot unpickle them.
     _attributes: tuple[Any, ...]  # plain `GivenAttributes`
+    _compare_by: str
+    _create: bool
     _in_parents_place: bool
 
     def __init__(self, client: Client, name: str, actor: str, method: str) -> None:
@@ -145,9 +147,17 @@ class ActorMethod(ObjectMethod):
         tenant: str | None = None,
         priority: int | None = None,
         tags: Mapping[str, str] | None = None,
+        compare_by: str | None = None,
+        create: bool | None = None,
     ) -> Self:
-        """See `Method.options`. Those from `run_id` on are for `start`. The only
-        `consistency` is `"linearizable"`."""
+        """See `Method.options`. The only `consistency` is `"linearizable"`, and `start` explains
+        the options from `run_id` to `tags`.
+
+        - `compare_by`: a string, such as the body of a request. Calls with one `idempotency_key`,
+          and starts with one `run_id`, are compared by it instead of their arguments. So these may
+          have a generated id or the current time.
+        - `create`: for queries only. With False, the query raises `UnknownActor` instead of
+          creating its actor. It raises `UpgradeNeeded` below feature level 18."""
         if consistency is not None and check_consistency(consistency) != "linearizable":
             raise InvalidArgument(
                 f"durable actors have no consistency {consistency!r}: {self!r} is answered by its "
@@ -162,6 +172,12 @@ class ActorMethod(ObjectMethod):
         )
         if run_id is not None:
             changed._run_id = checked_id(run_id)  # noqa: SLF001 - of the same class
+        if compare_by is not None:
+            changed._compare_by = text("compare_by", compare_by)  # noqa: SLF001 - of the same class
+        if create is not None:
+            if not self._is_query:
+                raise InvalidArgument(f"create is for queries, and {self!r} is none")
+            changed._create = flag("create", create)  # noqa: SLF001 - of the same class
         if in_parents_place is not None:
             if flag("in_parents_place", in_parents_place):
                 changed._in_parents_place = True  # noqa: SLF001 - of the same class
@@ -178,6 +194,10 @@ class ActorMethod(ObjectMethod):
         """Start a run of this workflow, and return its handle when it is in the log. With
         `options(run_id=…)`, a run of this actor that has that id is returned instead. To start
         many runs, use `start.remote`, which does not wait.
+
+        An id is free again when its run has expired or was deleted. If a program may repeat a start
+        even later, add an `idempotency_key` and an `idempotency_ttl_ms`. For that time, a
+        repetition starts nothing, and returns the handle even if the run is gone.
 
         With `options(in_parents_place=True)`, a workflow or its step starts a child that shares its
         place under `max_runs`: the child begins beyond that limit, unless the parent has ended by
@@ -200,10 +220,12 @@ class ActorMethod(ObjectMethod):
         return await self._starter().start(awaiting(self._client), args, kwargs)
 
     def _starter(self) -> RunStarter:
-        if self._key is not None or self._delay_ms:
+        if self._delay_ms:
+            raise InvalidArgument("start takes no delay_ms: let the workflow sleep")
+        if self._key is not None and (self._run_id is None or current_context.get() is not None):
             raise InvalidArgument(
-                "start takes neither idempotency_key nor delay_ms: pass the key as run_id, and let "
-                "the workflow sleep"
+                "start takes an idempotency_key only beside a run_id, and outside of methods and "
+                "steps: pass the key as run_id"
             )
         return RunStarter(
             self._client,
@@ -215,6 +237,8 @@ class ActorMethod(ObjectMethod):
             in_parents_place=hasattr(self, "_in_parents_place"),
             attributes=getattr(self, "_attributes", None),
             patience_s=self.patience_s,
+            idempotency_key=self._key,
+            compare_by=getattr(self, "_compare_by", None),
         )
 
     @property
@@ -258,6 +282,10 @@ class ActorMethod(ObjectMethod):
             raise InvalidArgument("in_parents_place is for start: call start(…) on this method")
         if hasattr(self, "_attributes"):
             raise InvalidArgument(f"tenant, priority and tags are for start: {_START_ADVICE}")
+        level = FIRST
+        if not getattr(self, "_create", True):
+            kwargs = {**kwargs, MUST_EXIST: True}
+            level = Feature.EXISTING_ACTORS
         is_replicated = in_replicated_method()
         client = None if is_replicated else self._client
         payload = pack_arguments(
@@ -269,7 +297,7 @@ class ActorMethod(ObjectMethod):
         # In a long pickle, the longer texts that `warn_of_nested` looks for are found faster.
         if not is_replicated and (len(payload) > _SHORT_PICKLE_BYTES or payload.find(b"ray") >= 0):
             self.references.warn_of_nested(self._method, payload, args, kwargs)
-        return (self._object, self._method, (payload,)), FIRST
+        return (self._object, self._method, (payload,)), level
 
     def _known_classes(self) -> Catalogue | None:
         if in_replicated_method():
@@ -284,6 +312,8 @@ class ActorMethod(ObjectMethod):
         kwargs: dict[str, Any],
     ) -> Operation:
         own = key.within(f"{len(self._actor)}:{self._actor}")  # each actor has its own keys
+        if hasattr(self, "_compare_by"):
+            return own.attach(operation, ([], {}), (self._compare_by,), {})
         return super()._with_key(own, operation, args, kwargs)
 
     def _send(self, operation: Operation, patience_s: float | None) -> Response[Any]:

@@ -80,8 +80,10 @@ class TypedMethod(Protocol[P, R]):
         tenant: str | None = None,
         priority: int | None = None,
         tags: Mapping[str, str] | None = None,
+        compare_by: str | None = None,
+        create: bool | None = None,
     ) -> Self:
-        """See `Method.options`. Those from `run_id` on are for `start`."""
+        """Return this method with further options: see `ActorMethod.options`."""
 
 
 @overload

@@ -183,6 +183,10 @@ class IslandFull(MachineError):
     Reads and deletions go on. See `Island.set_quota`."""
 
 
+class UnknownActor(MachineError, LookupError):
+    """A query with `options(create=False)` has found no actor with its key."""
+
+
 class UnknownRun(MachineError, LookupError):
     """The actor has no run with this id: it was not started yet, was deleted, or has expired."""
 

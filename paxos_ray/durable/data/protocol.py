@@ -249,5 +249,8 @@ def decode_reply(encoded: bytes) -> Reply:
 NO_RESULT: Final = pickle.dumps(None, 5)
 """The reply of a method that returns None."""
 
+MUST_EXIST: Final = "<must exist>"
+"""A keyword among the arguments of a query that must not create its actor. The host removes it."""
+
 RUN_STARTED: Final = encode_error(OperationFailed("it has begun; waiting needs paxos_ray 0.9"))
 """See `encode_run_id`."""

@@ -26,7 +26,7 @@ from paxos_ray.durable.collections.owner import current_collections
 from paxos_ray.durable.context import ActorContext
 from paxos_ray.durable.data.cron import Cron
 from paxos_ray.durable.data.deployment_fields import Deployed, Migration
-from paxos_ray.durable.data.protocol import NO_RESULT, encode_error
+from paxos_ray.durable.data.protocol import MUST_EXIST, NO_RESULT, encode_error
 from paxos_ray.durable.data.values import MESSAGE_BYTES, pack_arguments, plain_pickle, too_large
 from paxos_ray.durable.host.slots import CALLS, STARTS, Actor, Outcome, Turn, TurnKind
 from paxos_ray.durable.island_actors import HostIsland
@@ -66,6 +66,7 @@ from paxos_ray.machines.errors import (
     TooLarge,
     TooManyMessages,
     TurnCancelled,
+    UnknownActor,
     UnknownMethod,
     format_error,
 )
@@ -275,6 +276,10 @@ class Runner:
             public = ", ".join(name for name in code.functions if name[0] != "_")
             raise UnknownMethod(f"{code.name} has no public method {method!r}, but {public}")
         args, kwargs = ((), {}) if is_skipped else code.call_arguments(turn.payload)
+        if MUST_EXIST in kwargs:
+            del kwargs[MUST_EXIST]
+            if instance.object is None and not turn.actor.state:
+                raise UnknownActor(f"{self.name!r} have no actor with this key")
         if turn.kind in STARTS:  # the method is called by the run's first activation
             if not turn.is_retry:
                 check_arguments(function, args, kwargs)

@@ -124,10 +124,7 @@ class Run(Identified, Generic[R]):
         """Wait until the run has ended, also while the island is away, and return its result.
         Raises the method's exception, `RunCancelled`, and `TimedOut` after `timeout_s` seconds."""
         limit_s = limit_of(timeout_s)
-        is_needed = False
-        if current_step.get() is not None:
-            is_needed = finish(self._blocking.is_under_way(_status_s(limit_s)))
-        reply = self._reply(is_needed)
+        reply = finish(self._reply(self._blocking, limit_s))
         try:
             waited = wait([reply], limit_s)
             if not waited.done:
@@ -139,10 +136,7 @@ class Run(Identified, Generic[R]):
     async def result_async(self, timeout_s: Duration | None = None) -> R:
         """Async version of `result`. Cancelling it does not cancel the run."""
         limit_s = limit_of(timeout_s)
-        is_needed = False
-        if current_step.get() is not None:
-            is_needed = await self._awaiting.is_under_way(_status_s(limit_s))
-        reply = self._reply(is_needed)
+        reply = await self._reply(self._awaiting, limit_s)
         try:
             if limit_s is not None and not await _is_done_within(reply, limit_s):
                 await self._check_ended(self._awaiting, limit_s)
@@ -155,6 +149,29 @@ class Run(Identified, Generic[R]):
 
     def __await__(self) -> Generator[Any, None, R]:
         return self.result_async().__await__()
+
+    def wait(self, timeout_s: Duration | None = None) -> RunStatus:
+        """Wait until the run has ended, but at most `timeout_s` seconds, and return its status.
+        Unlike `result`, this raises nothing if the run has failed or is still open."""
+        limit_s = limit_of(timeout_s)
+        reply = finish(self._reply(self._blocking, limit_s))
+        try:
+            if wait([reply], limit_s).done:
+                result_of(reply)
+        finally:
+            reply.cancel()
+        return self.status()
+
+    async def wait_async(self, timeout_s: Duration | None = None) -> RunStatus:
+        """Async version of `wait`."""
+        limit_s = limit_of(timeout_s)
+        reply = await self._reply(self._awaiting, limit_s)
+        try:
+            if limit_s is None or await _is_done_within(reply, limit_s):
+                await result_of_async(reply)
+        finally:
+            reply.cancel()
+        return await self.status_async()
 
     def status(self, *, timeout_s: Duration = TIMEOUT_S) -> RunStatus:
         """The run's state, its latest output, and what it waits for or why it has failed."""
@@ -221,7 +238,15 @@ class Run(Identified, Generic[R]):
         paused, or is queued behind a paused one."""
         return RunFollower(self._client, self, integer("after", after, 0), limit_of(timeout_s))
 
-    def signal(self, name: str, value: Any = None, *, idempotency_key: str | None = None) -> None:
+    def signal(
+        self,
+        name: str,
+        value: Any = None,
+        *,
+        idempotency_key: str | None = None,
+        idempotency_ttl_ms: Duration | None = None,
+        compare_by: str | None = None,
+    ) -> None:
         """Give the method a value, which it gets from `context().receive(name)`. Returns when that
         is in the log. Of several signals with one `idempotency_key`, only the first is sent. Raises
         `WrongRunState` if the run has ended; `TooLarge`, `TooManyMessages`, `IslandFull`.
@@ -234,17 +259,27 @@ class Run(Identified, Generic[R]):
         it does so even if the run is gone. Another name or value with that key raises
         `IdempotencyConflict`. Beyond its latest 100,000 keys, a run keeps each for at least a day.
 
+        With an `idempotency_ttl_ms` of more than an hour, the key also holds for that time whatever
+        becomes of the run, and counts for a new run with the same id. With `compare_by`,
+        repetitions are compared by that string instead of their values.
+
         A run can end while signals are waiting, or on their way. Its status then counts them as
         `unread_signals`, its history has their values, and its host logs a warning. A signal that a
         method sends after the end is only counted if the island is full, or if the run has 1,000
         unread ones."""
-        finish(self._blocking.signal(name, value, idempotency_key))
+        finish(self._blocking.signal(name, value, idempotency_key, idempotency_ttl_ms, compare_by))
 
     async def signal_async(
-        self, name: str, value: Any = None, *, idempotency_key: str | None = None
+        self,
+        name: str,
+        value: Any = None,
+        *,
+        idempotency_key: str | None = None,
+        idempotency_ttl_ms: Duration | None = None,
+        compare_by: str | None = None,
     ) -> None:
         """Async version of `signal`."""
-        await self._awaiting.signal(name, value, idempotency_key)
+        await self._awaiting.signal(name, value, idempotency_key, idempotency_ttl_ms, compare_by)
 
     def cancel(self, *, force: bool = False, children: bool = False) -> bool:
         """Raise `asyncio.CancelledError` in the method, once, and cancel the steps that it waits
@@ -429,9 +464,11 @@ class Run(Identified, Generic[R]):
     def _handle_of(self, relative: Relative) -> Run[Any]:
         return Run(self._client, relative.group, relative.status.key, relative.status.id)
 
-    def _reply(self, is_needed: bool) -> Future[bytes]:
-        """Wait for the run's reply. Its actor `is_needed` if a step waits for this run, and that
-        has not ended."""
+    async def _reply(self, requests: RunRequests, limit_s: float | None) -> Future[bytes]:
+        """Begin to wait for the run's reply. A step needs the actor unless the run has ended."""
+        is_needed = False
+        if current_step.get() is not None:
+            is_needed = await requests.is_under_way(_status_s(limit_s))
         refuse_nested_call(self._client.island)
         wait_of_step = Response[None]()  # lets the hosts find a cycle that this wait is part of
         if is_needed:

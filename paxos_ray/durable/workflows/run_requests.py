@@ -177,10 +177,18 @@ class RunRequests:
         await self._waiter.require(Feature.FAMILIES)
         return await read_family(self._ask, self._name.key, self._name.id, most)
 
-    async def signal(self, name: str, value: Any, idempotency_key: str | None) -> None:
+    async def signal(
+        self,
+        name: str,
+        value: Any,
+        idempotency_key: str | None,
+        ttl_ms: Duration | None,
+        compare_by: str | None,
+    ) -> None:
         """See `Run.signal`."""
         name = text("a signal's name", name)
-        key = IdempotencyKey.checked(idempotency_key, None)
+        key = IdempotencyKey.checked(idempotency_key, ttl_ms)
+        compared = value if compare_by is None else text("compare_by", compare_by)
         if key is not None and sending_context(self._client) is None:
             await self._waiter.require(Feature.WORKFLOWS)  # its digest depends on the level
         caller = ActorCaller.of(self._client, self._name.group)
@@ -198,12 +206,14 @@ class RunRequests:
             _, actor, id = self._name
             key = key.within(topic(actor, f"{len(id)}:{id}"))
         if len(packed_value) <= MESSAGE_BYTES:
-            await self._notify(SIGNAL_RUN, pickle.dumps((name, packed_value), 5), key, name, value)
+            await self._notify(
+                SIGNAL_RUN, pickle.dumps((name, packed_value), 5), key, name, compared
+            )
             return
         loan = await self._waiter.lend("signal", packed_value)
         try:
             payload = pickle.dumps((name, placeholder(loan.content, is_call=True)), 5)
-            await self._notify(SIGNAL_RUN, payload, key, name, value, content=loan.content)
+            await self._notify(SIGNAL_RUN, payload, key, name, compared, content=loan.content)
         finally:
             loan.end()
         if (sharing := self._name.sharing(self._client, packed_value)) is not None:

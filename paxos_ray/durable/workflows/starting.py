@@ -29,7 +29,7 @@ from paxos_ray.durable.calling.waiters import Arguments, Blocking, Waiter, finis
 from paxos_ray.durable.data.trace_headers import with_current_header
 from paxos_ray.durable.data.values import MESSAGE_BYTES, pack_arguments
 from paxos_ray.durable.workflows.run import Run
-from paxos_ray.handles.idempotency import current_step
+from paxos_ray.handles.idempotency import IdempotencyKey, current_step
 from paxos_ray.handles.recipients import check_message, check_message_async
 from paxos_ray.handles.sending import Message, send_with_turn, sending_context
 from paxos_ray.machines.actors.schema.keys import decode_key
@@ -46,6 +46,8 @@ from paxos_ray.machines.errors import (
     format_error,
 )
 from paxos_ray.machines.level import Feature
+from paxos_ray.machines.operations import Operation, with_key
+from paxos_ray.machines.pickling.structural_digest import DIGEST_BYTES
 from paxos_ray.machines.values.paged_snapshot import Fields
 from paxos_ray.machines.values.reprs import escaped
 from paxos_ray.machines.values.sizes import memory_of
@@ -111,6 +113,8 @@ class RunStarter(NamedTuple):
     in_parents_place: bool
     attributes: Fields | None
     patience_s: float | None
+    idempotency_key: IdempotencyKey | None
+    compare_by: str | None
 
     async def start(self, waiter: Waiter, args: Fields, kwargs: dict[str, Any]) -> Run[Any]:
         """Start a run, and wait until it is in the log, or is part of the present turn."""
@@ -186,7 +190,11 @@ class RunStarter(NamedTuple):
             loan.end_with(response)
         if (step := current_step.get()) is not None:  # its id serves as its key
             response.may_repeat = step._may_repeat
-        change = start.change(is_committed=False)
+        change: Operation = start.change(is_committed=False)
+        if self.idempotency_key is not None:
+            own = self.idempotency_key.within(f"{len(self.key)}:{self.key}")  # as for calls
+            digest = call_digest("start", ([], {}), (start.id, start.digest[-DIGEST_BYTES:]), {})
+            change = with_key(change, own.key, own.ttl_ms, digest)
         self._caller.add(Call(self.key, self.method, b"", response, operation=change))
 
     @property
@@ -244,6 +252,8 @@ class RunStarter(NamedTuple):
         )
         if self.run_id is None:
             return payload, b""
+        if self.compare_by is not None:
+            return payload, call_digest(self.method, ([], {}), (self.compare_by,), {})
         if caller.about is None and not in_workflow():
             note_about(client, self.group, await waiter.ask(about_query(self.group)))
         parameters = about(client, self.group)["signatures"].get(self.method, ([], {}))

@@ -11,6 +11,7 @@
    Afterwards, an attempt that was given up may still make the call. So the key stays for
    `GUARD_MS`, but without its result if that is large.
 6. The key that a user gives to a signal is kept by its run instead: see `actors.runs.signal_keys`.
+   If its time to live is above an hour, it is kept both there and here.
 
 The operation is `(object, KEYED, (key, ttl_ms, digest, method, *arguments))`.
 """
@@ -70,6 +71,7 @@ _GUARD_BYTES: Final = 2_000  # a key that needs more memory then loses its resul
 _RETAINED: Final = 1 << 62  # in place of the last stamp
 
 _RECEIPT: Final = "\0 receipt"  # follows the key of a signal
+_MAX_RECEIPT_MS: Final = 3_600_000
 
 
 class _Call(NamedTuple):
@@ -149,7 +151,14 @@ class IdempotencyKeys:
         if store is not None and context.level >= Feature.SIGNAL_KEYS:
             plain = without_key(operation)
             if (run := signalled_run(plain)) is not None and not holder_in(key):
-                return self._signal(store, run, operation, context, partial(apply, plain))
+                send = partial(apply, plain)
+                if ttl_ms <= _MAX_RECEIPT_MS:
+                    return self._signal(store, run, operation, context, send)
+
+                def apply(_: Operation, /) -> Reply:
+                    reply = store.signal_once(run, key, digest, stamp, send)
+                    return _error(conflict(name, key)) if reply is None else reply
+
         if not self.is_island_stored:
             while self._calls.content_bytes >= CAPACITY_BYTES:
                 if not self.expire(stamp, most=1):
