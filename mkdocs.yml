@@ -74,6 +74,7 @@ nav:
       - new-code.md
       - logs.md
       - applications.md
+      - http.md
       - ray-steps.md
       - many-runs.md
       - tenants.md
@@ -92,6 +93,7 @@ nav:
           - api/index.md
           - api/actors.md
           - api/workflows.md
+          - api/http.md
           - api/objects.md
           - api/classes.md
           - api/responses.md

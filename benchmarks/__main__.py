@@ -172,6 +172,18 @@ def source(json: Json = None, modules: int = 500, releases: int = 200, trials: i
 
 
 @app.command()
+def http(json: Json = None, calls: int = 2_000, streams: int = 1_000, left: int = 10_000) -> None:
+    """The HTTP router under uvicorn: a call compared with its parts, the threads for many open
+    `--streams`, and the memory after many clients have `--left`.
+
+    Needs `pip install '.[http]'`."""
+    from benchmarks.http_router import measure
+
+    console = Console(file=sys.stdout)  # still prints while the output of Ray is hidden
+    _finish(measure(console, calls, streams, left), console, json)
+
+
+@app.command()
 def search(json: Json = None, runs: int = 1_000_000, trials: int = 15) -> None:
     """The first page of a search among many `--runs` in a state file, compared with 10,000."""
     from benchmarks.search import measure

@@ -8,5 +8,6 @@ from __future__ import annotations
 LAYERS = (
     *("released_names", "procession", "core", "machines", "system", "own_release", "retry", "wire"),
     *("storage", "client", "handles", "durable", "recording", "simulation", "serving", "testing"),
-    *("lines", "transport", "citizen", "hosting", "coordinator", "island", "chaos", "", "cli"),
+    *("lines", "transport", "citizen", "hosting", "coordinator", "island", "chaos", ""),
+    *("http", "cli"),
 )

@@ -22,6 +22,7 @@ RANKS = {layer: rank for rank, layer in enumerate(LAYERS)}
 # The commands may import only the public API: the names in these packages, but none of their
 # modules. They may also ask `system` about the machine.
 PUBLIC = {"paxos_ray", "paxos_ray.chaos", "paxos_ray.simulation", "paxos_ray.system"}
+PUBLIC |= {"paxos_ray.http"}
 # A command's child process runs the same release.
 PUBLIC |= {"paxos_ray.own_release"}
 # The live page also shows what programs have no use for.
@@ -139,6 +140,8 @@ def violations(source: str, module: str, is_package: bool = False) -> list[str]:
                 continue
             if layer == "cli" and name not in PUBLIC:
                 wrong.append(f"{where}: the commands use the public API only")
+            elif layer == "http" and name != PACKAGE:
+                wrong.append(f"{where}: the router uses the public API only")
             elif RANKS[other] > RANKS[layer]:
                 wrong.append(f"{where}: up")
     return wrong

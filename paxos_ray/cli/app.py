@@ -21,6 +21,7 @@ from paxos_ray.cli.commands import (
     deploy,
     events,
     explore,
+    http,
     islands,
     lock,
     log,
@@ -121,6 +122,7 @@ registration.add(
     wrong="the check failed; nothing was deployed",
     refused="refused, or the code is outdated",
 )
+registration.add(app, http.http)
 registration.add(app, data.objects)
 registration.add(app, data.call, cls=TakesNumbers)
 registration.add(

@@ -35,6 +35,7 @@ NOT_RUN = {
     "renew": "it replaces every citizen; tests/released/test_surface.py",
     "recover .*--storage": "it needs an island that has lost files",
     "deploy": "it needs the reader's module; tests/cli/commands/test_deploy.py",
+    "http": "it serves until Ctrl-C; tests/http/test_guide.py",
     "runs check": "it needs the reader's module; tests/cli/commands/test_run_check.py",
     "scale shop n": "n stands for a number",
 }

@@ -17,6 +17,7 @@ ON_RAY = [
     "quota",
     "renew",
     "deploy",
+    "http",
     "status",
     "events",
     "shutdown",

@@ -1,0 +1,193 @@
+"""`paxos-ray http`: serves a class of durable actors over HTTP."""
+
+from __future__ import annotations
+
+import os
+import socket
+import warnings
+from importlib.util import find_spec
+from typing import TYPE_CHECKING, Annotated, Any
+from urllib.parse import quote
+from uuid import UUID
+
+import typer
+
+import paxos_ray
+from paxos_ray.cli import cluster, secret
+from paxos_ray.cli.commands.actor_lookup import Group, KeyType, OfType
+from paxos_ray.cli.commands.class_options import imported
+from paxos_ray.cli.exit_codes import CommandError, Exit
+from paxos_ray.cli.options import Address, IslandName
+from paxos_ray.cli.output.render import print_line, say
+
+if TYPE_CHECKING:
+    from fastapi import APIRouter
+
+TOKEN = "PAXOS_RAY_HTTP_TOKEN"
+"""The environment variable with the bearer token. Other users could read a command line."""
+
+_MIN_TOKEN_BYTES = 16
+_SHUTDOWN_TIMEOUT_S = 3  # a stream would never end by itself
+_KEY_TYPES = {KeyType.TEXT: str, KeyType.INTEGER: int, KeyType.UUID: UUID}
+_SIGNAL_TYPES = {"": Any, "bool": bool, "int": int, "float": float, "str": str}
+
+
+def http(
+    name: IslandName,
+    group: Group,
+    cls: Annotated[
+        str, typer.Argument(metavar="MODULE:CLASS", help="The class, such as shop.orders:Order.")
+    ],
+    method: Annotated[
+        list[str], typer.Option(metavar="NAME", help="A method, query or workflow to serve.")
+    ],
+    signal: Annotated[
+        list[str] | None,
+        typer.Option(
+            metavar="NAME[=TYPE]",
+            help="A signal to serve, whose name may have a *. TYPE is bool, int, float, str or "
+            "MODULE:CLASS; by default any JSON.",
+        ),
+    ] = None,
+    error: Annotated[
+        list[str] | None,
+        typer.Option(metavar="CLASS=STATUS", help="An exception to show, such as shop:Gone=409."),
+    ] = None,
+    key_type: OfType = KeyType.TEXT,
+    listen: Annotated[
+        str, typer.Option(metavar="IP", help="The address to listen on.")
+    ] = "127.0.0.1",
+    port: Annotated[
+        int, typer.Option(min=0, max=65535, metavar="PORT", help="With 0, any free port.")
+    ] = 8000,
+    storage: Annotated[
+        str, typer.Option(metavar="DIR", help="Where to store the island, unless it is running.")
+    ] = ".paxos-ray",
+    address: Address = None,
+) -> None:
+    """Serve a class of durable actors over HTTP, until Ctrl-C.
+
+    If the island is not running, it is started from --storage, on a new Ray cluster if there is
+    none. If the group does not exist, it is deployed from source. An existing group keeps its code:
+    change that with `deploy`. --method, --signal and --error can be repeated.
+
+    Any address but loopback needs a token of at least 16 bytes in the variable
+    PAXOS_RAY_HTTP_TOKEN. If that is set, each request must have it as its bearer token.
+    """
+    if not (find_spec("fastapi") and find_spec("uvicorn")):
+        raise CommandError("this command needs: pip install 'paxos-ray[http]'", Exit.REFUSED)
+    if set(group) & set("{}/%"):
+        raise CommandError(f"the name {group!r} cannot be part of a path", Exit.USAGE)
+    token = _take_token(listen)
+    is_embedded = not cluster.is_available(address)
+    with (
+        _bind(listen, port) as listener,
+        cluster.embedded() if is_embedded else cluster.running(address),
+    ):
+        from paxos_ray.http import router
+
+        served = imported(cls)  # only now, since the module may import Ray
+        if missing := [each for each in method if not hasattr(served, each)]:
+            raise CommandError(f"{cls} has no method {missing[0]!r}", Exit.USAGE)
+        signals = dict(map(_parse_signal, signal or ()))
+        errors = dict(map(_parse_error, error or ()))
+        routes = router(
+            _group(_island(name, storage), group, served),
+            served,
+            methods=method,
+            signals=signals,
+            errors=errors,
+            key_type=_KEY_TYPES[key_type],
+        )
+        _serve(routes, group, listener, token)
+
+
+def _take_token(listen: str) -> bytes | None:
+    from paxos_ray.cli.http_guard import is_loopback
+
+    given = os.environ.pop(TOKEN, None)  # Ray's processes must not inherit it
+    if given is None and is_loopback(listen):
+        return None
+    token = os.fsencode(given or "").strip()
+    if len(token) < _MIN_TOKEN_BYTES:
+        raise CommandError(
+            f"set {TOKEN} to a token of at least {_MIN_TOKEN_BYTES} bytes, such as the output of "
+            "`openssl rand -hex 16`. Only on loopback may it be unset",
+            Exit.USAGE,
+        )
+    return token
+
+
+def _bind(listen: str, port: int) -> socket.socket:
+    family = socket.AF_INET6 if ":" in listen else socket.AF_INET
+    try:
+        listener = socket.create_server((listen.strip("[]"), port), family=family)
+    except OSError as error:
+        raise CommandError(f"port {port} cannot be used: {error.strerror}", Exit.REFUSED) from None
+    # Connections inherit this. Without it, each body would wait 40 ms behind its headers.
+    listener.setsockopt(socket.IPPROTO_TCP, socket.TCP_NODELAY, 1)
+    return listener
+
+
+def _parse_signal(text: str) -> tuple[str, Any]:
+    name, _, kind = text.partition("=")
+    return name, _SIGNAL_TYPES[kind] if kind in _SIGNAL_TYPES else imported(kind)
+
+
+def _parse_error(text: str) -> tuple[Any, int]:
+    name, _, status = text.partition("=")
+    if not status.isdecimal():
+        raise typer.BadParameter("write MODULE:CLASS=STATUS.", param_hint="--error")
+    return imported(name), int(status)
+
+
+def _island(name: str, storage: str) -> paxos_ray.Island:
+    if name in paxos_ray.islands():
+        return secret.attach(name)
+    folder = os.path.abspath(os.path.expanduser(storage))
+    say(f"Starting the island {name}, which is stored in {folder}.")
+    with warnings.catch_warnings(record=True) as warned:
+        island = paxos_ray.launch(name, storage=folder, secret=secret.current(), get_if_exists=True)
+    for warning in warned:
+        say(f"paxos-ray: {warning.message}", style="yellow")
+    return island
+
+
+def _group(island: paxos_ray.Island, name: str, cls: Any) -> paxos_ray.Actors[Any]:
+    if name not in island.objects():
+        return island.actors(name, cls, source=True)
+    actors = island.actors(name)
+    version = actors.status().version
+    say(f"{name} keeps its deployed code, version {version}. `paxos-ray deploy` changes it.")
+    return actors
+
+
+def _serve(routes: APIRouter, group: str, listener: socket.socket, token: bytes | None) -> None:
+    import uvicorn
+    from fastapi import Depends, FastAPI
+    from fastapi.security import HTTPBearer
+
+    from paxos_ray.cli.http_guard import Guard
+    from paxos_ray.http import problem
+
+    async def refuse(_: object, error: Any) -> Any:
+        return problem(
+            error.status_code, "There is no such route: see /openapi.json.", error.headers
+        )
+
+    # FastAPI's pages would load scripts from another site, which could then use this server.
+    app = FastAPI(
+        title=group, docs_url=None, redoc_url=None, exception_handlers={404: refuse, 405: refuse}
+    )
+    schemes = [] if token is None else [Depends(HTTPBearer())]  # for OpenAPI
+    app.include_router(routes, prefix=f"/{group}", dependencies=schemes)
+    config = uvicorn.Config(
+        Guard(app, token),
+        log_level="warning",
+        ws="none",
+        timeout_graceful_shutdown=_SHUTDOWN_TIMEOUT_S,
+    )
+    ip, port, *_ = listener.getsockname()
+    print_line(f"http://{f'[{ip}]' if ':' in ip else ip}:{port}/{quote(group)}")
+    say("/openapi.json describes the routes. Ctrl-C ends the server.")
+    uvicorn.Server(config).run([listener])

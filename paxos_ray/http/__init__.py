@@ -1,0 +1,12 @@
+"""Serves durable actors over HTTP, as a router for FastAPI. It uses only the public API."""
+
+from importlib.util import find_spec
+
+if find_spec("fastapi") is None:
+    raise ModuleNotFoundError("HTTP needs FastAPI: pip install 'paxos-ray[http]'", name="fastapi")
+
+from paxos_ray.http.actions import Action, action
+from paxos_ray.http.problems import problem
+from paxos_ray.http.routing import router
+
+__all__ = ["Action", "action", "problem", "router"]

@@ -1,0 +1,164 @@
+"""What each route of the router asks of the island."""
+
+from contextlib import suppress
+from datetime import timedelta
+from hashlib import sha256
+from typing import Any, Final, NamedTuple
+from urllib.parse import quote
+from uuid import UUID
+
+from fastapi import HTTPException, Response
+from pydantic import BaseModel, Field
+
+import paxos_ray
+from paxos_ray import Actors, Run
+from paxos_ray.http.actions import Action
+from paxos_ray.http.bodies import JsonRequest
+from paxos_ray.http.routes import escaped, escaped_path
+from paxos_ray.http.runs import RECONNECT, Runs, end_id
+from paxos_ray.http.signatures import Signature, encoded
+from paxos_ray.http.waiting import EventStream, while_connected, within
+
+KEY_LIFETIME: Final = timedelta(days=4)
+"""How long an Idempotency-Key holds. Payment providers resend a request for three days."""
+
+MAX_WAIT_S: Final = 60
+"""The longest time for which a client can wait for the end of a run."""
+
+_MAX_KEY_LENGTH: Final = 255
+
+
+class Started(BaseModel):
+    """A run that this request, or an earlier one with its Idempotency-Key, has started."""
+
+    id: str
+    url: str = Field(description="The path of its status, as in the header Location.")
+
+
+class Cancellation(BaseModel):
+    """The answer to a cancellation. The run may still have to clean up."""
+
+    cancelled: bool = Field(description="False if the run had ended already.")
+
+
+class Exchange(NamedTuple):
+    """A `request` that the application has allowed, with its validated `body`."""
+
+    group: Actors[Any]
+    runs: Runs
+    request: JsonRequest
+    action: Action
+    tenant: str | None
+    body: Any
+
+    async def call(self, signature: Signature) -> Response:
+        """Call a method or a query."""
+        method = self._method()
+        if self.action.kind == "query":
+            method = method.options(create=False)
+        elif options := self._key_options():
+            method = method.options(**options)
+
+        async def call() -> Any:
+            return await (await method.submit(**self.body or {}))
+
+        return _json(encoded(await within(self.runs.timeout_s, call()), signature.result))
+
+    async def start(self) -> Response:
+        """Start a run."""
+        options = self._key_options()
+        method = self._method().options(run_id=self._key(), tenant=self.tenant, **options)
+        run = await within(self.runs.timeout_s, method.start_async(**self.body or {}))
+        actor, _, _ = escaped_path(self.request.scope).rpartition("/")
+        url = quote(f"{actor}/runs/{escaped(run.id)}", safe="/%")
+        response = _json(Started(id=run.id, url=url).model_dump_json(), 202)
+        response.headers["Location"] = url
+        return response
+
+    async def status(self, wait_s: float) -> Response:
+        """Show the status of a run, after waiting up to `wait_s` for its end."""
+        run = self._run()
+        status = await self.runs.status(run)
+        if wait_s and not status.has_ended:
+            waiting = while_connected(self.request.receive, run.wait_async(wait_s))
+            status = self.runs.check(await within(wait_s + self.runs.timeout_s, waiting))
+        described = await self.runs.describe(run, status)
+        return _json(described.model_dump_json(exclude_defaults=True))
+
+    async def events(self, after: str, last_event_id: str) -> Response:
+        """Stream the output of a run."""
+        run = self._run()
+        try:
+            status = await self.runs.status(run)
+        except paxos_ray.IslandError:
+            if self.request.headers.get("accept") != EventStream.media_type:
+                raise
+            # An `EventSource` gives up for good after any status but 200.
+            return Response(RECONNECT, 200, {"Cache-Control": "no-store"}, EventStream.media_type)
+        last_id = last_event_id or after
+        if status.has_ended and last_id == end_id(status):
+            return Response(status_code=204, headers={"Cache-Control": "no-store"})
+        offset = int(last_id.partition("-")[0])
+        if offset > status.outputs:
+            raise HTTPException(409, "The run has no event with this id.")
+        return EventStream(self.runs.events(run, offset))
+
+    async def signal(self) -> Response:
+        """Send a signal to a run."""
+        run = self._run()
+        options = self._key_options()
+        try:
+            status = await run.status_async(timeout_s=self.runs.timeout_s)
+        except paxos_ray.UnknownRun:
+            if not options:  # a repetition succeeds even if the run is gone
+                raise
+        else:
+            self.runs.check(status)
+        assert self.action.name is not None
+        await within(self.runs.timeout_s, run.signal_async(self.action.name, self.body, **options))
+        return Response(status_code=204)
+
+    async def cancel(self) -> Response:
+        """Cancel a run."""
+        run = self._run()
+        await self.runs.status(run)
+        cancelled = await within(self.runs.timeout_s, run.cancel_async())
+        return _json(Cancellation(cancelled=cancelled).model_dump_json(), 202)
+
+    def _actor_key(self) -> str | int | UUID:
+        key = self.action.key
+        return key if self.tenant is None else f"{escaped(self.tenant)}/{key}"
+
+    def _method(self) -> Any:
+        assert self.action.name is not None
+        # Not `getattr`, which would find the handle's own members, such as `call`, first.
+        return self.group[self._actor_key()].__getattr__(self.action.name)
+
+    def _run(self) -> Run[Any]:
+        assert self.action.run_id is not None
+        return self.group.run(self._actor_key(), self.action.run_id)
+
+    def _key(self) -> str | None:
+        key = self.request.headers.get("idempotency-key")
+        if key is None:
+            return None
+        with suppress(UnicodeError):  # curl sends UTF-8, and browsers Latin-1
+            key = key.encode("latin-1").decode()
+        if key in ("", ".", "..") or len(key) > _MAX_KEY_LENGTH:  # no URL can have these dots
+            rule = f"have 1 to {_MAX_KEY_LENGTH} characters, and be neither '.' nor '..'"
+            raise HTTPException(422, f"The Idempotency-Key must {rule}.")
+        return key
+
+    def _key_options(self) -> dict[str, Any]:
+        if (key := self._key()) is None:
+            return {}
+        return {
+            # A digest, so that a client cannot use up a key of the application's own calls.
+            "idempotency_key": f"http {sha256(key.encode()).hexdigest()[:32]}",
+            "idempotency_ttl_ms": KEY_LIFETIME,
+            "compare_by": self.request.canonical,
+        }
+
+
+def _json(body: str | bytes, status: int = 200) -> Response:
+    return Response(body, status, {"Cache-Control": "no-store"}, "application/json")

@@ -1,0 +1,267 @@
+"""`router`, which declares the routes of a group to FastAPI, and so to OpenAPI."""
+
+import inspect
+import re
+from collections.abc import Awaitable, Callable, Iterable, Mapping, Sequence
+from datetime import timedelta
+from functools import partial
+from typing import Annotated, Any, Final, Union
+from uuid import UUID
+
+from fastapi import APIRouter, Body, Depends, Header, Query, Request, Response, params
+from fastapi.exceptions import RequestValidationError
+from pydantic import Field, ValidationError, create_model
+
+from paxos_ray import Actors, Duration, InvalidArgument
+from paxos_ray.http.actions import Action, Kind
+from paxos_ray.http.bodies import JsonRequest
+from paxos_ray.http.endpoints import KEY_LIFETIME, MAX_WAIT_S, Cancellation, Exchange, Started
+from paxos_ray.http.problems import MEDIA_TYPE, Problem
+from paxos_ray.http.routes import Route, UnknownRoute, escaped
+from paxos_ray.http.runs import EVENT_ID, Event, Runs, Status
+from paxos_ray.http.signatures import Signature, adapter_of
+from paxos_ray.http.waiting import EventStream
+
+_RUN: Final = "/{key}/runs/{run_id}"
+_NAME: Final[Any] = Annotated[str, Field(min_length=1, max_length=256)]
+_KEY_TYPES: Final[dict[type, Any]] = {
+    str: _NAME,
+    int: Annotated[int, Field(ge=-(2**64), lt=2**64)],
+    UUID: UUID,
+}
+_KEY_HEADER: Final = {
+    "name": "Idempotency-Key",
+    "in": "header",
+    "description": f"For {KEY_LIFETIME.days} days, a repetition with this key has no effect.",
+    "schema": {"type": "string", "minLength": 1, "maxLength": 255},
+}
+
+
+def router(
+    group: Actors[Any],
+    cls: Any,
+    *,
+    methods: Iterable[str],
+    signals: Mapping[str, Any] | None = None,
+    key_type: type[str | int | UUID] = str,
+    dependencies: Sequence[params.Depends] = (),
+    tenant: Callable[..., str | Awaitable[str]] | None = None,
+    errors: Mapping[type[Exception], int] | None = None,
+    timeout_s: Duration = 30.0,
+    max_body_bytes: int = 1 << 20,
+) -> APIRouter:
+    """A FastAPI router for a `group` of durable actors. The annotations of their class `cls` give
+    the types of the JSON. Add it with `app.include_router(…, prefix="/orders")`.
+
+    - `methods`: the names of the methods, queries and workflows to serve. The runs of other
+      workflows are hidden, too.
+    - `signals`: the type of each signal to serve, by its name; None if it has no value. A name may
+      have one `*`, which stands for one or more characters.
+    - `key_type`: the type of the actors' keys: `str`, `int` or `UUID`.
+    - `dependencies`: FastAPI's dependencies for every route. Without any, everybody who reaches the
+      server may do everything. They can depend on `action`.
+    - `tenant`: a dependency that returns the client's tenant, a string of 1 to 200 characters. Each
+      tenant has its own actors, whose keys are strings such as `"acme/17"`. A `%`, a `/` or a line
+      break in the tenant is percent-encoded there. Runs get the tenant, too.
+    - `errors`: a status for each class of exceptions whose name and text clients may see.
+    - `timeout_s`: how long a request waits for an answer of the island or the actor.
+    - `max_body_bytes`: the largest body.
+
+    It asks the island which methods are deployed. Raises `InvalidArgument`, `UnknownObject`."""
+    errors = dict(errors or {})
+    if isinstance(timeout_s, timedelta):
+        timeout_s = timeout_s.total_seconds()
+    if isinstance(methods, str) or not isinstance(signals or {}, Mapping):
+        raise InvalidArgument("methods must be a list of names, and signals a dict of types")
+    if key_type not in _KEY_TYPES:
+        raise InvalidArgument(f"key_type must be str, int or UUID, not {key_type!r}")
+    if not (timeout_s > 0 and max_body_bytes > 0):
+        raise InvalidArgument("timeout_s and max_body_bytes must be positive")
+    if any(status not in range(400, 600) for status in errors.values()):
+        raise InvalidArgument("each status in errors must be from 400 to 599")
+    if not callable(tenant or str):
+        raise InvalidArgument("tenant must be a function, without Depends around it")
+    kinds = {name: kind for name, kind in group.methods().items() if hasattr(cls, name)}
+    signatures = {}
+    for name in methods:
+        if name not in kinds:
+            raise InvalidArgument(
+                f"{name!r} is not among the methods that both {cls!r} and the deployed code of "
+                f"{group.name!r} have: {', '.join(kinds)}"
+            )
+        signatures[name] = Signature(cls, name)
+    workflows = {name: each for name, each in signatures.items() if kinds[name] == "workflow"}
+    if signals and not workflows:
+        raise InvalidArgument("signals need a workflow among the methods")
+
+    problem = {"content": {MEDIA_TYPE: {"schema": Problem.model_json_schema()}}}
+    api = APIRouter(
+        tags=[group.name],
+        dependencies=dependencies,
+        responses={"4XX": problem, "5XX": problem},
+        route_class=type("Route", (Route,), {"errors": errors, "max_body_bytes": max_body_bytes}),
+    )
+    builder = _Builder(api, group, Runs(workflows, errors, timeout_s), key_type, tenant)
+    for name, signature in signatures.items():
+        builder.add_method(name, kinds[name], signature)
+    if workflows:
+        builder.add_runs()
+    # A name goes before a pattern that fits it, too.
+    for name, annotation in sorted((signals or {}).items(), key=lambda each: "*" in each[0]):
+        builder.add_signal(name, annotation)
+    for path in ("/{key}/{name}", _RUN + "/signals/{name}"):
+        api.add_api_route(
+            path,
+            lambda: None,
+            methods=["POST"],
+            include_in_schema=False,
+            route_class_override=UnknownRoute,
+        )
+    return api
+
+
+class _Builder:
+    """Adds the routes of a group to a router."""
+
+    def __init__(
+        self,
+        api: APIRouter,
+        group: Actors[Any],
+        runs: Runs,
+        key_type: type,
+        tenant: Callable[..., Any] | None,
+    ) -> None:
+        self._api = api
+        self._group = group
+        self._runs = runs
+        self._tenant = tenant
+        self._path = create_model(
+            "Path", key=(_KEY_TYPES[key_type], ...), run_id=(_NAME, None), part=(_NAME, None)
+        )
+
+    def add_method(self, name: str, kind: str, signature: Signature) -> None:
+        body = _parameter("body", signature.arguments, Body(... if signature.needs_body else {}))
+        add = partial(self._add, f"/{{key}}/{name}", name=name, description=signature.description)
+        call = partial(Exchange.call, signature=signature)
+        if kind == "workflow":
+            add("start", Exchange.start, body, status_code=202, response_model=Started)
+        elif kind == "method":
+            add("call", call, body, response_model=signature.returns)
+        elif signature.has_parameters:
+            add("query", call, body, response_model=signature.returns)
+        else:
+            add("query", call, body, verbs=("POST", "GET"), response_model=signature.returns)
+
+    def add_runs(self) -> None:
+        results: Any = Union[*(each.returns for each in self._runs.workflows.values())]
+        self._add(
+            _RUN,
+            "status",
+            Exchange.status,
+            _parameter("wait_s", float, Query(0, ge=0, le=MAX_WAIT_S)),
+            verbs=["GET"],
+            description="The status of a run, after waiting up to `wait_s` seconds for its end.",
+            response_model=Status[results],
+        )
+        self._add(
+            f"{_RUN}/events",
+            "events",
+            Exchange.events,
+            _parameter("after", str, Query("0", pattern=EVENT_ID)),
+            _parameter("last_event_id", str, Header(None, pattern=EVENT_ID)),
+            verbs=["GET"],
+            description="The output of a run, and then its end.",
+            response_class=Response,
+            responses={
+                200: {"content": {EventStream.media_type: {"schema": Event.model_json_schema()}}},
+                204: {"description": "The client has had the event `end`."},
+            },
+        )
+        self._add(
+            f"{_RUN}/cancel",
+            "cancel",
+            Exchange.cancel,
+            status_code=202,
+            response_model=Cancellation,
+        )
+
+    def add_signal(self, name: str, annotation: Any) -> None:
+        if not name or name.count("*") > 1 or re.search("[{}]", name):
+            raise InvalidArgument(
+                f"{name!r} is no name of a signal: it may have one *, and no {{}}"
+            )
+        schema = adapter_of(annotation, f"the signal {name!r}").json_schema()
+        null = {"type": "null"}
+        is_optional = schema in ({}, null) or null in schema.get("anyOf", ())
+        body = _parameter("body", annotation or type(None), Body(None if is_optional else ...))
+        path = f"{_RUN}/signals/{escaped(name).replace('*', '{part}')}"
+        self._add(path, "signal", Exchange.signal, body, name=name, status_code=204)
+
+    def _add(
+        self,
+        path: str,
+        kind: Kind,
+        answer: Callable[..., Awaitable[Response]],
+        *parameters: inspect.Parameter,
+        name: str | None = None,
+        verbs: Sequence[str] = ("POST",),
+        **options: Any,
+    ) -> None:
+        """Add a route. FastAPI supplies the `parameters`, and `answer` gets all but the body."""
+        action_of = partial(self._action, kind, name)
+        parameters += _parameter("request", Request), _parameter("response", Response)
+        if self._tenant is not None:
+            parameters += (_parameter("owner", Any, Depends(self._tenant)),)
+        for verb in verbs:
+
+            async def endpoint(
+                request: JsonRequest,
+                response: Response,
+                owner: Any = None,
+                body: Any = None,
+                **others: Any,
+            ) -> Response:
+                if self._tenant is not None and not (isinstance(owner, str) and owner):
+                    raise TypeError("the dependency for the tenant has not returned a name")
+                action = action_of(request.path_params)
+                exchange = Exchange(self._group, self._runs, request, action, owner, body)
+                answered = await answer(exchange, **others)
+                answered.raw_headers += response.raw_headers  # which dependencies have set
+                return answered
+
+            taken = [each for each in parameters if verb == "POST" or each.name != "body"]
+            signature = inspect.Signature(taken)
+            vars(endpoint).update(__signature__=signature, action_of=action_of, verbs=verbs)
+            self._api.add_api_route(
+                path,
+                endpoint,
+                methods=[verb],
+                name=f"{kind} {name}" if name else kind,
+                openapi_extra={"parameters": self._described_parameters(path, kind)},
+                **options,
+            )
+
+    def _described_parameters(self, path: str, kind: Kind) -> list[Mapping[str, Any]]:
+        """OpenAPI's description of the parameters that FastAPI does not read."""
+        schemas = self._path.model_json_schema()["properties"]
+        described: list[Mapping[str, Any]] = []
+        for name in re.findall(r"{(\w+)}", path):
+            schemas[name].pop("default", None)
+            described += [{"name": name, "in": "path", "required": True, "schema": schemas[name]}]
+        return [*described, _KEY_HEADER] if kind in ("call", "start", "signal") else described
+
+    def _action(self, kind: Kind, name: str | None, segments: Mapping[str, Any]) -> Action:
+        try:
+            path: Any = self._path.model_validate(segments)
+        except ValidationError as error:
+            mistakes = [{**each, "loc": ("path", *each["loc"])} for each in error.errors()]
+            raise RequestValidationError(mistakes) from None
+        if name and path.part:
+            name = name.replace("*", path.part)
+        return Action(kind, path.key, name, path.run_id)
+
+
+def _parameter(name: str, annotation: Any, source: Any = None) -> inspect.Parameter:
+    """A parameter of an endpoint, with FastAPI's marker for its `source`."""
+    kind = inspect.Parameter.KEYWORD_ONLY
+    return inspect.Parameter(name, kind, annotation=annotation, default=source)

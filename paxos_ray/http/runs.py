@@ -1,0 +1,139 @@
+"""What clients see of a run: its status, and its output as server-sent events."""
+
+import json
+from collections.abc import AsyncGenerator, Mapping
+from contextlib import suppress
+from datetime import datetime
+from typing import Any, Final, Generic, Literal, NamedTuple, TypeVar
+
+from pydantic import BaseModel, Field
+
+import paxos_ray
+from paxos_ray import Run, RunFollower, RunStatus
+from paxos_ray.http.problems import Errors, NotJson, Problem, is_from_method, problem_of
+from paxos_ray.http.signatures import Signature, plain
+
+R = TypeVar("R")
+
+PING_INTERVAL_S = 15.0
+"""A silent stream sends a comment at this interval, so that proxies keep it open."""
+
+EVENT_ID: Final = r"^[0-9]{1,18}(-[a-z]+)?$"
+"""An offset. In the event `end`, the state of the run follows."""
+
+RECONNECT: Final = b"retry: 1000\n\n"
+
+
+class Status(BaseModel, Generic[R]):
+    """The status of a run."""
+
+    id: str
+    method: str
+    state: Literal["queued", "running", "waiting", "paused", "completed", "failed", "cancelled"]
+    created: datetime
+    changed: datetime
+    outputs: int
+    result: R | None = Field(description="Null until the run has completed.")
+    error: Problem | None = Field(description="Why it has failed, or its result cannot be shown.")
+
+
+class Event(BaseModel):
+    """A server-sent event."""
+
+    id: str = Field(pattern=EVENT_ID)
+    event: Literal["output", "reset", "unreadable", "end"]
+    data: str = Field(
+        description="JSON: the status at the end, else value, step, keep and dropped."
+    )
+
+
+class Runs(NamedTuple):
+    """Reads the runs of the `workflows` that are served."""
+
+    workflows: Mapping[str, Signature]
+    errors: Errors
+    timeout_s: float
+
+    def check(self, status: RunStatus) -> RunStatus:
+        """Return the status. Raises `UnknownRun` unless its workflow is served."""
+        if status.method not in self.workflows:
+            raise paxos_ray.UnknownRun(status.id)
+        return status
+
+    async def status(self, run: Run[Any]) -> RunStatus:
+        """The status of a run. Raises `UnknownRun` unless its workflow is served."""
+        return self.check(await run.status_async(timeout_s=self.timeout_s))
+
+    async def describe(self, run: Run[Any], status: RunStatus) -> Status[Any]:
+        """The status for a client. It lacks the texts for operators, which can quote errors."""
+        result = error = None
+        if status.state in ("completed", "failed"):
+            try:
+                value = await run.result_async(self.timeout_s)
+                if status.state == "failed":  # it was retried meanwhile
+                    status = await self.status(run)
+                result = plain(value, self.workflows[status.method].result)
+            except Exception as raised:
+                is_of_read = isinstance(raised, paxos_ray.IslandError | paxos_ray.UnknownRun)
+                if is_of_read and not is_from_method(raised):
+                    raise
+                error = problem_of(raised, self.errors)
+        return Status(
+            id=status.id,
+            method=status.method,
+            state=status.state,
+            created=status.created,
+            changed=status.changed,
+            outputs=status.outputs,
+            result=result,
+            error=error,
+        )
+
+    async def events(self, run: Run[Any], after: int) -> AsyncGenerator[bytes, None]:
+        """The events after an offset, up to `end`. An error of the island breaks them off, and the
+        client learns of it when it reconnects."""
+        yield RECONNECT
+        follower = run.follow(after, timeout_s=PING_INTERVAL_S)
+        with suppress(paxos_ray.PaxosError):
+            while True:
+                while event := await _next_event(follower):
+                    yield event
+                status = await self.status(run)
+                if status.has_ended and status.outputs <= follower.offset:  # or it was retried
+                    break
+            described = await self.describe(run, status)
+            if described.state == status.state:
+                yield _event("end", end_id(status), described.model_dump(exclude_defaults=True))
+
+
+def end_id(status: RunStatus) -> str:
+    """The id of the event `end` for a run with this status."""
+    return f"{status.outputs}-{status.state}"
+
+
+async def _next_event(follower: RunFollower) -> bytes | None:
+    """The next output, or a comment if there is none for a while. None at the run's end."""
+    offset = follower.offset
+    try:
+        output = await anext(follower, None)
+    except paxos_ray.TimedOut:
+        return b": waiting\n\n"
+    except Exception:
+        if follower.offset == offset:
+            raise
+        # This process cannot load the value. Ending here would make the client ask for it for ever.
+        return _event("unreadable", follower.offset, {"step": None, "keep": None, "dropped": 0})
+    if output is None:
+        return None
+    data = {"step": output.step, "keep": output.keep, "dropped": output.dropped}
+    if output.is_reset:
+        return _event("reset", output.offset, data)
+    try:
+        return _event("output", output.offset, {"value": plain(output.value), **data})
+    except NotJson:
+        return _event("unreadable", output.offset, data)
+
+
+def _event(name: str, id: int | str, data: object) -> bytes:
+    # ASCII, since some readers also break lines at U+2028 and U+0085.
+    return f"id: {id}\nevent: {name}\ndata: {json.dumps(plain(data))}\n\n".encode()

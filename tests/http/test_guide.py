@@ -1,0 +1,140 @@
+"""The examples of the guide, with the command, curl and a browser."""
+
+from __future__ import annotations
+
+import os
+import re
+import shlex
+import signal
+import socket
+import subprocess
+import sys
+from collections.abc import Iterator
+from contextlib import contextmanager
+from pathlib import Path
+from typing import Any
+from urllib.parse import urlsplit
+
+import pytest
+import ray
+
+import paxos_ray
+from paxos_ray.cli import main
+from tests.cli.ui.conftest import chromium as chromium
+from tests.shown import ROOT, programs
+from tests.support.soon import until
+
+MODULE, APPLICATION, _ = programs("docs/http.md")
+
+# Each word waits for the test, which can so kill in the middle of the answer.
+ANSWER = """
+    @paxos_ray.workflow
+    async def answer(self, text: str, folder: str) -> str:
+        await paxos_ray.step(speak, text, folder)
+        return text
+
+
+def speak(text, folder):
+    import os, time
+
+    for number, word in enumerate(text.splitlines(keepends=True)):
+        while len(os.listdir(folder)) < number:
+            time.sleep(0.02)
+        paxos_ray.context().emit(word)
+"""
+
+
+def blocks(language: str) -> list[str]:
+    return re.findall(
+        rf"^```{language}\n(.*?)^```$", (ROOT / "docs/http.md").read_text(), re.M | re.S
+    )
+
+
+@contextmanager
+def command(island: str, folder: Path, port: int) -> Iterator[int]:
+    """Run the guide's command, yield its port, and kill it."""
+    _, *words = shlex.split(blocks("sh")[0].replace("shop", island))
+    words += ["--method=answer", f"--port={port}"]
+    words += [f"--address={ray.get_runtime_context().gcs_address}"]
+    program = [sys.executable, "-m", "paxos_ray.cli", *words]
+    with subprocess.Popen(program, cwd=folder, stdout=subprocess.PIPE, text=True) as server:
+        try:
+            url = server.stdout.readline()
+            assert url
+            yield urlsplit(url).port
+        finally:
+            server.kill()
+
+
+@pytest.mark.slow
+def test_curl_and_a_browser_through_kills(name: str, chromium: Any, tmp_path: Path) -> None:
+    def await_text(text: str) -> None:
+        until(lambda: chromium.execute_script("return shown.at(-1)") == text)
+
+    (tmp_path / "orders.py").write_text(MODULE + ANSWER)
+    permits = tmp_path / "permits"
+    permits.mkdir()
+    text = "one\ntwo\nthree\n船"
+    script = """
+        window.shown = [];
+        start("/orders/a%2Fb/answer", arguments[0], "q/1")
+          .then((url) => follow((window.url = url), (text) => shown.push(text)))
+          .then((status) => (window.ended = status));
+    """
+    # Bound but not listening, it keeps other tests from getting the port between two servers.
+    with socket.socket() as reserved:
+        reserved.setsockopt(socket.SOL_SOCKET, socket.SO_REUSEADDR, 1)
+        reserved.bind(("127.0.0.1", 0))
+        with command(name, tmp_path, reserved.getsockname()[1]) as port:
+            for line in blocks("sh")[1].replace("localhost:8000", f"127.0.0.1:{port}").splitlines():
+                curl, _, expected = line.partition("  # ")
+                words = [*shlex.split(curl), "--fail", "--silent", "--noproxy", "*"]
+                assert expected in subprocess.check_output(words, text=True, timeout=90)
+            orders = paxos_ray.attach(name).actors("orders")
+            assert orders.status().source and any((tmp_path / ".paxos-ray").iterdir())
+
+            chromium.get(f"http://127.0.0.1:{port}/openapi.json")
+            arguments = {"text": text, "folder": str(permits)}
+            chromium.execute_script("".join(blocks("js")) + script, arguments)
+            await_text("one\n")
+            os.kill(orders.run("a/b", "q/1").steps()[0].attempts[0].pid, signal.SIGKILL)
+            (permits / "two").touch()
+            await_text("one\ntwo\n")
+        (permits / "three").touch()
+        with command(name, tmp_path, port):
+            await_text("one\ntwo\nthree\n")
+            (permits / "four").touch()
+            assert until(lambda: chromium.execute_script("return window.ended"))["result"] == text
+            shown = chromium.execute_script("return shown")
+            assert shown == ["one\n", "", "one\n", "one\ntwo\n", "one\ntwo\nthree\n", text]
+
+            # A page that does not close its stream is not sent the answer again and again.
+            chromium.execute_script("window.source = new EventSource(`${url}/events`)")
+            until(lambda: chromium.execute_script("return source.readyState === source.CLOSED"))
+
+
+def test_the_application(paxos_island: Any, listen: Any, monkeypatch: pytest.MonkeyPatch) -> None:
+    names = {"__name__": "page"}
+    exec(compile(MODULE + APPLICATION, "page", "exec", dont_inherit=True), names)
+    orders = paxos_island.actors("orders", names["Order"])
+    monkeypatch.setattr(paxos_ray, "attach", lambda _: paxos_island)
+    web = listen(names["make_app"]())
+    assert web.get("/17/contents", headers={"X-Key": "wrong"}).status_code == 401
+    web.headers["X-Key"] = "key-of-ann"
+    assert web.post("/17/add", json={"article": "rope"}).json() == 1
+    assert orders["acme/17"].contents() == ["rope"]
+    assert web.post("/17/runs/first/signals/approval", json=True).status_code == 403
+
+
+@pytest.mark.parametrize(("listen", "token"), [("0.0.0.0", None), ("", None), ("127.0.0.1", "")])
+def test_the_command_needs_a_token(
+    listen: str, token: str | None, monkeypatch: pytest.MonkeyPatch, capsys: Any
+) -> None:
+    monkeypatch.setattr("paxos_ray.cli.commands.http._bind", None)
+    monkeypatch.delenv("PAXOS_RAY_HTTP_TOKEN", raising=False)
+    if token is not None:
+        monkeypatch.setenv("PAXOS_RAY_HTTP_TOKEN", token)
+    with pytest.raises(SystemExit) as exit:
+        main(["http", "shop", "orders", "orders:Order", "--method=add", "--listen", listen])
+    assert exit.value.code == 2
+    assert "PAXOS_RAY_HTTP_TOKEN" in capsys.readouterr().err
