@@ -5,7 +5,7 @@ copyright: MIT licence
 docs_dir: docs
 site_dir: build/site
 exclude_docs: /site/
-hooks: [docs/site/links.py]
+hooks: [docs/site/links.py, docs/site/members.py]
 
 theme:
   name: material
@@ -38,15 +38,15 @@ plugins:
             docstring_options: {ignore_init_summary: true}
             docstring_section_style: list
             extensions: [docs/site/handles.py]
-            filters:  # and what is public for other parts of the package only
-              - "!^_"
-              - "!^(authority|await_hosts|credentials|client|failed|handle|if_unknown|interrupt|interruption|machine|result_within|set_error|set_result|when_done)$"
+            # This also hides what is public only for other parts of the package.
+            filters: ["!^_|^(authority|await_hosts|client|credentials|handle|idempotency_key|machine|model_config)$"]
             heading_level: 2
             inherited_members: true
             members_order: source
             merge_init_into_class: false
             separate_signature: true
             show_bases: false
+            show_if_no_docstring: true  # fields, which the docstring of their class describes
             show_root_heading: true
             show_root_full_path: false
             show_signature_annotations: true
@@ -66,6 +66,8 @@ nav:
       - choosing.md
       - coming-from.md
       - glossary.md
+      - Overview and guarantees: repository/README.md
+      - Examples: repository/examples/files.md
   - Guides:
       - actors.md
       - collections.md
@@ -129,3 +131,4 @@ nav:
       - procession.md
       - how-it-is-tested.md
       - recording.md
+      - repository/CONTRIBUTING.md

@@ -10,12 +10,12 @@ import re
 import uuid
 from collections import Counter
 from pathlib import Path
-from types import SimpleNamespace
 from typing import Any
 
 import pytest
 
 import paxos_ray
+from tests.shown import programs
 
 ROOT = Path(__file__).resolve().parent.parent
 SITE = ROOT / "docs" / "site"
@@ -68,33 +68,39 @@ def test_every_method_that_is_called_through_the_log_has_a_docstring(package: An
                 assert member.docstring is not None, f"{name}.{member.name}"
 
 
+def test_a_member_that_the_reference_lacks_is_found() -> None:
+    """The build of the site makes this check for all entries."""
+    entries = {"paxos_ray.ActorContext": "^_", "paxos_ray.StepContext": "^_|^emit$"}
+    anchors = {"paxos_ray.ActorContext.key", "paxos_ray.StepContext.checkpoint"}
+    found = load("members").missing(entries, anchors)
+    members = {name.removeprefix("paxos_ray.StepContext.") for name in found}
+    assert "drain_deadline" in members
+    assert not members & {"key", "checkpoint", "emit"}
+
+
 @pytest.mark.parametrize(
-    ("markdown", "shown", "warnings"),
+    ("source", "markdown", "shown"),
     [
-        ("see [`cluster.yaml`](../cluster.yaml)", "see `cluster.yaml`", 0),
-        ("see [examples](../examples#all)", "see examples", 0),
-        ("see [gone](../nothing.py)", "see gone", 1),
-        ("see [the protocol](protocol.md#words)", "see [the protocol](protocol.md#words)", 0),
-        ("see [Ray](https://ray.io) [above](#a)", "see [Ray](https://ray.io) [above](#a)", 0),
+        ("docs/index.md", "[`a`](../cluster.yaml)", "[`a`](repository/cluster.yaml.md)"),
+        ("docs/index.md", "[a](../examples#all)", "[a](repository/examples/files.md#all)"),
+        ("README.md", "[a](docs/protocol.md#words)", "[a](../protocol.md#words)"),
+        ("README.md", "[a](https://ray.io) [b](#b) `c[0](docs)`\n```\nc[0](docs)\n```", None),
     ],
 )
-def test_a_link_out_of_the_documentation_becomes_text(
-    markdown: str, shown: str, warnings: int, caplog: pytest.LogCaptureFixture
-) -> None:
-    page = SimpleNamespace(file=SimpleNamespace(src_uri="operations.md"))
-    config = {"docs_dir": str(ROOT / "docs")}
-    assert load("links").on_page_markdown(markdown, page=page, config=config, files=()) == shown
-    assert sum(record.name == "mkdocs.hooks.links" for record in caplog.records) == warnings
+def test_links_lead_to_pages_of_the_site(source: str, markdown: str, shown: str | None) -> None:
+    assert load("links").with_site_links(markdown, ROOT / source, []) == (shown or markdown)
 
 
-def programs(page: str) -> list[str]:
-    text = (ROOT / "docs" / page).read_text()
-    return re.findall(r"^```python\n(.*?)^```$", text, re.MULTILINE | re.DOTALL)
+def test_the_site_has_the_guarantees_and_all_examples() -> None:
+    pages = load("links").added_pages()
+    assert "## Guarantees and limits" in pages["repository/README.md"]
+    for path in (ROOT / "examples").rglob("*.py"):
+        assert path.read_text() in pages[f"repository/{path.relative_to(ROOT)}.md"]
 
 
 @pytest.mark.slow
 def test_the_program_that_checks_a_history_runs(cluster: str) -> None:
-    (program,) = programs("how-it-is-tested.md")
+    (program,) = programs("docs/how-it-is-tested.md")
     name = f"site-{uuid.uuid4().hex[:8]}"
     island = paxos_ray.launch(name)
     try:

@@ -84,6 +84,15 @@ def test_examples_on_an_island(page: str, shop: Island, capsys: pytest.CaptureFi
         shop.retire(name)
 
 
+def test_the_first_page(
+    monkeypatch: pytest.MonkeyPatch, capsys: pytest.CaptureFixture[str]
+) -> None:
+    with paxos_ray.testing.island() as island:
+        monkeypatch.setattr(ray, "init", lambda: None)
+        monkeypatch.setattr(paxos_ray, "launch", lambda name, citizens: island)
+        run("index", {"__name__": "page"}, capsys)
+
+
 @pytest.mark.slow
 def test_getting_started(
     shop: Island, monkeypatch: pytest.MonkeyPatch, capsys: pytest.CaptureFixture[str]

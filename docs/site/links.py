@@ -1,27 +1,91 @@
-"""A hook of MkDocs: the site has no page for a file outside `docs`, so it shows only its name."""
+"""A hook of MkDocs: each file or folder outside `docs` that a page links to gets a page, too.
+
+So the site has the README and the examples, and the same links work in a checkout."""
 
 from __future__ import annotations
 
-import logging
+import os
 import re
 from pathlib import Path
 from typing import Any
 
-LINK = re.compile(r"\[([^\]]+)\]\((?!https?:|#)([^)#]+)(?:#[^)]*)?\)")
-LOG = logging.getLogger("mkdocs.hooks.links")
+ROOT = Path(__file__).resolve().parents[2]
+DOCS = ROOT / "docs"
+FOLDER = "repository"
+"""The folder of the site that has the added pages."""
+
+# Code is matched first, since `handlers[name](value)` looks like a link.
+_CODE_OR_LINK = re.compile(r"(?s:^(`{3,}).*?^\1$)|`[^`\n]*`|(?<=\]\()(?!https?:)([^)#\s]+)", re.M)
+_LISTED_SUFFIXES = {".html", ".js", ".mjs", ".py", ".toml", ".txt", ".yaml"}
 
 
-def on_page_markdown(markdown: str, *, page: Any, config: Any, files: Any) -> str:
-    """Replace each link that leads out of `docs` by its text; warn if there is no such file."""
-    docs = Path(config["docs_dir"]).resolve()
-    folder = (docs / page.file.src_uri).parent
+def on_files(files: Any, *, config: Any) -> None:
+    """Add the pages for the files outside `docs`."""
+    from mkdocs.structure.files import File, InclusionLevel
 
-    def replace(link: re.Match[str]) -> str:
-        target = (folder / link[2]).resolve()
-        if target.is_relative_to(docs):
-            return link[0]
-        if not target.exists():
-            LOG.warning("%s links to %s, which does not exist", page.file.src_uri, link[2])
-        return link[1]
+    for uri, text in added_pages().items():
+        files.append(File.generated(config, uri, content=text, inclusion=InclusionLevel.NOT_IN_NAV))
 
-    return LINK.sub(replace, markdown)
+
+def on_page_markdown(markdown: str, *, page: Any, **_: Any) -> str:
+    """Let the links of a page in `docs` lead to the added pages."""
+    if page.file.generated_by:
+        return markdown
+    return with_site_links(markdown, DOCS / page.file.src_uri, [])
+
+
+def added_pages() -> dict[str, str]:
+    """The text of each added page, by its path in the site. MkDocs reports a missing target."""
+    targets: list[Path] = []
+    for page in sorted(DOCS.rglob("*.md")):
+        with_site_links(page.read_text(), page, targets)
+    pages = {}
+    while targets:
+        target = targets.pop()
+        if target.exists() and not target.is_relative_to(DOCS) and _uri(target) not in pages:
+            pages[_uri(target)] = with_site_links(_markdown_of(target), target, targets)
+    return pages
+
+
+def with_site_links(markdown: str, source: Path, targets: list[Path]) -> str:
+    """Translate the links in the page of `source`, and append their files to `targets`."""
+    folder = source if source.is_dir() else source.parent
+
+    def translate(match: re.Match[str]) -> str:
+        if match[2] is None:
+            return match[0]
+        target = (folder / match[2]).resolve()
+        targets.append(target)
+        return os.path.relpath(_uri(target), Path(_uri(source)).parent)
+
+    return _CODE_OR_LINK.sub(translate, markdown)
+
+
+def _uri(path: Path) -> str:
+    if path.is_relative_to(DOCS):
+        return str(path.relative_to(DOCS))
+    name = f"{FOLDER}/{path.relative_to(ROOT)}"
+    if path.is_dir():
+        return f"{name}/files.md"
+    return name if path.suffix == ".md" else f"{name}.md"
+
+
+def _markdown_of(path: Path) -> str:
+    if path.suffix == ".md":
+        return path.read_text()
+    title = f"# `{path.relative_to(ROOT)}`\n"
+    if path.is_file():
+        return f"{title}\n````{path.suffix[1:]}\n{path.read_text()}````\n"
+    readme = path / "README.md"
+    lines = [f"{readme.read_text()}\n## Files\n" if readme.exists() else title]
+    for child in sorted(path.iterdir()):
+        is_hidden = child.name.startswith((".", "__pycache__"))
+        if not is_hidden and (child.is_dir() or child.suffix in _LISTED_SUFFIXES):
+            lines.append(f"* [`{child.name}`]({child.name}){_summary(child)}")
+    return "\n".join(lines)
+
+
+def _summary(path: Path) -> str:
+    """A colon and the first sentence of a module's docstring; empty for other files."""
+    found = path.suffix == ".py" and re.match(r'"""(.*?\.)[\s"]', path.read_text(), re.DOTALL)
+    return f": {' '.join(found[1].split())}" if found else ""

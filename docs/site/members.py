@@ -1,0 +1,41 @@
+"""A hook of MkDocs: warns of each public member that the built reference lacks.
+
+A member is left out silently if a list of `members` forgets it, or if the source hides it."""
+
+from __future__ import annotations
+
+import logging
+import pkgutil
+import re
+from collections.abc import Iterator
+from pathlib import Path
+from typing import Any
+
+LOG = logging.getLogger("mkdocs.hooks.members")
+
+
+def on_post_build(*, config: Any) -> None:
+    """Compare the anchors of the reference with its classes."""
+    sources = "\n".join(page.read_text() for page in Path(config.docs_dir, "api").glob("*.md"))
+    html = "\n".join(page.read_text() for page in Path(config.site_dir, "api").rglob("*.html"))
+    (default,) = config.plugins["mkdocstrings"].config.handlers["python"]["options"]["filters"]
+    entries = re.findall(r'::: (.+)(?:\s+options:\s+filters: \["(.+)"\])?', sources)
+    internal = {name: (own or default).removeprefix("!") for name, own in entries}
+    for name in missing(internal, set(re.findall(r' id="([\w.]+)"', html))):
+        LOG.warning("the reference lacks %s", name)
+
+
+def missing(internal: dict[str, str], anchors: set[str]) -> Iterator[str]:
+    """The public members that have no anchor, either in their class or in a base class. `internal`
+    has the name of each entry, with a pattern for the members that it leaves out on purpose."""
+    entries = {name: pkgutil.resolve_name(name) for name in internal}
+    for name, cls in entries.items():
+        if not isinstance(cls, type):
+            continue
+        bases = [base for base in cls.__mro__ if base.__module__.startswith("paxos_ray")]
+        places = [place for place, entry in entries.items() if entry in bases]
+        members = {member for base in bases for member in (*vars(base), *base.__annotations__)}
+        for member in sorted(members):
+            is_shown = any(f"{place}.{member}" in anchors for place in places)
+            if not is_shown and not re.search(internal[name], member):
+                yield f"{name}.{member}"
