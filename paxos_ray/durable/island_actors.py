@@ -3,7 +3,9 @@
 from __future__ import annotations
 
 from collections.abc import Callable, Mapping, Sequence
-from typing import TYPE_CHECKING, Any, TypeVar, overload
+from typing import TYPE_CHECKING, Any, Protocol
+
+from typing_extensions import TypeVar
 
 from paxos_ray.client import feature_level
 from paxos_ray.client.client import Client
@@ -23,10 +25,17 @@ if TYPE_CHECKING:
     from paxos_ray.durable.source.options import Source
     from paxos_ray.handles.messages import Messages
 
-T = TypeVar("T")
+T = TypeVar("T", default=Any)
 
 _Migrate = Callable[[Any], Any]
 Migrations = _Migrate | Sequence[_Migrate] | Mapping[str, _Migrate]
+
+
+class _RemoteClass(Protocol):
+    """A class with `@ray.remote`."""
+
+    @property
+    def remote(self) -> Callable[..., Any]: ...
 
 
 class IslandActors(IslandObjects):
@@ -34,42 +43,10 @@ class IslandActors(IslandObjects):
 
     _on_packed: Observer | None = None  # for a test island
 
-    @overload
     def actors(
         self,
         name: str,
-        cls: type[T],
-        *,
-        source: bool | Source | None = ...,
-        hosts: int | None = ...,
-        ray_options: Mapping[str, Any] | None = ...,
-        args: Sequence[Any] = ...,
-        kwargs: Mapping[str, Any] | None = ...,
-        migrate: Migrations | None = ...,
-        correction: bool = ...,
-        downgrade: bool = ...,
-        adopt_environment: bool = ...,
-        attempts: int | None = ...,
-        max_waiting: int | None = ...,
-        state_bytes: int | None = ...,
-        cache_bytes: int | None = ...,
-        idle_s: Duration | None = ...,
-        drain_s: Duration | None = ...,
-        turn_timeout_s: Duration | None = ...,
-        keep_runs_s: Duration | None = ...,
-        keep_failed_runs_s: Duration | None = ...,
-        keep_idle_actors_s: Duration | None = ...,
-        max_runs: float | Limit | None = ...,
-        limits: Mapping[str, Limit | None] | None = ...,
-        timeout_s: Duration | None = ...,
-        progress: bool | None = ...,
-    ) -> Actors[T]: ...
-    @overload
-    def actors(self, name: str, cls: Any = None, **options: Any) -> Actors[Any]: ...
-    def actors(  # type: ignore[misc]
-        self,
-        name: str,
-        cls: Any = None,
+        cls: type[T] | _RemoteClass | None = None,
         *,
         source: bool | Source | None = None,
         hosts: int | None = None,
@@ -94,7 +71,7 @@ class IslandActors(IslandObjects):
         limits: Mapping[str, Limit | None] | None = None,
         timeout_s: Duration | None = None,
         progress: bool | None = None,
-    ) -> Actors[Any]:
+    ) -> Actors[T]:
         """Deploy the durable actors called `name`: instances of `cls` by key. Their methods run in
         hosts, which are Ray actors, and the island keeps their states. Without `cls`, this only
         finds them.
@@ -290,8 +267,10 @@ class HostIsland(IslandActors):
     def __reduce__(self) -> tuple[Any, ...]:
         return HostIsland, (self._client,)
 
-    def actors(self, name: str, cls: Any = None, **options: Any) -> Actors[Any]:
-        """See `IslandActors.actors`. Finding them asks nobody here, since methods do so often."""
-        if cls is None and not options:
-            return self._actors(text("the name of actors", name))
-        return super().actors(name, cls, **options)
+    if not TYPE_CHECKING:  # type checkers see the options of the base class
+
+        def actors(self, name: str, cls: Any = None, **options: Any) -> Actors[Any]:
+            """See `IslandActors.actors`. Methods often find actors, so that asks nobody here."""
+            if cls is None and not options:
+                return self._actors(text("the name of actors", name))
+            return super().actors(name, cls, **options)

@@ -48,7 +48,7 @@ class HostStatus:
 
     id: str
     node_id: str | None
-    pid: int | None
+    pid: int | Any  # rarely None, so type checkers should not demand a check
     slots: int
     outdated: bool
     activity: HostActivity | None = field(default=None, compare=False)

@@ -44,7 +44,7 @@ class Map(StandardObject, Generic[V]):
     touch = ChangeMethod(Machine[V].touch)
     transaction = Transaction(Machine[V].transaction)
 
-    get = Get[V](Machine[V].get)
+    get: Get[V] = Get(Machine[V].get)
     entry = QueryMethod(Machine[V].entry)
     contains = QueryMethod(Machine[V].contains)
     range = QueryMethod(Machine[V].range)

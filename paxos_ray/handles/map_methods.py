@@ -9,6 +9,7 @@ from paxos_ray.client.client import Client
 from paxos_ray.client.response import Response
 from paxos_ray.handles.standard import (
     ChangeMethod,
+    M,
     MachineMethod,
     P,
     PlainCall,
@@ -104,7 +105,7 @@ class Get(QueryMethod[..., Any], Generic[V]):
 class MapIncrement(ChangeMethod[P, R]):
     """`Map.increment`. The island computes the new value, so the client cannot validate it."""
 
-    def __init__(self, function: Callable[Concatenate[Any, Context, P], R]) -> None:
+    def __init__(self, function: Callable[Concatenate[M, Context, P], R]) -> None:
         super().__init__(function)
         self.has_values = True
 

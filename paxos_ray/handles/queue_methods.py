@@ -6,14 +6,16 @@ requests have types of their own. Ids are plain integers, because programs store
 
 from __future__ import annotations
 
+from collections.abc import Callable
 from functools import partial
-from typing import Any, Self, overload
+from typing import TYPE_CHECKING, Any, Concatenate, Self, overload
 
 from paxos_ray.client.response import Response
 from paxos_ray.handles.deliveries import Taken, block_of, reason_of
 from paxos_ray.handles.idempotency import IdempotencyKey
 from paxos_ray.handles.standard import (
     ChangeMethod,
+    M,
     MachineMethod,
     P,
     QueryMethod,
@@ -22,7 +24,7 @@ from paxos_ray.handles.standard import (
     StandardObject,
 )
 from paxos_ray.handles.typed import Convert, DecodedResponse, UnreadableValue, convert_values
-from paxos_ray.machines import Operation
+from paxos_ray.machines import Context, Operation
 from paxos_ray.machines.errors import InvalidArguments
 from paxos_ray.machines.level import Feature
 from paxos_ray.machines.standard.queue import KEPT_FROM
@@ -86,6 +88,14 @@ class QueueQuery(QueueMethod[P, R], QueryMethod[P, R]):
 class DeliveryMethod(QueueChange[P, R]):
     """A method that ends a delivery, or renews it. It also accepts the result of `take`, and
     informs the `with queue.taking()` that has the item."""
+
+    if TYPE_CHECKING:  # here, `P` has only the parameters after the delivery
+
+        def __init__(self, function: Callable[Concatenate[M, Context, int, P], R]) -> None: ...
+
+        def __get__(  # type: ignore[override]
+            self, handle: StandardObject, owner: type
+        ) -> StandardCall[Concatenate[int | Taken[Any], P], R]: ...
 
     def operation(self, queue: StandardObject, args: tuple[Any, ...]) -> tuple[Operation, int]:
         """See `QueueMethod.operation`."""

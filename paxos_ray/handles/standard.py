@@ -46,6 +46,7 @@ if TYPE_CHECKING:
     from paxos_ray.handles.local_answer import LocalAnswer
     from paxos_ray.handles.value_type import ValueType
 
+M = TypeVar("M")  # the machine; with `Any` in its place, pyright loses the type of its values
 P = ParamSpec("P")
 R = TypeVar("R")
 
@@ -212,7 +213,7 @@ class ChangeMethod(MachineMethod[P, R]):
 
     reads = False
 
-    def __init__(self, function: Callable[Concatenate[Any, Context, P], R]) -> None:
+    def __init__(self, function: Callable[Concatenate[M, Context, P], R]) -> None:
         super().__init__(function)
 
 
@@ -222,7 +223,7 @@ class QueryMethod(MachineMethod[P, R]):
 
     reads = True
 
-    def __init__(self, function: Callable[Concatenate[Any, P], R]) -> None:
+    def __init__(self, function: Callable[Concatenate[M, P], R]) -> None:
         super().__init__(function)
 
 

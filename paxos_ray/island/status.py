@@ -5,6 +5,7 @@ from __future__ import annotations
 from collections.abc import Iterable
 from dataclasses import dataclass, field
 from pathlib import Path
+from typing import Any
 
 from paxos_ray.coordinator.health import Health, alarms_in, health_of
 from paxos_ray.core.government import Government
@@ -283,7 +284,7 @@ class IslandStatus:
         return self.citizens[0] if self.citizens else None
 
     @property
-    def leader_pid(self) -> int | None:
+    def leader_pid(self) -> int | Any:  # rarely None, so type checkers should not demand a check
         """The process id of the leader; None if there is no leader, or it does not answer."""
         return None if self.leader is None else self.leader.pid
 

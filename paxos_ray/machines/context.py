@@ -10,7 +10,7 @@ from dataclasses import dataclass
 from datetime import UTC, datetime, timedelta
 from hashlib import sha256
 from random import Random
-from typing import TYPE_CHECKING, Any, Protocol, TypeVar, overload
+from typing import TYPE_CHECKING, Any, NoReturn, Protocol, TypeVar, overload
 from uuid import UUID
 
 from paxos_ray.core.errors import InvalidArgument
@@ -400,6 +400,8 @@ if TYPE_CHECKING:
         is_replaying: bool
         is_cancelled: bool
         scheduled_time: datetime | None
+        last_checkpoint: Any
+        drain_deadline: datetime | None
 
         def at(
             self,
@@ -410,7 +412,7 @@ if TYPE_CHECKING:
             name: str | None = None,
             every_ms: Duration | None = None,
         ) -> str:
-            """In a durable actor: as `after`, at a time of the wall clock."""
+            """In a durable actor: set a timer for a time of the wall clock."""
 
         def cron(
             self,
@@ -421,13 +423,22 @@ if TYPE_CHECKING:
             zone: str | ZoneInfo = "UTC",
             name: str | None = None,
         ) -> str:
-            """In a durable actor: as `after`, at each time that matches a cron expression."""
+            """In a durable actor: set a timer for each time that matches a cron expression."""
 
         def delete(self) -> None:
             """In a durable actor: delete it when this call has succeeded."""
 
         async def receive(self, name: str) -> Any:
             """In a workflow: wait for a signal."""
+
+        def receive_all(self, name: str) -> list[Any]:
+            """In a workflow: take the signals of this name that have arrived, without waiting."""
+
+        def continue_as_new(self, /, *args: Any, **kwargs: Any) -> NoReturn:
+            """In a workflow: call the method again, with these arguments and an empty journal."""
+
+        def checkpoint(self, value: Any) -> None:
+            """In a step: save how far it is, for the `last_checkpoint` of its later attempts."""
 
         def emit(self, value: Any) -> None:
             """In a workflow or a step: add a value to the run's output."""

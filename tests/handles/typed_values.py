@@ -1,4 +1,4 @@
-"""The static types of handles with and without `of`. Only mypy reads this file."""
+"""The static types of handles with and without `of`. Only type checkers read this file."""
 
 from __future__ import annotations
 
@@ -37,6 +37,8 @@ async def with_a_type(island: Island) -> None:
     assert_type(await jobs.take_async(), Taken[Order])
     with jobs.taking() as job:
         assert_type(job.value, Order)
+        jobs.retry(job, reason="later")
+        jobs.acknowledge(job.value)  # type: ignore[call-overload]
     assert_type(jobs.dead()[0][1], Order)
     assert_type(jobs.request(Order(1), keep_ms=timedelta(hours=1)), int)
     assert_type(jobs.put.options(idempotency_key="a")(Order(1), delay_ms=0.5), int)

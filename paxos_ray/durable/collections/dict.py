@@ -12,7 +12,7 @@ from collections.abc import (
     ValuesView,
 )
 from numbers import Number
-from typing import TYPE_CHECKING, Any, Self, TypeVar, final
+from typing import TYPE_CHECKING, Any, Self, TypeVar, final, overload
 
 from paxos_ray.core.errors import InvalidArgument
 from paxos_ray.durable.collections.base import DurableCollection, atomic
@@ -42,6 +42,10 @@ class DurableDict(DurableCollection, MutableMapping[K, V]):
 
     _plain_type = dict
 
+    @overload
+    def __init__(self, /, **more: V) -> None: ...
+    @overload
+    def __init__(self, items: Mapping[K, V] | Iterable[tuple[K, V]], /, **more: V) -> None: ...
     def __init__(self, items: Mapping[K, V] | Iterable[tuple[K, V]] = (), /, **more: V) -> None:
         super().__init__()
         self.update(items, **more)

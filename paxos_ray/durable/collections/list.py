@@ -67,6 +67,10 @@ class DurableList(DurableCollection, MutableSequence[T]):
 
     _plain_type = list
 
+    @overload
+    def __init__(self, /) -> None: ...
+    @overload
+    def __init__(self, items: Iterable[T], /) -> None: ...
     def __init__(self, items: Iterable[T] = (), /) -> None:
         super().__init__()
         self.extend(items)
