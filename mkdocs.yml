@@ -63,6 +63,7 @@ nav:
   - Start:
       - index.md
       - getting-started.md
+      - tutorial.md
       - choosing.md
       - coming-from.md
       - glossary.md

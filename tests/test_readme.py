@@ -53,6 +53,13 @@ def test_the_first_program_kills_an_actor_in_fifteen_lines() -> None:
     assert 'ray.init("local")' in first, "on a cluster, the process ids are those of other machines"
 
 
+def test_the_commands_that_deploy_are_those_of_the_tutorial() -> None:
+    commands = re.findall(r"^(?:paxos-ray|curl) .*", README, re.MULTILINE)
+    tutorial = (ROOT / "docs" / "tutorial.md").read_text()
+    assert commands
+    assert [command for command in commands if command not in tutorial] == []
+
+
 def test_the_first_screen_has_no_words_of_the_model() -> None:
     first_screen = README.partition("\n## ")[0]
     assert re.findall(r"island|citizen|government|constituent|Legislator|pulse", first_screen) == []
