@@ -47,6 +47,7 @@ plugins:
             separate_signature: true
             show_bases: false
             show_if_no_docstring: true  # fields, which the docstring of their class describes
+            show_overloads: false
             show_root_heading: true
             show_root_full_path: false
             show_signature_annotations: true

@@ -4,10 +4,14 @@ A member is left out silently if a list of `members` forgets it, or if the sourc
 
 from __future__ import annotations
 
+import dis
+import inspect
 import logging
 import pkgutil
 import re
 from collections.abc import Iterator
+from contextlib import suppress
+from itertools import pairwise
 from pathlib import Path
 from typing import Any
 
@@ -28,14 +32,27 @@ def on_post_build(*, config: Any) -> None:
 def missing(internal: dict[str, str], anchors: set[str]) -> Iterator[str]:
     """The public members that have no anchor, either in their class or in a base class. `internal`
     has the name of each entry, with a pattern for the members that it leaves out on purpose."""
-    entries = {name: pkgutil.resolve_name(name) for name in internal}
+    entries = {}
+    for name in internal:
+        # The entry's extra may not be installed. MkDocs itself reports a wrong name.
+        with suppress(ImportError, AttributeError):
+            entries[name] = pkgutil.resolve_name(name)
     for name, cls in entries.items():
         if not isinstance(cls, type):
             continue
         bases = [base for base in cls.__mro__ if base.__module__.startswith("paxos_ray")]
         places = [place for place, entry in entries.items() if entry in bases]
-        members = {member for base in bases for member in (*vars(base), *base.__annotations__)}
+        members = {member for base in bases for member in _members_of(base)}
         for member in sorted(members):
             is_shown = any(f"{place}.{member}" in anchors for place in places)
             if not is_shown and not re.search(internal[name], member):
                 yield f"{name}.{member}"
+
+
+def _members_of(cls: type) -> Iterator[str]:
+    """The names that a class defines or annotates, and the attributes that its constructor sets."""
+    yield from (*vars(cls), *cls.__annotations__)
+    if inspect.isfunction(constructor := vars(cls).get("__init__")):
+        for owner, access in pairwise(dis.get_instructions(constructor)):
+            if owner.argval == "self" and access.opname == "STORE_ATTR":
+                yield access.argval

@@ -76,7 +76,7 @@ def workflow(
     migrates a copy of the actor for itself.
 
     A pinned run has the current Python, packages, `runtime_env` and settings. It is paused if its
-    code cannot be loaded with these, if its functions import a module in their bodies whose file
+    code cannot be loaded with these, if a pickled function imports a module in its body whose file
     has changed, or if it cannot load what a step has got from newer code. A signal that it cannot
     load becomes a dead message. Its timers and messages are for the current code.
 
