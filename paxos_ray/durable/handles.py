@@ -23,6 +23,7 @@ from paxos_ray.durable.calling.large_values import (
     placeholder,
     refusal,
 )
+from paxos_ray.durable.calling.parked_calls import Gate
 from paxos_ray.durable.calling.pending_calls import Call
 from paxos_ray.durable.calling.waiters import Blocking, awaiting, finish
 from paxos_ray.durable.data.protocol import MUST_EXIST, STOPPING, ActorName, Keyed
@@ -318,6 +319,8 @@ class ActorMethod(ObjectMethod):
 
     def _send(self, operation: Operation, patience_s: float | None) -> Response[Any]:
         payload = _payload_of(operation)
+        if (gate := self._gate()) is not None:
+            gate.wait(0, patience_s)
         if len(payload) <= MESSAGE_BYTES:
             return self._add(operation, payload, self._admit(payload, patience_s))
         loan = lend_arguments(self._client, self._method, payload)
@@ -332,12 +335,22 @@ class ActorMethod(ObjectMethod):
         payload = _payload_of(operation)
         if len(payload) > MESSAGE_BYTES:
             return await asyncio.to_thread(self._send, operation, self.patience_s)
+        if (gate := self._gate()) is not None:
+            await gate.wait_async(0, self.patience_s)
         weight = CALL_BYTES + len(payload)
         flow_control = self._client.flow_control
         has_entered = flow_control.enter(weight)
         if not has_entered:
             await flow_control.wait_async(weight, self.patience_s)
         return self._add(operation, payload, Response(weight))
+
+    def _gate(self) -> Gate | None:
+        """Where this call has to wait, if too many wait behind runs, and it would join them."""
+        caller: Any = self._client.callers.get(self._object)
+        if caller is None or not caller.parked.gates or self._method in STOPPING:
+            return None
+        gate: Gate | None = caller.parked.gates.get(self._actor)
+        return None if gate is None or self._is_query else gate
 
     def _admit(self, payload: bytes, patience_s: float | None) -> Response[Any]:
         refuse_nested_call(self._client.island)
@@ -456,8 +469,7 @@ class ActorHandle(ClassHandle[T]):
 
     A host holds 16 MiB of replies that a caller has not taken. Beyond that, the caller's calls
     wait, and after 10 s of silence its queries raise `TurnCancelled`. The island stores each reply
-    until the caller confirms it, which the caller cannot do while an earlier call from its process
-    to the same slot is unanswered."""
+    until the caller confirms it."""
 
     __slots__ = ("_client", "_key", "_name")
 

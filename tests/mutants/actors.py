@@ -110,6 +110,12 @@ def calls_not_sent_to_the_new_host(patch: pytest.MonkeyPatch) -> None:
     plant(patch, PendingCalls, "_repeat", "stream.sent = 0", "pass")
 
 
+@mutant(ORDER, run=actors)
+def message_overtakes_its_calls(patch: pytest.MonkeyPatch) -> None:
+    """Placeholders: an actor takes a message although earlier calls of its sender are missing."""
+    plant(patch, Turns, "_pass_placeholder", "self.placeholders.put_calls_first(turn)", "True")
+
+
 @mutant(ONCE, run=actors)
 def replies_dropped_without_their_mark(patch: pytest.MonkeyPatch) -> None:
     """Low-water mark: the store drops confirmed replies, but does not keep the low-water mark."""

@@ -20,6 +20,7 @@ from paxos_ray.client.response import Response
 from paxos_ray.client.session import deliver, value_for
 from paxos_ray.client.steps import current_step, task_of_step, waiting_writes
 from paxos_ray.durable.calling.large_values import RunName, content_of, expand
+from paxos_ray.durable.calling.parked_calls import ParkedCalls
 from paxos_ray.durable.calling.pending_calls import Call, PendingCalls
 from paxos_ray.durable.calling.port import ClientPort
 from paxos_ray.durable.calling.run_waiting import ended_run, reply_in, taken_run
@@ -62,6 +63,7 @@ class ActorCaller:
         """The methods that have `query(waits=False)`, once they are known."""
         self.workflows: frozenset[str] = frozenset()
         """The methods that are workflows, once they are known."""
+        self.parked = ParkedCalls()
         self._source_fields: Mapping[str, Any] | None = None  # while `about` is unknown
         self._source_read: Response[Any] | None = None
         self._source_deadline = Deadline(0)
@@ -76,7 +78,16 @@ class ActorCaller:
         self._hosted_at = 0.0  # when no call lacked a host
         port = ClientPort(client, self._wake.from_loop)
         new_id = partial(secrets.token_hex, 8)
-        self._calls = PendingCalls(name, port, self._exchange, new_id, self._deliver, self._leave)
+        self._calls = PendingCalls(
+            name,
+            port,
+            self._exchange,
+            new_id,
+            self._deliver,
+            self._leave,
+            self._is_crowded,
+            self._park,
+        )
 
     @classmethod
     def of(cls, client: Client, name: str) -> ActorCaller:
@@ -180,6 +191,13 @@ class ActorCaller:
 
     def _leave(self, weight: int, calls: int) -> None:
         self._client.flow_control.leave(weight, calls)  # a forked child has another
+
+    def _is_crowded(self) -> bool:
+        flow_control = self._client.flow_control
+        return not self._client.is_in_host and 2 * flow_control.weight >= flow_control.limit
+
+    def _park(self, calls: list[Call]) -> None:
+        self.parked.park(calls, self._client.flow_control)
 
     def _on_timer(self) -> None:
         self._timer = None

@@ -3,21 +3,31 @@
 It does no input or output, and reads no clock: `caller` drives it on a real island, and the
 simulator in simulated time. Calls to a slot are numbered without gaps. Whenever something may have
 been lost, all that are not confirmed are sent again, to whichever host owns the slot by then.
+
+A call can wait for days behind a run, and must not hold up the rest of its process, which may serve
+many users. So later messages pass it behind a placeholder, and a receipt confirms later replies.
 """
 
 from __future__ import annotations
 
+import pickle
 from collections import deque
-from collections.abc import Callable, Iterator
+from collections.abc import Callable, Iterable, Iterator
 from dataclasses import dataclass, field
 from functools import partial
 from typing import Any, Final
 
 from paxos_ray.client.response import Response
 from paxos_ray.durable.data.protocol import (
+    BARRIER,
     CONFIRM_BYTES,
+    FIND_RUNS,
     FORCE_DELETE,
     HOLD_S,
+    NOTE,
+    PROBE,
+    PROBE_KNOWN,
+    RECEIPT,
     STOPPING,
     CallReply,
     Done,
@@ -25,6 +35,7 @@ from paxos_ray.durable.data.protocol import (
     IslandPort,
     Keyed,
     Origin,
+    Placeholder,
     Repeatable,
     Request,
     SlotCalls,
@@ -32,6 +43,7 @@ from paxos_ray.durable.data.protocol import (
 )
 from paxos_ray.machines.actors.calls import Store, change_of, query_of
 from paxos_ray.machines.actors.schema.keys import SLOTS, slot_of
+from paxos_ray.machines.actors.schema.receipts import NO_RECEIPT, Receipt
 from paxos_ray.machines.actors.schema.rows import named
 from paxos_ray.machines.errors import IslandHeld, TurnCancelled
 from paxos_ray.machines.operations import Operation
@@ -52,14 +64,20 @@ MAX_SILENCE_S: Final = 1.0
 """The shortest and the longest time between two checks whether a silent host still owns its
 slots."""
 
+PASS_DELAY_S: Final = 0.05
+"""How long a message waits for the answers to earlier calls, before it passes them."""
+
+NOTE_INTERVAL_S: Final = 0.2
+"""A slot whose low-water mark lags by this time gets notes at this interval."""
+
 _UNORDERED: Final = ""  # in place of a key, for counting calls that nothing waits for
 _ROUTES_BACKOFF_S: Final = (0.004, 0.1)
 
 
 @dataclass(slots=True, eq=False)
 class Call:
-    """A call, or a message if it has the `operation` that posts it. A query that `is_concurrent`
-    keeps no order with messages."""
+    """A call, or a message if it has the `operation` that posts it. No message waits for a call
+    that `is_concurrent`: a query that keeps no order, or a call that has a placeholder."""
 
     key: str
     method: str
@@ -70,17 +88,17 @@ class Call:
     operation: Operation | None = None
     is_concurrent: bool = False
     lost_hosts: int = 0
-    answered: bool = False
-    reply_bytes: int = 0
+    on_finished: Callable[[], None] | None = None
 
 
 @dataclass(slots=True, eq=False)
 class _Stream:
-    """The calls to one slot. All up to `mark` are answered, and those up to `sent` are at
-    `host`."""
+    """The unanswered `calls` to one slot. Of the numbers up to `last`, all up to `mark` are
+    answered, and those up to `sent` are at `host`."""
 
     slot: int
     calls: dict[int, Call] = field(default_factory=dict)
+    last: int = 0
     mark: int = 0
     sent: int = 0
     last_message: int = 0
@@ -91,6 +109,14 @@ class _Stream:
     # they then go to another one, they may have killed it.
     last_host: str | None = None
     last_sent: int = 0
+    last_checked: int = 0  # `last`, when notes were last due
+    receipt: Receipt = NO_RECEIPT  # the latest that was sent
+
+    @property
+    def needs_receipt(self) -> bool:
+        """Whether a new receipt is worth its size, which grows with the unanswered calls."""
+        answered = self.last - len(self.calls)
+        return answered - max(self.mark, self.receipt.size) > len(self.calls) // 8
 
 
 @dataclass(slots=True, eq=False)
@@ -102,6 +128,8 @@ class _Host:
     requests: dict[int, float] = field(default_factory=dict)  # open ones, and when they were sent
     serial: int = 0
     silent_since: float = 0.0
+    knows_notes: bool | None = None  # None until it has answered a `PROBE`
+    probed_at: float = float("-inf")
 
 
 class PendingCalls:
@@ -109,7 +137,8 @@ class PendingCalls:
     `has_work`.
 
     `exchange` sends a request to a host. `new_id` returns an id that is never used again. `deliver`
-    gives a response its encoded reply. `leave` gets the weight and number of finished calls."""
+    gives a response its encoded reply. `leave` gets the weight and number of finished calls.
+    While the client `is_crowded`, `park` gets the calls that wait behind runs."""
 
     def __init__(
         self,
@@ -119,6 +148,8 @@ class PendingCalls:
         new_id: Callable[[], str],
         deliver: Callable[[Response[Any], bytes], None],
         leave: Callable[[int, int], None] = lambda weight, calls: None,
+        is_crowded: Callable[[], bool] = lambda: False,
+        park: Callable[[list[Call]], None] = lambda calls: None,
     ) -> None:
         self._name = name
         self._island = island
@@ -126,6 +157,8 @@ class PendingCalls:
         self._new_id = new_id
         self._deliver = deliver
         self._leave = leave
+        self._is_crowded = is_crowded
+        self._park = park
         self._now = 0.0
         self._caller: str | None = None
         self._registering = False
@@ -146,6 +179,10 @@ class PendingCalls:
         self._open: dict[str, int] = {}
         self._postponed: dict[str, deque[Call]] = {}
         self._posting: dict[Call, None] = {}
+        self._postponed_at: dict[str, float] = {}  # by key, since when calls have held up messages
+        self._passing: set[str] = set()  # the keys whose placeholders are being posted
+        self._next_pass_at = 0.0
+        self._next_notes_at = 0.0
 
     @property
     def busy(self) -> bool:
@@ -197,11 +234,15 @@ class PendingCalls:
         if self._new and not self._registering:
             self._register()
         parts: dict[_Host, list[SlotCalls]] = {}
+        if self._postponed and now >= self._next_pass_at:
+            self._pass_calls(parts)
         routed = [stream for stream in self._unsent.values() if self._routes[stream.slot]]
         for stream in routed:
             part = self._take_part(stream)
             assert stream.host is not None
             parts.setdefault(stream.host, []).append(part)
+        if now >= self._next_notes_at:
+            self._add_notes(parts)
         if self._to_confirm:
             self._add_confirmations(parts)
 
@@ -255,15 +296,18 @@ class PendingCalls:
         self._posting = {}
         self._open = {}
         self._postponed = {}
+        self._postponed_at = {}
         self._leave(sum(call.response.weight for call in calls), len(calls))
         for call in calls:
+            if call.on_finished is not None:
+                call.on_finished()
             call.response.set_error(error)
 
     def unanswered(self) -> Iterator[Response[Any]]:
         """The responses of all calls and messages."""
         streams = (stream.calls.values() for stream in self._streams.values())
         for calls in (*streams, self._new, self._posting, *self._postponed.values()):
-            yield from (call.response for call in calls if not call.answered)
+            yield from (call.response for call in calls)
 
     # -- sending ------------------------------------------------------------------------------
 
@@ -277,6 +321,7 @@ class PendingCalls:
     def _cancel_postponed(self, key: str) -> None:
         """Fail the calls and messages that wait here for an actor that is deleted by force."""
         postponed = self._postponed.pop(key, ())
+        self._postponed_at.pop(key, None)
         self._leave(sum(call.response.weight for call in postponed), len(postponed))
         for call in postponed:
             why = f"{call.method} was cancelled: its actor was deleted"
@@ -293,17 +338,14 @@ class PendingCalls:
     def _number(self, call: Call) -> None:
         """Give a call the next number of its slot: rule "numbered calls"."""
         stream = self._stream_of(call.key)
-        number = stream.mark + len(stream.calls) + 1
-        stream.calls[number] = call
+        stream.last += 1
+        stream.calls[stream.last] = call
         self._unsent[stream.slot] = stream
 
     def _take_part(self, stream: _Stream) -> SlotCalls:
         """The calls of a stream that its host does not have yet."""
         id = self._routes[stream.slot]
-        host = self._hosts.get(id)
-        if host is None:
-            host = _Host(id)
-            self._hosts[id] = host
+        host = self._hosts.get(id) or self._hosts.setdefault(id, _Host(id))
         stream.host = host
         if not host.streams:
             host.silent_since = self._now
@@ -311,15 +353,22 @@ class PendingCalls:
         # If another host had these calls and has not declined them, they may have killed it.
         lost_until = 0 if stream.last_host in (None, id) else stream.last_sent
         first = max(stream.sent, stream.mark) + 1
-        stream.sent = stream.mark + len(stream.calls)
+        stream.sent = stream.last
         stream.last_host = id
         stream.last_sent = stream.sent
-        rows = []
-        for number in range(first, stream.sent + 1):
-            call = stream.calls[number]
+        rows: list[tuple[Any, ...]] = []
+        numbers: Iterable[int] = range(first, stream.last + 1)
+        if first <= stream.receipt.last and host.knows_notes is not False:
+            rows.append(_renew_receipt(stream))  # there may be millions of gaps
+            numbers = stream.calls
+        for number in numbers:
+            call = stream.calls.get(number)
+            if call is None:
+                rows.append(_without_call(number))
+                continue
             if number <= lost_until:
                 call.lost_hosts += 1
-            key = "" if call.answered else call.key  # see `WireCall`
+            key = call.key
             rows.append(
                 (number, key, call.method, call.payload, call.lost_hosts, call.keyed, call.origin)
             )
@@ -342,17 +391,14 @@ class PendingCalls:
 
     def _confirm(self, stream: _Stream) -> list[WireCall]:
         """The stream's mark is about to be sent. Returns the large replies that it cannot cover."""
-        stream.unconfirmed_bytes = 0
+        if stream.mark + len(stream.calls) == stream.last:  # the mark covers all replies
+            stream.unconfirmed_bytes = 0
         if stream not in self._to_confirm:
             return []
         del self._to_confirm[stream]
         numbers = stream.received
         stream.received = []
-        return [
-            WireCall(number, key="", method="", payload=b"", lost_hosts=0, keyed=None, origin=None)
-            for number in numbers
-            if number > stream.mark
-        ]
+        return [_without_call(number) for number in numbers if number > stream.mark]
 
     def _send(self, host: _Host, parts: list[SlotCalls]) -> None:
         assert self._caller is not None
@@ -376,6 +422,110 @@ class PendingCalls:
         self._routes = ["" if id == host.id else id for id in self._routes]
         for stream in list(host.streams.values()):
             self._repeat(stream)
+
+    # -- calls that wait for long -------------------------------------------------------------
+
+    def _probe_hosts(self, parts: dict[_Host, list[SlotCalls]]) -> bool:
+        """Ask the hosts whether they know notes and placeholders. Returns whether all have said
+        so: any of them may get the slot of one that dies."""
+        ids = filter(None, dict.fromkeys(self._routes))
+        hosts = [self._hosts.setdefault(id, _Host(id)) for id in ids]
+        for host in hosts:
+            if host.knows_notes is None and self._now - host.probed_at >= HOLD_S:
+                host.probed_at = self._now
+                parts.setdefault(host, []).append(SlotCalls(PROBE, 0, 0, []))
+        return bool(hosts) and all(host.knows_notes for host in hosts)
+
+    def _pass_calls(self, parts: dict[_Host, list[SlotCalls]]) -> None:
+        """Post placeholders for the calls that have held up messages for too long."""
+        self._next_pass_at = self._now + PASS_DELAY_S / 2
+        overdue = []
+        for key in self._postponed:
+            if self._open[key] > 0 and key not in self._passing:
+                since = self._postponed_at.setdefault(key, self._now)
+                if self._now - since >= PASS_DELAY_S:
+                    overdue.append(key)
+        if overdue and self._caller is not None:
+            are_known = self._probe_hosts(parts)
+            for key in overdue if are_known else ():
+                self._post_placeholder(self._caller, key)
+
+    def _post_placeholder(self, caller: str, key: str) -> None:
+        """Let the store know that calls precede the next message: rule "placeholders"."""
+        stream = self._stream_of(key)
+        calls = {number: call for number, call in stream.calls.items() if call.key == key}
+        # One would stop the later messages, too. The other may be sent again under another id.
+        if any(call.method in STOPPING or call.response.may_repeat for call in calls.values()):
+            return
+        # It names a barrier, because the store has no trace of a query that was answered.
+        last = max(calls)
+        if calls[last].method != BARRIER:
+            self._open[_UNORDERED] = self._open.get(_UNORDERED, 0) + 1
+            self._leave(0, -1)  # it is counted when it finishes, like any call
+            self._number(Call(key, BARRIER, b"", Response(), is_concurrent=True))
+            last = stream.last
+        payload = Placeholder(caller, last).pack()
+        post = change_of(self._name, Store.deliver, key, BARRIER, payload, 0, len(payload))
+        self._passing.add(key)
+        self._island.write(post, 0, partial(self._on_placeholder, key, calls))
+
+    def _on_placeholder(
+        self, key: str, calls: dict[int, Call], _: int, error: Exception | None
+    ) -> None:
+        self._passing.remove(key)
+        if error is not None:
+            if key in self._postponed_at:
+                self._postponed_at[key] = self._now + HOLD_S  # a pause before the next attempt
+            return
+        unanswered = self._stream_of(key).calls
+        for number, call in calls.items():
+            if unanswered.get(number) is call and not call.is_concurrent:
+                call.is_concurrent = True
+                self._open[_UNORDERED] = self._open.get(_UNORDERED, 0) + 1
+                self._open[key] -= 1
+        if self._open.get(key) == 0:
+            del self._open[key]
+            self._add_postponed(key)
+
+    def _add_postponed(self, key: str) -> None:
+        for postponed in self._postponed.pop(key, ()):
+            self.add(postponed)
+        if key not in self._postponed:
+            self._postponed_at.pop(key, None)
+        elif key in self._postponed_at:  # its next calls will be held up like the last
+            self._next_pass_at = 0.0
+
+    def _add_notes(self, parts: dict[_Host, list[SlotCalls]]) -> None:
+        """Add receipts for the slots in which a call waits for long, and ask for their runs."""
+        self._next_notes_at = self._now + NOTE_INTERVAL_S
+        lagging = []
+        for host in self._hosts.values():
+            for stream in host.streams.values():
+                if stream.mark < stream.last_checked:
+                    lagging.append((host, stream))
+                stream.last_checked = stream.last
+        if not lagging:
+            return
+        # After a receipt, a new host gets no gaps filled unless its answer asks for that.
+        is_needed = any(each.needs_receipt or each.mark < each.receipt.last for _, each in lagging)
+        are_known = is_needed and self._probe_hosts(parts)
+        is_crowded = self._is_crowded()
+        for host, stream in lagging:
+            notes = []
+            if are_known and stream.needs_receipt:
+                notes.append(_renew_receipt(stream))
+            if is_crowded:
+                keys = {call.key: None for call in stream.calls.values() if call.response.weight}
+                notes.append(_without_call(NOTE, FIND_RUNS, pickle.dumps(list(keys), 5)))
+            if notes:
+                parts.setdefault(host, []).append(SlotCalls(stream.slot, stream.mark, 0, notes))
+
+    def _on_probed(self, host: _Host, knows_notes: bool) -> None:
+        host.knows_notes = knows_notes
+        self._next_pass_at = 0.0
+        for stream in list(host.streams.values()):
+            if stream.mark < stream.receipt.last and not knows_notes:  # it needs the gaps filled
+                self._repeat(stream)
 
     # -- answers ------------------------------------------------------------------------------
 
@@ -428,7 +578,9 @@ class PendingCalls:
             host.silent_since = self._now
             self._backoff.reset()
         for slot in response.moved:
-            if slot in host.streams:
+            if slot in (PROBE, PROBE_KNOWN):
+                self._on_probed(host, knows_notes=slot == PROBE_KNOWN)
+            elif slot in host.streams:
                 self._routes[slot] = ""
                 host.streams[slot].last_host = None  # it has declined the calls, so it is not lost
                 self._repeat(host.streams[slot])
@@ -443,24 +595,27 @@ class PendingCalls:
             self.session_ended()
 
     def _take_call(self, reply: CallReply) -> Call | None:
-        """Mark the call of a reply as answered, and return it; None if it was before."""
+        """Remove and return the call of a reply; None if it was answered before."""
         stream = self._streams[reply.slot]
-        call = stream.calls.get(reply.number)
-        if call is None or call.answered:
+        calls = stream.calls
+        call = calls.pop(reply.number, None)
+        if call is None:
+            if reply.number == NOTE:  # see `FIND_RUNS`
+                keys = frozenset(pickle.loads(reply.reply))
+                self._park([each for each in calls.values() if each.key in keys])
             return None
-        call.answered = True
         call.payload = b""
-        call.reply_bytes = len(reply.reply)
         # The mark cannot pass an unanswered call, or the store would drop its reply: rule
         # "low-water mark".
-        calls = stream.calls
-        while calls and calls[stream.mark + 1].answered:
+        while stream.mark < stream.last and stream.mark + 1 not in calls:
             stream.mark += 1
-            passed = calls.pop(stream.mark)
-            stream.unconfirmed_bytes += passed.reply_bytes
-        if call.reply_bytes >= CONFIRM_BYTES:
+        size = len(reply.reply)
+        stream.unconfirmed_bytes += size
+        if size >= CONFIRM_BYTES:
             stream.received.append(reply.number)
-        if stream.received or stream.unconfirmed_bytes >= CONFIRM_BYTES:
+        if stream.received or (
+            stream.unconfirmed_bytes >= CONFIRM_BYTES and reply.number <= stream.mark
+        ):
             self._to_confirm.setdefault(stream, self._now)
         if not calls:
             self._unsent.pop(stream.slot, None)
@@ -493,7 +648,7 @@ class PendingCalls:
         self._hosts = {}
         self._to_confirm = {}
         self._routes = [""] * SLOTS
-        return [call for call in calls if not call.answered]
+        return calls
 
     def _fail(self, calls: list[Call], error: Exception) -> None:
         self._finish(calls)
@@ -505,6 +660,8 @@ class PendingCalls:
         weight = 0
         for call in calls:
             weight += call.response.weight
+            if call.on_finished is not None:
+                call.on_finished()
             key = _UNORDERED if call.is_concurrent else call.key
             if call.operation is None:
                 count = self._open[key] - 1
@@ -514,7 +671,20 @@ class PendingCalls:
                 self._open[key] = count
                 continue
             del self._open[key]
-            for postponed in self._postponed.pop(key, ()):
-                self.add(postponed)
+            if key in self._postponed:
+                if call.operation is None:
+                    self._postponed_at.pop(key, None)
+                self._add_postponed(key)
         if calls:
             self._leave(weight, len(calls))
+
+
+def _without_call(number: int, method: str = "", payload: bytes = b"") -> WireCall:
+    """A note, or the entry that stands for an answered call."""
+    return WireCall(number, "", method, payload, lost_hosts=0, keyed=None, origin=None)
+
+
+def _renew_receipt(stream: _Stream) -> WireCall:
+    """A note that confirms all replies that a stream has got."""
+    stream.receipt = Receipt(stream.last, tuple(stream.calls))
+    return _without_call(NOTE, RECEIPT, stream.receipt.pack())

@@ -177,6 +177,38 @@ class Awaited(NamedTuple):
         return cls(turn_id, named(ActorName, targets))
 
 
+class Placeholder(NamedTuple):
+    """The arguments of a message with the method `BARRIER`. Its actor first takes the calls of the
+    `caller` up to the number `last`: see `host.placeholders`."""
+
+    caller: str
+    last: int
+
+    def pack(self) -> bytes:
+        """The payload of the message."""
+        return pickle.dumps((tuple(self), {}), 5)
+
+    @classmethod
+    def unpack(cls, payload: bytes) -> Self:
+        """The inverse of `pack`."""
+        args, _ = pickle.loads(payload)
+        return cls(*args)
+
+
+PROBE: Final = -1
+PROBE_KNOWN: Final = -2
+"""A part for the slot `PROBE` asks whether a host knows notes and placeholders. If so, it lists
+`PROBE_KNOWN` among the slots that have moved. A host before release 0.14 lists `PROBE`."""
+
+NOTE: Final = 0
+"""The number of a `WireCall` that is no call, and of its reply. Earlier releases ignore both."""
+
+RECEIPT: Final = "<receipt>"
+"""The method of a note with a packed `Receipt`."""
+
+FIND_RUNS: Final = "<find runs>"
+"""The method of a note with pickled keys. Its reply has the keys of the actors that have runs."""
+
 DELETE: Final = "<delete>"
 """In place of a method, for a call that deletes the actor."""
 

@@ -19,6 +19,8 @@ rules make each call and message change its actor exactly once:
 - *Low-water mark.* The replies up to a caller's low-water mark are dropped, by the commit that
   stores the mark. Calls up to the mark are ignored. When the caller's session ends, its marks are
   dropped, and its calls are refused.
+- *Receipts.* While a call holds back that mark, a receipt does the same for the later calls.
+- *Placeholders.* An actor takes no message before the earlier calls of its sender.
 - *Late eviction.* An actor stays in memory until its turns are committed.
 - *Confirmed queries.* A query is answered after the earlier commits of its actor, and after a later
   linearizable read has shown that the epoch still holds.
@@ -29,6 +31,7 @@ rules make each call and message change its actor exactly once:
 
 from __future__ import annotations
 
+import pickle
 from collections.abc import Callable, Sequence
 from functools import partial
 from itertools import islice
@@ -40,13 +43,19 @@ from paxos_ray.durable.data.effects import FiredTimer
 from paxos_ray.durable.data.protocol import (
     BATCH_BYTES,
     CONFIRM_BYTES,
+    FIND_RUNS,
     HOLD_S,
+    NOTE,
+    PROBE,
+    PROBE_KNOWN,
+    RECEIPT,
     STOPPING,
     CallReply,
     HostResponse,
     IslandPort,
     Request,
     SlotCalls,
+    WireCall,
 )
 from paxos_ray.durable.host.awaited import AwaitedActors
 from paxos_ray.durable.host.handover import Handover
@@ -73,6 +82,7 @@ from paxos_ray.machines.actors.schema.answers import (
     Owner,
     RepliesPage,
 )
+from paxos_ray.machines.actors.schema.receipts import RECEIPT_NUMBER, Receipt
 from paxos_ray.machines.actors.schema.rows import (
     KEYED_MARK,
     NO_CALLER,
@@ -123,7 +133,9 @@ class Host:
         self._store = StoreClient(
             name, id, island, self._on_commit, self._on_news, self._end, batch_bytes
         )
-        self.turns = Turns(self._store, settings, code, self._answer, self._confirm)
+        self.turns = Turns(
+            self._store, settings, code, self._answer, self._confirm, self._stream_of
+        )
         self.awaited = AwaitedActors(self.turns, self._store)
         self._callers: dict[str, Caller] = {}
         self._first_serial = 0
@@ -159,11 +171,7 @@ class Host:
 
     def receive(self, request: Request, respond: Callable[[HostResponse], None]) -> None:
         """Take a caller's request. `respond` is called once, now or later."""
-        id = request.caller
-        caller = self._callers.get(id)
-        if caller is None:
-            caller = Caller(id, self.turns.now, serial=self._first_serial)
-            self._callers[id] = caller
+        caller = self._callers.get(request.caller) or self._add_caller(request.caller)
         self._respond(caller)  # to its last request
         caller.respond = respond
         caller.seen_at = self.turns.now
@@ -242,6 +250,9 @@ class Host:
         self._confirmed = {}
         for stream in streams:
             frees_replies = stream.stored_mark < min(stream.mark, stream.last_stored)
+            if stream.loaded and self.turns.runs.level >= Feature.RECEIPTS:
+                stream.is_receipt_due = _receipt_frees_replies(stream)
+                frees_replies |= stream.is_receipt_due
             # A further commit would delay the release of a slot that is draining.
             if frees_replies and not (stream.slot.forgotten or stream.slot.draining):
                 self._store.batch(stream.slot).replies.setdefault(stream, {})
@@ -257,29 +268,50 @@ class Host:
 
     # -- calls --------------------------------------------------------------------------------
 
+    def _add_caller(self, id: str) -> Caller:
+        caller = Caller(id, self.turns.now, serial=self._first_serial)
+        self._callers[id] = caller
+        return caller
+
+    def _stream_of(self, slot: Slot, id: str) -> Stream:
+        stream = slot.streams.get(id)
+        if stream is None:
+            stream = Stream(self._callers.get(id) or self._add_caller(id), slot)
+            slot.streams[id] = stream
+            self._load_replies(stream, 0)
+        return stream
+
     def _take_calls(self, caller: Caller, part: SlotCalls) -> None:
         slot = self.slots.get(part.slot)
         if slot is None:
-            caller.moved.append(part.slot)
+            caller.moved.append(PROBE_KNOWN if part.slot == PROBE else part.slot)
             return
-        stream = slot.streams.get(caller.id)
-        if stream is None:
-            stream = Stream(caller, slot)
-            slot.streams[caller.id] = stream
-            self._load_replies(stream, 0)
+        stream = slot.streams.get(caller.id) or self._stream_of(slot, caller.id)
         freed_bytes = _raise_mark(stream, part.mark)
         if freed_bytes >= CONFIRM_BYTES or not part.calls:
             self._confirmed[stream] = None
         for call in part.calls:
             if call.number >= stream.next:
                 stream.arrived[call.number] = call
+            elif call.number == NOTE:
+                self._take_note(stream, call)
             elif not call.key:  # the caller has its reply
                 stream.replies.pop(call.number, None)
             elif call.number in stream.replies:  # the first reply may have been lost
-                _add_reply(stream, call.number)
+                _add_reply(stream, call.number, stream.replies[call.number])
             # Any other copy is of a call in progress, whose reply is still to come.
         self._need_mail(slot, part.last_message)
         self._admit(stream)
+
+    def _take_note(self, stream: Stream, note: WireCall) -> None:
+        if note.method == RECEIPT:
+            _take_receipt(stream, Receipt.unpack(note.payload))
+            self._confirmed[stream] = None
+        elif note.method == FIND_RUNS:
+            actors = map(stream.slot.actors.get, pickle.loads(note.payload))
+            keys = [actor.key for actor in actors if actor and actor.run]
+            if keys:
+                _add_reply(stream, NOTE, pickle.dumps(keys, 5))
 
     def _load_replies(self, stream: Stream, after: int) -> None:
         then = partial(self._on_replies, stream, after)
@@ -298,6 +330,10 @@ class Host:
         stream.stored_mark = page.mark
         self._confirmed[stream] = None
         for commit in page.commits:
+            if RECEIPT_NUMBER in commit.numbers:
+                stream.stored_receipt = Receipt.unpack(commit.replies[0])
+                _take_receipt(stream, stream.stored_receipt)
+                continue
             stream.last_stored = max(stream.last_stored, *commit.numbers)
             for number, reply in zip(commit.numbers, commit.replies, strict=True):
                 if number > stream.mark:
@@ -316,9 +352,13 @@ class Host:
         # Without the messages up to `needed`, it would overtake those of its caller.
         if not stream.loaded or slot.cursor < slot.needed or caller.has_ended:
             return
+        if stream.next <= stream.receipt.last:
+            stream.next = stream.receipt.next_open(stream.next)
         while stream.next in stream.arrived:
             call = stream.arrived.pop(stream.next)
             stream.next += 1
+            if stream.next <= stream.receipt.last:
+                stream.next = stream.receipt.next_open(stream.next)
             number, key, method, payload, lost_hosts, keyed, origin = call
             if not key:  # it only fills a gap in the numbers
                 continue
@@ -337,13 +377,15 @@ class Host:
                 stop(turns, turn)
             else:
                 turns.enqueue(turn)
+        if turns.placeholders.waiting:
+            turns.placeholders.wake(stream)
 
     def _answer(self, stream: Stream, number: int, reply: bytes) -> None:
         stream.open -= 1
         _subtract_pending(stream, len(reply))
         if number > stream.mark:
             stream.replies[number] = reply
-            _add_reply(stream, number)
+            _add_reply(stream, number, reply)
             self._to_notify[stream.caller] = None
 
     def _respond(self, caller: Caller) -> None:
@@ -440,7 +482,8 @@ class Host:
             if slot.needed == needed:  # a caller may know the numbers of a store that was retired
                 slot.needed = min(needed, page.last_message)
         self._need_mail(slot, slot.needed)
-        for stream in slot.streams.values():  # their calls may have waited for these messages
+        # Their calls may have waited for these messages. A placeholder can add a stream meanwhile.
+        for stream in list(slot.streams.values()):
             self._admit(stream)
 
     def _note_mail(self, slot: Slot, page: MailPage) -> None:
@@ -582,12 +625,11 @@ class Host:
             self._forget(slot)
 
 
-def _add_reply(stream: Stream, number: int) -> None:
+def _add_reply(stream: Stream, number: int, reply: bytes) -> None:
     """Have a reply sent, unless it is about to be."""
     caller = stream.caller
     name = (stream.slot.index, number)
     if name not in caller.replies:
-        reply = stream.replies[number]
         caller.replies[name] = reply
         caller.reply_bytes += len(reply)
 
@@ -596,6 +638,24 @@ def _subtract_pending(stream: Stream, size: int) -> None:
     size = min(size, stream.pending_bytes)  # only the replies of turns that have run were added
     stream.pending_bytes -= size
     stream.caller.reply_bytes -= size
+
+
+def _take_receipt(stream: Stream, receipt: Receipt) -> None:
+    """Drop the replies that a receipt covers, and ignore those calls from now on."""
+    if receipt.size > stream.receipt.size:
+        stream.receipt = receipt
+    for by_number in (stream.replies, stream.arrived):
+        for number in list(filter(stream.receipt.covers, by_number)):
+            del by_number[number]
+
+
+def _receipt_frees_replies(stream: Stream) -> bool:
+    """Whether the store may have replies that only the stream's latest receipt covers."""
+    receipt = stream.receipt
+    stored = stream.stored_receipt
+    if receipt.size <= stored.size or stream.mark >= min(receipt.last, stream.last_stored):
+        return False
+    return stream.last_stored > stored.last or any(map(receipt.covers, stored.unanswered))
 
 
 def _raise_mark(stream: Stream, mark: int) -> int:

@@ -4,8 +4,11 @@ outcomes like any other: they count with their commit."""
 from __future__ import annotations
 
 import pickle
+from collections import deque
+from itertools import filterfalse
 
 from paxos_ray.durable.data.protocol import (
+    BARRIER,
     CANCEL_TURN,
     DELETE,
     DROP_MESSAGE,
@@ -13,6 +16,7 @@ from paxos_ray.durable.data.protocol import (
     NO_RESULT,
     RESTART_STEP,
 )
+from paxos_ray.durable.host.placeholders import is_placeholder
 from paxos_ray.durable.host.slots import CALLS, Actor, Outcome, Turn
 from paxos_ray.durable.host.turns import Turns, failure
 from paxos_ray.machines.errors import TurnCancelled
@@ -32,8 +36,10 @@ def stop(turns: Turns, call: Turn) -> None:
         id, name = pickle.loads(call.payload)
         found = _restart_step(turns, actor, id, name)
     else:
+        placeholders = _take_placeholders(actor)  # their calls may arrive after the deletion
         _clear(turns, actor)
-        turns.enqueue(call)
+        for turn in (call, *placeholders):
+            turns.enqueue(turn)
         return
     turns.record(call, Outcome(pickle.dumps(found, 5)))
 
@@ -45,7 +51,7 @@ def _cancel(turns: Turns, actor: Actor) -> bool:
         return failure(TurnCancelled(f"{turn.method} was cancelled, and was undone"))
 
     is_idle = not (actor.turn or actor.run or turns.items.holds_back(actor.key))
-    if is_idle and actor.queue and actor.queue[0].method not in _DELETIONS:
+    if is_idle and actor.queue and actor.queue[0].method not in (*_DELETIONS, BARRIER):
         first = actor.queue[0]
         return turns.discard(actor, {first: cancelled(first)}.get)
     if actor.turn is not None:
@@ -70,6 +76,14 @@ def _restart_step(turns: Turns, actor: Actor, run_id: str, name: str) -> int:
     if actor.run is None or actor.run.id != run_id:
         return 0
     return turns.runs.steps.restart(actor.run, name)
+
+
+def _take_placeholders(actor: Actor) -> list[Turn]:
+    placeholders = list(filter(is_placeholder, (*(actor.paused or ()), *actor.queue)))
+    actor.queue = deque(filterfalse(is_placeholder, actor.queue))
+    if actor.paused:
+        actor.paused = list(filterfalse(is_placeholder, actor.paused))
+    return placeholders
 
 
 def _clear(turns: Turns, actor: Actor) -> None:

@@ -18,6 +18,7 @@ from paxos_ray.durable.data.protocol import CONFIRM_BYTES, DELETE, decode_reply,
 from paxos_ray.durable.host.slots import Outcome, Turn
 from paxos_ray.machines.actors.calls import ChangeMethod, Store, change_of
 from paxos_ray.machines.actors.schema.keys import slot_of
+from paxos_ray.machines.actors.schema.receipts import RECEIPT_NUMBER
 from paxos_ray.machines.actors.schema.rows import AFTER, AT, CANCEL, IDLE, Commit, RepliesRow
 from paxos_ray.machines.actors.turns.mail import PUBLISHED_BYTES
 from paxos_ray.machines.errors import InvalidArguments
@@ -225,7 +226,10 @@ class Ledger:
         deletions = []
         for slot, caller, _, numbers, replies in rows:
             for number, reply in zip(numbers, replies, strict=True):
-                job = self.numbered[caller, slot, number]
+                job = self.numbered.get((caller, slot, number))
+                if job is None:
+                    self.counts["receipt" if number == RECEIPT_NUMBER else "barrier"] += 1
+                    continue
                 if job.reply is not None and job.kind != QUERY:
                     raise Violation(ONCE, f"{job} is committed twice")
                 job.reply = reply

@@ -11,6 +11,7 @@ from paxos_ray.client.response import Response
 from paxos_ray.durable.calling.pending_calls import Call, PendingCalls
 from paxos_ray.durable.data.deployment_fields import HostSettings
 from paxos_ray.durable.data.protocol import (
+    BARRIER,
     CANCEL_TURN,
     DELETE,
     FORCE_DELETE,
@@ -217,7 +218,7 @@ class CallerProcess(Process):
         island, ledger, host = self.island, self.island.ledger, self._hosts[id]
         for part in request.parts:
             for call in part.calls:
-                if call.key:
+                if call.key and call.method != BARRIER:
                     job = ledger.jobs[int(call.payload)]
                     ledger.numbered[request.caller, part.slot, call.number] = job
         sent, waiting = request.plain(), [done]

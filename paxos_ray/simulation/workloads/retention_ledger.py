@@ -77,8 +77,8 @@ class RetentionIsland(WorkflowIsland):
         super().check_commit(commit, accepted, runs)
         for slot, caller, _, numbers, _ in commit.replies:
             for number in numbers if slot in accepted else ():
-                job = self.ledger.numbered[caller, slot, number]
-                self._used_ms[job.key] = max(self._used_ms.get(job.key, 0), job.made_ms)
+                if job := self.ledger.numbered.get((caller, slot, number)):
+                    self._used_ms[job.key] = max(self._used_ms.get(job.key, 0), job.made_ms)
         for row in commit.states:
             if row.slot in accepted:
                 self._used_ms[row.key] = self.clock.now

@@ -10,10 +10,12 @@ from unittest.mock import Mock
 import pytest
 
 from paxos_ray.core.errors import InvalidArgument
+from paxos_ray.durable.calling import pending_calls
 from paxos_ray.durable.data.deployment_fields import HostSettings
 from paxos_ray.durable.data.protocol import HostResponse, Request
 from paxos_ray.durable.host.host import CALLER_IDLE_S, Host
 from paxos_ray.durable.host.slots import HostedCode
+from paxos_ray.machines.level import LEVEL
 from paxos_ray.simulation import Tally, Workload, record_schedule, run_schedule, shrink
 from paxos_ray.simulation.workloads import actor_schedule
 from paxos_ray.simulation.workloads.actor_schedule import FAULTS, RATES, ActorSchedule
@@ -48,6 +50,22 @@ def test_only_the_calls_that_kill_their_hosts_are_given_up(monkeypatch: pytest.M
     deeds = tally_of(range(120, 160)).deeds
     assert deeds["HostCrashed of a call that kills"] > 10
     assert not deeds["HostCrashed"]
+
+
+@pytest.mark.slow
+def test_schedules_hold_if_each_call_counts_as_long(monkeypatch: pytest.MonkeyPatch) -> None:
+    flush = Host.flush
+
+    def with_receipts(host: Host, now: float) -> None:
+        host.turns.runs.level = LEVEL
+        host._store_marks()
+        flush(host, now)
+
+    monkeypatch.setattr(Host, "flush", with_receipts)
+    monkeypatch.setattr(pending_calls, "PASS_DELAY_S", 0.002)
+    monkeypatch.setattr(pending_calls, "NOTE_INTERVAL_S", 0.002)
+    deeds = tally_of(range(1160, 1201)).deeds
+    assert min(deeds["barrier"], deeds["receipt"]) > 10
 
 
 def test_a_trace_does_not_change_the_schedule() -> None:

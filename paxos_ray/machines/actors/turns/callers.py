@@ -12,6 +12,7 @@ from sys import maxsize
 from typing import Any
 
 from paxos_ray.core.position import Position
+from paxos_ray.machines.actors.schema.receipts import RECEIPT_NUMBER, Receipt
 from paxos_ray.machines.actors.schema.rows import RepliesRow, StoredReplies
 from paxos_ray.machines.actors.tables import Tables
 from paxos_ray.machines.context import Context
@@ -63,8 +64,24 @@ class ActorCallers:
             # The mark takes the place of the confirmed replies: rule "low-water mark".
             self._marks.put((caller, slot), (row.mark,))
             self._replies.clear((caller, slot, 0), (caller, slot, row.mark + 1))
-        if row.numbers:
+        if RECEIPT_NUMBER in row.numbers:
+            self._store_with_receipt(row)
+        elif row.numbers:
             self._replies.put((caller, slot, max(row.numbers)), (row.numbers, row.replies))
+
+    def _store_with_receipt(self, row: RepliesRow) -> None:
+        """A receipt takes the place of the replies that it covers: rule "receipts". Hosts send one
+        only from `Feature.RECEIPTS` on."""
+        caller = row.caller
+        slot = row.slot
+        replies = dict(zip(row.numbers, row.replies, strict=False))
+        packed = replies.pop(RECEIPT_NUMBER, b"")
+        self.store(row._replace(numbers=tuple(replies), replies=tuple(replies.values())))
+        receipt = Receipt.unpack(packed)
+        rows = self._replies.items((caller, slot, 0), (caller, slot, RECEIPT_NUMBER))
+        for key in [key for key, stored in rows if all(map(receipt.covers, stored.numbers))]:
+            self._replies.pop(key)
+        self._replies.put((caller, slot, RECEIPT_NUMBER), ((RECEIPT_NUMBER,), (packed,)))
 
     def replies(self, caller: str, slot: int, after: int) -> Iterator[StoredReplies]:
         """The stored replies of those commits that have any with a number above `after`."""
