@@ -120,7 +120,7 @@ class EventReader:
 
     def _add(self, buffer: EventBuffer) -> None:
         self._buffers.append(buffer)
-        self._dispatch()
+        self.wake.from_loop()  # once for many new watches, since each poll names all of them
 
     def _dispatch(self) -> None:
         """Start all polls that can be started now, and set the timer."""
