@@ -153,6 +153,10 @@ def test_imports_point_down(path: Path) -> None:
     assert violations(path.read_text(), module, is_package) == []
 
 
+def test_the_router_may_import_only_public_names() -> None:
+    assert violations("from paxos_ray.durable.actors import Actors", "paxos_ray.http.routing")
+
+
 def module_of(path: Path) -> tuple[str, bool]:
     """The dotted name of a source file, and whether it is the `__init__.py` of a package."""
     parts = path.relative_to(ROOT).with_suffix("").parts

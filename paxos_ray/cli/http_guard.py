@@ -1,7 +1,8 @@
-"""Decides who may use the server of `paxos-ray http`."""
+"""The middleware of `paxos-ray http`: who may use the server, and how its requests end."""
 
 from __future__ import annotations
 
+import asyncio
 import re
 from dataclasses import dataclass
 from hmac import compare_digest
@@ -9,7 +10,7 @@ from ipaddress import ip_address
 
 from starlette.datastructures import Headers
 from starlette.responses import Response
-from starlette.types import ASGIApp, Receive, Scope, Send
+from starlette.types import ASGIApp, Message, Receive, Scope, Send
 
 from paxos_ray.http import problem
 
@@ -20,6 +21,28 @@ def is_loopback(address: str) -> bool:
         return ip_address(address.strip("[]")).is_loopback
     except ValueError:
         return address.lower() == "localhost"
+
+
+def ending_cleanly(app: ASGIApp) -> ASGIApp:
+    """Ends the requests that uvicorn cancels when it stops. It would log a traceback for each,
+    and answer with 500, after which clients do not try again."""
+
+    async def serve(scope: Scope, receive: Receive, send: Send) -> None:
+        has_begun = False
+
+        async def note_and_send(message: Message) -> None:
+            nonlocal has_begun
+            has_begun = True
+            await send(message)
+
+        try:
+            await app(scope, receive, note_and_send)
+        except asyncio.CancelledError:
+            if not has_begun:
+                refusal = problem(503, "The server is stopping. The request may still take effect.")
+                await refusal(scope, receive, send)
+
+    return serve
 
 
 @dataclass

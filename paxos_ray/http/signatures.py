@@ -15,7 +15,7 @@ class Signature:
     """The method `name` of a class. Raises `InvalidArgument` if JSON cannot express its types."""
 
     def __init__(self, cls: Any, name: str) -> None:
-        function = getattr(cls, name)
+        function = getattr(getattr(cls, "__ray_actor_class__", cls), name)
         self.description = inspect.getdoc(function)
         title = name.title().replace("_", "")
         try:
@@ -25,6 +25,8 @@ class Signature:
         fields: dict[str, Any] = {}
         self.needs_body = False
         for parameter in list(inspect.signature(function).parameters.values())[1:]:
+            if parameter.name == "_ray_trace_ctx":  # which `ray.remote` adds
+                continue
             if parameter.kind not in (parameter.POSITIONAL_OR_KEYWORD, parameter.KEYWORD_ONLY):
                 raise InvalidArgument(f"{name} cannot be served: {parameter} is not passed by name")
             hint = hints.get(parameter.name, Any)

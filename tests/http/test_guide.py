@@ -113,6 +113,7 @@ def test_curl_and_a_browser_through_kills(name: str, chromium: Any, tmp_path: Pa
             until(lambda: chromium.execute_script("return source.readyState === source.CLOSED"))
 
 
+@pytest.mark.slow
 def test_the_application(paxos_island: Any, listen: Any, monkeypatch: pytest.MonkeyPatch) -> None:
     names = {"__name__": "page"}
     exec(compile(MODULE + APPLICATION, "page", "exec", dont_inherit=True), names)

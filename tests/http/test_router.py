@@ -1,5 +1,6 @@
 """The router, under uvicorn and on a test island."""
 
+import asyncio
 import json
 from datetime import timedelta
 from typing import Annotated, Any
@@ -50,6 +51,20 @@ def test_calls_and_queries(web: Any, orders: Any) -> None:
     orders.delete("a")
     problem(web.get("/a/count"), 404)
     assert list(orders) == []
+
+
+@pytest.mark.slow
+def test_a_class_of_ray_keeps_its_parameters() -> None:
+    import ray
+
+    from paxos_ray.http.signatures import Signature
+
+    @ray.remote
+    class Account:
+        def deposit(self, amount: int) -> None:
+            pass
+
+    assert Signature(Account, "deposit").arguments.__annotations__ == {"amount": int}
 
 
 def test_bad_requests_change_nothing(serve: Any, orders: Any) -> None:
@@ -140,6 +155,7 @@ def test_a_key_outlasts_its_run_its_actor_and_its_code(web: Any, paxos_island: A
     assert [status for status, _ in send('{"article": "sail"}')] == [200, 202, 204]
 
 
+@pytest.mark.slow
 def test_a_key_holds_in_a_run_with_very_many_signals(
     web: Any, orders: Any, paxos_island: Any, monkeypatch: pytest.MonkeyPatch
 ) -> None:
@@ -152,6 +168,7 @@ def test_a_key_holds_in_a_run_with_very_many_signals(
 
 
 @pytest.mark.may_log("the request for .* has failed")
+@pytest.mark.slow
 def test_clients_see_only_the_exceptions_that_are_named(web: Any) -> None:
     codes = dict.fromkeys(("bug", "timeout", "nested"), "Internal")
     for how, code in {**codes, "opaque": "NotJson", "sold": "SoldOut"}.items():
@@ -183,6 +200,7 @@ def test_events_through_a_kill_and_after_the_end(web: Any, paxos_island: Any) ->
     problem(web.get(f"{url}?after=-1"), 422)
 
 
+@pytest.mark.slow
 def test_a_silent_stream_goes_on(web: Any, monkeypatch: pytest.MonkeyPatch) -> None:
     monkeypatch.setattr("paxos_ray.http.runs.PING_INTERVAL_S", 0.01)
     run = start(web, "go")
@@ -193,6 +211,7 @@ def test_a_silent_stream_goes_on(web: Any, monkeypatch: pytest.MonkeyPatch) -> N
         assert "event: end" in lines
 
 
+@pytest.mark.slow
 def test_clients_that_leave_end_their_requests(serve: Any, monkeypatch: pytest.MonkeyPatch) -> None:
     import httpx
 
@@ -207,6 +226,7 @@ def test_clients_that_leave_end_their_requests(serve: Any, monkeypatch: pytest.M
     until(lambda: not web.requests_in_server)
 
 
+@pytest.mark.slow
 def test_an_island_that_is_full_or_away(serve: Any, paxos_island: Any) -> None:
     web = serve(errors={RuntimeError: 400})
     run = start(web, "go")
@@ -307,3 +327,14 @@ def test_the_guard_of_the_command(web: Any, listen: Any, orders: Any) -> None:
     assert local.post("/a/add", json=ROPE, headers=own).status_code == 200
     allowed = {"Host": "shop.example", "Authorization": "bearer token"}
     assert public.get("/a/count", headers=allowed).json() == 1
+
+
+@pytest.mark.slow
+def test_a_request_that_the_command_gives_up_can_be_repeated(listen: Any) -> None:
+    from paxos_ray.cli.http_guard import ending_cleanly
+
+    async def cancelled(scope: Any, *_: Any) -> None:
+        if scope["type"] == "http":
+            raise asyncio.CancelledError
+
+    problem(listen(ending_cleanly(cancelled)).post("/a/add"), 503)

@@ -167,7 +167,7 @@ def _serve(routes: APIRouter, group: str, listener: socket.socket, token: bytes 
     from fastapi import Depends, FastAPI
     from fastapi.security import HTTPBearer
 
-    from paxos_ray.cli.http_guard import Guard
+    from paxos_ray.cli.http_guard import Guard, ending_cleanly
     from paxos_ray.http import problem
 
     async def refuse(_: object, error: Any) -> Any:
@@ -182,7 +182,8 @@ def _serve(routes: APIRouter, group: str, listener: socket.socket, token: bytes 
     schemes = [] if token is None else [Depends(HTTPBearer())]  # for OpenAPI
     app.include_router(routes, prefix=f"/{group}", dependencies=schemes)
     config = uvicorn.Config(
-        Guard(app, token),
+        ending_cleanly(Guard(app, token)),
+        lifespan="off",
         log_level="warning",
         ws="none",
         timeout_graceful_shutdown=_SHUTDOWN_TIMEOUT_S,
