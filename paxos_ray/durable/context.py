@@ -134,7 +134,7 @@ class ActorContext(CallingContext):
                 raise AttributeError(
                     f"{name!r} is for methods that are marked with @paxos_ray.workflow"
                 )
-            if name in ("checkpoint", "last_checkpoint"):
+            if name in ("checkpoint", "last_checkpoint", "retry_after"):
                 raise AttributeError(f"{name!r} is for the steps of a workflow")
             raise AttributeError(
                 f"the context of a durable actor has no {name!r}. Unlike those of a replicated "

@@ -384,6 +384,8 @@ class StepRunner:
             entry = error_entry(attempt.step, error, text, is_final or is_last)
         if not attempt.is_over:
             entry = decided(attempt.step, entry, error if cause is None else as_task_error(cause))
+        if entry.kind == FAILED_ATTEMPT and attempt.retry_after_ms is not None:
+            entry = entry._replace(due_ms=self._runner.now_ms() + attempt.retry_after_ms)
         if len(entry.payload) > MESSAGE_BYTES:  # the method gets only its text
             entry = entry._replace(payload=b"")
         # Hosts of earlier releases ignore the mark, so their replays would take another path.

@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import asyncio
+from concurrent.futures import Executor
 from datetime import datetime
 from hashlib import blake2b
 from random import Random
@@ -22,6 +23,7 @@ from paxos_ray.durable.workflows.journal import (
     EMITTED,
     Version,
 )
+from paxos_ray.durable.workflows.loop import InlineExecutor
 from paxos_ray.durable.workflows.run import noting_runs
 from paxos_ray.durable.workflows.step_identity import Seen, digest_of
 from paxos_ray.handles.sending import Call, Message
@@ -69,6 +71,13 @@ class RunContext(ContextOfRun):
         if self._random is None:
             self._random = Random(self._execution.seed)
         return self._random
+
+    @property
+    def executor(self) -> Executor:
+        """An executor that calls each function at once, without a thread. It is the only one that
+        `run_in_executor` accepts in a workflow's method, so give it to a library that would run
+        your callbacks in threads. They are then part of the method, and must be deterministic."""
+        return InlineExecutor()
 
     @property
     def is_replaying(self) -> bool:

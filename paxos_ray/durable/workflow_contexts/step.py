@@ -12,7 +12,7 @@ from concurrent.futures import Future
 from datetime import UTC, datetime
 from functools import partial
 from hashlib import blake2b
-from math import inf
+from math import ceil, inf
 from typing import TYPE_CHECKING, Any, Final, NamedTuple, Protocol
 
 from paxos_ray.client.home import AtHome
@@ -46,6 +46,7 @@ from paxos_ray.machines.errors import (
 )
 from paxos_ray.machines.level import Feature
 from paxos_ray.machines.standard.backlog import OVER_QUOTA
+from paxos_ray.machines.values.checks import Duration, seconds
 from paxos_ray.released_names import keep_names
 from paxos_ray.wire.errors import ProcessForked, UpgradeNeeded
 
@@ -55,6 +56,7 @@ MAX_CHECKPOINT_CALLS: Final = 2 * MAX_KEYS
 """The most different calls and starts that a checkpoint counts, over all attempts."""
 
 _CHECK_INTERVAL_S: Final = 0.05
+_MAX_PAUSE_S: Final = 1e9
 
 _first_use = threading.RLock()
 
@@ -159,6 +161,15 @@ class StepContext(CallingStep):
         if drain_ms is None:
             return None
         return datetime.max.replace(tzinfo=UTC) if drain_ms == inf else time_of(int(drain_ms))
+
+    def retry_after(self, pause_s: Duration) -> None:
+        """Choose the pause before the next attempt, in case this one raises an exception. Use it to
+        follow a server's `Retry-After`. Raises `InvalidArgument`.
+
+        It replaces the options `pause_s` and `max_pause_s` for this one pause, which survives a
+        crash. `attempts` and `retry_on` still decide whether there is a next attempt. It has no
+        effect if the attempt times out, or is lost with its process."""
+        self._attempt.retry_after_ms = ceil(1000 * min(seconds("the pause", pause_s), _MAX_PAUSE_S))
 
     def emit(self, value: Any) -> None:
         """Add a copy of a value to the run's output. If the step runs again, followers are told

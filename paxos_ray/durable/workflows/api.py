@@ -257,8 +257,10 @@ class StepCaller:
         target = target_of(function)
         if options.ray_options and not options.detached:
             raise InvalidArgument("ray_options are for a detached step: add detached=True")
+        if options.name and not options.key:
+            raise InvalidArgument("only a step with a key can have a name: add key=…")
         # Journals have this name and this digest: rule "step identity".
-        name = (options.key or target.name)[:_MAX_NAME_LENGTH]
+        name = (options.name or options.key or target.name)[:_MAX_NAME_LENGTH]
         call = function, args, kwargs
         seen = Seen()
         if options.key:
@@ -305,6 +307,7 @@ class StepCaller:
         limit: str | None = None,
         retry_on: RetryOn | None = None,
         undo: bool | None = None,
+        name: str | None = None,
     ) -> StepCaller:
         """A `step` with further options. Its earlier options stay, unless they are given again.
         Raises `InvalidArgument`.
@@ -325,12 +328,15 @@ class StepCaller:
           Ray task, the time in which it waits for resources counts. A thread cannot be interrupted,
           so it may still finish its work beside the next attempt.
         - `pause_s`: the time before the second attempt, by default 0.1 s. It doubles with each
-          further one, up to `max_pause_s`, by default a minute.
+          further one, up to `max_pause_s`, by default a minute. An attempt can choose another
+          pause with `StepContext.retry_after`.
         - `limit`: the name of a `Limit` of the step's group, for which each attempt waits. That
           counts towards no time limit. If the group has no such limit, the step raises
           `InvalidArgument`.
         - `key`: a replay knows the step by this string, instead of by its name and its arguments.
           That also saves the time of reading a large array.
+        - `name`: the name under which a step with a `key` is shown and counted, in place of that
+          key. A replay then knows the step by both.
         - `label`: a string that tells people which of many steps this is, such as the name of its
           file. A replay ignores it, so you can add or change it while runs are open. One of more
           than 100 characters loses its middle.
@@ -385,6 +391,8 @@ class StepCaller:
             changed["limit"] = check_name(limit)
         if key is not None:
             changed["key"] = text("key", key)
+        if name is not None:
+            changed["name"] = text("name", name)
         if label is not None:
             changed["label"] = _checked_label(label)
         if idempotency_keys is not None:

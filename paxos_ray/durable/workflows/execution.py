@@ -389,7 +389,9 @@ class Execution:
             self._record(entry, now_ms)
         elif entry.kind == journal.FAILED_ATTEMPT:
             pause_ms = max(attempt.pause_ms, 0 if entry.is_restart else step.pause_ms)
-            due_ms = max(now_ms, self.loop.now_ms) + pause_ms
+            failed_ms = max(now_ms, self.loop.now_ms)
+            # An attempt that has called `retry_after` reports the time of the next one.
+            due_ms = max(entry.due_ms, failed_ms) if entry.due_ms else failed_ms + pause_ms
             self._record(entry._replace(due_ms=due_ms), now_ms)
         elif entry.kind == journal.RESULT:
             self._effects.steps += 1

@@ -10,6 +10,7 @@ import heapq
 import sys
 from collections import deque
 from collections.abc import AsyncGenerator, Callable, Collection, Iterable, Set
+from concurrent import futures as thread_futures
 from contextvars import Context, copy_context
 from itertools import count
 from math import ceil
@@ -45,6 +46,18 @@ class Timer(NamedTuple):
     number: int
     since_ms: int
     handle: asyncio.TimerHandle
+
+
+class InlineExecutor(thread_futures.Executor):
+    """Calls each function at once, in the calling thread: see `RunContext.executor`."""
+
+    def submit(self, function: Any, /, *args: Any, **kwargs: Any) -> thread_futures.Future[Any]:
+        outcome = thread_futures.Future[Any]()
+        try:
+            outcome.set_result(function(*args, **kwargs))
+        except Exception as error:  # noqa: BLE001 - the future has it
+            outcome.set_exception(error)
+        return outcome
 
 
 class RunLoop(_Loop):  # type: ignore[misc]
@@ -260,7 +273,17 @@ class RunLoop(_Loop):  # type: ignore[misc]
     def _refuse(self, *_: Any, **__: Any) -> NoReturn:
         raise not_a_step("used a thread, a socket or a subprocess")
 
-    run_in_executor = getaddrinfo = getnameinfo = _refuse
+    def run_in_executor(self, executor: Any, function: Any, *args: Any) -> asyncio.Future[Any]:
+        if not isinstance(executor, InlineExecutor):
+            self._refuse()
+        future = self.create_future()
+        try:
+            future.set_result(function(*args))
+        except Exception as error:  # noqa: BLE001 - the future has it
+            future.set_exception(error)
+        return future
+
+    getaddrinfo = getnameinfo = _refuse
     create_connection = create_unix_connection = create_datagram_endpoint = _refuse
     create_server = sock_connect = sock_accept = sock_recv = sock_sendall = _refuse
     add_reader = add_writer = subprocess_exec = subprocess_shell = _refuse

@@ -75,6 +75,7 @@ class StepOptions(NamedTuple):
     limit: str | None = None
     label: str | None = None
     undo: bool = False
+    name: str | None = None
 
     def __reduce_ex__(self, protocol: SupportsIndex) -> tuple[Any, ...]:
         """Deployed classes contain these options. Unless they use later options, they keep the
@@ -188,6 +189,7 @@ class Attempt:
     is_detached: bool = False
     drain_ms: float | None = None  # for a detached one on a drained node: when that is removed
     pause_ms: int = 0  # for a detached one whose process has died: the least time until the next
+    retry_after_ms: int | None = None  # see `StepContext.retry_after`
     is_adopted: bool = False  # it is detached, and was begun before the replay
     is_gone: bool = False  # it is detached, and its process has ended
     follows_process: bool = False  # it runs in the host, once those of earlier attempts are gone
