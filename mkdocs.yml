@@ -80,6 +80,7 @@ nav:
       - applications.md
       - http.md
       - ray-steps.md
+      - agents.md
       - many-runs.md
       - tenants.md
       - objects.md
@@ -98,6 +99,7 @@ nav:
           - api/actors.md
           - api/workflows.md
           - api/http.md
+          - api/agents.md
           - api/objects.md
           - api/classes.md
           - api/responses.md

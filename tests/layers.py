@@ -9,5 +9,5 @@ LAYERS = (
     *("released_names", "procession", "core", "machines", "system", "own_release", "retry", "wire"),
     *("storage", "client", "handles", "durable", "recording", "simulation", "serving", "testing"),
     *("lines", "transport", "citizen", "hosting", "coordinator", "island", "chaos", ""),
-    *("http", "cli"),
+    *("agents", "http", "cli"),
 )

@@ -140,8 +140,8 @@ def violations(source: str, module: str, is_package: bool = False) -> list[str]:
                 continue
             if layer == "cli" and name not in PUBLIC:
                 wrong.append(f"{where}: the commands use the public API only")
-            elif layer == "http" and name != PACKAGE:
-                wrong.append(f"{where}: the router uses the public API only")
+            elif layer in ("agents", "http") and name != PACKAGE:
+                wrong.append(f"{where}: an extra uses the public API only")
             elif RANKS[other] > RANKS[layer]:
                 wrong.append(f"{where}: up")
     return wrong

@@ -18,7 +18,7 @@ ORIGINS = int(os.environ.get("WORKER_ORIGINS", "4"))
 WITH_PACKAGE = os.environ.get("WORKER_ORIGINS_IMPORT_PACKAGE", "1") == "1"
 """False on a node whose release of the package changes: each worker must then import it itself."""
 
-TOOLS = {"__main__", "chaos", "cli", "pytest_plugin", "simulation", "testing"}
+TOOLS = {"__main__", "agents", "chaos", "cli", "pytest_plugin", "simulation", "testing"}
 """The parts of the package that the processes of an island do not import."""
 
 PATCH = os.environ.get("WORKER_PATCH")

@@ -1,0 +1,13 @@
+"""Makes the agents of Pydantic AI durable. It uses only the public API of both packages."""
+
+from importlib.util import find_spec
+
+if find_spec("pydantic_ai") is None:
+    raise ModuleNotFoundError(
+        "paxos_ray.agents needs Pydantic AI: pip install 'paxos-ray[agents]'", name="pydantic_ai"
+    )
+
+from paxos_ray.agents.approvals import Approval
+from paxos_ray.agents.capability import PaxosDurability
+
+__all__ = ["Approval", "PaxosDurability"]

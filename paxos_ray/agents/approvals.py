@@ -1,0 +1,148 @@
+"""Lets an agent wait for signals: for approvals, and for the library's external events."""
+
+from __future__ import annotations
+
+import asyncio
+import logging
+from collections.abc import Awaitable, Callable, Iterator, Sequence
+from contextlib import contextmanager
+from datetime import timedelta
+from typing import Final
+
+from pydantic import BaseModel, ConfigDict, JsonValue, ValidationError
+from pydantic_ai import DeferredToolResults, ToolCallPart, ToolDenied
+from pydantic_ai.durable_exec import ExternalEventError, ExternalEventWaiter
+
+import paxos_ray
+from paxos_ray.agents.steps import in_step, key_of
+
+log = logging.getLogger("paxos_ray")
+
+SIGNAL: Final = "approval"
+
+
+class Approval(BaseModel):
+    """The value of the signal `"approval"`. A dict with the same fields works, too.
+
+    The first answer to a request counts. The run ignores all other signals of this name while it
+    waits, and logs a warning for each."""
+
+    model_config = ConfigDict(frozen=True, strict=True, extra="forbid")
+
+    id: str
+    """The `id` of the request in the run's output."""
+    approved: bool
+    """Whether the tool may run."""
+    reason: str = ""
+    """The text that the model gets after a denial."""
+
+
+async def ask_for_approvals(
+    agent: str, calls: Sequence[ToolCallPart], limit_s: float | None
+) -> DeferredToolResults:
+    """Emit a request for each call, and wait for the answers. A call without one is denied."""
+    context = paxos_ray.context(paxos_ray.RunContext)
+    # A model may repeat its ids, and a second click must not approve a later call. The new ids come
+    # from a step, so that new code cannot give them to other calls.
+    key = key_of(*(call.tool_call_id for call in calls))
+    prefix = await paxos_ray.step.options(name=f"{agent}.approval", key=key)(_step_id)
+    requests = {f"{prefix}-{number}": call for number, call in enumerate(calls)}
+    for id, call in requests.items():
+        request = {"type": "approval", "id": id, "tool": call.tool_name, "call": call.tool_call_id}
+        context.emit({**request, "arguments": call.args_as_dict()})
+    with _expecting(list(requests)) as answers:
+        await asyncio.wait(answers, timeout=limit_s)
+    pairs = zip(calls, answers, strict=True)
+    return DeferredToolResults(
+        approvals={call.tool_call_id: _decision(answer) for call, answer in pairs}
+    )
+
+
+def _step_id() -> str:
+    return paxos_ray.context(paxos_ray.StepContext).call_id
+
+
+def _decision(answer: asyncio.Future[Approval]) -> bool | ToolDenied:
+    if not answer.done():
+        return ToolDenied("Nobody has approved this call in time.")
+    approval = answer.result()
+    if approval.reason and not approval.approved:
+        return ToolDenied(approval.reason)
+    return approval.approved
+
+
+class _Inbox:
+    """Receives the approvals of one run, in which several agents may be waiting at once."""
+
+    def __init__(self) -> None:
+        self.answers: dict[str, asyncio.Future[Approval]] = {}
+        self.reader = asyncio.create_task(self._read())
+
+    async def _read(self) -> None:
+        context = paxos_ray.context(paxos_ray.RunContext)
+        while True:
+            try:
+                fault = self._deliver(Approval.model_validate(await context.receive(SIGNAL)))
+            except (ValidationError, paxos_ray.PaxosError) as error:
+                fault = str(error)
+            if fault and not context.is_replaying:
+                log.warning("the run %r ignores an approval: %s", context.run_id, fault)
+
+    def _deliver(self, approval: Approval) -> str:
+        """Returns why the approval does not count; empty if it does."""
+        answer = self.answers.get(approval.id)
+        if answer is None or answer.done():
+            return f"no open request has the id {approval.id[:100]!r}"
+        answer.set_result(approval)
+        return ""
+
+
+_inboxes: dict[asyncio.AbstractEventLoop, _Inbox] = {}
+"""Those of the waiting runs. A host that drops a run cancels its waits, which removes the inbox."""
+
+
+@contextmanager
+def _expecting(ids: list[str]) -> Iterator[list[asyncio.Future[Approval]]]:
+    loop = asyncio.get_running_loop()
+    if loop not in _inboxes:
+        _inboxes[loop] = _Inbox()
+    inbox = _inboxes[loop]
+    inbox.answers.update({id: loop.create_future() for id in ids})
+    try:
+        yield [inbox.answers[id] for id in ids]
+    finally:
+        for id in ids:
+            del inbox.answers[id]
+        if not inbox.answers:
+            _inboxes.pop(loop).reader.cancel()
+
+
+class SignalWaiter(ExternalEventWaiter):
+    """Waits for the external events of an `agent`. A resume token is the name of a signal."""
+
+    def __init__(self, agent: str) -> None:
+        self._agent_name = agent
+
+    async def wait(
+        self,
+        name: str,
+        *,
+        ask: Callable[[str], Awaitable[JsonValue]],
+        timeout: timedelta | None,  # noqa: ASYNC109 - the library's interface
+    ) -> JsonValue:
+        """Call `ask` in a step. Unless that returns the answer, wait for the signal."""
+
+        async def body() -> tuple[str, JsonValue]:
+            token = _step_id()
+            return token, await ask(token)
+
+        token, answer = await paxos_ray.step.options(key=f"{self._agent_name}.{name}")(
+            in_step, body
+        )
+        if answer is None:
+            try:
+                async with asyncio.timeout(None if timeout is None else timeout.total_seconds()):
+                    answer = await paxos_ray.context(paxos_ray.RunContext).receive(token)
+            except TimeoutError:
+                raise ExternalEventError(f"Nobody has answered within {timeout}.") from None
+        return answer

@@ -1,0 +1,148 @@
+"""Runs the library's operations as steps: model requests, tools, and those of capabilities."""
+
+from __future__ import annotations
+
+import asyncio
+from collections.abc import Callable, Iterator, Sequence
+from contextlib import contextmanager
+from contextvars import Context, ContextVar, copy_context
+from typing import Any, Literal
+
+from pydantic_ai import durable_exec as engine
+
+import paxos_ray
+from paxos_ray.agents.detached import with_detached_function
+from paxos_ray.agents.options import LISTING_DEFAULTS, METADATA_KEY, Options, checked
+from paxos_ray.agents.steps import current, in_step, key_of
+
+_variables: ContextVar[Context | None] = ContextVar("paxos_ray agent variables", default=None)
+
+
+@contextmanager
+def variables_for_steps() -> Iterator[None]:
+    """Let the tools and operations within this block begin with the present context variables.
+
+    Just before such a step, the library sets a variable through which the step would hand its
+    events straight to the method, from another thread. A replay could not repeat that. Without the
+    variable, the events arrive with the step's recorded result."""
+    token = _variables.set(copy_context())
+    try:
+        yield
+    finally:
+        _variables.reset(token)
+
+
+class _SameParameters:
+    def dump(self, params: Any) -> Any:
+        return params
+
+    def load(self, payload: Any, *, runtime: object) -> Any:
+        return payload
+
+
+class _Transports(engine.ParameterTransports):
+    """With its default transport, the library would open a dynamic toolset in a step, and close it
+    in the method, which has no sockets. With any other, each step opens and closes its own."""
+
+    def dynamic_call(self, toolset: object) -> _SameParameters:
+        return _SameParameters()
+
+
+class StepBackend(engine.DurableOperationBackend[Options]):
+    """The backend of a `capability`, with its options for model requests and for tools."""
+
+    parameter_transports = _Transports()
+
+    def __init__(
+        self,
+        capability: engine.BaseDurabilityCapability[Any],
+        model_step: Options,
+        tool_step: Options,
+    ) -> None:
+        self._capability = capability
+        self._model_step = model_step
+        self._tool_step = tool_step
+
+    def bind(self, operation: engine.DurableOperation[Any, Any, Any]) -> _BoundOperation:
+        """A function that runs this operation as a step."""
+        id = operation.operation_id
+        if isinstance(id, engine.ToolsetGetToolsId | engine.ToolsetGetInstructionsId):
+            options = LISTING_DEFAULTS
+        else:
+            options = self._model_step if operation.config_role == "model" else {}
+        return _BoundOperation(self._capability, operation, options)
+
+    def config_for_tool(
+        self, operation: engine.DurableOperation[Any, Any, Any], *, tool: Any, tool_name: str
+    ) -> Options | Literal[False]:
+        """The options for a call of a tool. Raises `InvalidArgument`."""
+        id = operation.operation_id
+        if not isinstance(id, engine.ToolsetCallToolId):  # a validator needs no GPU and no permit
+            return {}
+        own = (tool.tool_def.metadata or {}).get(METADATA_KEY)
+        subject = f"metadata[{METADATA_KEY!r}] of the tool {tool_name}"
+        return {**self._tool_step, **checked(subject, own, id.toolset_kind == "function")}
+
+    def registrations(self) -> Sequence[Callable[..., object]]:
+        """Steps need no registration."""
+        return ()
+
+    def execution_attempt(self) -> int:
+        """The attempt of the calling step."""
+        context = current(paxos_ray.StepContext)
+        return 1 if context is None else context.attempt
+
+
+class _BoundOperation:
+    def __init__(
+        self,
+        capability: engine.BaseDurabilityCapability[Any],
+        operation: engine.DurableOperation[Any, Any, Any],
+        options: Options,
+    ) -> None:
+        self._capability = capability
+        self.operation = operation
+        self._options = options
+
+    async def __call__(self, params: Any, *, config: Any = None) -> Any:
+        operation = self.operation
+        if current(paxos_ray.RunContext) is None:  # a tool uses its agent's model
+            return await operation.handler(params)
+
+        async def body() -> object:
+            return operation.result_codec.dump(await operation.handler(params))
+
+        options = self._options if config is None else config
+        step = self._step_for(params).options(**options)
+        if options.get("detached"):
+            assert isinstance(operation.operation_id, engine.ToolsetCallToolId)
+            toolset_id = operation.operation_id.toolset_id
+            params = with_detached_function(self._capability, toolset_id, params, step)
+            payload = await body()
+        elif operation.config_role == "model" or (variables := _variables.get()) is None:
+            payload = await step(in_step, body)
+        else:
+            payload = await asyncio.create_task(step(in_step, body), context=variables.copy())
+        return operation.result_codec.load(payload)
+
+    def _step_for(self, params: Any) -> paxos_ray.StepCaller:
+        """Messages have times and ids that differ in a replay, so the step gets a key. That has the
+        prompt and the tool call, so that new code cannot get the answer to another question."""
+        agent = self._capability.name
+        id = self.operation.operation_id
+        default_model = self._capability.default_model_id or "default"
+        namer = engine.JournalOperationNamer(agent, default_model_id=default_model)
+        full_name = namer.operation_name(id)
+        if isinstance(id, engine.ToolsetCallToolId):
+            name = f"{agent}.{params.name}"
+        elif isinstance(id, engine.ModelRequestId):
+            name = f"{agent}.model"
+        else:
+            name = full_name.replace("__", ".")
+        ctx = getattr(params, "ctx", None) or getattr(params, "run_context", None)
+        prompt = getattr(ctx, "prompt", None) or ""
+        parts = [prompt] if isinstance(prompt, str) else prompt
+        texts = (part for part in parts if isinstance(part, str))
+        call_id = getattr(ctx, "tool_call_id", None)
+        key = key_of(full_name, call_id, *texts)
+        return paxos_ray.step.options(name=name, key=key, label=call_id)

@@ -1,0 +1,195 @@
+"""The capability that users add to an agent."""
+
+# ruff: noqa: D102 - the library documents its hooks
+
+from __future__ import annotations
+
+from collections.abc import AsyncGenerator, AsyncIterable, Callable, Mapping
+from copy import copy
+from dataclasses import replace
+from datetime import datetime, timedelta
+from typing import Any
+
+from pydantic_ai import Agent, AgentRunResult, DeferredToolRequests, DeferredToolResults, RunContext
+from pydantic_ai import durable_exec as engine
+from pydantic_ai.agent import AbstractAgent
+from pydantic_ai.capabilities import (
+    AbstractCapability,
+    CapabilityOrdering,
+    HandleDeferredToolCalls,
+    WrapRunHandler,
+)
+from pydantic_ai.messages import AgentStreamEvent
+from pydantic_ai.models import Model, ModelResolutionContext
+
+import paxos_ray
+from paxos_ray.agents.approvals import SignalWaiter, ask_for_approvals
+from paxos_ray.agents.backend import StepBackend, variables_for_steps
+from paxos_ray.agents.models import kept_model
+from paxos_ray.agents.options import METADATA_KEY, MODEL_DEFAULTS, TOOL_DEFAULTS, checked
+from paxos_ray.agents.output import emit_progress, emit_text
+from paxos_ray.agents.steps import current
+
+
+class PaxosDurability(engine.BaseDurabilityCapability[Any]):
+    """Makes an agent of Pydantic AI durable in a workflow: its model requests, tools and MCP calls
+    are steps, its approvals are signals, and its text is output. Anywhere else, also within a step,
+    the agent runs as before. Raises `InvalidArgument`.
+
+    - `model_step`: arguments of `step.options` for each model request. By default, a request gets
+      three attempts after errors that waiting may cure, with a first pause of a second. A
+      provider's `Retry-After` replaces the pause, up to an hour.
+    - `tool_step`: those for each tool call, which by default gets one attempt. A tool overrides
+      them with `metadata={"paxos_ray": {…}}`. Only there can it be `detached`. No step can have
+      `key`, `name` or `by_reference`.
+    - `stream`: whether the agent streams its requests, and emits its text and its tool calls. Turn
+      it off for a model that cannot stream, or for an agent whose text followers should not see.
+    - `approvals`: whether to wait for an `Approval` of each call that needs one, unless a handler
+      of the agent has decided it. Turn it off to get `DeferredToolRequests` as the result instead.
+    - `approval_timeout_s`: calls are denied after this time without an answer. By default the run
+      waits for ever.
+    - `models`: further instances of models, by the names under which `run(model=…)` chooses them.
+    - `name`: the start of its steps' names; by default the agent's name, or else `agent`.
+
+    A replay recognizes a step by the agent's name, the text of the user's prompt, the kind of the
+    request, and for a tool by its name, its toolset and the id of the call.
+
+    A tool's result reaches the model and the history in its JSON form. Events from its `ctx.emit`
+    arrive when the tool has ended. It has the context variables of the method and of hooks, but not
+    those that a wrapper of its toolset sets. The `ctx` of a detached tool is the library's
+    `DurableRunContext`: it has a copy of `deps`, but no messages, `emit` or `enqueue`.
+
+    Only function, MCP and dynamic toolsets of the agent's constructor get steps. A toolset of any
+    other class, or one that a capability adds in `get_wrapper_toolset`, is part of the method.
+
+    The resume token of `wait_for_external_event` and `HandleDeferredToolCalls` is the name of a
+    signal. Send the answer as its value, in the JSON form."""
+
+    engine_spec = engine.DurabilityEngineSpec(
+        engine_name="paxos_ray",
+        durable_unit_noun="step",
+        durable_container_noun="workflow",
+        # Unlike pickles of the library's classes, this form outlasts its releases.
+        codec=engine.JSON_CODEC,
+        serialization_failure=lambda error: paxos_ray.DoNotRetry(
+            f"the result has no JSON form: {error}"
+        ),
+        toolset_lifecycles={
+            "function": "enter-always",
+            "mcp": "enter-outside-durable",
+            "dynamic": "enter-never",
+        },
+        unsupported_runtime_toolset_kinds=frozenset({"function", "mcp", "dynamic"}),
+        tool_config_key=METADATA_KEY,
+        thread_wakeable_loop=False,
+    )
+
+    def __init__(
+        self,
+        *,
+        model_step: Mapping[str, Any] | None = None,
+        tool_step: Mapping[str, Any] | None = None,
+        stream: bool = True,
+        approvals: bool = True,
+        approval_timeout_s: paxos_ray.Duration | None = None,
+        models: Mapping[str, Model] | None = None,
+        name: str | None = None,
+    ) -> None:
+        if not (type(stream) is type(approvals) is bool):
+            raise paxos_ray.InvalidArgument("stream and approvals must be True or False")
+        handler = emit_text if stream else None
+        super().__init__(models=models, event_stream_handler=handler, name=name)
+        self._model_step = {**MODEL_DEFAULTS, **checked("model_step", model_step)}
+        self._tool_step = {**TOOL_DEFAULTS, **checked("tool_step", tool_step)}
+        self._streams = stream
+        self._asks_for_approvals = approvals
+        self._approval_timeout_s = _checked_timeout(approval_timeout_s)
+
+    def for_agent(self, agent: AbstractAgent[Any, Any]) -> AbstractCapability[Any]:
+        if self.name or agent.name:
+            return super().for_agent(agent)
+        named = copy(self)
+        named.name = "agent"
+        return named.for_agent(agent)
+
+    def get_ordering(self) -> CapabilityOrdering:
+        ordering = super().get_ordering()
+        return replace(ordering, wrapped_by=(*ordering.wrapped_by, HandleDeferredToolCalls))
+
+    @property
+    def in_durable_context(self) -> bool:
+        return current(paxos_ray.RunContext) is not None
+
+    def get_durable_operation_backend(self) -> StepBackend:
+        return StepBackend(self, self._model_step, self._tool_step)
+
+    def external_event_waiter(self) -> SignalWaiter:
+        return SignalWaiter(self.name)
+
+    def get_default_run_id(self) -> str | None:
+        run = current(paxos_ray.RunContext)
+        return None if run is None else str(run.uuid())
+
+    def get_default_conversation_id(self, run_id: str) -> str | None:
+        return engine.conversation_id_from_run_id(run_id) if self.in_durable_context else None
+
+    def get_run_clock(self) -> Callable[[], datetime] | None:
+        run = current(paxos_ray.RunContext)
+        return None if run is None else lambda: run.now
+
+    async def resolve_model_id(
+        self, ctx: ModelResolutionContext[Any], *, model_id: str
+    ) -> Model | None:
+        registered = await super().resolve_model_id(ctx, model_id=model_id)
+        return await kept_model(model_id) if registered is None else registered
+
+    async def wrap_run(
+        self, ctx: RunContext[Any], *, handler: WrapRunHandler
+    ) -> AgentRunResult[Any]:
+        run = current(paxos_ray.RunContext)
+        if run is None:
+            return await handler()
+        with (
+            Agent.using_thread_executor(run.executor),
+            engine.replay_scope(is_replaying=lambda: run.is_replaying),
+            variables_for_steps(),
+        ):
+            return await super().wrap_run(ctx, handler=handler)
+
+    async def wrap_tool_execute(self, ctx: RunContext[Any], **call: Any) -> Any:
+        with variables_for_steps():
+            return await super().wrap_tool_execute(ctx, **call)
+
+    @property
+    def has_wrap_run_event_stream(self) -> bool:
+        return self._streams and self.in_durable_context
+
+    async def wrap_run_event_stream(
+        self, ctx: RunContext[Any], *, stream: AsyncIterable[AgentStreamEvent]
+    ) -> AsyncIterable[AgentStreamEvent]:
+        # The base class would take a step for each event.
+        emits = self.has_wrap_run_event_stream
+        try:
+            async for event in stream:
+                if emits:
+                    emit_progress(event)
+                yield event
+        finally:
+            if isinstance(stream, AsyncGenerator):
+                await stream.aclose()
+
+    async def handle_deferred_tool_calls(
+        self, ctx: RunContext[Any], *, requests: DeferredToolRequests
+    ) -> DeferredToolResults | None:
+        if not (self._asks_for_approvals and self.in_durable_context and requests.approvals):
+            return None
+        return await ask_for_approvals(self.name, requests.approvals, self._approval_timeout_s)
+
+
+def _checked_timeout(value: object) -> float | None:
+    seconds = value.total_seconds() if isinstance(value, timedelta) else value
+    if seconds is None or (isinstance(seconds, int | float) and seconds > 0):
+        return seconds
+    raise paxos_ray.InvalidArgument(
+        f"approval_timeout_s must be a positive number of seconds or a timedelta, not {value!r}"
+    )

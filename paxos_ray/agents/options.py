@@ -1,0 +1,59 @@
+"""The options of an agent's steps, and the errors after which they are tried again."""
+
+from __future__ import annotations
+
+from collections.abc import Mapping
+from inspect import signature
+from typing import Any, Final, TypeAlias
+
+from pydantic_ai import exceptions
+from pydantic_ai.capabilities.retry_on_model_errors import TRANSIENT_MODEL_ERRORS
+from pydantic_ai.durable_exec import is_non_retryable
+
+import paxos_ray
+
+Options: TypeAlias = Mapping[str, Any]
+"""Arguments of `step.options`."""
+
+METADATA_KEY: Final = "paxos_ray"
+
+_FOR_TOOLS: Final = {*signature(paxos_ray.step.options).parameters} - {
+    "key",
+    "name",
+    "by_reference",
+}
+_IN_HOST: Final = _FOR_TOOLS - {"detached", "ray_options"}
+
+
+def checked(subject: str, options: object, may_detach: bool = False) -> Options:
+    """A copy of the options that a user has given, if any. Raises `InvalidArgument`."""
+    if options is None:
+        return {}
+    if not isinstance(options, Mapping):
+        raise paxos_ray.InvalidArgument(
+            f'{subject} must be a dict like {{"attempts": 3}}, not {options!r}'
+        )
+    allowed = _FOR_TOOLS if may_detach else _IN_HOST
+    for name in options:
+        if name not in allowed:
+            raise paxos_ray.InvalidArgument(
+                f"{subject} cannot have {name!r}, but only {', '.join(sorted(allowed))}"
+            )
+    paxos_ray.step.options(**options)
+    return dict(options)
+
+
+def _is_transient(error: BaseException) -> bool:
+    if isinstance(error, exceptions.ModelHTTPError) and error.provider_retry_hint is False:
+        return False
+    return isinstance(error, (*TRANSIENT_MODEL_ERRORS, paxos_ray.TimedOut))
+
+
+def _may_succeed_later(error: BaseException) -> bool:
+    return not is_non_retryable(error)
+
+
+MODEL_DEFAULTS: Final[Options] = {"attempts": 3, "pause_s": 1, "retry_on": _is_transient}
+TOOL_DEFAULTS: Final[Options] = {"retry_on": _may_succeed_later}
+LISTING_DEFAULTS: Final[Options] = {"attempts": 3, "pause_s": 1, **TOOL_DEFAULTS}
+"""For asking a toolset what it offers, which is safe to repeat."""

@@ -1,0 +1,53 @@
+"""The identity of an agent's steps, and the surroundings in which their functions run."""
+
+from __future__ import annotations
+
+import asyncio
+import json
+from collections.abc import Awaitable, Callable
+from concurrent.futures import Executor, Future
+from hashlib import blake2b
+from typing import Any, Final, TypeVar
+
+from pydantic_ai import Agent
+from pydantic_ai.durable_exec import durable_unit_scope, model_error_retry_after
+
+import paxos_ray
+
+T = TypeVar("T")
+C = TypeVar("C", bound=paxos_ray.ActorContext)
+
+MAX_RETRY_AFTER_S: Final = 3_600.0
+
+
+def current(kind: type[C]) -> C | None:
+    """The caller's context, if it has one of this kind."""
+    try:
+        return paxos_ray.context(kind)
+    except paxos_ray.NoContext:
+        return None
+
+
+def key_of(*parts: str | None) -> str:
+    """The key of a step. Journals have it, so changing it or its parts pauses open runs."""
+    return blake2b(json.dumps(parts).encode(), digest_size=16).hexdigest()
+
+
+async def in_step(body: Callable[[], Awaitable[T]]) -> T:
+    """The function of a step that runs the library's code in a host."""
+    try:
+        with durable_unit_scope(), Agent.using_thread_executor(_StepThreads()):
+            return await body()
+    except Exception as error:
+        pause_s = model_error_retry_after(error, maximum=MAX_RETRY_AFTER_S)
+        if pause_s is not None:
+            paxos_ray.context(paxos_ray.StepContext).retry_after(pause_s)
+        raise
+
+
+class _StepThreads(Executor):
+    """Runs plain tools in the host's own threads, whose end a cancelled run waits for."""
+
+    def submit(self, function: Callable[..., T], /, *args: Any, **kwargs: Any) -> Future[T]:
+        work = asyncio.to_thread(function, *args, **kwargs)
+        return asyncio.run_coroutine_threadsafe(work, asyncio.get_running_loop())

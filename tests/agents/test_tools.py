@@ -1,0 +1,209 @@
+"""Tools and MCP calls are steps, with options of their own."""
+
+from __future__ import annotations
+
+import socket
+import threading
+from contextlib import nullcontext
+from dataclasses import dataclass
+
+import pytest
+import uvicorn
+from fastmcp import FastMCP
+from pydantic_ai import CustomEvent, UserError
+
+import paxos_ray
+from tests.agents.application import approve, attempts, emitted, shown_text
+from tests.durable import outside
+from tests.durable.runs import ignores_unheard_errors
+from tests.support.soon import SOON_S, until
+
+pytestmark = ignores_unheard_errors
+
+
+@pytest.fixture
+def mcp_url():
+    mcp = FastMCP("stock")
+
+    @mcp.tool
+    def reserve(article: str) -> str:
+        outside.notes.append(article)
+        return "reserved"
+
+    server = uvicorn.Server(uvicorn.Config(mcp.http_app(), log_config=None, ws="none"))
+    with socket.create_server(("127.0.0.1", 0)) as listener:
+        thread = threading.Thread(target=server.run, args=[[listener]], daemon=True)
+        thread.start()
+        yield f"http://127.0.0.1:{listener.getsockname()[1]}/mcp"
+        server.should_exit = True
+        thread.join(SOON_S)
+
+
+def test_calls_of_an_mcp_server_are_steps(mcp_url, island, deploy):
+    chats = deploy(
+        before=f"""
+        from pydantic_ai.mcp import MCPToolset
+        toolsets = [MCPToolset({mcp_url!r}, id="stock")]
+        """
+    )
+    run = chats["ann"].ask.start("reserve reserve refund")
+    request = next(emitted(run, "approval"))
+    island.kill_hosts()
+    approve(run, request)
+    assert run.result(SOON_S) == "Done: reserved, reserved, paid"
+    assert outside.notes == ["rope", "rope"]
+    assert attempts(run)[0] == ("agent.mcp_server.stock.get_tools", 1)
+    assert attempts(run).count(("agent.reserve", 1)) == 2
+
+
+def test_a_dynamic_toolset_can_connect_to_an_mcp_server(mcp_url, deploy):
+    chats = deploy(
+        before=f"""
+        from pydantic_ai.mcp import MCPToolset
+        from pydantic_ai.toolsets import DynamicToolset
+        def connect(ctx): return MCPToolset({mcp_url!r})
+        toolsets = [DynamicToolset(connect, id="own", per_run_step=False)]
+        """
+    )
+    assert chats["ann"].ask.start("reserve").result(SOON_S) == "Done: reserved"
+
+
+def test_a_tool_has_its_own_attempts_and_limit(island, deploy):
+    tool = """
+        @agent.tool_plain(metadata={"paxos_ray": {"attempts": 2, "pause_s": 0, "limit": "bank"}})
+        def pay():
+            outside.notes.append(context().attempt)
+            if context().attempt == 1:
+                raise ConnectionError
+            return "sent"
+    """
+    run = deploy(tool, limits={"bank": paxos_ray.Limit(per_minute=1)})["ann"].ask.start("pay")
+    island.advance(30_000)
+    assert outside.notes == [1]
+    island.advance(60_000)
+    assert run.result(SOON_S) == "Done: sent"
+
+
+@pytest.mark.parametrize("kind", ["def", "async def"])
+def test_a_detached_tool_can_ask_for_an_approval_and_answer_the_model(deploy, kind):
+    chats = deploy(f"""
+        @agent.tool(metadata={{"paxos_ray": {{"detached": True, "attempts": 3}}}})
+        {kind} draw(ctx: RunContext, subject: str):
+            if not ctx.tool_call_approved:
+                raise pydantic_ai.ApprovalRequired
+            raise ModelRetry(f"no {{subject}}")
+    """)
+    run = chats["ann"].ask.start("draw")
+    approve(run)
+    assert "no rope" in run.result(SOON_S)
+    assert attempts(run).count(("agent.draw", 1)) == 2
+
+
+def test_a_plain_tool_blocks_no_other_run_and_a_cleanup_waits_for_it(island, deploy):
+    chats = deploy("""
+        @agent.tool_plain
+        def wait():
+            outside.notes.append("begun")
+            outside.event("go").wait(90)
+            outside.notes.append(context().is_cancelled)
+
+        async def answer(prompt):
+            try:
+                return (await agent.run(prompt)).output
+            except asyncio.CancelledError:
+                await step.options(undo=True)(lambda: outside.notes.append("undone"))
+                raise
+    """)
+    run = chats["ann"].ask.start("wait")
+    until(lambda: outside.notes)
+    run.cancel()
+    until(lambda: len(run.steps()) == 3)
+    assert chats["bob"].ask("hello") == "Done: hello"
+    outside.event("go").set()
+    with pytest.raises(paxos_ray.RunCancelled):
+        run.result(SOON_S)
+    assert outside.notes == ["begun", True, "undone"]
+
+
+def test_plain_callbacks_are_part_of_the_method(deploy, provider):
+    hooks = """
+        others = [capabilities.Hooks(
+            before_run=lambda ctx: None,
+            before_model_request=lambda ctx, request: request,
+            after_run=lambda ctx, result: result,
+        )]
+    """
+    callbacks = """
+        agent.instructions(lambda: f"Help {context().key}.")
+        agent.output_validator(lambda text: text.upper())
+    """
+    assert deploy(callbacks, hooks)["ann"].ask("hello") == "DONE: HELLO"
+    assert provider.requests[0]["messages"][0]["content"] == "Help ann."
+
+
+@dataclass(kw_only=True)
+class Progress(CustomEvent):
+    """The library must know it before it builds its first serializer."""
+
+    percent: int
+
+
+def test_the_events_of_a_tool_arrive_with_its_result(deploy):
+    outside.notes.append(Progress)
+    chats = deploy(
+        """
+        Progress = outside.notes[0]
+
+        @agent.tool
+        async def work(ctx: RunContext):
+            await ctx.emit(Progress(percent=context().attempt))
+            if context().attempt == 1:
+                raise ConnectionError
+
+        async def answer(prompt):
+            async with agent.run_stream_events(prompt) as events:
+                return [each.percent async for each in events if isinstance(each, Progress)]
+    """,
+        options="tool_step={'attempts': 2, 'pause_s': 0}",
+    )
+    assert chats["ann"].ask("work") == [2]
+
+
+@pytest.mark.parametrize(
+    ("options", "body", "steps"),
+    [
+        ("", "await answer('find')", 3),
+        ("durable=False", "await answer('find')", 5),
+        ("", "await context().actors['child'].ask.remote('find')", 3),
+    ],
+)
+def test_a_tool_can_ask_another_agent(island, deploy, options, body, steps):
+    chats = deploy(f"@agent.tool_plain({options})\nasync def delegate(): return {body}")
+    with nullcontext() if options else island.kill_at("agent.delegate"):
+        run = chats["ann"].ask.start("delegate")
+        assert run.result(SOON_S) == "Done: Done: found"
+    assert len(run.steps()) == steps
+    is_within_step = "answer" in body and not options
+    assert outside.notes == ["find"] * (2 if is_within_step else 1)
+    assert shown_text(run).count("found") == (2 if options else 1)
+
+
+@pytest.mark.parametrize(
+    ("code", "error", "text"),
+    [
+        (
+            "@agent.tool_plain(metadata={'paxos_ray': {'gpus': 1}})\ndef odd(): pass",
+            paxos_ray.InvalidArgument,
+            "tool odd cannot have 'gpus'",
+        ),
+        ("@agent.tool_plain\ndef odd(): return object()", paxos_ray.DoNotRetry, "no JSON form"),
+        (
+            "def answer(x): return agent.run(x, toolsets=[pydantic_ai.FunctionToolset([find])])",
+            UserError,
+            "paxos_ray",
+        ),
+    ],
+)
+def test_mistakes_get_clear_errors(deploy, code, error, text):
+    with pytest.raises(error, match=text):
+        deploy(code)["ann"].ask("odd")
