@@ -1,11 +1,12 @@
 """Starts the agent's server, and uses it with curl while the agent's host is killed twice. Then
-five releases change the agent, each while a conversation waits for its approval.
+a release changes the agent while a conversation waits for its approval.
 
     python examples/agent/tour.py
 
 It checks all that it gets.
 """
 
+import importlib
 import json
 import os
 import signal
@@ -14,7 +15,7 @@ import sys
 from collections.abc import Iterator
 from pathlib import Path
 from socket import socket
-from types import ModuleType
+from tempfile import TemporaryDirectory
 from typing import Any, NamedTuple
 
 import server
@@ -22,14 +23,13 @@ from ray import serve
 
 CURL = ["curl", "--silent", "--show-error", "--no-buffer", "--noproxy", "*", "--max-time", "180"]
 
-RELEASES = [
-    {"I am sorry about that.": "What a pity."},
-    {'"refund"': '"pay_back"', "def refund": "def pay_back", "[refund]": "[pay_back]"},
-    {'"euros": 30': '"cents": 500', "(euros: int)": "(cents: int)", "(euros)": "(cents // 100)"},
-    {"DurableModel": "RecordedModel", 'key="model"': 'key="think"', "What a pity.": "Oh dear."},
-    {"self.history": "self.messages"},
-]
-"""Their edits of server.py. The last one needs a migration."""
+RELEASE = {
+    "I am sorry about that.": "What a pity.",
+    '"refund"': '"pay_back"',
+    "def refund": "def pay_back",
+    "self.history": "self.messages",
+}
+"""Its edits of chat.py. The last one needs a migration."""
 
 
 class Event(NamedTuple):
@@ -56,10 +56,23 @@ def events(path: str, after: str = "0") -> Iterator[Event]:
         try:
             while lines := list(iter(lambda: curl.stdout.readline().strip(), "")):
                 print("   ", *lines)
-                fields = dict(line.split(": ", 1) for line in lines)
-                yield Event(fields.get("id", ""), fields["event"], json.loads(fields["data"]))
+                fields = dict(line.partition(": ")[::2] for line in lines)
+                if "event" in fields:
+                    yield Event(fields.get("id", ""), fields["event"], json.loads(fields["data"]))
         finally:
             curl.kill()
+
+
+def next_event(path: str, type: str) -> Event:
+    """The first output of this type."""
+    outputs = (event for event in events(path) if event.kind == "output")
+    return next(event for event in outputs if event.data["value"]["type"] == type)
+
+
+def approve(path: str) -> int:
+    """Answer a run's request for an approval, and return the status code."""
+    id = next_event(path, "approval").data["value"]["id"]
+    return post(f"{path}/signals/approval", id=id, approved=True)
 
 
 def kill_the_host() -> None:
@@ -80,60 +93,54 @@ island, url = server.start(port), f"http://127.0.0.1:{port}/chats"
 chats = island.actors("chats")
 
 # A question that is sent twice is one run.
-assert post("/ann", "q1", text="My rope tore") == 202
-assert post("/ann", "q1", text="My rope tore") == 202
-assert post("/ann", "q1", text="My sail tore") == 422
+assert post("/ann/ask", "q1", text="My rope tore") == 202
+assert post("/ann/ask", "q1", text="My rope tore") == 202
+assert post("/ann/ask", "q1", text="My sail tore") == 422
 
 # The run waits for its approval, also without its host.
-approval = next(events("/ann/q1"))
+next_event("/ann/runs/q1", "approval")
 kill_the_host()
-assert post(f"/ann/q1/approvals/{approval.data['id']}", approved=True) == 200
+assert approve("/ann/runs/q1") == 204
 
 # The host and the reader are lost in the middle of the answer.
-first = next(events("/ann/q1", after=approval.id))
+first = next_event("/ann/runs/q1", "text")
 kill_the_host()
-*rest, end = events("/ann/q1", after=first.id)
+*rest, end = events("/ann/runs/q1", after=first.id)
 text = ""
 for event in [first, *rest]:
-    text = "" if event.kind == "reset" else text + event.data["text"]
-assert text == "I am sorry about that. Your refund was paid. "
-assert end.data == {"state": "completed"}
-model_call, tool_call, _ = chats.run("ann", "q1").steps()
-assert len(model_call.attempts) == len(tool_call.attempts) == 1
+    text = "" if event.kind == "reset" else text + event.data["value"]["text"]
+assert text == end.data["result"] == "I am sorry about that. Your refund was paid. "
+assert all(len(step.attempts) == 1 for step in chats.run("ann", "q1").steps()[:-1])
 
 # The stop button.
-assert post("/ann/q2/stop") == 404
-assert post("/ann", "q2", text="My sail tore") == 202
-approval = next(events("/ann/q2"))
-assert post("/ann/q2/stop") == 200
-assert next(events("/ann/q2", after=approval.id)).data == {"state": "cancelled"}
-assert post(f"/ann/q2/approvals/{approval.data['id']}", approved=True) == 409
-
+assert post("/ann/ask", "q2", text="My sail tore") == 202
+next_event("/ann/runs/q2", "approval")
+assert post("/ann/runs/q2/cancel") == 202
+assert list(events("/ann/runs/q2"))[-1].data["state"] == "cancelled"
+assert approve("/ann/runs/q2") == 409
 assert island.counter("refunded").value() == 30
 print("one refund was paid, once")
 
-# Each conversation ends with the prompt, the tool and the classes with which it has begun.
-source = Path(server.__file__).read_text()
-for number, edits in enumerate(RELEASES):
-    assert post(f"/{number}", "q1", text="My mast broke") == 202
-    next(events(f"/{number}/q1"))
-    for old, new in edits.items():
-        source = source.replace(old, new)
-    release = sys.modules["server"] = ModuleType("server")
-    exec(source, vars(release))
-    island.actors("chats", release.Chat, migrate=[rename_history] * (edits is RELEASES[-1]))
-assert len(chats.status().versions) == len(RELEASES)
-for number in range(len(RELEASES)):
-    approval = next(events(f"/{number}/q1"))
-    assert post(f"/{number}/q1/approvals/{approval.data['id']}", approved=True) == 200
-openings = [chats.run(str(n), "q1").result(180).split(" Your")[0] for n in range(len(RELEASES))]
-assert openings == ["I am sorry about that.", *["What a pity."] * 3, "Oh dear."]
-assert island.counter("refunded").value() == 30 + 3 * 30 + 2 * 5
+# A question ends with the prompt and the tool with which it has begun.
+assert post("/ann/ask", "q3", text="My mast broke") == 202
+next_event("/ann/runs/q3", "approval")
+source = Path(sys.modules.pop("chat").__file__).read_text()
+for old, new in RELEASE.items():
+    source = source.replace(old, new)
+with TemporaryDirectory() as folder:
+    Path(folder, "chat.py").write_text(source)
+    sys.path.insert(0, folder)
+    island.actors(
+        "chats", importlib.import_module("chat").Chat, source=True, migrate=rename_history
+    )
+assert approve("/ann/runs/q3") == 204
+assert chats.run("ann", "q3").result(180) == text
 
-# The next question gets the newest code, and the migrated conversation.
-assert post("/0", "q2", text="And my oar") == 202
-assert next(events("/0/q2")).data["arguments"] == {"cents": 500}
-assert len(chats.inspect("0").attributes["messages"]) == 4
-print("five releases have paused no conversation")
+# The next question gets the new code, and the migrated conversation.
+assert post("/ann/ask", "q4", text="And my oar") == 202
+assert approve("/ann/runs/q4") == 204
+assert chats.run("ann", "q4").result(180) == "What a pity. Your refund was paid. "
+assert chats.inspect("ann").collections["messages"].length == 3 * 4
+print("the release has paused no conversation")
 serve.shutdown()
 island.shutdown()
