@@ -240,6 +240,17 @@ def test_an_island_that_is_full_or_away(serve: Any, paxos_island: Any) -> None:
     assert web.get(f"{run}/events", headers={"Accept": "text/event-stream"}).text[:6] == "retry:"
 
 
+def test_a_call_behind_an_approval_holds_up_nobody(serve: Any, web: Any) -> None:
+    run = start(web, "go")
+    problem(serve(timeout_s=0.05).post("/a/add", json=ROPE, headers={"Idempotency-Key": "c"}), 504)
+    later = web.post("/a/place", json=ROPE).json()["id"]
+    assert web.get("/a/count").json() == 0
+    web.post(f"{run}/signals/go")
+    assert web.post("/a/add", json=ROPE, headers={"Idempotency-Key": "c"}).status_code == 200
+    web.get(f"/a/runs/{later}?wait_s=60")
+    assert web.get("/a/count").json() == 3
+
+
 def test_dependencies_decide_on_every_route(serve: Any, orders: Any) -> None:
     from fastapi import Depends, FastAPI, HTTPException, Request
 
