@@ -386,6 +386,7 @@ current_context: ContextVar[Any] = ContextVar("paxos_ray context", default=None)
 
 
 if TYPE_CHECKING:
+    from concurrent.futures import Executor
     from zoneinfo import ZoneInfo
 
     class _AnyContext(Context):
@@ -402,6 +403,7 @@ if TYPE_CHECKING:
         scheduled_time: datetime | None
         last_checkpoint: Any
         drain_deadline: datetime | None
+        executor: Executor
 
         def at(
             self,
@@ -439,6 +441,9 @@ if TYPE_CHECKING:
 
         def checkpoint(self, value: Any) -> None:
             """In a step: save how far it is, for the `last_checkpoint` of its later attempts."""
+
+        def retry_after(self, pause_s: Duration) -> None:
+            """In a step: choose the pause before its next attempt, in case this one raises."""
 
         def emit(self, value: Any) -> None:
             """In a workflow or a step: add a value to the run's output."""

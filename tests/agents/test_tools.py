@@ -43,7 +43,7 @@ def test_calls_of_an_mcp_server_are_steps(mcp_url, island, deploy):
     chats = deploy(
         before=f"""
         from pydantic_ai.mcp import MCPToolset
-        toolsets = [MCPToolset({mcp_url!r}, id="stock")]
+        toolsets = [MCPToolset({mcp_url!r}, init_timeout=90, id="stock")]
         """
     )
     run = chats["ann"].ask.start("reserve reserve refund")
@@ -61,7 +61,7 @@ def test_a_dynamic_toolset_can_connect_to_an_mcp_server(mcp_url, deploy):
         before=f"""
         from pydantic_ai.mcp import MCPToolset
         from pydantic_ai.toolsets import DynamicToolset
-        def connect(ctx): return MCPToolset({mcp_url!r})
+        def connect(ctx): return MCPToolset({mcp_url!r}, init_timeout=90)
         toolsets = [DynamicToolset(connect, id="own", per_run_step=False)]
         """
     )
