@@ -219,11 +219,11 @@ def test_a_queued_run_is_cancelled_without_beginning(island, force):
 def test_a_run_begins_if_it_is_admitted_while_its_host_reads_that_it_is_held(island, monkeypatch):
     on_journal, route, late = Runs._on_journal, Runs._route, []
 
-    def delay_answer(runs, actor, run, rows, page):
+    def delay_answer(runs, actor, run, rows, committed, page):
         if page.state == BLOCKED:
-            late.append(partial(on_journal, runs, actor, run, rows, page))
+            late.append(partial(on_journal, runs, actor, run, rows, committed, page))
         else:
-            on_journal(runs, actor, run, rows, page)
+            on_journal(runs, actor, run, rows, committed, page)
 
     def route_first(runs, turn):
         route(runs, turn)
