@@ -98,7 +98,7 @@ class _Inbox:
 
 
 _inboxes: dict[asyncio.AbstractEventLoop, _Inbox] = {}
-"""Those of the waiting runs. A host that drops a run cancels its waits, which removes the inbox."""
+"""The inbox of each waiting run. A host that drops a run cancels its waits, which removes it."""
 
 
 @contextmanager

@@ -30,7 +30,7 @@ def with_detached_function(
     params: engine.ToolsetCallToolParams,
     step: paxos_ray.StepCaller,
 ) -> engine.ToolsetCallToolParams:
-    """The same call, for a tool that runs its function by `step`. Raises `InvalidArgument`."""
+    """A copy of the call, whose tool runs its function by `step`. Raises `InvalidArgument`."""
     tool = params.tool
     toolset = _toolset_of(capability, toolset_id)
     if not (isinstance(tool, FunctionToolsetTool) and toolset is not None):
