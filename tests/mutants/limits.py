@@ -20,7 +20,7 @@ from paxos_ray.simulation.workloads.admission_schedule import AdmissionSchedule
 from paxos_ray.simulation.workloads.limit_ledger import AT_ONCE, MAX_RUNS, RATE
 from paxos_ray.simulation.workloads.limit_schedule import LimitSchedule
 from tests.core.harness import plant
-from tests.mutants.mutant import PROGRESS, mutant
+from tests.mutants.mutant import PROGRESS, mutant, with_patient_callers
 
 
 def limits(seed: int) -> str | None:
@@ -52,7 +52,7 @@ def permits_freed_with_a_slot(patch: pytest.MonkeyPatch) -> None:
     plant(patch, ActorStore, "apply", "return result", f"{freed}; return result")
 
 
-@mutant(PROGRESS, run=limits)
+@mutant(PROGRESS, run=with_patient_callers(limits))
 def lost_report_not_repeated(patch: pytest.MonkeyPatch) -> None:
     """No permit leaks: the end of an attempt is not reported again if its commit was lost."""
     plant(patch, StoreClient, "_on_permits", "self.permits.ended += ended", "pass")

@@ -12,10 +12,12 @@ import signal
 from collections.abc import Callable, Iterator, Mapping
 from contextlib import contextmanager
 from dataclasses import dataclass, field, replace
+from math import inf
 from typing import Any
 
 import pytest
 
+from paxos_ray.durable.calling import pending_calls
 from paxos_ray.simulation.schedules.plan import draw
 from paxos_ray.simulation.schedules.schedule import Schedule
 from paxos_ray.simulation.workloads.counter_schedule import CounterSchedule
@@ -121,3 +123,16 @@ def bounded() -> Iterator[None]:
         signal.setitimer(signal.ITIMER_PROF, 0)
         signal.signal(signal.SIGPROF, handler)
         resource.setrlimit(resource.RLIMIT_DATA, before)
+
+
+def with_patient_callers(run: Callable[[int], str | None]) -> Callable[[int], str | None]:
+    """The schedules of `run`, in which the callers of actors send no placeholders or receipts."""
+
+    def patiently(seed: int) -> str | None:
+        with pytest.MonkeyPatch.context() as patch:
+            patch.setattr(pending_calls, "PASS_DELAY_S", inf)
+            patch.setattr(pending_calls, "NOTE_INTERVAL_S", inf)
+            return run(seed)
+
+    patiently.__name__ = f"{run.__name__} and patient callers"
+    return patiently

@@ -13,7 +13,7 @@ from paxos_ray.simulation.workloads.actor_ledger import QUERIES, STATE
 from paxos_ray.simulation.workloads.retention_ledger import FAILED_KEPT, IN_USE, REPORTED
 from paxos_ray.simulation.workloads.retention_schedule import RetentionSchedule
 from tests.core.harness import plant
-from tests.mutants.mutant import mutant
+from tests.mutants.mutant import mutant, with_patient_callers
 
 
 def retention(seed: int) -> str | None:
@@ -40,7 +40,7 @@ def unwatched_time_counts(patch: pytest.MonkeyPatch) -> None:
     plant(patch, IdleActors, "_check", "now < watch.ready", "False")
 
 
-@mutant(IN_USE, run=retention_and_separate_reads)
+@mutant(IN_USE, run=with_patient_callers(retention_and_separate_reads))
 def use_after_the_question_ignored(patch: pytest.MonkeyPatch) -> None:
     """The store decides: it deletes an actor that was used since it has asked about it."""
     plant(patch, IdleActors, "_note_use", "self._asked.pop(key, None)", "pass")
