@@ -53,9 +53,7 @@ def group_sheet(request: Request, dead_after: int, runs_before: int) -> Sheet:
     no_waiting = f"Only {unlisted} wait." if status.waiting else "No message waits."
     return request.sheet(
         facts,
-        *([runs_table(request, status.runs, runs_before)] if status.runs else []),
-        *([_versions(status)] if status.versions else []),
-        *([_limits(status)] if status.limits else []),
+        *tables_of_runs(request, status, runs_before),
         _hosts(status, activity),
         _turns(group, activity.values()),
         _methods(activity.values()),
@@ -63,6 +61,15 @@ def group_sheet(request: Request, dead_after: int, runs_before: int) -> Sheet:
         first_rows("Waiting messages", ["Actor", "Call", "Failed attempts"], waiting, no_waiting),
         _keys(request),
     )
+
+
+def tables_of_runs(request: Request, status: ActorsStatus, before: int) -> list[Table]:
+    """A group's runs as in `runs_table`, their versions and their limits, as far as it has any."""
+    return [
+        *([runs_table(request, status.runs, before)] if status.runs else []),
+        *([_versions(status)] if status.versions else []),
+        *([_limits(status)] if status.limits else []),
+    ]
 
 
 def actor_sheet(request: Request, parameter: str) -> Sheet:

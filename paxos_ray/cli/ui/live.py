@@ -43,6 +43,7 @@ def live_endpoints(
         "islands": live.islands,
         "island": live.island,
         "objects": live.objects,
+        "runs": live.runs,
         "sheet": live.sheet,
     }
 
@@ -90,6 +91,29 @@ class _Live:
         if status is not None and (status.waiting_messages or status.dead_messages):
             messages = f"{status.waiting_messages:,} waiting, {status.dead_messages:,} dead"
         return {**page, "messages": messages, "island": _heading(from_parameter(island), known)}
+
+    def runs(
+        self, island: str, object: str = "", choice: str = "", before: str = "0", **typed: str
+    ) -> dict[str, Any]:
+        """The groups that have runs, and the tables of the one called `object`, or of the first."""
+        monitor = self._monitor(island)
+        monitor.refresh()
+        viewer = monitor.objects().viewer
+        wanted = from_parameter(object)
+        statuses = map(viewer.status, sorted(viewer.read("", "actors")))
+        groups = {each.name: each for each in statuses if each.runs or each.name == wanted}
+        name = wanted if wanted in groups else next(iter(groups), "")
+        request = objects.Request(viewer, name, "actors", choice=choice, typed=typed)
+        tables = actors.tables_of_runs(request, groups[name], int(before)) if groups else []
+        return {
+            "groups": [
+                (texts.to_parameter(each.name), texts.plain(each.name), sum(each.runs.values()))
+                for each in groups.values()
+            ],
+            "group": texts.to_parameter(name),
+            "tables": list(map(asdict, tables)),
+            "island": _heading(from_parameter(island), monitor.knowledge()),
+        }
 
     def sheet(
         self,

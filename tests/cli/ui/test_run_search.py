@@ -1,4 +1,4 @@
-"""The search for runs on the live page."""
+"""The search for runs on the live page. `--rewrite` renews the picture in the docs."""
 
 from __future__ import annotations
 
@@ -12,8 +12,9 @@ from paxos_ray.cli.ui.live import live_endpoints
 from paxos_ray.cli.ui.server import PageServer
 from paxos_ray.machines.actors.runs import search
 from tests.cli.refunds import Refund, reaches
-from tests.cli.ui.browsing import set_screen, text_of, until
+from tests.cli.ui.browsing import save_picture, set_screen, text_of, until
 from tests.cli.ui.endpoints import Page
+from tests.shown import ROOT
 
 MARKUP = "<img src=x onerror=alert(1)>"
 ENTER = "\ue007"
@@ -78,7 +79,7 @@ def test_runs_are_searched_in_a_browser(shop: Any, refunds: Any, browser: Any) -
 
     server = PageServer("index.html", live_endpoints(lambda: ["shop"], lambda _: shop))
     with server.in_background():
-        browser.get(f"{server.url}#island=shop&view=objects&object=refunds")
+        browser.get(f"{server.url}#island=shop&view=runs")
         shows("r3", "r2", "r1", "r0")
         assert MARKUP in text_of(browser, "[data-label=Tenant]")
         assert f"note=a, {MARKUP}\\x1b, order=3" in text_of(browser, "[data-label=Tags]")
@@ -103,3 +104,40 @@ def test_runs_are_searched_in_a_browser(shop: Any, refunds: Any, browser: Any) -
         until(browser, lambda: "No run matches" in text_of(browser))
         field("since").send_keys("monday", ENTER)
         until(browser, lambda: "since must be a date or a time" in text_of(browser))
+
+
+@pytest.mark.slow
+def test_runs_have_their_own_tab_in_which_no_short_word_breaks(
+    shop: Any, browser: Any, request: pytest.FixtureRequest
+) -> None:
+    def click(text: str) -> None:
+        until(browser, lambda: text in text_of(browser, "a"))
+        browser.find_element("partial link text", text).click()
+
+    server = PageServer("index.html", live_endpoints(lambda: ["shop"], lambda _: shop))
+    with server.in_background():
+        browser.get(f"{server.url}#island=shop")
+        click("Runs")
+        until(browser, lambda: "There are no runs" in text_of(browser))
+        shop.actors("credits", Refund, hosts=1)["ann"].grant(1)
+        refunds = shop.actors("refunds", Refund, hosts=1)
+        for order, tenant in enumerate(("acme", "zeta", "acme", "north-wind"), start=36):
+            refund = refunds[f"customer-{order}"]
+            method = refund.request if order % 2 else refund.grant
+            run = method.options(tenant=tenant, priority=1, tags={"order": str(order)}).start(1)
+            reaches(run, "waiting" if order % 2 else "completed")
+        click("refunds")
+        until(browser, lambda: "order=39" in text_of(browser))
+        if request.config.getoption("--rewrite"):
+            set_screen(browser, 1400, 760)
+            save_picture(browser, ROOT / "docs" / "runs.png")
+        for width in (400, 1000, 1250, 1400):
+            set_screen(browser, width, 900)
+            lines = (
+                "return document.querySelector('[data-label=Tags] code').getClientRects().length"
+            )
+            assert browser.execute_script(lines) == 1
+            assert browser.execute_script("return document.documentElement.scrollWidth") <= width
+        click(run.id)
+        until(browser, lambda: text_of(browser, ".trail a") == "Runs\nrefunds")
+        assert text_of(browser, ".tabs [aria-current]") == "Runs"

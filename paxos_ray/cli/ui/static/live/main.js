@@ -7,22 +7,23 @@ import { html, update } from "../dom.js";
 import { eventsView } from "./events.js";
 import { clock } from "./format.js";
 import { islandsView } from "./islands.js";
-import { objectsView, sheetView } from "./objects.js";
+import { objectsView, runsView, sheetView } from "./objects.js";
 import { overview } from "./overview.js";
 import { currentRoute, href } from "./route.js";
 import { healthBadge, notice } from "./symbols.js";
 
 const REFRESH_INTERVAL_MS = 1000;
-const TABS = { "": "Overview", objects: "Objects", events: "Events" };
+const TABS = { "": "Overview", runs: "Runs", objects: "Objects", events: "Events" };
 
 const main = document.getElementById("main");
 const state = { route: {}, data: null, error: null, loadedAt: null, paused: false };
 let lastRequest = 0;
 let timer = 0;
 
-function viewOf({ island, view, object }) {
+function viewOf({ island, view, object, run }) {
   if (!island) return islandsView;
   if (view === "events") return eventsView;
+  if (view === "runs") return run === undefined ? runsView : sheetView;
   if (view === "objects") return object === undefined ? objectsView : sheetView;
   return view === "messages" ? sheetView : overview;
 }

@@ -1,4 +1,4 @@
-// The list of objects, and the sheet of one. The server decides on their facts and tables.
+// The lists of objects and runs, and the sheet of one. The server decides on their facts and tables.
 
 import { ask } from "../api.js";
 import { html } from "../dom.js";
@@ -8,6 +8,8 @@ import { prose } from "./symbols.js";
 import { timelineCard } from "./timeline.js";
 
 const FOLDED_LENGTH = 140;
+const LONG_WORD = /\S{25}/;
+const FRAGILE_WORD = /(\S{25,}|\S+-\S+)/; // browsers break after a hyphen
 const QUOTED = /('(?:[^'\\]|\\.)*'|"(?:[^"\\]|\\.)*")/;
 const RIGHT_TO_LEFT = /[\u0590-\u08ff\ufb1d-\ufdff\ufe70-\ufeff]/;
 const RUN_FIELDS = [
@@ -40,20 +42,40 @@ export const objectsView = {
   },
 };
 
+export const runsView = {
+  load({ island, object = "", before = 0, choice = "", ...rest }) {
+    return ask("runs", { island, object, before, choice, ...typedIn(rest) });
+  },
+
+  draw({ groups, group, tables }, route) {
+    const place = { island: route.island, view: "runs", object: group };
+    const none = "There are no runs. Each start of a workflow makes one.";
+    return [
+      groups.length > 0 &&
+        html(
+          "div",
+          { class: "trail" },
+          "Group",
+          filter("Groups", groups, place, "object", "before"),
+        ),
+      tables.length > 0 ? cardsOf(tables, route) : html("p", { class: "card muted" }, none),
+    ];
+  },
+};
+
 export const sheetView = {
   load({ island, object = "", key, collection = "", run = "", ...rest }) {
     const { search = "", from: start = "", dead = 0, before = 0, choice = "" } = rest;
     const part = key && { key, collection, run };
-    const typed = Object.fromEntries(RUN_FIELDS.map((name) => [name, rest[name] ?? ""]));
+    const typed = typedIn(rest);
     return ask("sheet", { island, object, search, start, dead, before, choice, ...part, ...typed });
   },
 
   draw({ sheet: { title, kind, facts, tables, timeline }, parent }, route) {
-    const list = { island: route.island, view: "objects" };
+    const isRun = route.view === "runs";
+    const list = { island: route.island, view: isRun ? "runs" : "objects" };
     const up = (label, link) => [html("a", { href: href(link) }, html("bdi", {}, label)), " / "];
-    const cards = tables.map((each) =>
-      table(each, route, filter(each.title, each.choices, route, "choice", each.cursor)),
-    );
+    const cards = cardsOf(tables, route);
     if (timeline) {
       const filters = filter("Rows", timeline.choices, route, "choice", "from");
       const search = searchField("Search by name or label", route);
@@ -63,7 +85,7 @@ export const sheetView = {
       html(
         "nav",
         { class: "trail", "aria-label": "Path" },
-        up("Objects", list),
+        up(isRun ? "Runs" : "Objects", list),
         parent && up(parent, { ...list, object: route.object }),
         html("h2", {}, html("bdi", {}, title)),
         kind && html("span", { class: "badge accent" }, kind),
@@ -79,6 +101,17 @@ export const sheetView = {
     ];
   },
 };
+
+/** The texts in the fields that search for runs. */
+function typedIn(route) {
+  return Object.fromEntries(RUN_FIELDS.map((name) => [name, route[name] ?? ""]));
+}
+
+function cardsOf(tables, route) {
+  return tables.map((each) =>
+    table(each, route, filter(each.title, each.choices, route, "choice", each.cursor)),
+  );
+}
 
 /** A field that sets the parameter `search` while the user types. */
 export function searchField(label, route) {
@@ -134,6 +167,7 @@ export function table(content, route, filters) {
       row.map((each, index) => html("td", { "data-label": columns[index] }, cell(each, route))),
     ),
   );
+  const parts = [html("thead", {}, html("tr", {}, head)), html("tbody", {}, body)];
   const onclick = ({ target }) => target.closest("section").scrollIntoView();
   const page = (label, start) =>
     html("a", { href: href({ ...route, [cursor]: start }), "data-key": label, onclick }, label);
@@ -146,7 +180,7 @@ export function table(content, route, filters) {
     filters,
     note ? html("p", { class: "muted note" }, prose(note)) : null,
     rows.length > 0
-      ? html("table", {}, html("thead", {}, html("tr", {}, head)), html("tbody", {}, body))
+      ? html("div", { class: "scrolling" }, html("table", {}, parts))
       : html("p", { class: "muted" }, empty),
     pages.some(Boolean) && html("nav", { class: "pages", "aria-label": `Pages: ${title}` }, pages),
   );
@@ -154,12 +188,12 @@ export function table(content, route, filters) {
 
 /** The element for a cell of the server. */
 export function cell(content, { island }) {
-  if (typeof content === "string") return html("bdi", {}, content);
+  if (typeof content === "string") return html("bdi", {}, breakable(content));
   const { text, link, code, summary, whole, tone } = content;
   if (tone) return html("span", { class: `badge ${tone}` }, text);
   if (link) {
-    const target = href({ island, view: "objects", ...link });
-    return html("a", { href: target }, html("bdi", {}, text));
+    const target = href({ island, view: link.run || link.choice ? "runs" : "objects", ...link });
+    return html("a", { href: target }, html("bdi", {}, breakable(text)));
   }
   if (whole || (code.length <= FOLDED_LENGTH && !summary)) return html("code", {}, inOrder(code));
   const beginning = [...(summary ?? code)].slice(0, FOLDED_LENGTH).join("");
@@ -173,6 +207,14 @@ export function cell(content, { island }) {
 
 /** Isolates each right-to-left string in a value. Otherwise the items of a list change places. */
 function inOrder(code) {
-  if (!RIGHT_TO_LEFT.test(code)) return code;
-  return code.split(QUOTED).map((part, index) => (index % 2 ? html("bdi", {}, part) : part));
+  if (!RIGHT_TO_LEFT.test(code)) return breakable(code);
+  const parts = code.split(QUOTED).map(breakable);
+  return parts.flatMap((part, index) => (index % 2 ? html("bdi", {}, part) : part));
+}
+
+/** Lets long words break anywhere, and no others: `order=39` must not read as `order=3`. */
+function breakable(text) {
+  const word = (part) => html("span", { class: LONG_WORD.test(part) ? "long" : "whole" }, part);
+  const parts = text.split(FRAGILE_WORD).map((part, index) => (index % 2 ? word(part) : part));
+  return parts.filter(Boolean);
 }
