@@ -1,0 +1,52 @@
+# Runs the gate on each change. The gate installs the newest Ray, so the weekly run shows whether a
+# new release of Ray has broken the package.
+name: gate
+
+on:
+  push:
+    branches: [main]
+  pull_request:
+  schedule:
+    - cron: "17 4 * * 1"
+  workflow_dispatch:
+
+permissions:
+  contents: read
+
+concurrency:
+  group: ${{ github.workflow }}-${{ github.event_name }}-${{ github.ref }}
+  cancel-in-progress: ${{ github.event_name == 'pull_request' }}
+
+jobs:
+  gate:
+    name: ${{ matrix.half }}
+    runs-on: ubuntu-24.04
+    timeout-minutes: 120
+    strategy:
+      fail-fast: false
+      matrix:
+        half: [code, platforms]
+    # The gate installs Debian's packages, and makes network namespaces as root.
+    container:
+      image: node:22-bookworm
+      options: --privileged --init --shm-size 4g
+    env:
+      RAY_USAGE_STATS_ENABLED: "0"
+      AWS_EC2_METADATA_DISABLED: "true"
+    steps:
+      - uses: actions/checkout@v4
+        with:
+          fetch-depth: 0 # the tests take earlier releases from the history
+          persist-credentials: false
+      - name: Install Python, and let git read the checkout
+        run: |
+          apt-get update -qq
+          apt-get install -y -qq --no-install-recommends python3.11-dev python3.11-venv
+          git config --system --add safe.directory "$GITHUB_WORKSPACE"
+      - uses: mamba-org/setup-micromamba@v2 # for the other versions of Python
+        with:
+          init-shell: none
+      - run: .ci/run ${{ matrix.half }}
+      - name: Show the version of Ray
+        if: ${{ !cancelled() }}
+        run: .venv/gate/newest/bin/pip show ray
