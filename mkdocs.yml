@@ -93,6 +93,7 @@ nav:
       - streams.md
       - async.md
       - testing-applications.md
+      - your-process.md
       - errors.md
       - API reference:
           - api/index.md

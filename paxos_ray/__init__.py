@@ -219,6 +219,7 @@ if TYPE_CHECKING:  # the names that `_WHERE` lists, for type checkers
     from paxos_ray.wire.errors import TimedOut as TimedOut
     from paxos_ray.wire.errors import TimersPending as TimersPending
     from paxos_ray.wire.errors import UnknownIsland as UnknownIsland
+    from paxos_ray.wire.errors import UnsupportedRay as UnsupportedRay
     from paxos_ray.wire.errors import UpgradeNeeded as UpgradeNeeded
     from paxos_ray.wire.errors import ValueLost as ValueLost
     from paxos_ray.wire.errors import ValuesMissing as ValuesMissing
@@ -309,7 +310,7 @@ _WHERE = {
         "NotDeterministic NotEnoughCitizens NotStored OutcomeUnknown Overloaded PaxosError "
         "ProcessForked RayNotInitialised RecoveryRefused SecretNeeded SharedDisk SharedNodes "
         "ShortRetention StorageError Superseded TimedOut TimersPending UnknownIsland "
-        "UpgradeNeeded ValueLost ValuesMissing WrongSecret WrongVersion"
+        "UnsupportedRay UpgradeNeeded ValueLost ValuesMissing WrongSecret WrongVersion"
     ),
     "wire.reports": "Divergence",
     "wire.settings": "Autoscale Limits",

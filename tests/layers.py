@@ -6,6 +6,7 @@ from __future__ import annotations
 # sessions, real and simulated citizens write the same records, and chaos uses the simulator's
 # checkers. "" is `paxos_ray/__init__.py`: it collects the public names, which the commands use.
 LAYERS = (
+    "process_changes",
     *("released_names", "procession", "core", "machines", "system", "own_release", "retry", "wire"),
     *("storage", "client", "handles", "durable", "recording", "simulation", "serving", "testing"),
     *("lines", "transport", "citizen", "hosting", "coordinator", "island", "chaos", ""),

@@ -18,6 +18,7 @@ import ray
 
 from paxos_ray.client.event_loop import in_thread, shared_loop
 from paxos_ray.machines.errors import InvalidClass, UnknownObject
+from paxos_ray.process_changes import Hold
 from paxos_ray.system import raise_file_limit, resident_bytes
 from paxos_ray.transport.rpc import signed_methods
 from paxos_ray.wire.errors import IslandShutDown
@@ -135,6 +136,7 @@ class Host:
 
         Client.is_in_host = True
         replace_exit_actor(exit_actor)
+        Hold()  # for ever, also if a step uses a test island
         use_asyncios_loops()
         show_attributes()
         mark_output()

@@ -26,6 +26,7 @@ from paxos_ray import system
 from paxos_ray.client.event_loop import in_thread, shared_loop
 from paxos_ray.client.tracing import untraced
 from paxos_ray.durable.workflows.processes import Process
+from paxos_ray.process_changes import Hold
 from paxos_ray.retry import Deadline
 from paxos_ray.transport import placement_groups, ray_shutdown
 from paxos_ray.transport.killed_actors import await_exit
@@ -86,6 +87,7 @@ class DetachedStep:
         use_asyncios_loops()  # uvloop would swallow the errors of signal handlers
         _watch_descendants(credentials, job.name)
         system.keep_sockets_from_forks()  # such as the workers of a data loader
+        Hold()  # for ever, also if the step uses a test island
         show_attributes()
         place = own_process()
         process = AttemptProcess(connect(island, credentials), place, job, self._end, POLL_S)

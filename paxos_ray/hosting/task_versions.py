@@ -15,8 +15,9 @@ import os
 import sys
 import threading
 import time
+from collections.abc import Callable
 from contextlib import suppress
-from functools import cache, partial, wraps
+from functools import partial, wraps
 from io import BytesIO
 from typing import Final, NamedTuple
 from weakref import WeakKeyDictionary
@@ -35,6 +36,7 @@ from paxos_ray.durable.source.modules import (
 from paxos_ray.durable.source.pieces import SourceFiles
 from paxos_ray.durable.source.task_pickling import reduce_for_task
 from paxos_ray.machines.pickling.applications import Application, with_ordinary_names
+from paxos_ray.process_changes import replace
 from paxos_ray.transport import ray_internals
 from paxos_ray.transport.ray_calls import call_ray, connection_id
 from paxos_ray.transport.ray_internals import SETUP_HOOK_VARIABLE, Submission
@@ -65,12 +67,11 @@ _lock = threading.Lock()
 _thread_versions: WeakKeyDictionary[threading.Thread, str] = WeakKeyDictionary()
 
 
-@cache
 def pass_versions_to_tasks() -> None:
     """From now on, the tasks and actors that this process starts get their caller's version."""
     ray_internals.wrap_submissions(_runtime_env_for)
     ray_internals.add_reducer(reduce_for_task)
-    _follow_threads_of_ray_data()
+    replace(threading.Thread, "start", _following_ray_data)
 
 
 def set_up_worker() -> None:
@@ -119,9 +120,8 @@ def _version_for(module: str) -> Application | None:
     )
 
 
-def _follow_threads_of_ray_data() -> None:
+def _following_ray_data(start: Callable[[threading.Thread], None]) -> Callable[..., None]:
     """Ray Data submits the tasks of each job in new threads, which lack the step's context."""
-    start = threading.Thread.start
 
     @wraps(start)
     def start_with_version(thread: threading.Thread) -> None:
@@ -131,7 +131,7 @@ def _follow_threads_of_ray_data() -> None:
             _thread_versions[thread] = version.id
         start(thread)
 
-    threading.Thread.start = start_with_version  # type: ignore[method-assign, assignment]
+    return start_with_version
 
 
 def _upload_once(version: UnpackedVersion) -> _Upload:

@@ -11,18 +11,18 @@ import contextlib
 from concurrent.futures import Future, InvalidStateError
 from typing import Any
 
-from paxos_ray.transport.ray_internals import RAY_CLIENT
+from paxos_ray.transport.ray_internals import has_default_ray_client, has_ray_client
 from paxos_ray.wire.errors import RayNotInitialised
 
 
 def is_connected() -> bool:
     """Whether this process is connected by Ray Client."""
-    return bool(RAY_CLIENT.is_connected())
+    return has_ray_client()
 
 
 def unsupported() -> RayNotInitialised | None:
     """The error to raise if this thread has a connection that the package's threads cannot use."""
-    if RAY_CLIENT.is_default() or not is_connected():
+    if has_default_ray_client() or not is_connected():
         return None
     return RayNotInitialised(
         "a connection with allow_multiple=True belongs to one thread, but islands are called from "

@@ -1,7 +1,7 @@
 """Every use of something that Ray does not make public, each with its reason.
 
-A new release of Ray may break any of these. `tests/transport/test_ray_itself.py` tests the
-undocumented behaviour that the package relies on.
+A new release of Ray may break any of these. So each imports what it needs itself, and fails alone.
+`tests/transport/test_ray_itself.py` tests the undocumented behaviour that the package relies on.
 """
 
 from __future__ import annotations
@@ -15,32 +15,30 @@ import tempfile
 import threading
 import time
 from collections.abc import Callable, Mapping
-from functools import cache, lru_cache, update_wrapper, wraps
+from functools import cache, lru_cache, partial, update_wrapper, wraps
 from pathlib import Path
 from traceback import walk_stack
 from typing import Any, NamedTuple, TypeVar, cast
 
 import ray
-from ray import cloudpickle
-from ray._common.ray_option_utils import actor_options
-from ray._private import ray_constants
-from ray._private.accelerators import get_all_accelerator_resource_names
-from ray._private.runtime_env.setup_hook import load_and_execute_setup_hook
-from ray._private.state import actors, state
-from ray._private.utils import get_runtime_env_info
-from ray.actor import ActorClass
-from ray.remote_function import RemoteFunction
 from ray.runtime_env import RuntimeEnv
-from ray.util import client, client_connect
 from ray.util.placement_group import PlacementGroup
 from ray.util.scheduling_strategies import NodeAffinitySchedulingStrategy
 
+from paxos_ray.machines.pickling import by_value
+from paxos_ray.process_changes import replace
 from paxos_ray.retry import Deadline
+from paxos_ray.wire.ray_versions import unsupported_ray, uses_private_ray
 from paxos_ray.wire.reports import RayAddress
 
 T = TypeVar("T")
 
 log = logging.getLogger("paxos_ray")
+
+
+def _skip(*_: object) -> None:
+    """The fallback of a use that the package can do without."""
+
 
 # -- the connection ---------------------------------------------------------------------------
 
@@ -52,17 +50,23 @@ def without_auto_init(function: Callable[..., T]) -> Callable[..., T]:
     return getattr(function, "__wrapped__", function) if hooked else function
 
 
+@uses_private_ray("end its sessions before Ray Client disconnects", _skip)
 def wrap_shutdown(wrap: Callable[[Callable[..., None]], Callable[..., None]]) -> None:
     """Replace the functions that end the connection to Ray by `wrap(function)`. Ray has no hook
     that runs before a shutdown, and ends the process if a thread still waits in a call then."""
     ray.shutdown = wrap(ray.shutdown)
+    from ray.util import client_connect
+
     # At the end of `with ray.init("ray://…")`, Ray calls only this.
     client_connect.disconnect = wrap(client_connect.disconnect)
 
 
+@uses_private_ray("lock the first query of the cluster", _skip)
 def lock_first_query() -> None:
     """Ray 2.49 opens its connection for `ray.nodes` and the like at their first call, without a
     lock. If a second thread uses that connection before it is open, Ray aborts the process."""
+    from ray._private.state import state
+
     lock, shared = threading.Lock(), cast("Any", state)
     if connect := getattr(shared, "_check_connected", None):  # later releases have a lock
 
@@ -75,14 +79,30 @@ def lock_first_query() -> None:
 
 lock_first_query()
 
-RAY_CLIENT = client.ray
-"""The state of Ray Client. No public function says whether a process is connected by it."""
+
+@uses_private_ray("recognise Ray Client", lambda: False)
+def has_ray_client() -> bool:
+    """Whether this process is connected by Ray Client. No public function says that."""
+    from ray.util import client
+
+    return bool(client.ray.is_connected())
 
 
+@uses_private_ray("recognise several connections by Ray Client", lambda: True)
+def has_default_ray_client() -> bool:
+    """Whether this thread uses the connection of Ray Client that all threads share, if any."""
+    from ray.util import client
+
+    return bool(client.ray.is_default())
+
+
+@uses_private_ray("tell connections by Ray Client apart", _skip)
 def ray_client_id() -> str | None:
     """The id of this process's connection by Ray Client; None if it has none. Handles of an earlier
     connection are useless, and nothing public tells two connections apart."""
-    worker = RAY_CLIENT.get_context().client_worker
+    from ray.util import client
+
+    worker = client.ray.get_context().client_worker
     return None if worker is None else str(worker._client_id)  # noqa: SLF001
 
 
@@ -91,6 +111,14 @@ def ray_client_id() -> str | None:
 _REGISTRATION_S = 1.0
 
 
+def _printed_id(handle: Any) -> str:
+    text = repr(vars(handle).get("actor", handle))  # a `Peer` has a handle
+    if found := re.search(r"([0-9a-f]{16,})\)$", text):
+        return found[1]
+    raise unsupported_ray("tell actors apart", f"{text} shows no id")
+
+
+@uses_private_ray("read the id of an actor directly", _printed_id)
 def actor_id(handle: Any) -> str:
     """The id of an actor, in hex. Ray's errors name a dead actor by it, but a handle has no public
     attribute for it."""
@@ -98,15 +126,21 @@ def actor_id(handle: Any) -> str:
     return hex_id
 
 
+@uses_private_ray("recognise the actors of an earlier cluster", lambda _: True)
 def is_known_actor(handle: Any) -> bool:
     """Whether this cluster has a record of the actor. Calls of any other wait for ever, and Ray's
     public list of actors needs the dashboard."""
+    from ray._private.state import actors
+
     return bool(actors(actor_id(handle)))
 
 
+@uses_private_ray("warn of actors that are not detached", lambda _: True)
 def is_detached_actor(handle: Any) -> bool:
     """Whether an actor has `lifetime="detached"`, which its handle does not show. Ray registers an
     actor without a name in the background, so this waits a moment for its record."""
+    from ray._private.state import actors
+
     deadline = Deadline(_REGISTRATION_S)
     while not (record := actors(actor_id(handle))) and not deadline.expired:
         time.sleep(_REGISTRATION_S / 100)
@@ -121,6 +155,7 @@ NO_ACTOR: Any = _NoActor()
 """Takes the place of an actor that was not looked up yet. No actor has its `actor_id`."""
 
 
+@uses_private_ray("end a session together with its actor", _skip)
 def current_actor() -> Any | None:
     """The instance of the actor that this process runs; None if it runs none. Ray's runtime context
     gives only a handle, and a shutdown hook must be set on the class."""
@@ -134,6 +169,7 @@ def replace_exit_actor(replacement: Callable[[], None]) -> None:
     ray.actor.exit_actor = update_wrapper(replacement, ray.actor.exit_actor)
 
 
+@uses_private_ray("end a session together with its task", lambda: "")
 def process_title() -> str:
     """The title of this process, as `ps` lists it: `ray::name()` while a task runs, and `ray::IDLE`
     between tasks. Nothing else tells another thread that a task has returned."""
@@ -161,11 +197,14 @@ def copy_method_options(method: Callable[..., Any], wrapper: Callable[..., Any])
     wrapper.__dict__.update(method.__dict__)
 
 
+@uses_private_ray("leave the nodes that are drained", dict)
 def draining_nodes() -> Mapping[str, int]:
     """The nodes that are about to be removed, so that processes can leave them in time. Each id has
     its deadline in milliseconds since 1970, or 0 without one. `ray.nodes` does not show that. Empty
     under Ray Client, which cannot ask."""
-    return {} if RAY_CLIENT.is_connected() else state.get_draining_nodes()
+    from ray._private.state import state
+
+    return {} if has_ray_client() else state.get_draining_nodes()
 
 
 HEAD_RESOURCE = "node:__internal_head__"
@@ -181,10 +220,19 @@ _GCS_TIMEOUT_S = 30
 NOMINAL_RESOURCE = "node:__internal_implicit_resource_paxos_ray"
 """Every node has one unit of each resource with this prefix, without declaring it."""
 
-HAS_FALLBACKS = "fallback_strategy" in actor_options
+
+@uses_private_ray("keep a restarted coordinator off spot nodes", lambda: False)
+def _has_fallbacks() -> bool:
+    from ray._common.ray_option_utils import actor_options
+
+    return "fallback_strategy" in actor_options
+
+
+HAS_FALLBACKS = _has_fallbacks()
 """Whether an actor can have several label selectors, which Ray tries in order. 2.49 lacks that."""
 
 
+@uses_private_ray("avoid busy nodes", partial(NodeAffinitySchedulingStrategy, soft=True))
 def spilling_affinity(node: str) -> Any:
     """The scheduling strategy for this node, or another one if it is gone or has no room. With the
     public arguments, an actor waits for a busy node however many others are free."""
@@ -192,15 +240,21 @@ def spilling_affinity(node: str) -> Any:
 
 
 @cache
+@uses_private_ray("recognise all accelerators", lambda: frozenset({"GPU", "TPU"}))
 def accelerator_names() -> frozenset[str]:
     """The names of the resources that are accelerators, such as `GPU` and `TPU`."""
+    from ray._private.accelerators import get_all_accelerator_resource_names
+
     return frozenset(get_all_accelerator_resource_names())
 
 
+@uses_private_ray("see the free resources of nodes", dict)
 def free_resources() -> dict[str, Resources]:
     """The resources of each node that are not reserved. The public function has only their sum.
     Empty under Ray Client, which cannot ask."""
-    return {} if RAY_CLIENT.is_connected() else state.available_resources_per_node()
+    from ray._private.state import state
+
+    return {} if has_ray_client() else state.available_resources_per_node()
 
 
 class ActorRecord(NamedTuple):
@@ -238,6 +292,7 @@ def _gcs_client() -> Any:
     return worker.gcs_client
 
 
+@uses_private_ray("see where an actor runs, or why it waits", lambda _: ActorRecord({}, "", None))
 async def actor_record(handle: Any) -> ActorRecord:
     """Ray's record of an actor that may be unable to answer. The public one needs the dashboard."""
     id = handle._actor_id  # noqa: SLF001
@@ -254,6 +309,7 @@ async def actor_record(handle: Any) -> ActorRecord:
     return ActorRecord(resources, place.node_id.hex(), address, is_unsubmitted, labels, group)
 
 
+@uses_private_ray("move the coordinator off a slow node")
 async def reserved_by_actors(node: str, resource: str) -> float:
     """How much of a resource the actors on a node have. Ray's figures lack `NOMINAL_RESOURCE`."""
     ask = _gcs_client().async_get_all_actor_info
@@ -273,6 +329,7 @@ def task_options(remote: Any) -> Mapping[str, Any]:
     return getattr(cells["self"].cell_contents, "_default_options", {}) if "self" in cells else {}
 
 
+@uses_private_ray("make room for a process", lambda: ResourceUsage({}, []))
 def resource_usage() -> ResourceUsage:
     """The figures of Ray's autoscaler. Nothing public tells an actor that waits for resources from
     one that has them, and waits for its `runtime_env`."""
@@ -285,6 +342,7 @@ def resource_usage() -> ResourceUsage:
     )
 
 
+@uses_private_ray("see which resources are missing", list)
 def waiting_demands() -> list[Demand]:
     """The demands that `ray status` lists. No public function returns them."""
     usage = _gcs_client().get_all_resource_usage(timeout=_GCS_TIMEOUT_S).resource_usage_data
@@ -301,7 +359,10 @@ def waiting_demands() -> list[Demand]:
 
 # -- runtime environments ---------------------------------------------------------------------
 
+_PASS_SOURCE = "give Ray tasks the code of an application from source"
 
+
+@uses_private_ray("upload the local files of a runtime_env")
 def upload_files(runtime_env: dict[str, Any]) -> dict[str, Any]:
     """Upload a local `working_dir` and `py_modules` to the cluster, and replace them by their URIs.
     Ray does that only for a job, in `ray.init`. It keeps them for ten minutes at least."""
@@ -319,6 +380,7 @@ def upload_files(runtime_env: dict[str, Any]) -> dict[str, Any]:
     return runtime_env
 
 
+@uses_private_ray(_PASS_SOURCE)
 def pin_package(uri: str, archive: bytes, duration_s: int) -> None:
     """Keep a zip file in Ray's control service for at least this time. Ray itself keeps one only
     for a job or a detached actor."""
@@ -327,6 +389,7 @@ def pin_package(uri: str, archive: bytes, duration_s: int) -> None:
         _gcs_client().internal_kv_put(uri.encode(), archive, True, None)
 
 
+@uses_private_ray(_PASS_SOURCE)
 def read_package(uri: str) -> bytes:
     """The zip file of `pin_package`. Raises `FileNotFoundError`."""
     archive: bytes | None = _gcs_client().internal_kv_get(uri.encode(), None)
@@ -335,12 +398,24 @@ def read_package(uri: str) -> bytes:
     return archive
 
 
-SETUP_HOOK_VARIABLE: str = ray_constants.WORKER_PROCESS_SETUP_HOOK_ENV_VAR
+@uses_private_ray(
+    "look up the variable for setup hooks", lambda: "__RAY_WORKER_PROCESS_SETUP_HOOK_ENV_VAR"
+)
+def _setup_hook_variable() -> str:
+    from ray._private.ray_constants import WORKER_PROCESS_SETUP_HOOK_ENV_VAR
+
+    return WORKER_PROCESS_SETUP_HOOK_ENV_VAR
+
+
+SETUP_HOOK_VARIABLE = _setup_hook_variable()
 """Names the setup hook of a worker. The public field of a `runtime_env` works only for a job."""
 
 
+@uses_private_ray(_PASS_SOURCE)
 def run_setup_hook(hook: str) -> None:
     """Call the hook with this value of `SETUP_HOOK_VARIABLE`. Raises `RuntimeError`."""
+    from ray._private.runtime_env.setup_hook import load_and_execute_setup_hook
+
     if error := load_and_execute_setup_hook(hook):
         raise RuntimeError(error)
 
@@ -353,38 +428,56 @@ class Submission(NamedTuple):
     is_detached: bool = False
 
 
+@uses_private_ray(_PASS_SOURCE)
+def _submission_of(task: Any, options: Mapping[str, Any]) -> Submission:
+    given = options.get("runtime_env") or task._runtime_env or {}  # noqa: SLF001
+    return Submission(task._function.__module__, given)  # noqa: SLF001
+
+
+@lru_cache
+@uses_private_ray(_PASS_SOURCE)
+def _serialize_runtime_env(fields: str) -> Any:
+    from ray._private.utils import get_runtime_env_info
+
+    runtime_env = RuntimeEnv(**json.loads(fields))
+    return get_runtime_env_info(runtime_env, is_job_runtime_env=False, serialize=True)
+
+
+@uses_private_ray(_PASS_SOURCE)
 def wrap_submissions(choose: Callable[[Submission], Mapping[str, Any]]) -> None:
     """Let a function choose the `runtime_env` of each task and actor that this process starts.
     Otherwise, those of a library could only inherit that of the process."""
-    submit_task = RemoteFunction._remote  # noqa: SLF001
-    create_actor = ActorClass._remote  # noqa: SLF001
+    from ray.actor import ActorClass
+    from ray.remote_function import RemoteFunction
 
-    @lru_cache
-    def serialize(fields: str) -> Any:
-        runtime_env = RuntimeEnv(**json.loads(fields))
-        return get_runtime_env_info(runtime_env, is_job_runtime_env=False, serialize=True)
+    def for_tasks(submit_task: Callable[..., Any]) -> Callable[..., Any]:
+        @wraps(submit_task)
+        def submit(self: Any, *arguments: Any, **options: Any) -> Any:
+            submission = _submission_of(self, options)
+            chosen = choose(submission)
+            if chosen is not submission.runtime_env:
+                options["serialized_runtime_env_info"] = _serialize_runtime_env(json.dumps(chosen))
+            return submit_task(self, *arguments, **options)
 
-    @wraps(submit_task)
-    def submit(self: Any, *arguments: Any, **options: Any) -> Any:
-        given = options.get("runtime_env") or self._runtime_env or {}
-        chosen = choose(Submission(self._function.__module__, given))
-        if chosen is not given:
-            options["serialized_runtime_env_info"] = serialize(json.dumps(chosen))
-        return submit_task(self, *arguments, **options)
+        return submit
 
-    @wraps(create_actor)
-    def create(self: Any, *arguments: Any, **options: Any) -> Any:
-        given = options.get("runtime_env") or {}
-        is_detached = options.get("lifetime") == "detached"
-        chosen = choose(Submission(type(self).__module__, given, is_detached))
-        if chosen is not given:
-            options["runtime_env"] = RuntimeEnv(**chosen)
-        return create_actor(self, *arguments, **options)
+    def for_actors(create_actor: Callable[..., Any]) -> Callable[..., Any]:
+        @wraps(create_actor)
+        def create(self: Any, *arguments: Any, **options: Any) -> Any:
+            given = options.get("runtime_env") or {}
+            is_detached = options.get("lifetime") == "detached"
+            chosen = choose(Submission(type(self).__module__, given, is_detached))
+            if chosen is not given:
+                options["runtime_env"] = RuntimeEnv(**chosen)
+            return create_actor(self, *arguments, **options)
 
-    RemoteFunction._remote = submit  # type: ignore[method-assign]  # noqa: SLF001
-    ActorClass._remote = create  # type: ignore[method-assign]  # noqa: SLF001
+        return create
+
+    replace(RemoteFunction, "_remote", for_tasks)
+    replace(ActorClass, "_remote", for_actors)
 
 
+@uses_private_ray(_PASS_SOURCE)
 def rename_loaded_modules(rename: Callable[[str], str]) -> None:
     """A worker gives each remote function and class the `__module__` that it has had in the caller.
     From now on, this one passes that name through `rename`."""
@@ -418,6 +511,7 @@ TEXT_RECORD_START = re.compile(rb"\d{4}-\d\d-\d\d \d\d:\d\d:\d\d,\d{3}\t")
 """The beginning of a record with `ray.LoggingConfig(encoding="TEXT")`."""
 
 
+@uses_private_ray("find log files")
 def log_directory() -> Path:
     """The directory of Ray's logs on this process's node."""
     node: Any = ray._private.worker._global_node  # noqa: SLF001
@@ -449,17 +543,29 @@ RAY_CLIENT_MARK = b"ray.util.client.common"
 """The module of Ray Client's object references and actor handles, as pickles name it."""
 
 
+@uses_private_ray(_PASS_SOURCE)
 def add_reducer(reduce: Callable[[Any], tuple[Any, ...] | None]) -> None:
     """Let Ray pickle a value as `reduce` says, unless that returns None. Ray's public serializers
     are not asked about functions. Subclasses of its pickler, which write states, stay as they are.
     """
-    pickler: Any = cloudpickle.CloudPickler
-    usual = pickler.reducer_override
+    from ray.cloudpickle import CloudPickler
 
-    def reducer_override(self: Any, value: Any) -> Any:
-        return (type(self) is pickler and reduce(value)) or usual(self, value)
+    def wrap(usual: Callable[[Any, Any], Any]) -> Callable[[Any, Any], Any]:
+        def reducer_override(self: Any, value: Any) -> Any:
+            return (type(self) is CloudPickler and reduce(value)) or usual(self, value)
 
-    pickler.reducer_override = reducer_override
+        return reducer_override
+
+    replace(CloudPickler, "reducer_override", wrap)
+
+
+@uses_private_ray("share classes with Ray tasks", _skip)
+def share_cloudpickle() -> None:
+    """Ray sends tasks their classes with its own cloudpickle. An island's answers must use the same
+    one, or a task could not catch the exceptions of its own module."""
+    from ray import cloudpickle
+
+    by_value.use(cloudpickle)
 
 
 def is_serializing_value() -> bool:

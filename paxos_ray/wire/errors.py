@@ -22,6 +22,11 @@ class RayNotInitialised(IslandError, RuntimeError):
     """This process is not connected to a Ray cluster: call `ray.init()` first."""
 
 
+class UnsupportedRay(IslandError, RuntimeError):
+    """The installed Ray has changed a private part that this feature needs. The message names the
+    tested versions of Ray."""
+
+
 class NameTaken(IslandError, ValueError):
     """`launch` cannot use this name: an island with this name is running or being recovered, or it
     has lost its coordinator for good and must be recovered. The message says which."""

@@ -28,6 +28,7 @@ from paxos_ray.machines.actors.schema.keys import ActorKey, decode_key
 from paxos_ray.machines.actors.schema.run_rows import ENDED, FAILED, STATES, RunState
 from paxos_ray.machines.level import Feature
 from paxos_ray.machines.values.checks import Duration, flag, seconds
+from paxos_ray.process_changes import Hold
 from paxos_ray.wire.errors import InvalidArgument
 
 log = logging.getLogger("paxos_ray")
@@ -162,7 +163,7 @@ def check_deployment(
     client = actors._client  # noqa: SLF001 - of this package
     if limit_s is None:
         limit_s = min(REPLAY_TIMEOUT_S, deployment.get("turn_timeout_s", REPLAY_TIMEOUT_S))
-    with closing(DryRuns(client, actors.name, deployment, limit_s)) as dry_runs:
+    with Hold(), closing(DryRuns(client, actors.name, deployment, limit_s)) as dry_runs:
         return _Checker(actors, dry_runs).check_all(progress)
 
 

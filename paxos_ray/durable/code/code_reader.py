@@ -13,6 +13,7 @@ from paxos_ray.handles.objects import Handle
 from paxos_ray.machines.errors import InvalidClass
 from paxos_ray.machines.pickling.fingerprint import CodeReader
 from paxos_ray.machines.pickling.structural_digest import cell_content, examine_class
+from paxos_ray.wire.ray_versions import uses_private_ray
 
 RAY_OPTIONS: Final = (
     "num_cpus",
@@ -50,7 +51,19 @@ def remote_name(function: Any) -> str:
 
 def remote_function(function: Any) -> Any:
     """The user's function, for the `remote` of a Ray task."""
-    return inspect.unwrap(_remote_attributes(function)["_function"])
+    return inspect.unwrap(_function_in(_remote_attributes(function)))
+
+
+@uses_private_ray("read the code of a remote function")
+def _function_in(attributes: Mapping[str, Any]) -> Any:
+    if (function := attributes.get("_function")) is None:
+        raise AttributeError("it has no attribute '_function'")
+    return function
+
+
+@uses_private_ray("deploy the handle of a Ray actor")
+def _id_of_actor(handle: Any) -> bytes:
+    return bytes(getattr(handle, "_actor_id").binary())  # noqa: B009 - private in Ray
 
 
 def remote_actor_class(function: Any) -> str:
@@ -97,10 +110,11 @@ class ActorCodeReader(CodeReader):
         if isinstance(value, random.Random) or reduce_fresh(value):
             return self.of("random")
         if is_ray_handle(kind):
-            self.ray_actors += (getattr(value, "_actor_id").binary(),)  # noqa: B009 - private in Ray
+            self.ray_actors += (_id_of_actor(value),)
         is_from_ray = kind.__module__.startswith("ray.")
         if is_from_ray and kind.__name__ in ("RemoteFunction", "ActorHandle"):
-            return self.of((vars(value).get("_function"), vars(value).get("_default_options")))
+            function = None if is_ray_handle(kind) else _function_in(vars(value))
+            return self.of((function, vars(value).get("_default_options")))
         if hasattr(kind, "__ray_actor_class__"):
             return self.of(unwrap(value))
         return super()._lenient(value)

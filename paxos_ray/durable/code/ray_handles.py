@@ -18,6 +18,7 @@ from paxos_ray.durable.data.deployment_fields import Code
 from paxos_ray.machines.errors import HandleLost
 from paxos_ray.machines.pickling.by_value import Key
 from paxos_ray.retry import Deadline
+from paxos_ray.wire.ray_versions import uses_private_ray
 
 HANDLE_LOADER: Final[Key] = ("ray._private.serialization", "_actor_handle_deserializer")
 """The function that the pickle of a handle calls."""
@@ -86,13 +87,15 @@ class LostHandle:
 
 def _known_handle(arguments: tuple[Any, ...], hosts: Hosts) -> Any:
     """The handle, or None unless this cluster knows its actor."""
+    load = _loader()
     with suppress(Exception):  # Ray raises whatever its lookup of the class runs into
-        handle = _loader()(*arguments)
+        handle = load(*arguments)
         if hosts.knows_actor(handle):
             return handle
     return None
 
 
+@uses_private_ray("load the stored handle of a Ray actor")
 def _loader() -> Any:
     module, name = HANDLE_LOADER
     return getattr(import_module(module), name)

@@ -17,6 +17,8 @@ from typing import Any, Final
 from uuid import UUID
 from weakref import WeakValueDictionary
 
+from paxos_ray.wire.ray_versions import uses_private_ray
+
 _CLOUDPICKLE: Final = "ray.cloudpickle.cloudpickle"  # this package must not import Ray
 _PREFIX: Final = "paxos_ray "
 
@@ -45,14 +47,11 @@ class RayIds:
         for cls, pickled_id in classes.items():
             if pickled_id not in self._given:  # a local class can be loaded twice
                 self._given.add(pickled_id)
-                id = self._prefix + pickled_id
-                with cloudpickle._DYNAMIC_CLASS_TRACKER_LOCK:  # noqa: SLF001 - it has no public form
-                    cloudpickle._DYNAMIC_CLASS_TRACKER_BY_CLASS[cls] = id  # noqa: SLF001
-                    cloudpickle._DYNAMIC_CLASS_TRACKER_BY_ID[id] = cls  # noqa: SLF001
+                _track(cloudpickle, cls, self._prefix + pickled_id)
         for value in values:
             kind = type(value)
             if (kind.__module__, kind.__name__) == ("ray.remote_function", "RemoteFunction"):
-                self._assign_to_function(vars(value))
+                self._assign_to_function(value)
             elif (kind.__module__, kind.__name__) == ("ray.actor", "_ActorClassMetadata"):
                 self._assign_to_actor_class(value)
 
@@ -62,10 +61,12 @@ class RayIds:
         id: str = tracker.get(cls, "")
         return id.startswith(_PREFIX) and not id.startswith(self._prefix)
 
-    def _assign_to_function(self, attributes: dict[str, Any]) -> None:
-        attributes["_uuid"] = UUID(self._derived(attributes["_uuid"]))
-        attributes["_last_export_cluster_and_job"] = None  # the program may have called it
+    @uses_private_ray("tell the versions of a remote function apart")
+    def _assign_to_function(self, function: Any) -> None:
+        function._uuid = UUID(self._derived(function._uuid))  # noqa: SLF001
+        function._last_export_cluster_and_job = None  # noqa: SLF001 - the program may have called it
 
+    @uses_private_ray("tell the versions of a remote class apart")
     def _assign_to_actor_class(self, metadata: Any) -> None:
         if not metadata.is_cross_language:
             old = metadata.actor_creation_function_descriptor
@@ -77,3 +78,10 @@ class RayIds:
     def _derived(self, pickled_id: object) -> str:
         text = f"{self._prefix}{self._variant} {pickled_id}"
         return blake2b(text.encode(), digest_size=16).hexdigest()
+
+
+@uses_private_ray("give a class the same identity in all Ray tasks", lambda *_: None)
+def _track(cloudpickle: Any, cls: type, id: str) -> None:
+    with cloudpickle._DYNAMIC_CLASS_TRACKER_LOCK:  # noqa: SLF001 - it has no public form
+        cloudpickle._DYNAMIC_CLASS_TRACKER_BY_CLASS[cls] = id  # noqa: SLF001
+        cloudpickle._DYNAMIC_CLASS_TRACKER_BY_ID[id] = cls  # noqa: SLF001

@@ -7,6 +7,7 @@ from __future__ import annotations
 
 import logging
 import sys
+from collections.abc import Callable
 from functools import cache, wraps
 from typing import Any, NamedTuple
 
@@ -16,6 +17,7 @@ from paxos_ray.durable.workflows.log_sources import REPLAY_SUFFIX, mark_of
 from paxos_ray.durable.workflows.marked_lines import with_mark
 from paxos_ray.machines.context import current_context
 from paxos_ray.machines.values.reprs import escaped, escaped_lines
+from paxos_ray.process_changes import replace
 
 # ruff: noqa: SLF001 - what it reads of contexts is not for users
 
@@ -62,14 +64,15 @@ def _attributes() -> _Attributes:
     return _Attributes(group, key)
 
 
-@cache
 def add_attributes() -> None:
     """From now on, all records of this process get the `_Attributes`.
 
     A record factory would not do: users replace it, and `logging` raises `KeyError` if `extra` has
     a name that the factory has set. A filter sees only the records of one logger or handler."""
-    make_record = logging.Logger.makeRecord
+    replace(logging.Logger, "makeRecord", _adding_attributes)
 
+
+def _adding_attributes(make_record: Callable[..., logging.LogRecord]) -> object:
     @wraps(make_record)
     def with_attributes(*args: Any, **kwargs: Any) -> logging.LogRecord:
         record = make_record(*args, **kwargs)
@@ -77,7 +80,7 @@ def add_attributes() -> None:
             record.__dict__.setdefault(name, value)
         return record
 
-    logging.Logger.makeRecord = with_attributes  # type: ignore[method-assign]
+    return with_attributes
 
 
 class _Formatter(logging.Formatter):

@@ -6,13 +6,14 @@ import os
 import sqlite3
 import sys
 from collections.abc import Callable
-from functools import cache, wraps
+from functools import wraps
 from traceback import walk_stack
 from typing import Any, Final
 from urllib.parse import unquote, urlsplit
 
 from paxos_ray.durable.source.folders import FOLDER_PREFIX
 from paxos_ray.machines.pickling.applications import VERSION_PACKAGE, member_of
+from paxos_ray.process_changes import replace
 
 _CONNECTORS: Final = (
     ("django.dispatch", "Signal", "connect"),
@@ -23,11 +24,13 @@ _CONNECTORS: Final = (
 """The functions that add a receiver to their first argument: a module, its member, and a name."""
 
 
-@cache
 def refuse_temporary_databases() -> None:
     """A path such as Django's `BASE_DIR / "db.sqlite3"` would give each release a new database."""
-    connect = sqlite3.connect
+    for module in (sqlite3, sqlite3.dbapi2):
+        replace(module, "connect", _checking_paths)
 
+
+def _checking_paths(connect: Callable[..., Any]) -> Callable[..., Any]:
     @wraps(connect)
     def checked(database: Any, *args: Any, **kwargs: Any) -> Any:
         path = os.fsdecode(database)
@@ -40,7 +43,7 @@ def refuse_temporary_databases() -> None:
             )
         return connect(database, *args, **kwargs)
 
-    sqlite3.connect = sqlite3.dbapi2.connect = checked
+    return checked
 
 
 def refuse_second_receivers() -> None:
@@ -48,13 +51,10 @@ def refuse_second_receivers() -> None:
     all versions have in common. Each event would have its effect twice."""
     for module, member, name in _CONNECTORS:
         if (owner := member_of(sys.modules.get(module), member)) is not None:
-            _check_receivers_of(owner, name)
+            replace(owner, name, _checking_receivers)
 
 
-@cache
-def _check_receivers_of(owner: Any, name: str) -> None:
-    connect: Callable[..., Any] = getattr(owner, name)
-
+def _checking_receivers(connect: Callable[..., Any]) -> Callable[..., Any]:
     @wraps(connect)
     def checked(*args: Any, **kwargs: Any) -> Any:
         receiver = next(filter(_is_earlier_function, (*args[1:], *kwargs.values())), None)
@@ -65,7 +65,7 @@ def _check_receivers_of(owner: Any, name: str) -> None:
             )
         return connect(*args, **kwargs)
 
-    setattr(owner, name, checked)
+    return checked
 
 
 def _is_earlier_function(value: Any) -> bool:

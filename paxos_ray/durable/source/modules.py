@@ -44,6 +44,7 @@ from paxos_ray.machines.pickling.applications import (
     current_application,
     with_ordinary_names,
 )
+from paxos_ray.process_changes import Hold, replace
 
 _beside: WeakValueDictionary[str, VersionBeside] = WeakValueDictionary()  # by their packages
 _lock = threading.Lock()
@@ -60,9 +61,7 @@ class UnpackedVersion(Application):
         # They are listed now, before the application can write others there.
         files = (path.relative_to(folder.path) for path in folder.path.rglob("*") if path.is_file())
         self.file_names = [file.as_posix() for file in files if "__pycache__" not in file.parts]
-        refuse_temporary_databases()
-        for prepare in before_import:
-            prepare()
+        _prepare_process()
 
 
 class MainVersion(UnpackedVersion):
@@ -80,6 +79,7 @@ class MainVersion(UnpackedVersion):
         sys.meta_path.insert(0, PackageFinder())
         sys.path.insert(0, path)
         Application.of_process = self
+        Hold()  # as long as the process lives
 
 
 class VersionBeside(UnpackedVersion):
@@ -91,6 +91,8 @@ class VersionBeside(UnpackedVersion):
         """The only one of this record in the process."""
         package = VERSION_PACKAGE + _id_of(record)
         if (known := _beside.get(package)) is not None:
+            _prepare_process()  # the end of a test island may have undone that
+            _install_hooks()
             return known
         new = cls(record, unpack())
         new.prefix = f"{package}."
@@ -98,7 +100,7 @@ class VersionBeside(UnpackedVersion):
         spec.submodule_search_locations = [str(new.folder.path)]
         with _lock:
             _install_hooks()
-            refuse_second_receivers()
+            _install_finder()
             _drop_unused_modules()
             sys.modules.setdefault(package, module_from_spec(spec))
             return _beside.setdefault(package, new)
@@ -201,31 +203,46 @@ def _import(
     return module if fromlist else sys.modules[f"{package}.{top}"]
 
 
+def _prepare_process() -> None:
+    refuse_temporary_databases()
+    for prepare in before_import:
+        prepare()
+
+
 @cache
+def _install_finder() -> None:
+    """The finder stays, since it only knows the names of this package's own making."""
+    sys.meta_path.insert(0, _BesideFinder())
+
+
 def _install_hooks() -> None:
     """Only a process that imports a version beside another one gets these."""
-    sys.meta_path.insert(0, _BesideFinder())
     # Libraries have long imported `import_module`, which looks this function up in each call.
-    bootstrap: Any = importlib._bootstrap  # noqa: SLF001
-    import_by_name = bootstrap._gcd_import  # noqa: SLF001
-    get_data = pkgutil.get_data
-    get_logger = logging.Logger.manager.getLogger
+    replace(importlib._bootstrap, "_gcd_import", _importing_for_caller)  # noqa: SLF001
+    replace(pkgutil, "get_data", _getting_data_for_caller)
+    replace(logging.Logger.manager, "getLogger", _with_ordinary_loggers)
+    refuse_second_receivers()
 
+
+def _importing_for_caller(import_by_name: Callable[..., Any]) -> Callable[..., Any]:
     def import_for_caller(name: str, package: str | None = None, level: int = 0) -> Any:
         if level:
             return import_by_name(name, package and _name_for_caller(package), level)
         return import_by_name(_name_for_caller(name))
 
+    return import_for_caller
+
+
+def _getting_data_for_caller(get_data: Callable[[str, str], bytes | None]) -> Callable[..., Any]:
     @wraps(get_data)
     def get_data_for_caller(package: str, resource: str) -> bytes | None:
         return get_data(_name_for_caller(package), resource)
 
-    def get_ordinary_logger(name: str) -> logging.Logger:
-        return get_logger(with_ordinary_names(name))
+    return get_data_for_caller
 
-    bootstrap._gcd_import = import_for_caller  # noqa: SLF001
-    pkgutil.get_data = get_data_for_caller
-    logging.Logger.manager.getLogger = get_ordinary_logger  # type: ignore[method-assign]
+
+def _with_ordinary_loggers(get_logger: Callable[[str], logging.Logger]) -> Callable[..., Any]:
+    return lambda name: get_logger(with_ordinary_names(name))
 
 
 def _name_for_caller(module: str) -> str:

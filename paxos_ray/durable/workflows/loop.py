@@ -20,6 +20,7 @@ from typing import Any, Final, NamedTuple, NoReturn
 from paxos_ray.durable.workflows.futures import Future, RunTask, TaskSet, _GatheringFuture
 from paxos_ray.durable.workflows.journal import VERSION, Version
 from paxos_ray.machines.classes.running_method import not_a_step, workflow_threads
+from paxos_ray.process_changes import replace
 
 MAX_CALLBACKS: Final = 5_000_000
 """A method that needs this many callbacks in response to one entry is taken to be polling. It is
@@ -90,10 +91,10 @@ class RunLoop(_Loop):  # type: ignore[misc]
         self._tasks: dict[asyncio.Task[Any], None] = {}
         # These are kept, so that the garbage collector finishes none.
         self._generators: list[tuple[Any, Context]] = []
-        # Only processes that have runs get these.
-        vars(asyncio.tasks).update(
-            set=_set_for_asyncio, _wait=_wait, _GatheringFuture=_GatheringFuture
-        )
+        if vars(asyncio.tasks).get("set") is not _set_for_asyncio:  # only for processes with runs
+            replace(asyncio.tasks, "_wait", lambda _: _wait)
+            replace(asyncio.tasks, "_GatheringFuture", lambda _: _GatheringFuture)
+            replace(asyncio.tasks, "set", lambda _: _set_for_asyncio, set)  # last: it is checked
 
     def run(self) -> None:
         """Run callbacks until there are none, or until it `is_spinning`."""

@@ -22,6 +22,7 @@ from paxos_ray.machines.actors.schema.step_rows import Callee
 from paxos_ray.machines.classes.results import report_error
 from paxos_ray.machines.errors import InvalidClass, UnknownObject, UnknownRun
 from paxos_ray.machines.operations import REGISTRY
+from paxos_ray.process_changes import Hold
 from paxos_ray.retry import Deadline, spawn
 from paxos_ray.testing.local.child_runs import wait_for_runs
 from paxos_ray.testing.local.plan import Plan
@@ -265,18 +266,19 @@ class LocalHosts:
         with suppress(PaxosError):  # the actors were retired, or the island was shut down
             try:
                 deployment = await read_deployment(client, name)
-                if (source := source_of(deployment)) is not None:
-                    # The service finds it again. It cannot read files in this event loop.
-                    _imported = await in_thread(import_class, own, name, source)
-                service = LocalService(
-                    own,
-                    name,
-                    id,
-                    deployment,
-                    self.processes,
-                    self.plan,
-                    lambda: self._server.is_full,
-                )
+                with Hold():  # the island may be shut down meanwhile
+                    if (source := source_of(deployment)) is not None:
+                        # The service finds it again. It cannot read files in this event loop.
+                        _imported = await in_thread(import_class, own, name, source)
+                    service = LocalService(
+                        own,
+                        name,
+                        id,
+                        deployment,
+                        self.processes,
+                        self.plan,
+                        lambda: self._server.is_full,
+                    )
                 self._services[id] = service
                 await service.run(Process(CITIZEN, os.getpid()))
             except InvalidClass as refused:

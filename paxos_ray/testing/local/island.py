@@ -174,11 +174,15 @@ class LocalIsland(IslandActors):
         return ()
 
     def shutdown(self) -> None:
-        """End the island. Further calls of all its clients raise `IslandShutDown`."""
+        """End the island. Further calls of all its clients raise `IslandShutDown`.
+
+        The last test island undoes the package's changes of asyncio, logging and imports, as soon
+        as none of its methods and steps is running."""
         self._server.running = False
         for client in self._server.clients:
             client.close(shut_down_error(self.name))
         self._server.end_watches()
+        self._server.hold.release()
         if active_api() is not None:
             from paxos_ray.durable.runtime.spans import flush_spans
 

@@ -12,6 +12,7 @@ from typing import TYPE_CHECKING, Any
 from paxos_ray.client.client import Client
 from paxos_ray.durable.runtime.step_processes import StepJob
 from paxos_ray.durable.workflows.processes import Process
+from paxos_ray.process_changes import Hold
 from paxos_ray.testing.local.patches import Patches
 from paxos_ray.testing.local.server import CITIZEN
 from paxos_ray.wire.errors import IslandShutDown
@@ -62,6 +63,10 @@ class _LocalProcess:
         processes = self._processes
 
         class PatchedProcess(AttemptProcess):
+            def run(self, owns_process: bool = False) -> None:
+                with Hold():  # its thread can outlast the island
+                    super().run(owns_process)
+
             def _load_code(self) -> Runner:
                 return processes.patches.load(super()._load_code)
 

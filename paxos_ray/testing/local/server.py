@@ -26,6 +26,7 @@ from paxos_ray.machines import (
 from paxos_ray.machines.operations import SEED_BYTES, Batch, decode, encode_clock
 from paxos_ray.machines.replica.long_answers import LongAnswer
 from paxos_ray.machines.values.digest import run_steps
+from paxos_ray.process_changes import Hold
 from paxos_ray.serving.applied_log import AppliedLog
 from paxos_ray.serving.event_feed import EventFeed
 from paxos_ray.serving.leader_reads import ReplicaAccess, answer_queries, encode_answers
@@ -64,6 +65,7 @@ class LocalServer:
         self.value_stores = LocalValueStores(CITIZEN)
         self.id = os.urandom(8).hex()
         self.running = True
+        self.hold = Hold()
         self.clients: list[Client] = []
         self._unused_sessions: set[Position] = set()  # their clients may not know them yet
         self.has_quorum = True

@@ -13,6 +13,7 @@ from typing_extensions import override
 from paxos_ray.client.client import Client
 from paxos_ray.durable.data.deployment_fields import Deployed
 from paxos_ray.durable.data.protocol import ActorName
+from paxos_ray.durable.host.slots import Outcome, Turn
 from paxos_ray.durable.runtime.runner import Runner
 from paxos_ray.durable.runtime.service import HostService
 from paxos_ray.durable.runtime.step_processes import StepProcesses
@@ -21,6 +22,7 @@ from paxos_ray.durable.workflows.steps import Attempt
 from paxos_ray.machines.actors.schema.keys import slot_of
 from paxos_ray.machines.actors.schema.step_rows import Callee
 from paxos_ray.machines.standard.backlog import OVER_QUOTA
+from paxos_ray.process_changes import Hold
 from paxos_ray.testing.local.plan import Plan
 from paxos_ray.testing.local.replays import LocalActivations
 from paxos_ray.wire.errors import IslandShutDown
@@ -131,9 +133,15 @@ class LocalService(HostService):
         return self._plan.patches.load(partial(super()._runner_for, deployment))
 
     @override
+    def _run_turn(self, turn: Turn) -> Outcome:
+        with Hold():  # a method can outlast its island
+            return super()._run_turn(turn)
+
+    @override
     def _run_step(self, attempt: Attempt) -> Entry | None:
         self._plan.patches.apply()
-        entry = None if self._is_killed else super()._run_step(attempt)
+        with Hold():  # a step can outlast its island
+            entry = None if self._is_killed else super()._run_step(attempt)
         return None if entry is None or self._dies_at(attempt) else entry
 
     @override

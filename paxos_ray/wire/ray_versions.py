@@ -1,0 +1,64 @@
+"""Lets each use of a private part of Ray fail alone, when a new release has changed that part."""
+
+from __future__ import annotations
+
+import logging
+import sys
+from collections.abc import Callable
+from functools import wraps
+from inspect import iscoroutinefunction
+from typing import Any, Final, TypeVar, cast
+
+from paxos_ray.wire.errors import UnsupportedRay
+
+F = TypeVar("F", bound=Callable[..., Any])
+
+OLDEST_TESTED: Final = "2.49"
+NEWEST_TESTED: Final = "2.61"
+
+_CHANGES: Final = ImportError, AttributeError, TypeError  # of a module, a name, or a signature
+
+log = logging.getLogger("paxos_ray")
+
+
+def unsupported_ray(purpose: str, cause: object) -> UnsupportedRay:
+    """The error for a `purpose`, such as "find log files", for which Ray lacks a private part."""
+    version = getattr(sys.modules.get("ray"), "__version__", "")
+    return UnsupportedRay(
+        f"paxos_ray cannot {purpose} with Ray {version} ({cause}). It is tested with Ray "
+        f"{OLDEST_TESTED} to {NEWEST_TESTED}: install one of these, or a newer paxos_ray"
+    )
+
+
+def uses_private_ray(
+    purpose: str, fallback: Callable[..., object] | None = None
+) -> Callable[[F], F]:
+    """Marks a function that needs a private part of Ray. If that has changed, the function raises
+    `UnsupportedRay`. With a `fallback`, it warns once, and passes its arguments to that instead."""
+    has_warned = False
+
+    def fail(error: Exception, args: tuple[Any, ...]) -> object:
+        nonlocal has_warned
+        if fallback is None:
+            raise unsupported_ray(purpose, error) from error
+        if not has_warned:
+            has_warned = True
+            log.warning("%s. It goes on without that", str(unsupported_ray(purpose, error)))
+        return fallback(*args)
+
+    def decorate(function: F) -> F:
+        def guarded(*args: Any) -> Any:
+            try:
+                return function(*args)
+            except _CHANGES as error:
+                return fail(error, args)
+
+        async def guarded_async(*args: Any) -> Any:
+            try:
+                return await function(*args)
+            except _CHANGES as error:
+                return fail(error, args)
+
+        return cast(F, wraps(function)(guarded_async if iscoroutinefunction(function) else guarded))
+
+    return decorate
