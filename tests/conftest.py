@@ -247,3 +247,12 @@ def installed(cluster: str, monkeypatch: pytest.MonkeyPatch) -> Iterator[Install
     module = Installed()
     yield module
     module.remove()
+
+
+@pytest.fixture(autouse=True, scope="session")
+def held_process_changes() -> None:
+    """Some tests replay runs or import versions without an island. The late end of an earlier
+    test's step must not undo what these rely on."""
+    from paxos_ray.process_changes import Hold
+
+    Hold()
