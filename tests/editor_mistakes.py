@@ -8,6 +8,7 @@ import ray
 
 import paxos_ray
 from paxos_ray import Actors, DurableDict, DurableList, Island, Run, context, step, typed_method
+from paxos_ray.testing import twice
 
 
 def charge(cents: int) -> str:
@@ -31,6 +32,8 @@ def correct(island: Island) -> None:
     assert_type(island.actors("orders", Order, hosts=1), Actors[Order])
     assert_type(island.actors("orders", max_runs=5), Actors[Any])
     island.actors("carts", Cart, hosts=1)
+    paxos_ray.restore("shop", "shop.backup", storage="~/islands", hold=True)
+    twice(Order).place.options(timeout_s=5)
     DurableList().append("rope")
     DurableDict()["rope"] = 1
     assert_type(DurableList(["rope"])[0], str)
@@ -39,6 +42,9 @@ def correct(island: Island) -> None:
 
 def deployments(island: Island) -> None:
     paxos_ray.launch("shop", citizen=3)  # pyright: ignore[reportCallIssue]
+    paxos_ray.restore("shop", "shop.backup", store="~/islands")  # pyright: ignore[reportCallIssue]
+    paxos_ray.restore("shop", "shop.backup", quota_bytes="2GB")  # pyright: ignore
+    twice(Order).place.options(key="first")  # pyright: ignore[reportCallIssue]
     island.actors("orders", Order, host=1)  # pyright: ignore[reportCallIssue]
     island.actors("orders", Order, hosts="two")  # pyright: ignore
     island.actors("orders", Order, limits={"api": 10})  # pyright: ignore

@@ -4,7 +4,7 @@ from __future__ import annotations
 
 from collections.abc import Mapping
 from datetime import datetime, timedelta
-from typing import Any
+from typing import TypedDict, Unpack
 
 from paxos_ray.client.live_iterator import seconds_of
 from paxos_ray.core.position import Position
@@ -199,6 +199,33 @@ def launch(
     return launcher.run(get_if_exists=get_if_exists)
 
 
+class LaunchOptions(TypedDict, total=False):
+    """The options that `restore` passes on to `launch`."""
+
+    parliament_size: int
+    parliament_floor: int
+    num_cpus: float | None
+    record: PathName | None
+    limits: Limits | None
+    audit_s: Duration
+    session_ms: Duration
+    autoscale: Autoscale | None
+    secret: str | bytes | None
+    lines: bool
+    ports: tuple[int, int] | None
+    storage: PathName | None
+    storage_sync: bool
+    storage_shared: bool
+    archive: PathName | None
+    keep: timedelta | float
+    timeout_s: Duration
+    progress: bool | None
+    get_if_exists: bool
+    accept_loss: bool
+    quota_bytes: int | None
+    label_selector: Mapping[str, str] | None
+
+
 def restore(
     name: str,
     backup: PathName,
@@ -206,7 +233,7 @@ def restore(
     *,
     at: datetime | Position | str | None = None,
     hold: bool | None = None,
-    **options: Any,
+    **options: Unpack[LaunchOptions],
 ) -> Island:
     """Launch the island `name` with the state in `backup`: a file that `Island.backup` has written,
     or the archive of an island.

@@ -6,8 +6,20 @@ from collections.abc import Callable
 from copy import copy
 from functools import partial
 from types import TracebackType
-from typing import Any, Concatenate, Generic, ParamSpec, Self, TypeVar, overload
+from typing import (
+    Any,
+    Concatenate,
+    Generic,
+    Literal,
+    ParamSpec,
+    Self,
+    TypedDict,
+    TypeVar,
+    Unpack,
+    overload,
+)
 
+from paxos_ray.client.reads.read_batches import Consistency
 from paxos_ray.client.ready_response import Answer
 from paxos_ray.core.errors import InvalidArgument
 from paxos_ray.handles.idempotency import IdempotencyKey
@@ -33,6 +45,15 @@ P = ParamSpec("P")
 R = TypeVar("R")
 
 
+class _IgnoredOptions(TypedDict, total=False):
+    """The options of a deployed object's method that have no effect on two copies."""
+
+    overload: Literal["wait", "raise"] | None
+    timeout_s: Duration | None
+    consistency: Consistency | None
+    delay_ms: Duration | None
+
+
 class TwiceMethod:
     """A method of an object under test. It has `remote(…)` and `await submit(…)`, and can be
     called, like a method of a deployed object's handle."""
@@ -51,7 +72,7 @@ class TwiceMethod:
         *,
         idempotency_key: str | None = None,
         idempotency_ttl_ms: Duration | None = None,
-        **_: Any,
+        **_: Unpack[_IgnoredOptions],
     ) -> Self:
         """This method with an idempotency key. Other options have no effect, since nothing waits
         here. Raises `InvalidArgument`."""
