@@ -196,7 +196,9 @@ def test_bad_limits_are_refused(island, options):
         island.actors("jobs", Job, **options)
 
 
-def test_a_forced_deletion_drops_all_that_waits(island, jobs):
+def test_a_forced_deletion_drops_all_that_waits(island, jobs, monkeypatch):
+    # The program's own message is to wait in its process.
+    monkeypatch.setattr("paxos_ray.durable.calling.pending_calls.PASS_DELAY_S", float("inf"))
     jobs[1].remind.remote()
     calls = [begin(jobs[1].block), jobs[1].add.remote(1), jobs[1].add.send.remote(2)]
     island.another_client().actors("jobs")[1].add.send(3)
