@@ -33,6 +33,7 @@ def limit(
     period: Annotated[
         float | None, typer.Option(metavar="SECONDS", help="The period of --rate.")
     ] = None,
+    create: Annotated[bool, _flag("--create", "Add the limit if the group lacks it.")] = False,
     lift: Annotated[bool, _flag("--lift", "Remove the bounds that you do not name.")] = False,
     each_tenant: Annotated[
         bool, _flag("--each-tenant", "Change the bounds of each tenant, not those of the whole.")
@@ -52,7 +53,7 @@ def limit(
             "Pass either --per-minute, or --rate with a --period from 0.001 seconds to 366 days."
         ) from None
     changes_bounds = lift or given != paxos_ray.Limit()
-    if (stop and resume) or ((stop or resume) and (changes_bounds or each_tenant)):
+    if (stop and resume) or ((stop or resume) and (changes_bounds or each_tenant or create)):
         raise typer.BadParameter("Pass --stop or --resume alone: each concerns the whole limit.")
     if not (changes_bounds or stop or resume):
         raise typer.BadParameter(
@@ -61,9 +62,12 @@ def limit(
     with cluster.running(address):
         actors = find_actors(name, group, timeout)
         limits = within(timeout, actors.status).limits
-        if limit_name != "max_runs" and limit_name not in limits:
+        if limit_name != "max_runs" and limit_name not in limits and not create:
             known = f", but {', '.join(map(repr, limits))}" if limits else ""
-            raise CommandError(f"{group!r} has no limit {limit_name!r}{known}", Exit.REFUSED)
+            advice = ". Pass --create to add it" if changes_bounds else ""
+            raise CommandError(
+                f"{group!r} has no limit {limit_name!r}{known}{advice}", Exit.REFUSED
+            )
         if changes_bounds:
             new = _limit_of(limits.get(limit_name))
             if each_tenant:

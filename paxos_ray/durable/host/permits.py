@@ -111,6 +111,7 @@ def _unknown(attempt: Attempt, limits: list[str]) -> Entry:
     known = f", but {', '.join(map(repr, limits))}" if limits else ""
     error = InvalidArgument(
         f"the step {attempt.method} was not run: its actors have no limit "
-        f"{attempt.step.options.limit!r}{known}. Pass it in the limits of island.actors"
+        f"{attempt.step.options.limit!r}{known}. Pass it in the limits of island.actors, "
+        "or add it with `paxos-ray actors limit --create`"
     )
     return error_entry(attempt.step, error, is_final=True)

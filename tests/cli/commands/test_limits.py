@@ -66,6 +66,14 @@ def test_the_command_sets_any_rate_and_the_bounds_of_tenants(shop, program):
     assert (limit.at_once, limit.rate, limit.each_tenant, limit.waiting) == (9, 5, None, 0)
 
 
+def test_the_command_creates_a_limit_and_can_be_repeated(shop, program):
+    for _ in range(2):
+        ran = program("actors", "limit", "shop", "jobs", "mail", "--create", "--at-once", 3)
+        assert ran.code == 0
+    limits = shop.actors("jobs").status().limits
+    assert (limits["mail"].at_once, limits[NAME].at_once) == (3, 4)
+
+
 def test_the_command_stops_and_resumes_a_limit(shop, program):
     assert "admission is stopped" in program("actors", "limit", "shop", "jobs", NAME, "--stop").out
     sheet = group_sheet(Request(Viewer(shop), "jobs", "actors"), 0, 0)
@@ -101,6 +109,8 @@ def test_a_queued_run_is_listed_with_what_it_waits_for(shop, program):
         (["max_runs", "--rate", 1], 2, "--period"),
         ([NAME, "--rate", 1, "--period", "nan"], 2, "--period"),
         ([NAME, "--stop", "--at-once", 1], 2, "alone"),
+        (["mail", "--at-once", 1], 4, "--create"),
+        (["mail", "--create", "--stop"], 2, "alone"),
         (["modle", "--stop"], 4, "has no limit 'modle'"),
     ],
 )
