@@ -11,10 +11,12 @@ import subprocess
 import sys
 from collections.abc import Iterator
 from contextlib import contextmanager
+from datetime import timedelta
 from pathlib import Path
 from typing import Any
 from urllib.parse import urlsplit
 
+import httpx
 import pytest
 import ray
 
@@ -24,7 +26,7 @@ from tests.cli.ui.conftest import chromium as chromium
 from tests.shown import ROOT, programs
 from tests.support.soon import until
 
-MODULE, APPLICATION, _ = programs("docs/http.md")
+MODULE, APPLICATION, _, WEBHOOK = programs("docs/http.md")
 
 # Each word waits for the test, which can so kill in the middle of the answer.
 ANSWER = """
@@ -40,7 +42,7 @@ def speak(text, folder):
     for number, word in enumerate(text.splitlines(keepends=True)):
         while len(os.listdir(folder)) < number:
             time.sleep(0.02)
-        paxos_ray.context().emit(word)
+        paxos_ray.context().emit({"type": "text", "text": word} if number % 2 else word)
 """
 
 
@@ -114,6 +116,28 @@ def test_curl_and_a_browser_through_kills(name: str, chromium: Any, tmp_path: Pa
 
 
 @pytest.mark.slow
+@pytest.mark.filterwarnings("ignore::paxos_ray.FewCitizens")
+def test_the_command_goes_on_after_a_restore(name: str, tmp_path: Path) -> None:
+    def add(key: str) -> httpx.Response:
+        url = f"http://127.0.0.1:{port}/orders/ann/add"
+        headers = {"Idempotency-Key": key}
+        return httpx.post(
+            url, json={"article": "oar"}, headers=headers, timeout=90, trust_env=False
+        )
+
+    (tmp_path / "orders.py").write_text(MODULE + ANSWER)
+    island = paxos_ray.launch(name, citizens=1)
+    with command(name, tmp_path, 0) as port:
+        assert add("first").json() == 1
+        backup = island.backup(tmp_path / "backup")
+        island.shutdown()
+        assert add("second").status_code == 503
+        paxos_ray.restore(name, backup.url, citizens=1, hold=False)
+        until(lambda: add("second").is_success)
+        assert [add(key).json() for key in ("first", "second")] == [1, 2]
+
+
+@pytest.mark.slow
 def test_the_application(paxos_island: Any, listen: Any, monkeypatch: pytest.MonkeyPatch) -> None:
     names = {"__name__": "page"}
     exec(compile(MODULE + APPLICATION, "page", "exec", dont_inherit=True), names)
@@ -125,6 +149,23 @@ def test_the_application(paxos_island: Any, listen: Any, monkeypatch: pytest.Mon
     assert web.post("/17/add", json={"article": "rope"}).json() == 1
     assert orders["acme/17"].contents() == ["rope"]
     assert web.post("/17/runs/first/signals/approval", json=True).status_code == 403
+
+
+@pytest.mark.slow
+def test_a_webhook_that_is_resent_behind_an_approval(paxos_island: Any, listen: Any) -> None:
+    names = {"__name__": "page"}
+    exec(compile(MODULE + APPLICATION + WEBHOOK, "page", "exec", dont_inherit=True), names)
+    orders = paxos_island.actors("orders", names["Order"])
+    app = names["FastAPI"]()
+    names["add_webhook"](app, orders, lambda: None)
+    web = listen(app, prefix="")
+    run = orders["ann"].place.start("Oslo")
+    for _ in range(2):
+        paxos_island.advance(timedelta(days=3))
+        assert web.post("/webhook", json={"id": "1", "order": "ann", "article": "rope"}).is_success
+    run.signal("approval", True)
+    paxos_island.advance(0)
+    assert orders["ann"].contents() == ["rope"]
 
 
 @pytest.mark.parametrize(("listen", "token"), [("0.0.0.0", None), ("", None), ("127.0.0.1", "")])

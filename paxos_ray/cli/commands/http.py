@@ -22,6 +22,7 @@ from paxos_ray.cli.output.render import print_line, say
 
 if TYPE_CHECKING:
     from fastapi import APIRouter
+    from starlette.types import ASGIApp
 
 TOKEN = "PAXOS_RAY_HTTP_TOKEN"
 """The environment variable with the bearer token. Other users could read a command line."""
@@ -84,6 +85,7 @@ def http(
         _bind(listen, port) as listener,
         cluster.embedded() if is_embedded else cluster.running(address),
     ):
+        from paxos_ray.cli.http_reattach import reattaching
         from paxos_ray.http import router
 
         served = imported(cls)  # only now, since the module may import Ray
@@ -91,15 +93,22 @@ def http(
             raise CommandError(f"{cls} has no method {missing[0]!r}", Exit.USAGE)
         signals = dict(map(_parse_signal, signal or ()))
         errors = dict(map(_parse_error, error or ()))
-        routes = router(
-            _group(_island(name, storage), group, served),
-            served,
-            methods=method,
-            signals=signals,
-            errors=errors,
-            key_type=_KEY_TYPES[key_type],
-        )
-        _serve(routes, group, listener, token)
+
+        def make_app(island: paxos_ray.Island) -> ASGIApp:
+            routes = router(
+                island.actors(group),
+                served,
+                methods=method,
+                signals=signals,
+                errors=errors,
+                key_type=_KEY_TYPES[key_type],
+            )
+            return _application(routes, group, token)
+
+        island = _island(name, storage)
+        _deploy_if_missing(island, group, served)
+        with reattaching(island, make_app) as app:
+            _serve(app, group, listener)
 
 
 def _take_token(listen: str) -> bytes | None:
@@ -153,17 +162,15 @@ def _island(name: str, storage: str) -> paxos_ray.Island:
     return island
 
 
-def _group(island: paxos_ray.Island, name: str, cls: Any) -> paxos_ray.Actors[Any]:
+def _deploy_if_missing(island: paxos_ray.Island, name: str, cls: Any) -> None:
     if name not in island.objects():
-        return island.actors(name, cls, source=True)
-    actors = island.actors(name)
-    version = actors.status().version
+        island.actors(name, cls, source=True)
+        return
+    version = island.actors(name).status().version
     say(f"{name} keeps its deployed code, version {version}. `paxos-ray deploy` changes it.")
-    return actors
 
 
-def _serve(routes: APIRouter, group: str, listener: socket.socket, token: bytes | None) -> None:
-    import uvicorn
+def _application(routes: APIRouter, group: str, token: bytes | None) -> ASGIApp:
     from fastapi import Depends, FastAPI
     from fastapi.security import HTTPBearer
 
@@ -181,8 +188,14 @@ def _serve(routes: APIRouter, group: str, listener: socket.socket, token: bytes 
     )
     schemes = [] if token is None else [Depends(HTTPBearer())]  # for OpenAPI
     app.include_router(routes, prefix=f"/{group}", dependencies=schemes)
+    return ending_cleanly(Guard(app, token))
+
+
+def _serve(app: ASGIApp, group: str, listener: socket.socket) -> None:
+    import uvicorn
+
     config = uvicorn.Config(
-        ending_cleanly(Guard(app, token)),
+        app,
         lifespan="off",
         log_level="warning",
         ws="none",
