@@ -223,3 +223,9 @@ def test_thousands_of_abandoned_calls_stop_only_the_changes_of_their_actor(
     approval.signal("go")
     assert orders["a"].add("last", timeout_s=SOON_S) == len(made) + 2
     until(lambda: island._client.flow_control.backlog[:2] == (0, 0))
+
+
+def test_a_check_of_new_code_passes_over_placeholders(orders, approval):
+    orders["a"].add.remote("call")
+    orders["a"].ship.start("run")
+    assert paxos_ray.check_runs(orders, Order).calls == []
