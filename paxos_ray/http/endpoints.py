@@ -1,5 +1,6 @@
 """What each route of the router asks of the island."""
 
+import asyncio
 from contextlib import suppress
 from datetime import timedelta
 from hashlib import sha256
@@ -8,6 +9,7 @@ from urllib.parse import quote
 from uuid import UUID
 
 from fastapi import HTTPException, Response
+from fastapi.exceptions import RequestValidationError
 from pydantic import BaseModel, Field
 
 import paxos_ray
@@ -24,6 +26,9 @@ KEY_LIFETIME: Final = timedelta(days=4)
 
 MAX_WAIT_S: Final = 60
 """The longest time for which a client can wait for the end of a run."""
+
+CAPACITY_WAIT_S = 2.0
+"""How long a call or a start waits for the server's capacity, before it is refused with 429."""
 
 _MAX_KEY_LENGTH: Final = 255
 
@@ -53,22 +58,21 @@ class Exchange(NamedTuple):
 
     async def call(self, signature: Signature) -> Response:
         """Call a method or a query."""
-        method = self._method()
-        if self.action.kind == "query":
-            method = method.options(create=False)
-        elif options := self._key_options():
-            method = method.options(**options)
+        arguments = self._arguments(signature)
+        options = {"create": False} if self.action.kind == "query" else self._key_options()
+        method = await self._method(**options)
 
         async def call() -> Any:
-            return await (await method.submit(**self.body or {}))
+            return await (await method.submit(**arguments))
 
         return _json(encoded(await within(self.runs.timeout_s, call()), signature.result))
 
-    async def start(self) -> Response:
+    async def start(self, signature: Signature) -> Response:
         """Start a run."""
+        arguments = self._arguments(signature)
         options = self._key_options()
-        method = self._method().options(run_id=self._key(), tenant=self.tenant, **options)
-        run = await within(self.runs.timeout_s, method.start_async(**self.body or {}))
+        method = await self._method(run_id=self._key(), tenant=self.tenant, **options)
+        run = await within(self.runs.timeout_s, method.start_async(**arguments))
         actor, _, _ = escaped_path(self.request.scope).rpartition("/")
         url = quote(f"{actor}/runs/{escaped(run.id)}", safe="/%")
         response = _json(Started(id=run.id, url=url).model_dump_json(), 202)
@@ -125,14 +129,29 @@ class Exchange(NamedTuple):
         cancelled = await within(self.runs.timeout_s, run.cancel_async())
         return _json(Cancellation(cancelled=cancelled).model_dump_json(), 202)
 
+    def _arguments(self, signature: Signature) -> dict[str, Any]:
+        """Refuses an argument in the URL, in whose place the method would get its default."""
+        arguments: dict[str, Any] = self.body or {}
+        for name in self.request.query_params:
+            if name in signature.parameters and name not in arguments:
+                mistake = {"loc": ("query", name), "msg": "An argument belongs in the body"}
+                raise RequestValidationError([mistake])
+        return arguments
+
     def _actor_key(self) -> str | int | UUID:
         key = self.action.key
         return key if self.tenant is None else f"{escaped(self.tenant)}/{key}"
 
-    def _method(self) -> Any:
-        assert self.action.name is not None
+    async def _method(self, **options: Any) -> Any:
+        name = self.action.name
+        assert name is not None
+        actor = self.group[self._actor_key()]
         # Not `getattr`, which would find the handle's own members, such as `call`, first.
-        return self.group[self._actor_key()].__getattr__(self.action.name)
+        if name in dir(actor):
+            method = actor.__getattr__(name)
+        else:  # new code lacks it, so the handle asks the island again
+            method = await within(self.runs.timeout_s, asyncio.to_thread(actor.__getattr__, name))
+        return method.options(timeout_s=min(CAPACITY_WAIT_S, self.runs.timeout_s / 2), **options)
 
     def _run(self) -> Run[Any]:
         assert self.action.run_id is not None

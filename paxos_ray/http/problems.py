@@ -92,6 +92,20 @@ def is_from_method(error: Exception) -> bool:
     return isinstance(error.__cause__, paxos_ray.RemoteTraceback)
 
 
+def _text_of(error: Exception) -> str:
+    """Ray raises the exception of a task as a subclass whose text is the whole traceback."""
+    if type(error).__name__.startswith("RayTaskError"):
+        return _text_of(getattr(error, "cause", Exception()))
+    return str(error)
+
+
+def problem_of_run(error: Exception, errors: Errors) -> Problem:
+    """The problem of a failed run. It never advises a repetition, which would not retry the run."""
+    found = problem_of(error, errors)
+    is_named = any(kind.__name__ == found.code for kind in errors)
+    return INTERNAL if found.status in RETRY_AFTER_S and not is_named else found
+
+
 def problem_of(error: Exception, errors: Errors) -> Problem:
     """The problem that a client is shown. `errors` has the classes that the application names."""
     if isinstance(error, RequestValidationError):
@@ -108,7 +122,7 @@ def problem_of(error: Exception, errors: Errors) -> Problem:
     for kind in type(error).__mro__:
         # Naming `ValueError` must not publish those errors of the island that derive from it.
         if kind in errors and (not is_own or issubclass(kind, paxos_ray.PaxosError)):
-            return _problem(errors[kind], str(error), kind.__name__)
+            return _problem(errors[kind], _text_of(error), kind.__name__)
         if kind in _KNOWN:
             status, detail = _KNOWN[kind]
             # An `UnknownRun` inside a method, for example, is not the client's mistake.

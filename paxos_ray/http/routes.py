@@ -3,7 +3,7 @@
 import logging
 from collections.abc import Callable, Coroutine
 from typing import Any, ClassVar
-from urllib.parse import unquote
+from urllib.parse import unquote, unquote_to_bytes
 
 from fastapi import Request, Response
 from fastapi.routing import APIRoute
@@ -69,6 +69,7 @@ class Route(APIRoute):
         async def answer(plain: Request) -> Response:
             request = JsonRequest(plain.scope, plain.receive)
             try:
+                _check_encoding(request.scope)
                 if request.method == "POST":
                     await request.load(self.max_body_bytes)
                 return await handler(request)
@@ -97,6 +98,15 @@ class UnknownRoute(APIRoute):
     async def handle(self, scope: Scope, receive: Receive, send: Send) -> None:
         """Answer with 404."""
         await problem(404, "No method or signal of this name is served.")(scope, receive, send)
+
+
+def _check_encoding(scope: Scope) -> None:
+    """A server gives all invalid bytes the same character, so two keys would name one actor."""
+    raw, _, _ = (scope.get("raw_path") or b"").partition(b"?")
+    try:
+        unquote_to_bytes(raw).decode()
+    except UnicodeError:
+        raise HTTPException(400, "The path must be encoded in UTF-8.") from None
 
 
 def _has_handler(request: Request, error: Exception) -> bool:

@@ -23,6 +23,7 @@ from paxos_ray.http.signatures import Signature, adapter_of
 from paxos_ray.http.waiting import EventStream
 
 _RUN: Final = "/{key}/runs/{run_id}"
+_MAX_TENANT_LENGTH: Final = 200
 _NAME: Final[Any] = Annotated[str, Field(min_length=1, max_length=256)]
 _KEY_TYPES: Final[dict[type, Any]] = {
     str: _NAME,
@@ -144,10 +145,11 @@ class _Builder:
         add = partial(self._add, f"/{{key}}/{name}", name=name, description=signature.description)
         call = partial(Exchange.call, signature=signature)
         if kind == "workflow":
-            add("start", Exchange.start, body, status_code=202, response_model=Started)
+            start = partial(Exchange.start, signature=signature)
+            add("start", start, body, status_code=202, response_model=Started)
         elif kind == "method":
             add("call", call, body, response_model=signature.returns)
-        elif signature.has_parameters:
+        elif signature.parameters:
             add("query", call, body, response_model=signature.returns)
         else:
             add("query", call, body, verbs=("POST", "GET"), response_model=signature.returns)
@@ -221,8 +223,8 @@ class _Builder:
                 body: Any = None,
                 **others: Any,
             ) -> Response:
-                if self._tenant is not None and not (isinstance(owner, str) and owner):
-                    raise TypeError("the dependency for the tenant has not returned a name")
+                if self._tenant is not None:
+                    _check_tenant(owner)
                 action = action_of(request.path_params)
                 exchange = Exchange(self._group, self._runs, request, action, owner, body)
                 answered = await answer(exchange, **others)
@@ -259,6 +261,13 @@ class _Builder:
         if name and path.part:
             name = name.replace("*", path.part)
         return Action(kind, path.key, name, path.run_id)
+
+
+def _check_tenant(tenant: object) -> None:
+    if not (isinstance(tenant, str) and 0 < len(tenant) <= _MAX_TENANT_LENGTH):
+        raise InvalidArgument(
+            f"the dependency for the tenant must return 1 to {_MAX_TENANT_LENGTH} characters"
+        )
 
 
 def _parameter(name: str, annotation: Any, source: Any = None) -> inspect.Parameter:

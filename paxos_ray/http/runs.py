@@ -10,8 +10,9 @@ from pydantic import BaseModel, Field
 
 import paxos_ray
 from paxos_ray import Run, RunFollower, RunStatus
-from paxos_ray.http.problems import Errors, NotJson, Problem, is_from_method, problem_of
+from paxos_ray.http.problems import Errors, NotJson, Problem, is_from_method, problem_of_run
 from paxos_ray.http.signatures import Signature, plain
+from paxos_ray.http.waiting import within
 
 R = TypeVar("R")
 
@@ -69,15 +70,22 @@ class Runs(NamedTuple):
         result = error = None
         if status.state in ("completed", "failed"):
             try:
-                value = await run.result_async(self.timeout_s)
+                # A handler may have retried a failed run by now, and it may then go on for days.
+                wait_s = 0 if status.state == "failed" else self.timeout_s
+                value = await within(self.timeout_s, run.result_async(wait_s))
                 if status.state == "failed":  # it was retried meanwhile
                     status = await self.status(run)
                 result = plain(value, self.workflows[status.method].result)
             except Exception as raised:
                 is_of_read = isinstance(raised, paxos_ray.IslandError | paxos_ray.UnknownRun)
                 if is_of_read and not is_from_method(raised):
-                    raise
-                error = problem_of(raised, self.errors)
+                    if status.state == "completed":
+                        raise
+                    status = await self.status(run)
+                    if status.has_ended:
+                        raise
+                else:
+                    error = problem_of_run(raised, self.errors)
         return Status(
             id=status.id,
             method=status.method,

@@ -33,7 +33,7 @@ class Signature:
             is_required = parameter.default is parameter.empty
             self.needs_body |= is_required
             fields[parameter.name] = hint if is_required else NotRequired[hint]
-        self.has_parameters = bool(fields)
+        self.parameters = tuple(fields)
         # Unlike a model, it takes any name for a field, and leaves defaults to the deployed code.
         self.arguments = cast(Any, TypedDict)(f"{title}Arguments", fields)
         self.arguments.__pydantic_config__ = ConfigDict(extra="forbid")

@@ -7,7 +7,7 @@ from uuid import UUID, uuid4
 
 from pydantic import BaseModel, Field
 
-from paxos_ray import UnknownRun, context, query, step, workflow
+from paxos_ray import TimedOut, UnknownRun, context, query, step, workflow
 
 SECRET = "the password of the database"
 
@@ -28,7 +28,14 @@ def say(words: list[str]) -> None:
 
 
 def error_named(name: str) -> Exception:
-    kinds = {"timeout": TimeoutError, "nested": UnknownRun, "bug": KeyError}
+    if name == "task":
+        from ray.exceptions import RayTaskError
+
+        cause = ValueError("no rope is left")
+        return RayTaskError(
+            "f", f"Traceback: {SECRET}", cause, "f", 1, "node"
+        ).as_instanceof_cause()
+    kinds = {"timeout": TimeoutError, "nested": UnknownRun, "bug": KeyError, "late": TimedOut}
     return kinds[name](SECRET) if name in kinds else SoldOut("no rope is left")
 
 

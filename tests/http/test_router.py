@@ -2,6 +2,7 @@
 
 import asyncio
 import json
+from dataclasses import replace
 from datetime import timedelta
 from typing import Annotated, Any
 from urllib.parse import quote
@@ -9,6 +10,8 @@ from urllib.parse import quote
 import pytest
 
 import paxos_ray
+from paxos_ray.client.flow_control import in_event_loop
+from paxos_ray.durable.calling import descriptions
 from paxos_ray.machines.actors.runs import signal_keys
 from tests.http.shop import SECRET, Line, Order
 from tests.support.soon import until
@@ -84,6 +87,9 @@ def test_bad_requests_change_nothing(serve: Any, orders: Any) -> None:
     problem(web.post("/a/add", content=json.dumps(ROPE)), 415)
     problem(web.post("/a/row", headers={"Origin": "null"}), 415)
     problem(web.get("/a/add"), 405)
+    assert "query.note" in problem(web.post("/a/add?note=gift", json=ROPE), 422)["fields"]
+    problem(web.post("/a/place?signal=go", json=ROPE), 422)
+    problem(web.post("/m%FCller/add", json=ROPE), 400)  # it would be the same key as m%F6ller
     assert list(orders) == []
 
 
@@ -183,6 +189,31 @@ def test_clients_see_only_the_exceptions_that_are_named(web: Any) -> None:
     assert unreadable[1] == "unreadable" and not_a_number[2]["value"] is None
 
 
+@pytest.mark.slow
+def test_the_error_of_a_ray_task_has_no_traceback(serve: Any) -> None:
+    failed = serve(errors={ValueError: 409}).post("/a/fail", json={"how": "task"})
+    assert problem(failed, 409)["detail"] == "no rope is left"
+
+
+def test_a_failed_run_does_not_ask_for_a_repetition(web: Any) -> None:
+    web.post("/a/crash", json={"how": "late"}, headers=KEY)
+    assert web.get("/a/runs/k?wait_s=60").json()["error"]["status"] == 500
+
+
+def test_a_run_that_is_retried_during_a_request_is_shown_as_open(
+    web: Any, orders: Any, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    url = start(web, "go")
+    earlier = [replace(orders.run("a", "k").status(), state="failed")]
+    read = paxos_ray.Run.status_async
+
+    async def status_async(run: Any, **options: Any) -> Any:
+        return earlier.pop() if earlier else await read(run, **options)
+
+    monkeypatch.setattr(paxos_ray.Run, "status_async", status_async)
+    assert web.get(url).json().get("state") in ("queued", "running", "waiting")
+
+
 def test_events_through_a_kill_and_after_the_end(web: Any, paxos_island: Any) -> None:
     text = "a\n\ndata: b\r\u2028c"
     with paxos_island.kill_at("say"):
@@ -251,6 +282,39 @@ def test_a_call_behind_an_approval_holds_up_nobody(serve: Any, web: Any) -> None
     assert web.get("/a/count").json() == 3
 
 
+def test_calls_beyond_the_capacity_are_refused(
+    serve: Any, web: Any, paxos_island: Any, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    run = start(web, "go")
+    paxos_island.advance(0)
+    monkeypatch.setattr("paxos_ray.http.endpoints.CAPACITY_WAIT_S", 0.01)
+    paxos_island._client.flow_control.set_limit(10_000)
+    hasty = serve(timeout_s=0.05)
+    problem(hasty.post("/a/add", json={**ROPE, "note": "x" * 10_000}), 504)
+    problem(web.post("/a/add", json=ROPE), 429)
+    assert web.post(f"{run}/signals/go").status_code == 204
+    web.get(f"{run}?wait_s=60")
+    assert web.get("/a/count").json() == 2
+
+
+def test_a_method_that_is_gone_blocks_no_other_request(
+    web: Any, paxos_island: Any, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    class Newer:
+        def other(self) -> None:
+            pass
+
+    def read_about(*args: Any) -> Any:
+        assert not in_event_loop()
+        return read(*args)
+
+    paxos_island.actors("orders", Newer)
+    read = descriptions.read_about
+    monkeypatch.setattr(descriptions, "read_about", read_about)
+    for name in ("add", "place"):
+        assert problem(web.post(f"/a/{name}", json=ROPE), 404)["code"] == "UnknownMethod"
+
+
 def test_dependencies_decide_on_every_route(serve: Any, orders: Any) -> None:
     from fastapi import Depends, FastAPI, HTTPException, Request
 
@@ -282,7 +346,8 @@ def test_dependencies_decide_on_every_route(serve: Any, orders: Any) -> None:
 @pytest.mark.may_log("the request for .* has failed")
 def test_tenants_share_nothing(serve: Any, orders: Any) -> None:
     web = serve(tenant=lambda company=None: company)
-    problem(web.post("/a/add", json=ROPE), 500)
+    for params in ({}, {"company": ""}, {"company": "x" * 201}):
+        problem(web.post("/a/add", json=ROPE, params=params), 500)
     for company, key in (("x", "y%2Fz"), ("x/y", "z"), ("x%2Fy", "z")):
         web.params = {"company": company}
         refusals_for(web, f"/{key}/runs/k", 404)
