@@ -6,8 +6,11 @@ import asyncio
 from collections.abc import Callable, Iterator, Sequence
 from contextlib import contextmanager
 from contextvars import Context, ContextVar, copy_context
-from typing import Any, Literal
+from copy import copy
+from dataclasses import replace
+from typing import Any, Literal, NotRequired, TypedDict
 
+from pydantic_ai import RunUsage, TextContent, UserContent
 from pydantic_ai import durable_exec as engine
 
 import paxos_ray
@@ -93,6 +96,13 @@ class StepBackend(engine.DurableOperationBackend[Options]):
         return 1 if context is None else context.attempt
 
 
+class _Record(TypedDict):
+    """The result of a step in the library's JSON form, and the `usage` that a tool has added."""
+
+    result: object
+    usage: NotRequired[object]
+
+
 class _BoundOperation:
     def __init__(
         self,
@@ -109,8 +119,13 @@ class _BoundOperation:
         if current(paxos_ray.RunContext) is None:  # a tool uses its agent's model
             return await operation.handler(params)
 
-        async def body() -> object:
-            return operation.result_codec.dump(await operation.handler(params))
+        is_tool = isinstance(operation.operation_id, engine.ToolsetCallToolId)
+        usage = copy(params.ctx.usage) if is_tool else None
+
+        async def body() -> _Record:
+            if usage is None:
+                return {"result": operation.result_codec.dump(await operation.handler(params))}
+            return await self._call_tool(params, usage)
 
         options = self._options if config is None else config
         step = self._step_for(params).options(**options)
@@ -118,12 +133,26 @@ class _BoundOperation:
             assert isinstance(operation.operation_id, engine.ToolsetCallToolId)
             toolset_id = operation.operation_id.toolset_id
             params = with_detached_function(self._capability, toolset_id, params, step)
-            payload = await body()
+            record = await body()
         elif operation.config_role == "model" or (variables := _variables.get()) is None:
-            payload = await step(in_step, body)
+            record = await step(in_step, body)
         else:
-            payload = await asyncio.create_task(step(in_step, body), context=variables.copy())
-        return operation.result_codec.load(payload)
+            watched = [params.ctx.deps] if is_tool else None  # a bare collection would be copied
+            record = await asyncio.create_task(
+                step(in_step, body, watched), context=variables.copy()
+            )
+        if "usage" in record:
+            params.ctx.usage.incr(engine.JSON_CODEC.load(RunUsage, record["usage"]))
+        return operation.result_codec.load(record["result"])
+
+    async def _call_tool(self, params: Any, before: RunUsage) -> _Record:
+        """A tool may pass its `usage` to another agent. It gets a copy, as a replay skips it."""
+        usage = copy(before)
+        result = await self.operation.handler(replace(params, ctx=replace(params.ctx, usage=usage)))
+        record: _Record = {"result": self.operation.result_codec.dump(result)}
+        if usage != before:
+            record["usage"] = engine.JSON_CODEC.dump(RunUsage, usage - before)
+        return record
 
     def _step_for(self, params: Any) -> paxos_ray.StepCaller:
         """Messages have times and ids that differ in a replay, so the step gets a key. That has the
@@ -142,7 +171,14 @@ class _BoundOperation:
         ctx = getattr(params, "ctx", None) or getattr(params, "run_context", None)
         prompt = getattr(ctx, "prompt", None) or ""
         parts = [prompt] if isinstance(prompt, str) else prompt
-        texts = (part for part in parts if isinstance(part, str))
+        texts = filter(None, map(_identity_of, parts))
         call_id = getattr(ctx, "tool_call_id", None)
         key = key_of(full_name, call_id, *texts)
         return paxos_ray.step.options(name=name, key=key, label=call_id)
+
+
+def _identity_of(part: UserContent) -> str | None:
+    """The text of a part of a prompt, or the identifier of its file. A cache point has neither."""
+    if isinstance(part, str):
+        return part
+    return part.content if isinstance(part, TextContent) else getattr(part, "identifier", None)

@@ -10,7 +10,14 @@ from dataclasses import replace
 from datetime import datetime, timedelta
 from typing import Any
 
-from pydantic_ai import Agent, AgentRunResult, DeferredToolRequests, DeferredToolResults, RunContext
+from pydantic_ai import (
+    AbstractToolset,
+    Agent,
+    AgentRunResult,
+    DeferredToolRequests,
+    DeferredToolResults,
+    RunContext,
+)
 from pydantic_ai import durable_exec as engine
 from pydantic_ai.agent import AbstractAgent
 from pydantic_ai.capabilities import (
@@ -19,7 +26,12 @@ from pydantic_ai.capabilities import (
     HandleDeferredToolCalls,
     WrapRunHandler,
 )
-from pydantic_ai.messages import AgentStreamEvent
+from pydantic_ai.messages import (
+    AgentStreamEvent,
+    FunctionToolResultEvent,
+    ModelResponse,
+    ToolCallPart,
+)
 from pydantic_ai.models import Model, ModelResolutionContext
 
 import paxos_ray
@@ -28,6 +40,7 @@ from paxos_ray.agents.backend import StepBackend, variables_for_steps
 from paxos_ray.agents.models import kept_model
 from paxos_ray.agents.options import METADATA_KEY, MODEL_DEFAULTS, TOOL_DEFAULTS, checked
 from paxos_ray.agents.output import emit_progress, emit_text
+from paxos_ray.agents.refusals import refuse_limiters, refuse_toolsets_without_steps
 from paxos_ray.agents.steps import current
 
 
@@ -51,7 +64,7 @@ class PaxosDurability(engine.BaseDurabilityCapability[Any]):
     - `models`: further instances of models, by the names under which `run(model=…)` chooses them.
     - `name`: the start of its steps' names; by default the agent's name, or else `agent`.
 
-    A replay recognizes a step by the agent's name, the text of the user's prompt, the kind of the
+    A replay recognizes a step by the agent's name, the user's prompt, the kind of the
     request, and for a tool by its name, its toolset and the id of the call.
 
     A tool's result reaches the model and the history in its JSON form. Events from its `ctx.emit`
@@ -60,7 +73,9 @@ class PaxosDurability(engine.BaseDurabilityCapability[Any]):
     `DurableRunContext`: it has a copy of `deps`, but no messages, `emit` or `enqueue`.
 
     Only function, MCP and dynamic toolsets of the agent's constructor get steps. A toolset of any
-    other class, or one that a capability adds in `get_wrapper_toolset`, is part of the method.
+    other class, or one that a capability adds in `get_wrapper_toolset`, is refused: return it from
+    a `DynamicToolset`. The code of a `WrapperToolset` is part of the method, as a hook is. The
+    agent's `max_concurrency` is refused, too.
 
     The resume token of `wait_for_external_event` and `HandleDeferredToolCalls` is the name of a
     signal. Send the answer as its value, in the JSON form."""
@@ -101,16 +116,31 @@ class PaxosDurability(engine.BaseDurabilityCapability[Any]):
         super().__init__(models=models, event_stream_handler=handler, name=name)
         self._model_step = {**MODEL_DEFAULTS, **checked("model_step", model_step)}
         self._tool_step = {**TOOL_DEFAULTS, **checked("tool_step", tool_step)}
+        self._first_model: object = None
         self._streams = stream
         self._asks_for_approvals = approvals
         self._approval_timeout_s = _checked_timeout(approval_timeout_s)
 
     def for_agent(self, agent: AbstractAgent[Any, Any]) -> AbstractCapability[Any]:
         if self.name or agent.name:
+            self._first_model = agent.model  # for the copy that the library binds to the agent
             return super().for_agent(agent)
         named = copy(self)
         named.name = "agent"
         return named.for_agent(agent)
+
+    def get_wrapper_toolset(self, toolset: AbstractToolset[Any]) -> AbstractToolset[Any] | None:
+        wrapped = super().get_wrapper_toolset(toolset)
+        if self.in_durable_context and self.agent is not None:
+            refuse_limiters(self.agent)  # by `wrap_run`, the run would have waited for them
+            refuse_toolsets_without_steps(self.agent, wrapped or toolset)
+        return wrapped
+
+    async def wrap_model_request(self, ctx: RunContext[Any], **request: Any) -> ModelResponse:
+        model = self.agent and self.agent.model
+        if isinstance(model, Model) and model is not self._first_model:  # as a test sets it
+            self.register_model(f"{self.name} {model.model_id}", model)
+        return await super().wrap_model_request(ctx, **request)
 
     def get_ordering(self) -> CapabilityOrdering:
         ordering = super().get_ordering()
@@ -156,9 +186,13 @@ class PaxosDurability(engine.BaseDurabilityCapability[Any]):
         ):
             return await super().wrap_run(ctx, handler=handler)
 
-    async def wrap_tool_execute(self, ctx: RunContext[Any], **call: Any) -> Any:
+    async def wrap_tool_execute(
+        self, ctx: RunContext[Any], *, call: ToolCallPart, **others: Any
+    ) -> Any:
+        if self.has_wrap_run_event_stream:  # the library's event would come before an approval
+            emit_progress("tool_start", call.tool_name, call.tool_call_id)
         with variables_for_steps():
-            return await super().wrap_tool_execute(ctx, **call)
+            return await super().wrap_tool_execute(ctx, call=call, **others)
 
     @property
     def has_wrap_run_event_stream(self) -> bool:
@@ -171,8 +205,8 @@ class PaxosDurability(engine.BaseDurabilityCapability[Any]):
         emits = self.has_wrap_run_event_stream
         try:
             async for event in stream:
-                if emits:
-                    emit_progress(event)
+                if emits and isinstance(event, FunctionToolResultEvent):
+                    emit_progress("tool_end", event.part.tool_name, event.tool_call_id)
                 yield event
         finally:
             if isinstance(stream, AsyncGenerator):

@@ -5,7 +5,7 @@ from __future__ import annotations
 import asyncio
 from collections.abc import AsyncIterable
 from contextlib import suppress
-from typing import Final
+from typing import Final, Literal
 
 from pydantic_ai import messages
 
@@ -35,12 +35,9 @@ async def emit_text(_: object, events: AsyncIterable[messages.AgentStreamEvent])
         joiner.close()
 
 
-def emit_progress(event: messages.AgentStreamEvent) -> None:
+def emit_progress(kind: Literal["tool_start", "tool_end"], tool: str | None, call: str) -> None:
     """Emit the start or the end of a tool call from the method, which takes no step."""
-    if isinstance(event, messages.FunctionToolCallEvent | messages.FunctionToolResultEvent):
-        kind = "tool_start" if isinstance(event, messages.FunctionToolCallEvent) else "tool_end"
-        item = {"type": kind, "tool": event.part.tool_name, "call": event.tool_call_id}
-        paxos_ray.context(paxos_ray.RunContext).emit(item)
+    paxos_ray.context(paxos_ray.RunContext).emit({"type": kind, "tool": tool, "call": call})
 
 
 class _Joiner:

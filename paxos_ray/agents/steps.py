@@ -33,8 +33,9 @@ def key_of(*parts: str | None) -> str:
     return blake2b(json.dumps(parts).encode(), digest_size=16).hexdigest()
 
 
-async def in_step(body: Callable[[], Awaitable[T]]) -> T:
-    """The function of a step that runs the library's code in a host."""
+async def in_step(body: Callable[[], Awaitable[T]], _watched: object = None) -> T:
+    """The function of a step that runs the library's code in a host. Hosts and test islands report
+    a change of the `_watched` value, as they do for the arguments of any step."""
     try:
         with durable_unit_scope(), Agent.using_thread_executor(_StepThreads()):
             return await body()

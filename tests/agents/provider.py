@@ -22,6 +22,7 @@ class Provider(ThreadingHTTPServer):
         self.variables = {"OPENAI_BASE_URL": url, "OPENAI_API_KEY": API_KEY, "no_proxy": "*"}
         self.requests = []
         self.faults = []
+        self.integer = 30  # for the arguments of tools
         self.has_lost_client = threading.Event()
         threading.Thread(target=self.serve_forever, args=[0.01], daemon=True).start()
 
@@ -36,7 +37,7 @@ class _Handler(BaseHTTPRequestHandler):
         request = json.loads(self.rfile.read(int(self.headers["Content-Length"])))
         self.server.requests.append(request)
         fault = self.server.faults.pop(0) if self.server.faults else None
-        message = _answer(request)
+        message = _answer(request, self.server.integer)
         if isinstance(fault, tuple):
             self._send(*fault, json.dumps({"error": {"message": "not now"}}))
         elif not request.get("stream"):
@@ -67,7 +68,7 @@ class _Handler(BaseHTTPRequestHandler):
         pass
 
 
-def _answer(request):
+def _answer(request, integer):
     messages = request["messages"]
     start = max(number for number, each in enumerate(messages) if each["role"] == "user")
     prompt = messages[start]["content"]
@@ -76,12 +77,15 @@ def _answer(request):
     named = [tools[word] for word in prompt.split() if word in tools]
     if results or not named:
         return {"role": "assistant", "content": f"Done: {', '.join(results) or prompt[:1000]}"}
-    return {"role": "assistant", "tool_calls": [_call(*each) for each in enumerate(named)]}
+    calls = [_call(number, tool, integer) for number, tool in enumerate(named)]
+    return {"role": "assistant", "tool_calls": calls}
 
 
-def _call(number, tool):
+def _call(number, tool, integer):
     parameters = tool["parameters"]["properties"].items()
-    arguments = {name: 30 if each["type"] == "integer" else "rope" for name, each in parameters}
+    arguments = {
+        name: integer if each["type"] == "integer" else "rope" for name, each in parameters
+    }
     function = {"name": tool["name"], "arguments": json.dumps(arguments)}
     return {"index": number, "id": f"call_{number}", "type": "function", "function": function}
 

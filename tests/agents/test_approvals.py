@@ -10,6 +10,7 @@ import paxos_ray
 from paxos_ray.agents import Approval, approvals
 from tests.agents.application import approve, emitted, shown_text
 from tests.durable import outside
+from tests.durable.runs import ignores_unheard_errors
 from tests.support.soon import SOON_S
 
 
@@ -22,6 +23,8 @@ def test_a_refund_is_paid_once_with_a_kill_at_each_step(island, deploy):
         run.signal("approval", Approval(id=request["id"], approved=True))
         assert run.result(SOON_S) == shown_text(run) == "Done: paid"
     assert list(emitted(run, "approval")) == [request]
+    kinds = [item.value["type"] for item in run.follow() if item.step is None]
+    assert kinds == ["approval", "tool_start", "tool_end"]
     assert (request["tool"], request["arguments"]) == ("refund", {"euros": 30})
     assert island.counter("refunded").value() == 30
 
@@ -39,6 +42,25 @@ def test_neither_a_second_click_nor_a_wrong_value_approves_the_next_call(island,
     approve(run, second, approved=False, reason="too much")
     assert run.result(SOON_S) == ["Done: paid", "Done: too much"]
     assert caplog.text.count("ignores an approval") == 3
+
+
+@ignores_unheard_errors
+def test_other_arguments_after_a_retry_get_another_request_and_key(deploy, provider):
+    chats = deploy("""
+        @agent.tool_plain(requires_approval=True)
+        def pay(euros: int):
+            outside.notes.append(context().call_id)
+    """)
+    provider.faults = [None, (400, {})]
+    run = chats["ann"].ask.start("pay")
+    approve(run)
+    assert run.wait(SOON_S).state == "failed"
+    provider.integer = 3_000
+    run.retry(from_step=run.steps()[0].id)
+    first, second = islice(emitted(run, "approval"), 2)
+    approve(run, second)
+    run.result(SOON_S)
+    assert (len({first["id"], second["id"]}), len(set(outside.notes))) == (2, 2)
 
 
 def test_concurrent_agents_get_their_own_answers(island, deploy):

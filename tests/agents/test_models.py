@@ -7,6 +7,7 @@ import threading
 
 import pytest
 from pydantic_ai import ModelHTTPError
+from pydantic_ai.models.test import TestModel
 from pydantic_ai.providers.openai import OpenAIProvider
 
 import paxos_ray
@@ -148,3 +149,14 @@ def test_run_stream_and_a_fallback_model(deploy, provider):
 def test_wrong_options_are_refused_at_once(options):
     with pytest.raises(paxos_ray.InvalidArgument):
         PaxosDurability(**options)
+
+
+def test_a_test_can_replace_the_model_of_a_global_agent(island, project, provider, monkeypatch):
+    module = release(project)
+    chats = island.actors("chats", module.Chat, source=True, hosts=1)
+    for text in ("one", "two"):
+        with monkeypatch.context() as patch:
+            patch.setattr(module.agent, "model", TestModel(call_tools=[], custom_output_text=text))
+            assert chats["ann"].ask("hello") == text
+    assert chats["ann"].ask("hello") == "Done: hello"
+    assert len(provider.requests) == 1

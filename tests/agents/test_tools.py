@@ -207,3 +207,77 @@ def test_a_tool_can_ask_another_agent(island, deploy, options, body, steps):
 def test_mistakes_get_clear_errors(deploy, code, error, text):
     with pytest.raises(error, match=text):
         deploy(code)["ann"].ask("odd")
+
+
+def test_the_usage_of_an_inner_agent_counts_once_through_kills(island, deploy):
+    chats = deploy("""
+        @agent.tool
+        async def delegate(ctx: RunContext):
+            return (await agent.run("find", usage=ctx.usage)).output
+
+        async def answer(prompt):
+            return (await agent.run(prompt)).usage.requests
+    """)
+    assert chats["ann"].ask("delegate delegate") == 6
+    with island.kill_at():
+        assert chats["ann"].ask("delegate") == 4
+
+
+OWN_TOOLSET = """
+def book():
+    outside.notes.append("book")
+    return "booked"
+
+inner = pydantic_ai.FunctionToolset([book])
+
+class Own(pydantic_ai.AbstractToolset):
+    id = "own"
+    async def get_tools(self, ctx): return await inner.get_tools(ctx)
+    async def call_tool(self, *call): return book()
+
+class Adding(capabilities.AbstractCapability):
+    def get_wrapper_toolset(self, toolset): return pydantic_ai.CombinedToolset([toolset, inner])
+"""
+
+
+@pytest.mark.parametrize("code", ["toolsets = [Own()]", "others = [Adding()]"])
+def test_a_toolset_that_each_replay_would_call_is_refused(deploy, code):
+    with pytest.raises(paxos_ray.InvalidArgument, match="DynamicToolset"):
+        deploy(before=OWN_TOOLSET + code)["ann"].ask("book")
+    assert outside.notes == []
+
+
+def test_a_toolset_of_any_class_gets_steps_within_a_dynamic_one(deploy):
+    dynamic = "pydantic_ai.toolsets.DynamicToolset(lambda ctx: Own(), id='own')"
+    code = f"toolsets = [{dynamic}, pydantic_ai.ExternalToolset([])]"
+    assert deploy(before=OWN_TOOLSET + code)["ann"].ask("book") == "Done: booked"
+    assert outside.notes == ["book"]
+
+
+@pytest.mark.parametrize(
+    "option", ["max_concurrency=1", "max_tool_concurrency=pydantic_ai.ConcurrencyLimiter(1)"]
+)
+def test_a_limiter_that_runs_would_share_is_refused_before_any_load(deploy, option):
+    chats = deploy(f"agent = Agent('test', {option}, capabilities=[PaxosDurability()])")
+    with pytest.raises(paxos_ray.InvalidArgument, match="max_runs"):
+        chats["ann"].ask("hello")
+
+
+def test_a_run_can_limit_its_own_tools(deploy):
+    options = "tools=[find], max_tool_concurrency=1, capabilities=[PaxosDurability()]"
+    chats = deploy(f"agent = Agent('openai-chat:gpt-4o', {options})")
+    assert chats["ann"].ask("find find") == "Done: found, found"
+
+
+def test_a_test_island_finds_a_tool_that_writes_to_its_deps(deploy):
+    chats = deploy("""
+        @agent.tool
+        def note(ctx: RunContext):
+            ctx.deps["notes"].append("lost in a replay")
+
+        async def answer(prompt):
+            return (await agent.run(prompt, deps={"notes": [], "lock": asyncio.Lock()})).output
+    """)
+    assert chats["ann"].ask("find") == "Done: found"
+    with pytest.raises(paxos_ray.NotDeterministic, match=r"agent\.note was changed"):
+        chats["ann"].ask("note")
