@@ -4,6 +4,7 @@ from __future__ import annotations
 
 import json
 import os
+import pickle
 import signal
 import sys
 from types import ModuleType
@@ -13,7 +14,9 @@ import pytest
 import paxos_ray
 from tests.agents.application import approve, attempts, emitted, release, shown_text, source
 from tests.agents.provider import API_KEY
-from tests.durable.runs import ignores_unheard_errors
+from tests.durable.runs import ignores_unheard_errors, reaches
+from tests.released import conversations
+from tests.released.groups import adopt
 from tests.support.soon import SOON_S, until
 
 OTHER_QUESTION = "async def answer(prompt): return (await agent.run('hello')).output"
@@ -38,6 +41,33 @@ def test_new_code_does_not_get_the_answer_to_another_question(deploy):
     until(lambda: run.status().state == "paused")
     run.pin()
     assert run.result(SOON_S) == "Done: paid"
+
+
+@pytest.mark.parametrize(
+    "part", ["TextContent('{}')", "BinaryContent(b'{}', media_type='image/png')"]
+)
+def test_every_part_of_a_prompt_identifies_its_request(deploy, project, part):
+    code = f"""
+        agent = Agent("test", capabilities=[PaxosDurability()])
+
+        async def answer(prompt):
+            await agent.run([prompt, pydantic_ai.{part}])
+            await context().receive("go")
+    """
+    chats = deploy(code.format("old"))
+    reaches(chats["ann"].ask.start("Describe this"), "waiting")
+    assert not paxos_ray.check_runs(chats, release(project, code.format("new")).Chat).has_passed
+
+
+def test_the_steps_of_format_1_are_replayed(island, project):
+    project.write({"helpdesk.py": conversations.FILE.with_suffix(".py.txt").read_text()})
+    run = adopt(island, "chats", pickle.loads(conversations.FILE.read_bytes())).run("a", "first")
+    before = attempts(run), run.status().outputs
+    run.signal("go")
+    text, requests = run.result(SOON_S)
+    assert sorted(json.loads(text).values()) == ["advised", "drawn", "paid", "reserved"]
+    assert requests == 3
+    assert (attempts(run), run.status().outputs) == before
 
 
 def script(monkeypatch, text):
