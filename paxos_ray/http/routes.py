@@ -1,8 +1,9 @@
 """The class of the router's routes: how they match a path, read a body, and answer errors."""
 
 import logging
+import time
 from collections.abc import Callable, Coroutine
-from typing import Any, ClassVar
+from typing import Any, ClassVar, Final
 from urllib.parse import unquote, unquote_to_bytes
 
 from fastapi import Request, Response
@@ -16,6 +17,8 @@ from paxos_ray.http.bodies import JsonRequest
 from paxos_ray.http.problems import INTERNAL, Errors, NotJson, is_from_method, problem, problem_of
 
 log = logging.getLogger("paxos_ray")
+
+_OUTAGE_LOG_INTERVAL_S: Final = 300.0
 
 
 def escaped(segment: str) -> str:
@@ -42,6 +45,7 @@ class Route(APIRoute):
 
     errors: ClassVar[Errors]
     max_body_bytes: ClassVar[int]
+    _next_outage_log_at: ClassVar[float] = float("-inf")
 
     def matches(self, scope: Scope) -> tuple[Match, Scope]:
         """Match the path by its segments as the client has sent them."""
@@ -81,9 +85,19 @@ class Route(APIRoute):
                     raise
                 if found is INTERNAL or isinstance(error, NotJson):
                     log.exception("the request for %r has failed", request.scope["path"])
+                elif found.status == 503:
+                    self._log_outage(error)
                 return found.response(error.headers if isinstance(error, HTTPException) else None)
 
         return answer
+
+    @classmethod
+    def _log_outage(cls, error: Exception) -> None:
+        """Tell operators the cause that clients are not shown, but not for each request."""
+        now = time.monotonic()
+        if now >= cls._next_outage_log_at:
+            cls._next_outage_log_at = now + _OUTAGE_LOG_INTERVAL_S
+            log.warning("requests get the status 503: %r", error)
 
 
 class UnknownRoute(APIRoute):

@@ -258,7 +258,7 @@ def test_clients_that_leave_end_their_requests(serve: Any, monkeypatch: pytest.M
 
 
 @pytest.mark.slow
-def test_an_island_that_is_full_or_away(serve: Any, paxos_island: Any) -> None:
+def test_an_island_that_is_full_or_away(serve: Any, paxos_island: Any, caplog: Any) -> None:
     web = serve(errors={RuntimeError: 400})
     run = start(web, "go")
     paxos_island.advance(0)
@@ -268,6 +268,7 @@ def test_an_island_that_is_full_or_away(serve: Any, paxos_island: Any) -> None:
     start(web, "go")
     paxos_island.shutdown()
     refusals_for(web, run, 503)
+    assert caplog.text.count("get the status 503") == 1
     assert web.get(f"{run}/events", headers={"Accept": "text/event-stream"}).text[:6] == "retry:"
 
 
