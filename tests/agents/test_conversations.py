@@ -25,7 +25,7 @@ LONG_CHAT = """
 """
 
 
-def test_the_programs_of_the_guide(island, project, capsys):
+def test_the_programs_of_the_guide(island, project, capsys, monkeypatch):
     shown = programs("docs/agents.md")
     parts = [program for program in shown if program.startswith("# desk/chat.py")]
     project.write({"desk/chat.py": "\n".join(parts)})
@@ -35,6 +35,7 @@ def test_the_programs_of_the_guide(island, project, capsys):
             exec(program, names)
             assert not_printed(program, capsys.readouterr().out) == []
     assert names["chats"]["bob"].ask("draw") == "Done: a picture of rope"
+    names["test_tracking"](island, monkeypatch)
 
 
 @pytest.mark.slow
