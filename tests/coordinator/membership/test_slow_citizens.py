@@ -22,6 +22,8 @@ from paxos_ray.core.legislator import Legislator
 from paxos_ray.wire.messages import Pace
 from tests.support.fake_cluster import CALL_S, FakeCluster, longest_write, simulated_loop, write
 
+pytestmark = pytest.mark.slow
+
 USUAL = Pace(0.001, 0.0001, 0.0, 0.1, 0.1, 0, True)
 
 

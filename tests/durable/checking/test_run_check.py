@@ -22,6 +22,8 @@ from tests.released.groups import adopt
 from tests.released.shop import HERE
 from tests.support.soon import until
 
+pytestmark = pytest.mark.slow
+
 SHOP = """
 @dataclasses.dataclass(frozen=True)
 class Line:

@@ -14,7 +14,10 @@ from tests.durable.checking.programs import HEAD
 from tests.durable.runs import reaches
 from tests.support.soon import SOON_S, until
 
-pytestmark = pytest.mark.filterwarnings("ignore::paxos_ray.testing.UnheardError")
+pytestmark = [
+    pytest.mark.slow,
+    pytest.mark.filterwarnings("ignore::paxos_ray.testing.UnheardError"),
+]
 
 CHANNEL = """
 import functools, logging

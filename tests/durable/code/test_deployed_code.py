@@ -18,6 +18,8 @@ from paxos_ray.durable.code import deployment
 from paxos_ray.durable.code.process_values import reduce_fresh
 from paxos_ray.testing import LocalIsland
 
+pytestmark = pytest.mark.slow
+
 Program = Callable[..., Any]
 
 

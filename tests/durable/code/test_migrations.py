@@ -12,6 +12,8 @@ import paxos_ray
 from paxos_ray.durable.states.writers import Writers
 from tests.durable import drawn_releases
 
+pytestmark = pytest.mark.slow
+
 SOURCE = """
 CENTS = {cents}
 

@@ -25,7 +25,10 @@ from paxos_ray.machines.level import LEVEL, Feature
 from tests.durable import outside
 from tests.support.soon import until
 
-pytestmark = pytest.mark.filterwarnings("ignore::paxos_ray.testing.UnheardError")
+pytestmark = [
+    pytest.mark.slow,
+    pytest.mark.filterwarnings("ignore::paxos_ray.testing.UnheardError"),
+]
 
 
 def world():

@@ -19,7 +19,7 @@ from tests.durable.shops import LARGE, SHOP, TWO_DAYS, ReplicatedShop, Shop
 from tests.durable.snapshots import restore
 from tests.support.soon import SOON_S, until
 
-pytestmark = ignores_unheard_errors
+pytestmark = [pytest.mark.slow, ignores_unheard_errors]
 
 
 FETCH = f"""

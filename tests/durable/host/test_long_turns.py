@@ -20,6 +20,8 @@ from paxos_ray.testing import UnheardError
 from tests.durable import outside
 from tests.support.soon import until
 
+pytestmark = pytest.mark.slow
+
 NEIGHBOUR = next(
     key for key in range(2, 9_999) if slot_of(encode_key(key)) == slot_of(encode_key(1))
 )

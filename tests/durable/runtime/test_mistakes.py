@@ -22,6 +22,8 @@ from paxos_ray.testing import LocalIsland
 from tests.durable import outside
 from tests.support.soon import SOON_S, until
 
+pytestmark = pytest.mark.slow
+
 # -- threads --------------------------------------------------------------------------------------
 
 

@@ -10,6 +10,8 @@ from paxos_ray.machines.pickling import user_modules
 from tests.durable.runs import reaches
 from tests.durable.source.projects import stored_bytes
 
+pytestmark = pytest.mark.slow
+
 ORDERS = """
 import enum, paxos_ray
 from collections import defaultdict

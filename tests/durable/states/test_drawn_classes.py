@@ -6,6 +6,8 @@ import pytest
 
 from tests.durable.drawn_classes import TRAITS, check
 
+pytestmark = pytest.mark.slow
+
 
 @pytest.mark.parametrize("seed", range(len(TRAITS)))
 def test_a_drawn_class_keeps_its_meaning(seed: int) -> None:

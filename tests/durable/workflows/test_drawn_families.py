@@ -9,6 +9,8 @@ from paxos_ray.machines.actors.runs.dependencies import Dependencies
 from paxos_ray.machines.actors.runs.records import ActorRuns
 from tests.durable import drawn_families
 
+pytestmark = pytest.mark.slow
+
 
 def a_caught_error_is_forgotten(patch):
     patch.setattr(Dependencies, "note_delivery", lambda *_: None)

@@ -15,7 +15,7 @@ from tests.durable.shops import SHOP
 from tests.durable.snapshots import restore
 from tests.support.soon import SOON_S, until
 
-pytestmark = ignores_unheard_errors
+pytestmark = [pytest.mark.slow, ignores_unheard_errors]
 
 ORDER = """
     reserved = context().island.counter("reserved")

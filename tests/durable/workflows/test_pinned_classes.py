@@ -13,7 +13,7 @@ from tests.durable import outside
 from tests.durable.runs import ignores_unheard_errors, reaches
 from tests.support.soon import SOON_S, until
 
-pytestmark = ignores_unheard_errors
+pytestmark = [pytest.mark.slow, ignores_unheard_errors]
 
 
 @pytest.fixture

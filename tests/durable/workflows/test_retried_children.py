@@ -10,7 +10,7 @@ from tests.durable.runs import ignores_unheard_errors, reaches
 from tests.durable.snapshots import restore
 from tests.support.soon import SOON_S, until
 
-pytestmark = ignores_unheard_errors
+pytestmark = [pytest.mark.slow, ignores_unheard_errors]
 
 # The actor "a" is the parent. Any other one notes its argument, which fails if that is a fault.
 FAMILY = """

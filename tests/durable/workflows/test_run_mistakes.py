@@ -13,6 +13,8 @@ from tests.durable import outside
 from tests.durable.runs import reaches, send_during_step
 from tests.support.soon import SOON_S, until
 
+pytestmark = pytest.mark.slow
+
 
 @pytest.mark.parametrize("end", ["return", "context().continue_as_new(True)"])
 @pytest.mark.parametrize(
@@ -166,7 +168,6 @@ def test_a_timeout_after_a_failed_task_group_works_or_says_why_not(island, start
     assert ("Use Python 3.11.3" if is_faulty else "TimeoutError") in run.status().error
 
 
-@pytest.mark.slow
 def test_a_signal_lets_new_code_shorten_a_sleep(island, start, deploy):
     run = start("await asyncio.sleep(3600)")
     reaches(run, "waiting")

@@ -15,6 +15,8 @@ from paxos_ray.machines.standard import backlog
 from tests.durable import outside
 from tests.support.soon import SOON_S, until
 
+pytestmark = pytest.mark.slow
+
 
 def hold():
     from tests.durable import outside

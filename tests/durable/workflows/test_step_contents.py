@@ -16,7 +16,10 @@ from tests.durable import outside
 from tests.durable.runs import reaches
 from tests.support.soon import SOON_S, until
 
-pytestmark = pytest.mark.filterwarnings("ignore::paxos_ray.testing.UnheardError")
+pytestmark = [
+    pytest.mark.slow,
+    pytest.mark.filterwarnings("ignore::paxos_ray.testing.UnheardError"),
+]
 
 PROGRAM = """
 import attrs, collections, datetime, pydantic, time, types, uuid

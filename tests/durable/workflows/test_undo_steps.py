@@ -17,6 +17,8 @@ from tests.durable.bookings import PRELUDE
 from tests.durable.runs import attempts, reaches
 from tests.support.soon import SOON_S, until
 
+pytestmark = pytest.mark.slow
+
 SAGA = """
         booking = step.options(key="book", detached={detached})
         try:

@@ -11,6 +11,8 @@ import pytest
 from paxos_ray import testing
 from tests.support.soon import SOON_S
 
+pytestmark = pytest.mark.slow
+
 SHOP = """
 import dataclasses
 from paxos_ray import context, step, workflow
