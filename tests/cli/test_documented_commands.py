@@ -142,7 +142,7 @@ def prepare(name: str, words: list[str]) -> None:
         paxos_ray.attach("shop").deploy("inventory", Inventory, "rope", each=5)
     if name == "actors items":
         paxos_ray.attach("shop").actors("diaries", Diary, hosts=1, progress=False)["ann"].open()
-    if name.startswith("runs"):
+    if name.startswith("runs") or "--create" in words:
         paxos_ray.attach("shop").actors(words[3], Refund, hosts=1, progress=False)
     if name.startswith(("actors", "messages")):
         limits = {"payments": paxos_ray.Limit(at_once=5)}

@@ -22,7 +22,8 @@ def test_nothing_is_rewritten(request):
         assert "paxos_ray.pytest_plugin" not in sys.modules
     else:
         assert request.getfixturevalue("paxos_island").counter("visits").increment(1) == 1
-    rewritten = {name for name, module in sys.modules.items() if "@pytest_ar" in dir(module)}
+    modules = sys.modules.copy()  # `dir` makes a lazy module of another plugin import more
+    rewritten = {name for name, module in modules.items() if "@pytest_ar" in dir(module)}
     assert __name__ in rewritten
     assert {name for name in rewritten if "paxos_ray" in name} <= {"paxos_ray.pytest_plugin"}
 """
