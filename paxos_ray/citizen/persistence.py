@@ -8,12 +8,14 @@ import threading
 import time
 from collections.abc import Callable, Iterator, Sequence
 from contextlib import suppress
+from functools import partial
 from itertools import chain
 from pathlib import Path
 from typing import Any
 from urllib.parse import unquote
 
 from paxos_ray.citizen.changed_rows import ChangedRows
+from paxos_ray.citizen.removal import Removal
 from paxos_ray.citizen.replay import Replayed, explain_unusable_state, read_with_applied, replay_log
 from paxos_ray.citizen.snapshots.chunks import PieceReader
 from paxos_ray.citizen.state import CitizenState
@@ -78,10 +80,11 @@ class Persistence:
             owner = FileOwner(*identity[:3], unquote(path.parent.name), proof, options)
             file = CitizenFile(path, owner, sync)
             state.legislator.stored(state.clock.now(), NOTHING)
-        self.disk = Disk(file, _end_process, state.absence_bytes)
-        self.record = AppliedRecord(path, sync)
         assert state.state_file is not None
         self._state_file = state.state_file
+        self._removal = state.state_file.removal
+        self.disk = Disk(file, partial(_end_process, self._removal), state.absence_bytes)
+        self.record = AppliedRecord(path, sync)
         self._changed_rows = ChangedRows(self.disk, state.settings.limits.cache_bytes)
         self.altered = ""
         """How the replay of the log differed from its first run, see `Holdings`."""
@@ -303,6 +306,9 @@ class Persistence:
             return None
         except Outdated:
             return None
+        except (OSError, StorageError):
+            self._removal.await_kill()
+            raise
 
     def _checkpoint(self, portable: bool = False) -> Position | None:
         """Write a checkpoint of the present state, and return its position. Another Python can read
@@ -398,6 +404,7 @@ class Persistence:
 
     def delete(self) -> None:
         """Delete the file: this citizen has left the island. It can write nothing after that."""
+        self._removal.has_begun = True
         self._state_file.maintain(None)
         delete_files(self.disk.file.path)
 
@@ -406,7 +413,8 @@ def _is_durable(outcome: Outcome, top: Position | None) -> bool:
     return outcome.position is None or (top is not None and outcome.position <= top)
 
 
-def _end_process(error: StorageError) -> None:
+def _end_process(removal: Removal, error: StorageError) -> None:
     """End a citizen that cannot write: it could not keep its promises after a restart."""
+    removal.await_kill()
     log.critical("this process ends, because it cannot write its file: %s", error)
     end_process()
