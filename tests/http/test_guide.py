@@ -22,9 +22,10 @@ import ray
 
 import paxos_ray
 from paxos_ray.cli import main
+from paxos_ray.cli.exit_codes import Exit
 from tests.cli.ui.conftest import chromium as chromium
 from tests.shown import ROOT, programs
-from tests.support.soon import until
+from tests.support.soon import SOON_S, until
 
 MODULE, APPLICATION, _, WEBHOOK = programs("docs/http.md")
 
@@ -56,7 +57,7 @@ def blocks(language: str) -> list[str]:
 def command(island: str, folder: Path, port: int) -> Iterator[int]:
     """Run the guide's command, yield its port, and kill it."""
     _, *words = shlex.split(blocks("sh")[0].replace("shop", island))
-    words += ["--method=answer", f"--port={port}"]
+    words += ["--method=answer", f"--port={port}", "--storage=state"]
     words += [f"--address={ray.get_runtime_context().gcs_address}"]
     program = [sys.executable, "-m", "paxos_ray.cli", *words]
     with subprocess.Popen(program, cwd=folder, stdout=subprocess.PIPE, text=True) as server:
@@ -93,7 +94,7 @@ def test_curl_and_a_browser_through_kills(name: str, chromium: Any, tmp_path: Pa
                 words = [*shlex.split(curl), "--fail", "--silent", "--noproxy", "*"]
                 assert expected in subprocess.check_output(words, text=True, timeout=90)
             orders = paxos_ray.attach(name).actors("orders")
-            assert orders.status().source and any((tmp_path / ".paxos-ray").iterdir())
+            assert orders.status().source and any((tmp_path / "state").iterdir())
 
             chromium.get(f"http://127.0.0.1:{port}/openapi.json")
             arguments = {"text": text, "folder": str(permits)}
@@ -135,6 +136,19 @@ def test_the_command_goes_on_after_a_restore(name: str, tmp_path: Path) -> None:
         paxos_ray.restore(name, backup.url, citizens=1, hold=False)
         until(lambda: add("second").is_success)
         assert [add(key).json() for key in ("first", "second")] == [1, 2]
+
+
+@pytest.mark.slow
+def test_the_command_serves_no_empty_island_in_place_of_one_that_is_down(
+    name: str, tmp_path: Path
+) -> None:
+    (tmp_path / "orders.py").write_text(MODULE)
+    program = [sys.executable, "-m", "paxos_ray.cli", "http", name, "orders", "orders:Order"]
+    program += ["--method=add", "--port=0", f"--address={ray.get_runtime_context().gcs_address}"]
+    ended = subprocess.run(program, cwd=tmp_path, capture_output=True, text=True, timeout=SOON_S)
+    assert ended.returncode == Exit.REFUSED
+    assert "--storage" in ended.stderr
+    assert name not in paxos_ray.islands()
 
 
 @pytest.mark.slow

@@ -62,14 +62,17 @@ def http(
         int, typer.Option(min=0, max=65535, metavar="PORT", help="With 0, any free port.")
     ] = 8000,
     storage: Annotated[
-        str, typer.Option(metavar="DIR", help="Where to store the island, unless it is running.")
-    ] = ".paxos-ray",
+        str | None,
+        typer.Option(metavar="DIR", help="Start the island from this folder, unless it runs."),
+    ] = None,
     address: Address = None,
 ) -> None:
     """Serve a class of durable actors over HTTP, until Ctrl-C.
 
-    If the island is not running, it is started from --storage, on a new Ray cluster if there is
-    none. If the group does not exist, it is deployed from source. An existing group keeps its code:
+    If the island is not running, it is started from --storage. If there is no Ray cluster, one is
+    started, and only then does --storage have a default: the folder .paxos-ray.
+
+    If the group does not exist, it is deployed from source. An existing group keeps its code:
     change that with `deploy`. --method, --signal and --error can be repeated.
 
     Any address but loopback needs a token of at least 16 bytes in the variable
@@ -81,6 +84,8 @@ def http(
         raise CommandError(f"the name {group!r} cannot be part of a path", Exit.USAGE)
     token = _take_token(listen)
     is_embedded = not cluster.is_available(address)
+    if is_embedded and storage is None:
+        storage = ".paxos-ray"
     with (
         _bind(listen, port) as listener,
         cluster.embedded() if is_embedded else cluster.running(address),
@@ -150,9 +155,14 @@ def _parse_error(text: str) -> tuple[Any, int]:
     return imported(name), int(status)
 
 
-def _island(name: str, storage: str) -> paxos_ray.Island:
+def _island(name: str, storage: str | None) -> paxos_ray.Island:
     if name in paxos_ray.islands():
         return secret.attach(name)
+    if storage is None:  # with a default, an empty island could take the place of a stored one
+        raise CommandError(
+            f"the island {name} is not running: launch it, or name its folder with --storage",
+            Exit.REFUSED,
+        )
     folder = os.path.abspath(os.path.expanduser(storage))
     say(f"Starting the island {name}, which is stored in {folder}.")
     with warnings.catch_warnings(record=True) as warned:
