@@ -376,7 +376,11 @@ def upload_files(runtime_env: dict[str, Any]) -> dict[str, Any]:
             if "include_gitignore" in inspect.signature(upload).parameters:  # not in Ray 2.49
                 ignores = os.environ.get("RAY_RUNTIME_ENV_IGNORE_GITIGNORE")
                 options["include_gitignore"] = ignores != "1"
-            runtime_env = upload(runtime_env, **options)
+            inspect.signature(upload).bind(runtime_env, **options)
+            try:
+                runtime_env = upload(runtime_env, **options)
+            except TypeError as error:  # the signature fits, so a field has the wrong type
+                raise ValueError(str(error)) from None
     return runtime_env
 
 

@@ -14,7 +14,7 @@ import ray
 import paxos_ray
 from paxos_ray.durable.code import code_reader, ray_handles
 from paxos_ray.durable.code.ray_ids import RayIds
-from paxos_ray.transport import ray_internals
+from paxos_ray.transport import environments, ray_internals
 from paxos_ray.wire.ray_versions import NEWEST_TESTED, OLDEST_TESTED
 from tests.shown import ROOT
 
@@ -98,6 +98,13 @@ def test_a_fallback_warns_once(internals, caplog, name, arguments, result):
 def test_an_error_names_the_tested_versions(internals, name, arguments):
     with pytest.raises(paxos_ray.UnsupportedRay, match=TESTED):
         call(internals[name], arguments)
+
+
+@pytest.mark.parametrize("fields", [{"py_modules": "lib"}, {"py_modules": [1]}, {"working_dir": 1}])
+def test_a_wrong_runtime_env_is_not_blamed_on_ray(monkeypatch, fields):
+    monkeypatch.setattr(environments, "call_ray", lambda function, *args: function(*args))
+    with pytest.raises(paxos_ray.InvalidArgument, match="must be a"):
+        environments.RayEnvironments.portable(None, fields)
 
 
 def test_constants_and_private_arguments_have_fallbacks(internals):
