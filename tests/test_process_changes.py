@@ -10,7 +10,9 @@ from types import SimpleNamespace
 
 import pytest
 
-from paxos_ray import process_changes, testing
+from paxos_ray import InvalidArgument, process_changes, testing
+from paxos_ray.durable.runtime import service
+from paxos_ray.durable.source import loading
 from paxos_ray.process_changes import Hold, replace
 from tests.durable import outside
 from tests.durable.runs import reaches
@@ -84,6 +86,42 @@ def test_a_step_that_outlasts_its_island_keeps_them(project):
     assert functions() != before
     outside.release("step")
     until(lambda: functions() == before)
+
+
+@pytest.mark.slow
+def test_an_import_that_outlasts_its_island_leaves_no_changes(project, monkeypatch):
+    unpack = loading._unpack
+    importers = []
+
+    def unpack_slowly(*arguments):
+        folder = unpack(*arguments)
+        importers.append(threading.current_thread())
+        outside.hold("unpack")
+        return folder
+
+    monkeypatch.setattr(service, "IMPORT_WAIT_S", 0.0)
+    before = functions()
+    with testing.island() as island:
+        run = deploy(island, project, 333)["a"].place.start()
+        reaches(run, "waiting")
+        monkeypatch.setattr(loading, "_unpack", unpack_slowly)
+        deploy(island, project, 4444)
+        run.signal("go")
+        outside.wait("unpack")
+        reaches(run, "paused")
+    outside.release("unpack")
+    importers[0].join(SOON_S)
+    until(lambda: functions() == before)
+
+
+@pytest.mark.parametrize("option", ["reload", "replay"])
+def test_an_island_that_is_refused_keeps_no_changes(option):
+    library = SimpleNamespace(name="own")
+    with pytest.raises(InvalidArgument):
+        testing.island(**{option: "yes"})
+    with testing.island():
+        replace(library, "name", "ours({})".format)
+    assert library.name == "own"
 
 
 def test_the_changes_of_ray_are_undone():

@@ -240,11 +240,8 @@ def island(
     so it cannot notice that a method depends on files, the environment or the order of a set."""
     session_ms = milliseconds("session_ms", session_ms, least=1)
     quota_bytes = check_quota_bytes(quota_bytes)
-    local = LocalIsland(
-        text("name", name),
-        LocalServer(session_ms, limits or Limits()),
-        plan=Plan(flag("reload", reload), flag("replay", replay)),
-    )
+    plan = Plan(flag("reload", reload), flag("replay", replay))  # before the server takes a `Hold`
+    local = LocalIsland(text("name", name), LocalServer(session_ms, limits or Limits()), plan=plan)
     if quota_bytes is not None:
         local.set_quota(quota_bytes)
     return local

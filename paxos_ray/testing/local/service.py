@@ -130,7 +130,8 @@ class LocalService(HostService):
 
     @override
     def _runner_for(self, deployment: Deployed) -> Runner:
-        return self._plan.patches.load(partial(super()._runner_for, deployment))
+        with Hold():  # the import of an earlier version can outlast its turn and its island
+            return self._plan.patches.load(partial(super()._runner_for, deployment))
 
     @override
     def _run_turn(self, turn: Turn) -> Outcome:
