@@ -27,6 +27,7 @@ from paxos_ray.durable.workflows.search import checked_filter as checked_filter
 from paxos_ray.durable.workflows.search import parse_tags as parse_tags
 from paxos_ray.handles.island_objects import IslandObjects
 from paxos_ray.machines.actors.calls import (
+    ALL_SUMMARIES,
     AsyncStoreReader,
     Query,
     Store,
@@ -97,6 +98,10 @@ class Viewer:
     def status(self, group: str) -> ActorsStatus:
         """See `Actors.status`."""
         return status_of(group, self._ask(query_of(group, Store.summary)))
+
+    def statuses(self) -> list[ActorsStatus]:
+        """The status of each group, in the order of their names, from one read."""
+        return [status_of(group, summary) for group, summary in self._ask(ALL_SUMMARIES).items()]
 
     def activity(self, group: ActorsStatus) -> dict[str, HostActivity]:
         """See `Actors.activity`."""

@@ -100,7 +100,7 @@ class _Live:
         monitor.refresh()
         viewer = monitor.objects().viewer
         wanted = from_parameter(object)
-        statuses = map(viewer.status, sorted(viewer.read("", "actors")))
+        statuses = viewer.statuses()
         groups = {each.name: each for each in statuses if each.runs or each.name == wanted}
         name = wanted if wanted in groups else next(iter(groups), "")
         request = objects.Request(viewer, name, "actors", choice=choice, typed=typed)

@@ -10,6 +10,7 @@ import pytest
 from paxos_ray.cli.ui import texts
 from paxos_ray.cli.ui.live import live_endpoints
 from paxos_ray.cli.ui.server import PageServer
+from paxos_ray.island.viewer import Viewer
 from paxos_ray.machines.actors.runs import search
 from tests.cli.refunds import Refund, reaches
 from tests.cli.ui.browsing import save_picture, set_screen, text_of, until
@@ -30,6 +31,23 @@ def refunds(shop: Any) -> Any:
         reaches(run, "waiting" if key else "completed")
         shop.advance(60_000)
     return refunds
+
+
+def test_the_tab_reads_all_groups_at_once(shop: Any, refunds: Any, monkeypatch: Any) -> None:
+    """So its cost does not grow with them, and one that is retired meanwhile does no harm."""
+    shop.actors("credits", Refund, hosts=1)
+    read_all = Viewer.read_all
+    objects: list[str] = []
+
+    def noting(viewer: Viewer, queries: Any) -> Any:
+        objects.extend(name for name, *_ in queries)
+        return read_all(viewer, queries)
+
+    monkeypatch.setattr(Viewer, "read_all", noting)
+    tab = live_endpoints(lambda: ["shop"], lambda _: shop)["runs"]("shop")
+    assert tab["groups"] == [("refunds", "refunds", 4)]
+    assert len(tab["tables"][0]["rows"]) == 4
+    assert "credits" not in objects
 
 
 def test_each_field_filters_the_runs(shop: Any, refunds: Any) -> None:
