@@ -83,7 +83,8 @@ class Persistence:
         assert state.state_file is not None
         self._state_file = state.state_file
         self._removal = state.state_file.removal
-        self.disk = Disk(file, partial(_end_process, self._removal), state.absence_bytes)
+        on_failure = partial(_end_process, self._removal)
+        self.disk = Disk(file, on_failure, state.absence_bytes, self.is_restart)
         self.record = AppliedRecord(path, sync)
         self._changed_rows = ChangedRows(self.disk, state.settings.limits.cache_bytes)
         self.altered = ""

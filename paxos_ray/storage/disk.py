@@ -69,13 +69,17 @@ class Disk:
     """The file of one citizen. `follow`, and reading the attributes, need the citizen's lock.
 
     `on_failure` is called with the error when the file cannot be written: the citizen's further
-    replies would not be durable, so its process must end. `absence_bytes` is for `KeptLog`."""
+    replies would not be durable, so its process must end. `absence_bytes` is for `KeptLog`.
+
+    Only one thread at a time may use the file: APSW raises an error in a second one, instead of
+    letting it wait. So with `is_restart`, the caller has the file to itself until `resume`."""
 
     def __init__(
         self,
         file: CitizenFile,
         on_failure: Callable[[StorageError], None],
         absence_bytes: int = 1 << 62,
+        is_restart: bool = False,
     ) -> None:
         self.journal = Journal()
         self.file = file
@@ -110,7 +114,9 @@ class Disk:
         self._has_space = True  # whether there is that much space
         self._drafts: WeakSet[CheckpointWriter] = WeakSet()  # checkpoints that are being written
         self._has_garbage = True  # whether there may be obsolete pieces and entries
-        threading.Thread(target=self._run_background, name="disk", daemon=True).start()
+        self._thread = threading.Thread(target=self._run_background, name="disk", daemon=True)
+        if not is_restart:
+            self._thread.start()
 
     def resume(
         self, legislator: Legislator, reflected: Position | None, size: int, log_weight: int
@@ -123,6 +129,7 @@ class Disk:
         self._log_weight = log_weight
         self.kept_log.set_limit(size)
         self.kept_log.resume(tuple(legislator.log))
+        self._thread.start()
 
     def follow(self, legislator: Legislator) -> None:
         """Queue the Legislator's changes for writing. To be called after each call of the

@@ -54,7 +54,9 @@ def test_an_older_checkpoint_does_not_replace_a_newer_one(
     go_on.set()
     older.join(SOON_S)
     newer.join(SOON_S)
-    assert citizen.citizen.persistence.disk.file.head().checkpoint == citizen.portray(False).applied
+    disk, applied = citizen.citizen.persistence.disk, citizen.portray(False).applied
+    with disk._file_lock:
+        assert disk.file.head().checkpoint == applied
 
 
 @pytest.mark.usefixtures("cluster")
@@ -202,3 +204,21 @@ def test_a_checkpoint_of_a_dropped_state_is_abandoned(
     monkeypatch.setattr(persistence, "seal_into", write)
     assert endpoints.save() is None
     assert endpoints.pause_writes(0) == PIECE_BYTES
+
+
+def test_no_other_thread_uses_the_file_while_a_restart_checks_it(voter, monkeypatch):
+    """The check of a large file is one long statement, for which APSW lets no thread wait."""
+    ended = threading.Event()
+
+    def check_slowly(file):
+        file._db.create_scalar_function("pause", lambda: ended.wait(2))
+        file._db.execute("SELECT pause()").fetchall()
+
+    voter.add_keys()
+    voter.endpoints.save()
+    monkeypatch.setattr(persistence, "end_process", ended.set)
+    monkeypatch.setattr(persistence.CitizenFile, "check_structure", check_slowly)
+    restarted = voter.restart_from(voter.copy_files())
+    assert not ended.is_set()
+    assert restarted.digest() == voter.digest()
+    until(lambda: not restarted.persistence.disk._has_garbage)

@@ -144,7 +144,8 @@ def test_the_damage_of_an_earlier_state_file_is_forgotten(founder: Founder) -> N
     note_damage(file.path, "a conversion could not read it")
     assert founder.save()
     assert founder.replica.is_in_file
-    assert check_pair(file) is None
+    with founder.persistence.disk._file_lock:
+        assert check_pair(file) is None
 
 
 def test_entries_that_have_waited_for_a_checkpoint_are_applied_in_steps(

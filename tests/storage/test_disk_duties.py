@@ -140,7 +140,7 @@ def test_a_restart_writes_nothing_again_and_knows_its_checkpoint(voter):
     top = voter.commit()
     voter.disk.flush()
     with mock.patch.object(Disk, "_run_background"):
-        voter.disk = own = Disk(voter.disk.file, pytest.fail, absence_bytes=0)
+        voter.disk = own = Disk(voter.disk.file, pytest.fail, absence_bytes=0, is_restart=True)
     own.resume(voter.legislator, NOTHING, 1_000_000, 7)
     own.follow(voter.legislator)
     assert own.may_apply and own.may_send and own.may_reply and not own.full
