@@ -28,12 +28,11 @@ from collections.abc import Callable, Mapping
 from functools import cache
 from queue import SimpleQueue
 
-import ray
-
 from paxos_ray.machines.paging.deferred_free import Large, set_release_handler
 from paxos_ray.retry import Deadline
 from paxos_ray.serving.pauses import Pacer
 from paxos_ray.system import resident_bytes, return_free_memory
+from paxos_ray.transport.ray_internals import is_ray_worker
 
 SLOW_COLLECTION_S = 0.01
 """If a full collection takes more CPU time than this, later ones exclude the present objects."""
@@ -97,9 +96,3 @@ def tune_gc() -> None:
     set_release_handler(start_release_thread())
     threading.Thread(target=_keep_returning_memory, name="free memory", daemon=True).start()
     sys.setswitchinterval(SWITCH_INTERVAL_S)
-
-
-def is_ray_worker() -> bool:
-    """Whether this is a worker process of Ray."""
-    mode: object = ray.get_runtime_context().worker.mode
-    return mode == ray.WORKER_MODE

@@ -108,6 +108,14 @@ def ray_client_id() -> str | None:
 
 # -- actors and processes ---------------------------------------------------------------------
 
+
+@uses_private_ray("tune the garbage collector of a citizen", lambda: False)
+def is_ray_worker() -> bool:
+    """Whether this is a worker process of Ray. No public function says that."""
+    mode: object = ray.get_runtime_context().worker.mode
+    return mode == ray.WORKER_MODE
+
+
 _REGISTRATION_S = 1.0
 
 

@@ -11,12 +11,9 @@ import pytest
 import ray
 
 from paxos_ray.citizen import gc_tuning
-from paxos_ray.citizen.gc_tuning import (
-    FreezeAfterSlowCollection,
-    is_ray_worker,
-    start_release_thread,
-)
+from paxos_ray.citizen.gc_tuning import FreezeAfterSlowCollection, start_release_thread
 from paxos_ray.machines.paging.paged_map import PAGE, Pages
+from paxos_ray.transport.ray_internals import is_ray_worker
 from tests.support.clocks import time_with
 from tests.support.soon import until
 

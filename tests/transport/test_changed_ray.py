@@ -65,6 +65,7 @@ def call(function, arguments):
         ("is_known_actor", [Handle()], True),
         ("is_detached_actor", [Handle()], True),
         ("current_actor", [], None),
+        ("is_ray_worker", [], False),
         ("process_title", [], ""),
         ("draining_nodes", [], {}),
         ("accelerator_names", [], {"GPU", "TPU"}),
