@@ -12,7 +12,7 @@ if this process got no CPU time itself, the fault is here, and none is suspected
 
 The timeout grows with recent response times (`AnswerTimes`), and with false suspicions.
 
-A citizen that answers, is not busy, and yet keeps calls on its line waiting has lost its line.
+A citizen that answers, stays idle, and yet keeps calls on its line waiting has lost its line.
 
 A citizen that answers, but is busy with a long piece of work, is not suspected. Calls to it get
 more time, and the other citizens are told. One that waits for its disk says so, and is suspected
@@ -22,6 +22,7 @@ if the disks of a majority are much faster.
 from __future__ import annotations
 
 import asyncio
+import logging
 from collections.abc import Callable, Iterable, Mapping
 from typing import Any
 
@@ -32,6 +33,8 @@ from paxos_ray.core.patience import Patience
 from paxos_ray.retry import spawn
 from paxos_ray.transport.probes import process_answers
 from paxos_ray.wire.errors import NotAdmitted
+
+log = logging.getLogger("paxos_ray")
 
 QUIET_S = 0.25
 """When a call has taken this long, the citizen is probed; and again after each such time."""
@@ -219,9 +222,8 @@ class FailureDetector:
                     self._extend(member, since, now)
                 elif (stretch := self._patience.stretch) > 1 and now - since < QUIET_S * stretch:
                     self._extend(member, since, now)  # it may be reading or storing a large entry
-                elif (line := member.citizen.line) is not None and line.silent_s > QUIET_S:
-                    line.close()  # nothing gets through; calls go by Ray until there is another
-                    self._patience.failed(now)
+                else:
+                    self._check_line(member, now)
                 member.excused_at = now
             elif not stuck and now - member.long_work_at < LONG_WORK_GRACE_S:
                 member.excused_at = now  # after long work, it may have had no CPU time to answer
@@ -233,6 +235,19 @@ class FailureDetector:
         finally:
             port_check.cancel()
             member.is_checked = False
+
+    def _check_line(self, member: Member, now: float) -> None:
+        """Close the line to a citizen that is not busy, if it has been idle and silent for a while.
+        One probe does not show that: it can come between a long piece of work and its answer."""
+        line = member.citizen.line
+        if line is None:
+            return
+        if member.idle_since < max(now - line.silent_s, member.long_work_at):
+            member.idle_since = now
+        elif now - member.idle_since > QUIET_S:
+            log.warning("citizen %s answers through Ray, but not directly: reconnecting", member.id)
+            line.close()
+            self._patience.failed(now)
 
     async def _is_alive(
         self, probe: asyncio.Future[ProbeResult], port_check: asyncio.Future[bool], limit_s: float

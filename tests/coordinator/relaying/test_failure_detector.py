@@ -356,15 +356,44 @@ def test_a_citizen_that_was_busy_a_moment_ago_may_be_silent_for_longer(
     run(scenario)
 
 
-@pytest.mark.parametrize("silent", [True, False])
-def test_a_line_by_which_nothing_comes_is_closed_if_its_citizen_answers_ray(silent: bool) -> None:
+class SilentLine:
+    def __init__(self) -> None:
+        self.time = asyncio.get_running_loop().time
+        self.heard_at = self.time()
+        self.is_closed = False
+
+    @property
+    def silent_s(self) -> float:
+        return self.time() - self.heard_at
+
+    def close(self) -> None:
+        self.is_closed = True
+
+
+@pytest.mark.parametrize(
+    ("events", "is_closed"),
+    [
+        ("idle idle", True),
+        ("busy idle idle", True),
+        ("idle", False),
+        ("busy idle", False),  # the work has just ended, and its answer is on the way
+        ("idle busy idle", False),
+        ("idle data idle", False),
+    ],
+)
+def test_a_silent_line_is_closed_only_if_its_citizen_stays_idle(events, is_closed, caplog) -> None:
     async def scenario() -> None:
-        setup, closed = Setup("there", "there"), asyncio.Event()
-        silent_s = detector_module.QUIET_S * (1.1 if silent else 0.9)
-        line: Any = SimpleNamespace(silent_s=silent_s, close=closed.set)
-        setup.first.citizen.line = line
-        await setup.play(lambda: setup.probed() >= 3)
-        assert closed.is_set() == silent
+        setup = Setup("there", "there")
+        line = setup.first.citizen.line = SilentLine()
+        expected(setup.first)
+        for event in events.split():
+            await asyncio.sleep(1.1 * detector_module.QUIET_S)
+            if event == "data":
+                line.heard_at = line.time()
+            else:
+                setup.first.handle.probe.answer = "at work" if event == "busy" else "there"
+                await setup.watch._check(setup.first)
+        assert line.is_closed == is_closed == ("citizen c0" in caplog.text)
         assert setup.suspected == []
 
     run(scenario)
