@@ -4,8 +4,8 @@ Each gets a `runtime_env` with a setup hook, and with a variable that names the 
 never uses one worker for two versions. The hook reads the files from Ray's control service, and
 needs no access to the island.
 
-The process that uploads the files renews a pin on them until it ends, as its tasks then do. For a
-detached actor, Ray itself keeps them. It deletes them when the last pin and such actor are gone.
+The process that uploads the files renews a pin on them until it leaves Ray, which ends its tasks.
+Ray itself keeps them for a detached actor, and deletes them when no pin or such actor is left.
 """
 
 from __future__ import annotations
@@ -38,7 +38,7 @@ from paxos_ray.durable.source.task_pickling import reduce_for_task
 from paxos_ray.machines.pickling.applications import Application, with_ordinary_names
 from paxos_ray.process_changes import replace
 from paxos_ray.transport import ray_internals
-from paxos_ray.transport.ray_calls import call_ray, connection_id
+from paxos_ray.transport.ray_calls import RayConnection, call_ray, connection_id
 from paxos_ray.transport.ray_internals import SETUP_HOOK_VARIABLE, Submission
 from paxos_ray.transport.task_variables import USER_HOOK_VARIABLE, VERSION_VARIABLE, without_version
 from paxos_ray.wire.environments import RuntimeEnv
@@ -145,14 +145,18 @@ def _upload_once(version: UnpackedVersion) -> _Upload:
             upload = _Upload(files.digest, version.record._replace(include=[], exclude=[]))
             arguments = upload.uri, _archive_of(files)
             call_ray(ray_internals.pin_package, *arguments, PIN_S)
-            threading.Thread(target=_renew_pin, args=arguments, daemon=True).start()
+            threading.Thread(
+                target=_renew_pin, args=(RayConnection(), *arguments), daemon=True
+            ).start()
             _uploads[key] = upload
         return _uploads[key]
 
 
-def _renew_pin(uri: str, archive: bytes) -> None:
+def _renew_pin(connection: RayConnection, uri: str, archive: bytes) -> None:
     while True:
         time.sleep(PIN_S / _RENEWALS_PER_PIN)
+        if connection.end() is not None:
+            return
         with suppress(Exception):  # Ray's control service is away
             call_ray(ray_internals.pin_package, uri, archive, PIN_S)
 
