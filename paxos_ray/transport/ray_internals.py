@@ -185,19 +185,21 @@ def process_title() -> str:
     return str(raylet.getproctitle())
 
 
+@uses_private_ray("probe a process whose interpreter is blocked", _skip)
 def own_address() -> RayAddress | None:
     """The address of this process's gRPC port, for `probes`; None if Ray does not give it. Ray
     shows it only as the owner of an object."""
-    try:
-        from ray.core.generated import common_pb2
+    from ray.core.generated import common_pb2
 
-        messages: Any = common_pb2  # type checkers do not know its types, created at import
-        address = messages.Address()
-        address.ParseFromString(ray.put(None).owner_address())
-        return (str(address.ip_address), int(address.port)) if address.port else None
+    messages: Any = common_pb2  # type checkers do not know its types, created at import
+    address = messages.Address()
+    try:
+        reference = ray.put(None)
     except Exception as error:  # noqa: BLE001 - the island works without the port
         log.warning("cannot get this process's port from Ray: %s", error)
         return None
+    address.ParseFromString(reference.owner_address())
+    return (str(address.ip_address), int(address.port)) if address.port else None
 
 
 def copy_method_options(method: Callable[..., Any], wrapper: Callable[..., Any]) -> None:

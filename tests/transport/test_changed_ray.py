@@ -67,6 +67,7 @@ def call(function, arguments):
         ("current_actor", [], None),
         ("is_ray_worker", [], False),
         ("process_title", [], ""),
+        ("own_address", [], None),
         ("draining_nodes", [], {}),
         ("accelerator_names", [], {"GPU", "TPU"}),
         ("free_resources", [], {}),

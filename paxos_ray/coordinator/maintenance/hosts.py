@@ -461,8 +461,8 @@ async def _check(
 
 
 async def _lives(address: RayAddress | None) -> bool:
-    """Whether there is a process that answers a probe."""
+    """Whether a process answers a probe. Without its address, only Ray can report its death."""
     if address is None:
-        return False
+        return True
     probe = partial(process_answers, address, PROBE_TIMEOUT_S)
     return await probe() or await probe()  # this process may have been the slow one

@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import asyncio
+from itertools import chain, repeat
 from types import SimpleNamespace
 from unittest.mock import AsyncMock, Mock
 
@@ -22,7 +23,8 @@ def test_a_host_without_an_introduction_is_given_up_only_when_probes_fail(
     monkeypatch.setattr(hosts, "HostEvents", Mock())
     monkeypatch.setattr(hosts, "find_named", Mock())
     monkeypatch.setattr(hosts, "NO_ROOM_S", 0.01)
-    monkeypatch.setattr(hosts, "actor_record", AsyncMock())
+    records = chain([Mock(address=None)], repeat(Mock()))  # at first, Ray does not give the port
+    monkeypatch.setattr(hosts, "actor_record", AsyncMock(side_effect=records))
     monkeypatch.setattr(hosts, "process_answers", probe := AsyncMock(side_effect=[1, 0, 1, 0, 0]))
 
     async def main() -> None:
