@@ -60,7 +60,7 @@ from paxos_ray.machines.pickling.outlines import (
     is_stand_in,
     outline_of,
 )
-from paxos_ray.machines.pickling.user_modules import is_user_module
+from paxos_ray.machines.pickling.user_modules import is_user_module, loaded_user_modules
 from paxos_ray.released_names import keep_names
 
 Classes = tuple[tuple[str, str, bytes], ...]
@@ -627,15 +627,7 @@ def _by_value() -> Iterator[None]:
     with _lock:
         pickling = _pickling
         before = pickling.list_registry_pickle_by_value()
-        # A module can have several names there, such as `__mp_main__` for `__main__`.
-        user_modules = [
-            module
-            for name, module in list(sys.modules.items())
-            if name not in before
-            and name != "__main__"
-            and is_user_module(name)
-            and getattr(module, "__name__", "") == name
-        ]
+        user_modules = [each for each in loaded_user_modules() if each.__name__ not in before]
         for module in user_modules:
             pickling.register_pickle_by_value(module)
         try:

@@ -11,6 +11,7 @@ from contextvars import ContextVar
 from functools import lru_cache
 from importlib.util import find_spec
 from pathlib import Path
+from types import ModuleType
 
 from paxos_ray.machines.pickling.applications import current_application
 
@@ -44,7 +45,33 @@ def including_package_of(cls: type) -> Iterator[None]:
         _included_package.reset(token)
 
 
-@lru_cache(maxsize=4096)
+def loaded_user_modules() -> Iterator[ModuleType]:
+    """The user's own modules in this process, except for the main program. A top-level package
+    stands for all of its modules, as it does in cloudpickle's registry."""
+    application = current_application()
+    context = application and application.packages, _included_package.get()
+    for top, names in _user_packages(tuple(sys.modules), context).items():
+        for name in names:
+            module = sys.modules.get(name)
+            # A module can have several names there, such as `__mp_main__` for `__main__`.
+            if module is not None and getattr(module, "__name__", "") == name:
+                yield module
+                if name == top:
+                    break
+
+
+@lru_cache(maxsize=4)
+def _user_packages(names: tuple[str, ...], _context: object) -> dict[str, list[str]]:
+    """The names of the user's own modules among these, by their top-level package. A process has
+    thousands of modules, so this is cached, with all else on which `is_user_module` depends."""
+    packages: dict[str, list[str]] = {}
+    for name in sorted(filter(is_user_module, names)):
+        if name != "__main__":
+            packages.setdefault(name.partition(".")[0], []).append(name)
+    return packages
+
+
+@lru_cache(maxsize=32_768)  # more than the modules of a process, which are all asked in turn
 def _is_user_module(module: str) -> bool:
     top = module.partition(".")[0]
     if module == "__main__":

@@ -12,7 +12,7 @@ from types import ModuleType
 
 import pytest
 
-from paxos_ray.machines.pickling.user_modules import _is_user_module
+from paxos_ray.machines.pickling.user_modules import _is_user_module, _user_packages
 
 
 class Project:
@@ -50,6 +50,7 @@ class Project:
             shutil.rmtree(cache)
         importlib.invalidate_caches()
         _is_user_module.cache_clear()
+        _user_packages.cache_clear()
 
     def remove(self) -> None:
         """Become a program that lacks the application."""

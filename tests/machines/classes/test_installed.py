@@ -28,7 +28,11 @@ def install(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> Iterator[Install
     package = site / "stalls"
     package.mkdir(parents=True)
     monkeypatch.syspath_prepend(str(site))
-    for cache in (user_modules._is_user_module, user_modules._installed):
+    for cache in (
+        user_modules._is_user_module,
+        user_modules._user_packages,
+        user_modules._installed,
+    ):
         cache.cache_clear()
 
     def install(source: str) -> Any:
@@ -41,7 +45,11 @@ def install(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> Iterator[Install
     yield install
     sys.dont_write_bytecode = before
     sys.modules.pop("stalls", None)
-    for cache in (user_modules._is_user_module, user_modules._installed):
+    for cache in (
+        user_modules._is_user_module,
+        user_modules._user_packages,
+        user_modules._installed,
+    ):
         cache.cache_clear()
 
 
