@@ -212,7 +212,13 @@ def _parameter(where: str, old: Described, new: Described) -> Iterator[str]:
     yield from value(f"the default of `{where}`", old["default"], new["default"])
 
 
-BY_TIMING = {"reads_per_s": ("NoneType", "float"), "citizens[].checkpoint": ("NoneType", "str")}
+BY_TIMING = {
+    "reads_per_s": ("NoneType", "float"),
+    "citizens[].checkpoint": ("NoneType", "str"),
+    "survivors[].registered": ("NoneType", "str"),  # an entry is about to be committed
+    "events[].pause_s": ("NoneType", "float"),  # a citizen was suspected on a busy machine
+    "events[].role": ("NoneType", "str"),
+}
 """The keys that have had either type in every release, depending on the moment."""
 
 
