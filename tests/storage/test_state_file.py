@@ -230,7 +230,9 @@ def small_steps(monkeypatch):
 
 
 @pytest.mark.usefixtures("small_steps")
-@pytest.mark.parametrize("seed", SEEDS)
+@pytest.mark.parametrize(
+    "seed", [*SEEDS[:3], *(pytest.param(seed, marks=pytest.mark.slow) for seed in SEEDS[3:])]
+)
 def test_a_table_in_a_file_behaves_as_one_in_memory(seed, tmp_path):
     trial = Trial(seed, tmp_path)
     trial.run(2_000)
