@@ -202,6 +202,12 @@ def pytest_sessionfinish(session: pytest.Session) -> Iterator[None]:
         terminal.write_line("The slow tests were left out. Run them with: pytest -m slow")
 
 
+def pytest_unconfigure() -> None:
+    """Search all objects for garbage once. Pytest would do so five times before it exits."""
+    gc.collect()
+    gc.freeze()
+
+
 @pytest.fixture(autouse=True)
 def no_ray_by_accident() -> Iterator[None]:
     """Fail a test in which one of Ray's functions would start a cluster by itself. That cluster

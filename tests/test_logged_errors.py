@@ -18,6 +18,8 @@ import ray
 from tests.conftest import ERROR_LOG
 from tests.support.logged_errors import ErrorLog
 
+pytestmark = pytest.mark.slow
+
 ROOT = Path(__file__).parents[1]
 IMPORTS = "import logging, sys, threading, paxos_ray.retry; log = logging.getLogger('paxos_ray')"
 
@@ -92,7 +94,6 @@ def test_an_error_fails_a_tour(source: str, code: int) -> None:
     assert subprocess.call([sys.executable, "-m", "tests", *program(source)], cwd=ROOT) == code
 
 
-@pytest.mark.slow
 def test_a_test_fails_with_the_marker_that_it_lacks(tmp_path: Path) -> None:
     (tmp_path / "test_disks.py").write_text(TESTS)
     hooks = "from tests.conftest import pytest_runtest_teardown, pytest_sessionstart"

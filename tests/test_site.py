@@ -17,6 +17,8 @@ import pytest
 import paxos_ray
 from tests.shown import programs
 
+pytestmark = pytest.mark.slow
+
 ROOT = Path(__file__).resolve().parent.parent
 SITE = ROOT / "docs" / "site"
 REFERENCE = "\n".join(page.read_text() for page in sorted((ROOT / "docs" / "api").glob("*.md")))
@@ -98,7 +100,6 @@ def test_the_site_has_the_guarantees_and_all_examples() -> None:
         assert path.read_text() in pages[f"repository/{path.relative_to(ROOT)}.md"]
 
 
-@pytest.mark.slow
 def test_the_program_that_checks_a_history_runs(cluster: str) -> None:
     (program,) = programs("docs/how-it-is-tested.md")
     name = f"site-{uuid.uuid4().hex[:8]}"

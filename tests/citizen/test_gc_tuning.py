@@ -35,6 +35,7 @@ def collections() -> Iterator[FreezeAfterSlowCollection]:
 
 @pytest.mark.usefixtures("collections")
 @pytest.mark.parametrize(("long_s", "frozen"), [(-1.0, True), (1000.0, False)])
+@pytest.mark.slow
 def test_after_a_long_collection_objects_are_frozen(
     long_s: float, frozen: bool, monkeypatch: pytest.MonkeyPatch
 ) -> None:

@@ -17,6 +17,7 @@ def test_the_counts_are_within_their_budgets(counts: Counts) -> None:
         pytest.fail("\n\n".join([*found.values(), ADVICE]), pytrace=False)
 
 
+@pytest.mark.slow
 def test_one_more_call_in_each_turn_is_noticed(counts: Counts) -> None:
     found = violations(measure("--add-call"), totals(counts))
     assert "wrapper" in found["pipelined_call host durable/runtime/activations.py"]

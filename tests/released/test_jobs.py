@@ -47,6 +47,7 @@ def stored_ids(stored: Path) -> dict[str, list[str]]:
         if kind not in ONLY_WHEN_STORED
     ],
 )
+@pytest.mark.slow
 def test_steps_have_the_ids_that_they_had(
     version: int, release: Path, kind: str, ids: list[str], monkeypatch: pytest.MonkeyPatch
 ) -> None:

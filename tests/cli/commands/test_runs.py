@@ -26,7 +26,10 @@ from tests.cli.refunds import Refund, reaches
 from tests.durable import outside
 from tests.support.soon import SOON_S, until
 
-pytestmark = pytest.mark.filterwarnings("ignore::paxos_ray.testing.UnheardError")
+pytestmark = [
+    pytest.mark.slow,
+    pytest.mark.filterwarnings("ignore::paxos_ray.testing.UnheardError"),
+]
 PLACE = f"in process {os.getpid()} on local"
 
 

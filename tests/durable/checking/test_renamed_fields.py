@@ -11,7 +11,10 @@ from tests.durable import outside
 from tests.durable.runs import reaches
 from tests.support.soon import SOON_S, until
 
-pytestmark = pytest.mark.filterwarnings("ignore::paxos_ray.testing.UnheardError")
+pytestmark = [
+    pytest.mark.slow,
+    pytest.mark.filterwarnings("ignore::paxos_ray.testing.UnheardError"),
+]
 
 RENAMED = "`dry` is gone, as after a rename"
 KINDS = {

@@ -37,6 +37,8 @@ from paxos_ray.machines.actors.schema.run_rows import RunPage
 from tests.support.soon import until
 from tests.support.spans import ended, export_to_memory, leaves, named
 
+pytestmark = pytest.mark.slow
+
 LIMIT_S = 30.0
 
 

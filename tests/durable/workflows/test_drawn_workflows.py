@@ -43,6 +43,7 @@ def failure_of(seed):
         "an undo does not wait",
     ],
 )
+@pytest.mark.slow
 def test_a_planted_fault_is_found(monkeypatch, owner, name, fault, finding, first_seed):
     """The first seed finds it, unless the threads take an unusual order."""
     monkeypatch.setattr(owner, name, fault)

@@ -41,6 +41,7 @@ def test_many_schedules_hold_and_have_all_faults() -> None:
     assert [name for name in (*RATES, *FAULTS, "snapshot", "dead message") if not deeds[name]] == []
 
 
+@pytest.mark.slow
 def test_only_the_calls_that_kill_their_hosts_are_given_up(monkeypatch: pytest.MonkeyPatch) -> None:
     """Other faults are left out, as each of them can lose a turn, too."""
     monkeypatch.setitem(RATES, "kill its host", 0.1)
