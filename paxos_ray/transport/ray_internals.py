@@ -189,17 +189,18 @@ def process_title() -> str:
 def own_address() -> RayAddress | None:
     """The address of this process's gRPC port, for `probes`; None if Ray does not give it. Ray
     shows it only as the owner of an object."""
-    from ray.core.generated import common_pb2
-
-    messages: Any = common_pb2  # type checkers do not know its types, created at import
-    address = messages.Address()
     try:
-        reference = ray.put(None)
+        from ray.core.generated import common_pb2
+
+        messages: Any = common_pb2  # type checkers do not know its types, created at import
+        address = messages.Address()
+        address.ParseFromString(ray.put(None).owner_address())
+        return (str(address.ip_address), int(address.port)) if address.port else None
+    except (ImportError, AttributeError, TypeError):
+        raise  # the decorator names the tested versions
     except Exception as error:  # noqa: BLE001 - the island works without the port
         log.warning("cannot get this process's port from Ray: %s", error)
         return None
-    address.ParseFromString(reference.owner_address())
-    return (str(address.ip_address), int(address.port)) if address.port else None
 
 
 def copy_method_options(method: Callable[..., Any], wrapper: Callable[..., Any]) -> None:

@@ -109,6 +109,11 @@ def test_a_wrong_runtime_env_is_not_blamed_on_ray(monkeypatch, fields):
         environments.RayEnvironments.portable(None, fields)
 
 
+def test_an_address_in_another_format_is_left_out(monkeypatch):
+    monkeypatch.setattr(ray, "put", lambda _: SimpleNamespace(owner_address=lambda: b"\xff"))
+    assert ray_internals.own_address() is None
+
+
 def test_constants_and_private_arguments_have_fallbacks(internals):
     assert internals["SETUP_HOOK_VARIABLE"] == ray_internals.SETUP_HOOK_VARIABLE
     assert internals["HAS_FALLBACKS"] is False
