@@ -30,7 +30,9 @@ Keywords = Annotated[
 ]
 Migrate = Annotated[
     str | None,
-    typer.Option(metavar="MODULE:NAME", help="A migration, or a list or a dict of them."),
+    typer.Option(
+        "--migrate", metavar="MODULE:NAME", help="A migration, or a list or a dict of them."
+    ),
 ]
 Correction = Annotated[
     bool, typer.Option("--correction", help="The migration replaces the one of its name.")
@@ -39,14 +41,16 @@ Downgrade = Annotated[
     bool, typer.Option("--downgrade", help="The class was deployed before, and comes back.")
 ]
 Include = Annotated[
-    list[str] | None, typer.Option(metavar="PATTERN", help="A further module, file or folder.")
+    list[str] | None,
+    typer.Option("--include", metavar="PATTERN", help="A further module, file or folder."),
 ]
 Exclude = Annotated[
-    list[str] | None, typer.Option(metavar="PATTERN", help="A file or folder to leave out.")
+    list[str] | None,
+    typer.Option("--exclude", metavar="PATTERN", help="A file or folder to leave out."),
 ]
 Shared = Annotated[
     list[str] | None,
-    typer.Option(metavar="MODULE", help="A module that cannot run twice in a process."),
+    typer.Option("--shared", metavar="MODULE", help="A module that cannot run twice in a process."),
 ]
 
 

@@ -61,7 +61,9 @@ def deploy(
     ] = False,
     env: Annotated[
         list[str] | None,
-        typer.Option(metavar="NAME", help="Give the hosts this variable, without storing it."),
+        typer.Option(
+            "--env", metavar="NAME", help="Give the hosts this variable, without storing it."
+        ),
     ] = None,
     reset_env: Annotated[
         bool, typer.Option("--reset-env", help="Drop the environment of earlier deployments.")
@@ -82,7 +84,10 @@ def deploy(
     timeout: Annotated[
         float | None,
         typer.Option(
-            min=0.1, metavar="SECONDS", help="The maximum time for one replay, and for the hosts."
+            "--timeout",
+            min=0.1,
+            metavar="SECONDS",
+            help="The maximum time for one replay, and for the hosts.",
         ),
     ] = None,
     as_json: Json = False,
