@@ -38,6 +38,7 @@ COMMITS = {
     "0.11.0": "d5bd34843dc1d025467d434a06deeedd5bed10fa",
     "0.12.0": "4fd86b5a85bbd63720ba5d1266718969a06a2fa0",
     "0.13.0": "17fc7adda6574e676e250d40d436df00c18e62d7",
+    "0.14.0": "f366aed85c7771bd3acf8af03eade862fcaa9ca2",
 }
 """The commit of each release, oldest first."""
 

@@ -1,7 +1,7 @@
-"""Random logs of two groups of actors, with what release 0.13.0 has made of each entry.
+"""Random logs of two groups of actors, with what a release has made of each entry.
 
-`python -m tests.released.store_logs` draws them with the present package, and lets that release
-apply them. The calls are well formed, but come in orders that no host would choose."""
+`python -m tests.released.store_logs` draws them with the present package, and lets the newest
+release apply them. The calls are well formed, but come in orders that no host would choose."""
 
 from __future__ import annotations
 
@@ -12,10 +12,12 @@ import random
 import subprocess
 import sys
 
+from paxos_ray.machines.actors.runs.values import key_of_value
 from paxos_ray.machines.actors.schema import rows
 from paxos_ray.machines.actors.schema.holders import STEP, tag_of, with_holder
 from paxos_ray.machines.actors.schema.keys import slot_of
 from paxos_ray.machines.actors.schema.limit_rows import PermitRow
+from paxos_ray.machines.actors.schema.receipts import RECEIPT_NUMBER, Receipt
 from paxos_ray.machines.actors.schema.rows import AFTER, AT, CANCEL, DEAD, HANDLED, IDLE, USED
 from paxos_ray.machines.actors.schema.run_rows import (
     BEGUN,
@@ -45,13 +47,16 @@ from paxos_ray.machines.actors.schema.step_rows import (
     STOP,
 )
 from paxos_ray.machines.errors import MachineError
+from paxos_ray.machines.operations import REGISTRY, encode_clock, with_key
+from tests.machines.actors.group import ROWS, WALL_MS
 from tests.machines.actors.methods.played import CODE, Group, Run, handled_by
 from tests.machines.conftest import ScriptedLog
 from tests.machines.shop import Shop
 from tests.released import store_outcomes
-from tests.released.installed import unpacked
+from tests.released.installed import NEWEST, unpacked
 
-LEVELS = 12, 14, 15, 16, 17, 17, 17
+LEVELS = 16, 17, 18, 18, 18, 18
+"""The level at which each log begins. Halfway through, it is raised to the highest."""
 ACTIONS = 400
 IDLE_MS = 3_000
 
@@ -83,7 +88,10 @@ class Player:
 
     def play(self) -> None:
         kinds = [getattr(self, name) for name in dir(self) if name.startswith("play_")]
-        for _ in range(ACTIONS):
+        for number in range(ACTIONS):
+            if number == ACTIONS // 2:
+                self.level = max(LEVELS)
+                self.groups[0].raise_level(self.level)
             with contextlib.suppress(MachineError):
                 self.any(*kinds, self.play_start, self.play_mail, self.play_mail)()
 
@@ -262,6 +270,92 @@ class Player:
             ):
                 if self.chance.random() < 0.7:
                     run.group.change(*call)
+                    if self.level >= 18:
+                        callees = [(each.group.name, *each.name) for each in (self.run(), run)]
+                        run.group.change("note_callees", name, "p", callees, callees[self.flag() :])
+
+    def play_dependency(self) -> None:
+        run = self.run(*self.any([FAILED], ENDED, BEGUN))
+        if self.level < 18:
+            return
+        asking = self.any(None, self.run(*BEGUN).as_parent)
+        if run.exists and (above := run.ask("family", 1)[0]):
+            asking = self.any(asking, (above[0], *above[1][:2], False))
+        listed = "actors." + self.any("retry_run", "delete_run")
+        run.change(
+            *self.any(
+                ("retry_for", self.any(None, b"options"), self.flag(), asking),
+                ("delete_for", self.flag(), asking),
+                ("take_error", asking),
+                ("give_up_children",),
+                ("change_listed", (), listed, run.name),
+            )
+        )
+
+    def play_keyed_signal(self) -> None:
+        run = self.run(*self.any(BEGUN, STATES))
+        arguments = *run.name, SIGNAL_RUN, b"signal", False
+        key = self.any(*"kl"), self.any(99, 3_600_001), self.any(b"digest", b"digest", b"other")
+        for _ in range(self.any(1, 2)):
+            self.shop.send(with_key((run.group.name, "actors.notify_run", arguments), *key))
+            run.group.wait(self.any(1, 101))
+
+    def play_retention(self) -> None:
+        name = self.any("keep_runs_s", "keep_failed_runs_s", "keep_idle_actors_s")
+        if self.level >= 18 and self.chance.random() < 0.3:
+            group = self.run().group
+            group.change("set_retention", {name: self.any(2, 9)})
+            group.replace_host(IDLE_MS)
+
+    def play_wall_clock(self) -> None:
+        if self.chance.random() < 0.3:
+            self.shop.log.append(encode_clock(WALL_MS + self.any(0, 30_000, 90_000), bytes(16)))
+
+    def play_source(self) -> None:
+        run = self.run(*BEGUN)
+        if self.level >= 18 and self.chance.random() < 0.3:
+            root = self.any(*"ab") * 64
+            leaf = self.any(*"cd") * 64
+            pieces = [(root, bytes.fromhex(leaf), b"root"), (leaf, b"", b"leaf")]
+            self.shop.send((REGISTRY, "upload", (run.group.name, pieces[: self.any(1, 2, 2)])))
+            run.group.deploy(source={"code": [root]})
+            run.group.replace_host(IDLE_MS)
+            run.group.change("resume_runs", [run.name])
+
+    def play_shared_value(self) -> None:
+        owner = self.run(*BEGUN)
+        digest = self.any(*"012") * 40
+        if self.level >= 18:
+            self.shop.send(("large values", "map.put", ("key", 1)))
+            owner.change("keep_value", digest, "reference", "", ())
+            keys = [key_of_value(owner.holder, digest)]
+            self.run(*BEGUN).change("share_values", keys, self.any("", "3" * 40))
+
+    def play_replies(self) -> None:
+        group = self.run().group
+        caller = self.any(*"cd")
+        numbers = tuple(sorted(self.chance.sample(range(1, 9), 2)))
+        replies = b"one", b"two"
+        if self.level >= 18 and self.flag():
+            numbers += (RECEIPT_NUMBER,)
+            replies += (Receipt(self.any(4, 8), (self.any(1, 3),)).pack(),)
+        group.change("register", caller)
+        group.commit("sa", replies=[(caller, self.any(0, 0, 2), numbers, replies)])
+
+    def play_checked_commit(self) -> None:
+        """Commit what a host has read, which may not be what the store has."""
+        run = self.run()
+        group = run.group
+        slot = slot_of(run.key)
+        _, epoch = group.fetch("epoch", slot)
+        number = group.commits.get((slot, epoch), 0) + 1
+        loaded = {run.key: rows.checksum_of(self.any(b"", b"", b"state"), b"timers")}
+        if self.level >= 18:
+            commit = group.host, [(slot, epoch, number, loaded)], *([] for _ in ROWS)
+            group.commits[slot, epoch] = number
+            accepted, *_ = group.change("commit", *commit)
+            if not accepted:
+                group.replace_host(IDLE_MS)
 
 
 def main() -> None:
@@ -270,7 +364,7 @@ def main() -> None:
         player = Player(seed, level)
         player.play()
         logs.append([(entry.stamp, entry.body) for entry in player.shop.log.entries[1:]])
-    environment = os.environ | {"PYTHONPATH": str(unpacked("0.13.0"))}
+    environment = os.environ | {"PYTHONPATH": str(unpacked(NEWEST))}
     command = [sys.executable, "-P", store_outcomes.__file__]
     subprocess.run(command, input=pickle.dumps(logs), env=environment, check=True)
 

@@ -1,4 +1,4 @@
-"""What a replica makes of the logs of `store_logs`. Release 0.13.0 runs this file as a program."""
+"""What a replica makes of the logs of `store_logs`. A release runs this file as a program."""
 
 from __future__ import annotations
 
@@ -13,7 +13,7 @@ from paxos_ray.core.log import NOTHING, Entry
 from paxos_ray.core.position import Position
 from paxos_ray.machines import Replica
 
-PATH = Path(__file__).parent / "0.13.0" / "store-logs.pickle.xz"
+FILE_NAME = "store-logs.pickle.xz"
 
 
 def outcomes(log: list[tuple[int, bytes]]) -> Iterator[object]:
@@ -33,6 +33,8 @@ def outcomes(log: list[tuple[int, bytes]]) -> Iterator[object]:
 
 
 if __name__ == "__main__":
-    assert paxos_ray.__version__ == PATH.parent.name
+    path = Path(__file__).parent / paxos_ray.__version__ / FILE_NAME
+    if path.exists():
+        sys.exit(f"{path} exists: what was released stays as it is")
     logs = pickle.load(sys.stdin.buffer)
-    PATH.write_bytes(lzma.compress(pickle.dumps([(log, list(outcomes(log))) for log in logs])))
+    path.write_bytes(lzma.compress(pickle.dumps([(log, list(outcomes(log))) for log in logs])))

@@ -4,12 +4,17 @@ from __future__ import annotations
 
 import lzma
 import pickle
+from pathlib import Path
 
 import pytest
 
-from tests.released.store_outcomes import PATH, outcomes
+from tests.released.store_outcomes import FILE_NAME, outcomes
 
-LOGS = pickle.loads(lzma.decompress(PATH.read_bytes()))
+LOGS = [
+    pytest.param(log, released, id=f"{path.parent.name}-{number}")
+    for path in sorted(Path(__file__).parent.glob(f"*/{FILE_NAME}"))
+    for number, (log, released) in enumerate(pickle.loads(lzma.decompress(path.read_bytes())))
+]
 
 
 @pytest.mark.parametrize(("log", "released"), LOGS)
