@@ -36,7 +36,7 @@ def warn_of_repeat(client: Any, callee: str, option: str = "idempotency_key") ->
     repeat = _repeat_here(client)
     risk = f"calls {callee} without {option}, so that may be applied twice"
     if isinstance(repeat, TaskOrigin):
-        _log_once(
+        log_once(
             f"the step {repeat.step} runs again, and its Ray task {risk}. Pass the task an id to "
             f"use as {option}, or make the call in the step itself"
         )
@@ -62,5 +62,6 @@ def _repeat_here(client: Any) -> Repeat | TaskOrigin | None:
 
 
 @lru_cache(maxsize=1_000)
-def _log_once(text: str) -> None:
+def log_once(text: str) -> None:
+    """Warn in a Ray task, which has no host to do that."""
     logging.getLogger("paxos_ray").warning("%s", text)

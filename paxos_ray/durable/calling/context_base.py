@@ -26,6 +26,9 @@ class CallingContext:
         """The id of the run that a call of `start` creates in this `group`."""
         return self._id_for(call)
 
+    def _warn_of_own_start(self, island: str, actor: ActorName, id: str, text: str) -> None:
+        """Warn with this `text` if the context belongs to the run `id` of this actor."""
+
     def _step_holder_on(self, island: str) -> str:
         """The holder of the context's idempotency keys on an island; empty unless it is a step."""
         return ""

@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 from paxos_ray.durable.context import ActorContext
+from paxos_ray.durable.data.protocol import ActorName
 from paxos_ray.machines.actors.schema.family_rows import Parent
 from paxos_ray.machines.actors.schema.holders import holder_of_run
 from paxos_ray.machines.level import Feature
@@ -19,6 +20,11 @@ class ContextOfRun(ActorContext):
     @property
     def _cause_id(self) -> str:
         return self.run_id
+
+    def _warn_of_own_start(self, island: str, actor: ActorName, id: str, text: str) -> None:
+        """See `CallingContext._warn_of_own_start`."""
+        if id == self.run_id and self._is_of(island, actor):
+            self._group.warn(text)
 
     def _holder_on(self, island: str) -> str:
         """See `CallingContext._holder_on`."""

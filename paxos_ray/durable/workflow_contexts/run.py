@@ -15,6 +15,7 @@ from paxos_ray.durable.calling.large_values import check_size
 from paxos_ray.durable.context import ActorGroup
 from paxos_ray.durable.data.effects import Outgoing
 from paxos_ray.durable.data.invocation import Invocation
+from paxos_ray.durable.data.protocol import ActorName
 from paxos_ray.durable.data.values import pack_arguments
 from paxos_ray.durable.inspection import time_of
 from paxos_ray.durable.workflow_contexts.base import ContextOfRun
@@ -180,6 +181,11 @@ class RunContext(ContextOfRun):
         execution.send(recipient, outgoing)
         if seen.by_type and message.call and execution.reads_contents:
             execution.arguments.add_message(recipient, message.call)
+
+    def _warn_of_own_start(self, island: str, actor: ActorName, id: str, text: str) -> None:
+        """See `CallingContext._warn_of_own_start`."""
+        if not self._execution.is_replaying:
+            super()._warn_of_own_start(island, actor, id, text)
 
     def _id_for(self, call: Call) -> str:
         """See `ActorContext._id_for`."""

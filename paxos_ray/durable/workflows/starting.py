@@ -4,6 +4,7 @@ from __future__ import annotations
 
 import logging
 import sys
+from contextlib import suppress
 from functools import partial
 from typing import Any, Final, NamedTuple
 from uuid import uuid4
@@ -11,9 +12,9 @@ from uuid import uuid4
 from paxos_ray.client.client import Client
 from paxos_ray.client.home import AtHome
 from paxos_ray.client.interfaces import ArgumentFailed
-from paxos_ray.client.repeats import warn_of_repeat
+from paxos_ray.client.repeats import log_once, warn_of_repeat
 from paxos_ray.client.response import Response
-from paxos_ray.client.steps import task_origin
+from paxos_ray.client.steps import origin_of_task, task_origin
 from paxos_ray.client.tracing import API
 from paxos_ray.durable.calling.caller import ActorCaller
 from paxos_ray.durable.calling.context_base import CallingContext, current_parent, with_run_id
@@ -26,13 +27,16 @@ from paxos_ray.durable.calling.large_values import (
 )
 from paxos_ray.durable.calling.pending_calls import Call
 from paxos_ray.durable.calling.waiters import Arguments, Blocking, Waiter, finish
+from paxos_ray.durable.data.protocol import ActorName
 from paxos_ray.durable.data.trace_headers import with_current_header
 from paxos_ray.durable.data.values import MESSAGE_BYTES, pack_arguments
+from paxos_ray.durable.workflows.reports import read_status
 from paxos_ray.durable.workflows.run import Run
 from paxos_ray.handles.idempotency import IdempotencyKey, current_step
 from paxos_ray.handles.recipients import check_message, check_message_async
 from paxos_ray.handles.sending import Message, send_with_turn, sending_context
 from paxos_ray.machines.actors.schema.keys import decode_key
+from paxos_ray.machines.actors.schema.run_rows import QUEUED
 from paxos_ray.machines.actors.starts import Start
 from paxos_ray.machines.classes.call_digest import call_digest
 from paxos_ray.machines.classes.running_method import (
@@ -43,6 +47,7 @@ from paxos_ray.machines.context import current_context
 from paxos_ray.machines.errors import (
     InvalidArguments,
     NoContext,
+    UnknownRun,
     format_error,
 )
 from paxos_ray.machines.level import Feature
@@ -59,6 +64,10 @@ _WARNING_INTERVAL_S: Final = 10.0
 _UNREAD_WARNING: Final = (
     "the start of %r has failed, and its response was not read: %s. Further errors of this type "
     "in its group are not logged for %g s"
+)
+_OWN_ID_WARNING: Final = (
+    "a workflow or its step starts {} under the id of its own run. That run exists, so nothing "
+    "starts. To begin again under the same id, call context().continue_as_new(…) in the workflow"
 )
 
 log = logging.getLogger("paxos_ray")
@@ -128,6 +137,8 @@ class RunStarter(NamedTuple):
         await self._check_options(waiter)
         payload, digest = await self._pack(waiter, *await self._checked(waiter, args, kwargs))
         id, holder = self._id_and_holder(args, kwargs)
+        if self.run_id is not None:
+            await self._warn_of_own_id(waiter, id)
         loan = sharing = None
         if len(payload) > MESSAGE_BYTES:
             sharing = RunName(self.group, self.key, id).sharing(client, payload)
@@ -175,6 +186,19 @@ class RunStarter(NamedTuple):
             else:
                 await waiter.write(sharing)
         return response
+
+    async def _warn_of_own_id(self, waiter: Waiter, id: str) -> None:
+        """Warn if the caller works for the very run that it starts."""
+        actor = ActorName(self.group, self.key)
+        text = _OWN_ID_WARNING.format(self.method)
+        if isinstance(context := current_context.get(), CallingContext):
+            context._warn_of_own_start(self.client.island, actor, id, text)  # noqa: SLF001
+        elif (origin := origin_of_task()) is not None and origin.actor == actor:
+            # A Ray task knows only its actor, whose other runs are queued or have ended.
+            with suppress(UnknownRun):
+                status = await read_status(waiter.reader(self.group), self.key, id)
+                if status.state != QUEUED and not status.has_ended:
+                    log_once(text)
 
     async def _post(
         self, waiter: Waiter, start: Start, response: Response[Any], loan: Loan | None
