@@ -14,6 +14,7 @@ from paxos_ray.core.position import Position
 from paxos_ray.core.retirement import EPOCH
 from paxos_ray.handles.background import await_answer, call_until_answered, in_background
 from paxos_ray.handles.standard import StandardCall, StandardObject
+from paxos_ray.handles.step_grants import note_grant, note_wait
 from paxos_ray.handles.steps import (
     NotSent,
     Steps,
@@ -149,10 +150,15 @@ def obtain(spec: RequestSpec[Any]) -> Steps[tuple[tuple[Any, ...], Any]]:
         while True:
             request, confirm = yield from spec.choose_calls()
             response = yield from send(request, *spec.arguments((yield from has_time())))
+            note_wait(response)
             answer, status = yield from _final_status(spec, response, confirm)
             if status.state == "held":
                 accepted = yield from spec.accept(answer, status)
                 if accepted is not None:
+                    if spec.give_back is not None:
+                        handle = spec.handle
+                        kind = handle.machine.kind
+                        note_grant(handle.client.island, handle.name, kind, answer[1])
                     return answer, accepted.payload
                 response = None
                 continue

@@ -27,6 +27,7 @@ from paxos_ray.handles.idempotency import (
 )
 from paxos_ray.handles.identified import Identified
 from paxos_ray.handles.sending import Message, Send, send_from_replicated, sending_context
+from paxos_ray.handles.step_grants import FOLLOWED_METHODS, note_call
 from paxos_ray.machines import FIRST, Operation
 from paxos_ray.machines.context import Context, current_context
 from paxos_ray.machines.level import Feature
@@ -264,12 +265,18 @@ class Method(Identified, Generic[T]):
     def _send(self, operation: Operation, patience_s: float | None) -> Response[T]:
         if self._reads:
             return self._client.read(operation, patience_s, self.consistency)
-        return self._client.write(operation, patience_s)
+        response: Response[T] = self._client.write(operation, patience_s)
+        if self._method in FOLLOWED_METHODS:
+            note_call(self._client.island, operation, response)
+        return response
 
     async def _send_async(self, operation: Operation) -> Response[T]:
         if self._reads:
             return await self._client.read_async(operation, self.patience_s, self.consistency)
-        return await self._client.write_async(operation, self.patience_s)
+        response: Response[T] = await self._client.write_async(operation, self.patience_s)
+        if self._method in FOLLOWED_METHODS:
+            note_call(self._client.island, operation, response)
+        return response
 
     def _send_message(self, args: tuple[Any, ...], kwargs: dict[str, Any]) -> Response[Any]:
         if self._reads:

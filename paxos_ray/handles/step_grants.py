@@ -1,0 +1,153 @@
+"""Follows what steps get for their process's session, and what they give back. A run outlives that
+session, so it cannot rely on anything that a step still holds when it returns.
+
+It reads only the calls of this process and their answers, and asks the island nothing."""
+
+from __future__ import annotations
+
+import threading
+from typing import Any, Final, NamedTuple
+
+from paxos_ray.client.response import Response
+from paxos_ray.client.steps import current_step
+from paxos_ray.handles.idempotency import ends_with_session
+from paxos_ray.handles.typed import DecodedResponse
+from paxos_ray.machines.operations import Operation, without_key
+
+_ASKING: Final = frozenset(
+    (
+        *("lock.acquire", "lock.share", "semaphore.acquire", "election.campaign"),
+        *("queue.take", "queue.claim", "barrier.arrive"),
+    )
+)
+_GIVING_BACK: Final = frozenset(
+    (
+        *("lock.release", "lock.revoke", "lock.cancel", "election.resign", "election.cancel"),
+        *("semaphore.release", "semaphore.revoke", "semaphore.cancel"),
+        *("queue.acknowledge", "queue.answer", "queue.bury", "queue.release", "queue.retry"),
+        *("queue.untake", "queue.cancel", "queue.cancel_unless_id"),
+        *("barrier.leave", "barrier.cancel"),
+    )
+)
+_PUTTING: Final = frozenset(("map.put", "map.put_if_absent", "map.put_if_version"))
+_CLEARING: Final = frozenset(
+    ("map.delete_prefix", "map.delete_range", "map.transaction", "queue.clear", "queue.remove")
+)
+"""These may end any grant of their object."""
+
+FOLLOWED_METHODS: Final = _ASKING | _GIVING_BACK | _PUTTING | _CLEARING | {"map.delete"}
+"""The methods for `note_call`."""
+
+
+class _Object(NamedTuple):
+    island: str
+    name: str
+    kind: str
+
+
+class _StepGrants:
+    """What one attempt at a step holds, or waits for."""
+
+    def __init__(self) -> None:
+        self.numbers: set[tuple[_Object, int]] = set()
+        self.requests: dict[Response[Any], _Object] = {}  # whose numbers have not been read
+        self.keys: dict[tuple[_Object, str], Response[Any]] = {}  # the puts of ephemeral keys
+
+    def __bool__(self) -> bool:
+        return bool(self.numbers or self.requests or self.keys)
+
+    def drop(self, object: _Object, id: Any) -> None:
+        """Forget a number, or the key of a map."""
+        self._read_answers()
+        self.numbers.discard((object, id))
+        self.keys.pop((object, id), None)
+
+    def drop_all(self, object: _Object) -> None:
+        self._read_answers()
+        self.numbers = {each for each in self.numbers if each[0] != object}
+        self.keys = {each: put for each, put in self.keys.items() if each[0] != object}
+
+    def kinds(self) -> list[str]:
+        self._read_answers()
+        keys = [each for each, put in self.keys.items() if _answer_of(put) is not None]
+        return sorted({object.kind for object, _ in (*self.numbers, *keys)})
+
+    def _read_answers(self) -> None:
+        for response in [each for each in self.requests if each.done()]:
+            object = self.requests.pop(response)
+            _, number, *_ = _answer_of(response) or (False, None)
+            if number is not None:
+                self.numbers.add((object, number))
+
+
+step_grants: dict[object, _StepGrants] = {}
+"""The grants of the steps that are under way, by their contexts. It is usually empty."""
+
+_lock = threading.RLock()
+
+
+def note_call(island: str, operation: Operation, response: Response[Any]) -> None:
+    """This process has sent a call of one of the `FOLLOWED_METHODS`."""
+    step = current_step.get()
+    if step is None and not step_grants:
+        return
+    name, method, arguments = without_key(operation)
+    object = _Object(island, name, method.partition(".")[0])
+    with _lock:
+        if method in _ASKING:
+            only_passes = method == "barrier.arrive" and not any(arguments[1:2])  # see `stays`
+            if step is not None and not only_passes:
+                step_grants.setdefault(step, _StepGrants()).requests[response] = object
+        elif method in _PUTTING and ends_with_session(method, arguments):
+            if step is not None:
+                step_grants.setdefault(step, _StepGrants()).keys[object, arguments[0]] = response
+        elif method == "map.put" or method not in _PUTTING:
+            # A thread without a context may work for any step.
+            for owner in list(step_grants) if step is None else [step]:
+                _give_back(owner, object, None if method in _CLEARING else arguments[0])
+
+
+def note_wait(response: Response[Any]) -> None:
+    """A handle waits for the grant of this request, and withdraws the request if it gets none."""
+    if step_grants:
+        step = current_step.get()
+        with _lock:
+            if (grants := step_grants.get(step)) is not None:
+                grants.requests.pop(_as_sent(response), None)
+                if not grants:
+                    del step_grants[step]
+
+
+def note_grant(island: str, name: str, kind: str, number: int) -> None:
+    """A wait has ended with a grant of the object with this `name`."""
+    if (step := current_step.get()) is not None:
+        with _lock:
+            grants = step_grants.setdefault(step, _StepGrants())
+            grants.numbers.add((_Object(island, name, kind), number))
+
+
+def end_step(step: object) -> list[str]:
+    """Forget a step. Returns the kinds of the objects of which it still holds something."""
+    with _lock:
+        grants = step_grants.pop(step, None)
+        return [] if grants is None else grants.kinds()
+
+
+def _give_back(step: object, object: _Object, id: Any) -> None:
+    if (grants := step_grants.get(step)) is None:
+        return
+    if id is None:
+        grants.drop_all(object)
+    else:
+        grants.drop(object, id)
+    if not grants:
+        del step_grants[step]
+
+
+def _as_sent(response: Response[Any]) -> Response[Any]:
+    return response._plain if isinstance(response, DecodedResponse) else response  # noqa: SLF001
+
+
+def _answer_of(response: Response[Any]) -> Any:
+    """The result of a call; None if it has failed, or is unanswered."""
+    return response.result() if response.done() and response.error is None else None
