@@ -502,7 +502,9 @@ class Actors(Messages, Generic[T]):
         if summary.get("held"):
             raise island_held()
         failed = start_error_in(summary)
-        if failed and failed.version == (version or summary["version"]):
+        # After a rollback, the error of the earlier code can replace that of this version.
+        is_rolled_back = version is not None and summary["version"] < version
+        if failed and (is_rolled_back or failed.version == (version or summary["version"])):
             why = failed.error
             if failed.version != summary["version"]:
                 why += ("\n" if "\n" in why else ". ") + "The earlier code goes on"

@@ -126,14 +126,14 @@ class Release:
         return check_deployment(actors, target.group.after(self._plan), self._limit_s, None)
 
     def deploy(self) -> int:
-        """Deploy, wait for the hosts, and return the group's version. Raises `AlreadyDeployed` if
-        the group then has other code."""
+        """Deploy the very files that were listed and checked, wait for the hosts, and return the
+        group's version. Raises `AlreadyDeployed` if the group then has other code."""
         target = self._target
-        deploy(target.client, target.name, self._wanted, self._limit_s, progress=None)
+        deploy(target.client, target.name, self._wanted, self._limit_s, None, self._plan)
         group = read_group(target.client, target.name)
         if group is None or group.deployment["fingerprint"] != self._plan.code["fingerprint"]:
             raise AlreadyDeployed(
                 f"the actors {target.name!r} do not have the code that was checked: another "
-                "program has deployed them meanwhile, or the files have changed"
+                "program has deployed them meanwhile"
             )
         return group.version

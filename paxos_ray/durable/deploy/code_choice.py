@@ -14,6 +14,7 @@ from paxos_ray.durable.source.describing import describe_source
 from paxos_ray.durable.source.loading import note_own
 from paxos_ray.durable.source.options import Source
 from paxos_ray.durable.source.pieces import SourceFiles
+from paxos_ray.durable.source.search_path import forget_earlier_versions
 from paxos_ray.durable.source.selection import has_source, select_files
 from paxos_ray.durable.source.transfer import list_files
 from paxos_ray.machines.errors import InvalidClass, TooLarge
@@ -53,6 +54,7 @@ class CodeChoice(NamedTuple):
 
     def describe(self, source: bool | Source | None) -> Described:
         """The code for this value of the option. Raises the errors of `Island.actors`."""
+        forget_earlier_versions()  # a check of runs or a test island may have imported some
         described = self._choose(source)
         if (record := source_of(described.code)) is not None:
             note_own(self.name, record)

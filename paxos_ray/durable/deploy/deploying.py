@@ -56,11 +56,12 @@ _OUTDATED = (
 
 
 class Plan(NamedTuple):
-    """The `code` and the `files` of a class, and the `new` deployment that they would make. There
-    is none if nothing would change, or if the code `is_outdated`."""
+    """The `code` and the `files` of a class, and the `new` deployment that they would make of the
+    `current` one. There is none if nothing would change, or if the code `is_outdated`."""
 
     code: Code
     files: SourceFiles | None
+    current: Deployment | None
     new: Deployment | None
     is_outdated: bool
 
@@ -130,9 +131,15 @@ class Wanted(NamedTuple):
 
 
 def deploy(
-    client: Client, name: str, wanted: Wanted, limit_s: float | None, progress: bool | None
+    client: Client,
+    name: str,
+    wanted: Wanted,
+    limit_s: float | None,
+    progress: bool | None,
+    plan: Plan | None = None,
 ) -> Actors[Any]:
-    """Make the class and the settings the current deployment, unless they are."""
+    """Make the class and the settings the current deployment, unless they are. With a `plan` for
+    them, its files and migrations are deployed, whatever has become of those on disk."""
     refuse_in_import("island.actors with a class")
     cls, class_options = unwrap(wanted.cls)
     if cls.__module__.startswith(VERSION_PACKAGE):
@@ -143,7 +150,10 @@ def deploy(
     wanted = wanted._replace(cls=cls, settings=settings)
     client.link.hosts.check_options(ray_options or {})
     group = read_group(client, name)
-    code, files = _describe(client, name, group, wanted, limit_s)
+    if plan is None:
+        code, files = _describe(client, name, group, wanted, limit_s)
+    else:
+        code, files = plan.code, plan.files
     variables = _variables_of_hosts(client, ray_options or {})
     is_first_source = files is not None and not (group and source_of(group.deployment))
     if is_first_source and client.link.hosts.environments is not None:
@@ -156,7 +166,7 @@ def deploy(
     while True:
         # Another program may be faster, perhaps with the same code.
         with suppress(AlreadyDeployed, OutcomeUnknown):
-            version, has_changed = _update(client, name, wanted, code, files, deadline)
+            version, has_changed = _update(client, name, wanted, code, files, plan, deadline)
             break
 
     def is_done(summary: Summary) -> bool:
@@ -164,10 +174,25 @@ def deploy(
         return summary["settled"] or (not has_changed and serves_current_code(summary))
 
     actors: Actors[Any] = Actors(client, name)
-    summary = actors.await_hosts(is_done, version, deadline, progress, awaits_turns=limit_s is None)
+    try:
+        summary = actors.await_hosts(is_done, version, deadline, progress, limit_s is None)
+    except InvalidClass:
+        if group is not None and "hosts" in settings:
+            _undo_scaling(client, name, group.summary, settings["hosts"])
+        raise
     warn_of_shorter_times(name, summary, settings)
     about(client, name, fresh=True)
     return actors
+
+
+def _undo_scaling(client: Client, name: str, before: Summary, hosts: int) -> None:
+    """Take back the number of `hosts` that has come with a refused deployment."""
+    summary = call_store(client, query_of(name, Store.summary), TIMEOUT_S)
+    is_as_left = summary["version"] == before["version"] and summary["wanted"] == hosts
+    if is_as_left and hosts != before["declared"]:
+        declared = before["declared"] or before["wanted"]  # the store takes no 0
+        for number, is_declared in ((declared, True), (before["wanted"], False)):
+            call_store(client, change_of(name, Store.scale, number, is_declared), TIMEOUT_S)
 
 
 def _without_deploying(client: Client, name: str, cls: type) -> Actors[Any]:
@@ -243,6 +268,7 @@ def _update(
     wanted: Wanted,
     code: Code,
     files: SourceFiles | None,
+    plan: Plan | None,
     deadline: Deadline,
 ) -> tuple[int, bool]:
     """Write what differs from the store. Returns its version, and whether anything did. Raises
@@ -270,8 +296,11 @@ def _update(
             log.warning(_OUTDATED, name, cls.__qualname__)
             return version, False
 
-    with AtHome(client):
-        new = deployment.successor(current, cls, code, settings, wanted.migrations, failed)
+    if plan is not None and plan.current == current:
+        new = plan.new
+    else:
+        with AtHome(client):
+            new = deployment.successor(current, cls, code, settings, wanted.migrations, failed)
     adopt = wanted.adopt_environment
     if wanted.variables is None:
         new = with_environment(client, name, current, new, adopt, deadline)
@@ -281,11 +310,11 @@ def _update(
         new = with_inherited_times(new, group.summary, settings)
     # A program that passes the same number again does not undo a `scale`.
     is_new_number = hosts is not None and hosts != declared_hosts
+    if new is not None and files is not None:
+        upload(client, name, files)  # first, since a full island refuses it
     if group is not None:  # before the code that needs them
         _declare_limits(client, name, wanted)
     if new is not None:
-        if files is not None:
-            upload(client, name, files)
         arguments = (
             id,
             version,
@@ -329,10 +358,10 @@ def plan_of(
         failed = group.summary["failed migrations"]
         code = _with_stored_version(client, current, wanted, code)
         if _keeps_newer_code(current, wanted, code):
-            return Plan(code, files, None, is_outdated=True)
+            return Plan(code, files, current, None, is_outdated=True)
     with AtHome(client):
         new = deployment.successor(current, cls, code, settings, wanted.migrations, failed)
-    return Plan(code, files, new, is_outdated=False)
+    return Plan(code, files, current, new, is_outdated=False)
 
 
 def _keeps_newer_code(current: Deployment, wanted: Wanted, code: Code) -> bool:
