@@ -60,6 +60,12 @@ from paxos_ray.machines.pickling.outlines import (
     is_stand_in,
     outline_of,
 )
+from paxos_ray.machines.pickling.pydantic_scopes import (
+    MODEL_SCOPE,
+    VALIDATED_CALL,
+    reduce_model,
+    reduce_validated_call,
+)
 from paxos_ray.machines.pickling.user_modules import is_user_module, loaded_user_modules
 from paxos_ray.released_names import keep_names
 
@@ -375,22 +381,38 @@ def use(pickling: Any) -> None:
 def pack_in_parts(value: Any, keep: Callable[[pickle.PickleBuffer], object]) -> bytes:
     """The pickle of any value. Its buffers are given to `keep`, which returns whether one is to be
     copied into the pickle."""
+    buffer = BytesIO()
     if current_application() is not None:
-        buffer = BytesIO()
         _packer(buffer, None, None, keep).dump(value)
-        return buffer.getvalue()
-    packed: bytes = _pickling.dumps(value, protocol=5, buffer_callback=keep)
-    return packed
+    else:
+        _plain_packer_of(_pickling)(buffer, protocol=5, buffer_callback=keep).dump(value)
+    return buffer.getvalue()
+
+
+@functools.cache
+def _plain_packer_of(pickling: Any) -> Any:
+    class PlainPacker(pickling.Pickler):  # type: ignore[misc]
+        def reducer_override(self, value: Any) -> Any:
+            """See `pickle.Pickler`."""
+            return _reduce_annotated(super().reducer_override, value)
+
+    return PlainPacker
 
 
 def _reduce_annotated(reduce: Callable[[Any], Any], value: Any) -> Any:
-    """The result of cloudpickle's `reduce`, which fails for some annotations of Python 3.14."""
+    """The result of cloudpickle's `reduce`, without the variables that Python 3.14 and pydantic
+    keep for annotations. It also takes annotations with undefined names."""
     if holds_scope(value):
         return reduce_reference(value)
+    kind = type(value)
+    if issubclass(kind, type) and MODEL_SCOPE in value.__dict__:
+        return reduce_model(reduce, value)
+    if kind.__name__ == VALIDATED_CALL:
+        return reduce_validated_call(value)
     try:
         return reduce(value)
     except NameError:
-        if type(value) is not FunctionType:
+        if kind is not FunctionType:
             raise
         return reduce(with_evaluated_annotations(value))
 
