@@ -49,10 +49,11 @@ def path(kind: Literal["file", "directory", "any"], exists: bool = False) -> Cal
     return parse
 
 
-Address = Annotated[str | None, typer.Option(metavar="ADDRESS", help=_ADDRESS_HELP)]
+Address = Annotated[str | None, typer.Option("--address", metavar="ADDRESS", help=_ADDRESS_HELP)]
 Record = Annotated[
     Path | None,
     typer.Option(
+        "--record",
         metavar="DIR",
         parser=path("directory"),
         help="Record the input and output of each citizen below this directory, on its node.",
@@ -61,7 +62,7 @@ Record = Annotated[
 Json = Annotated[bool, typer.Option("--json", help="Print the result as one JSON object.")]
 JsonLines = Annotated[bool, typer.Option("--json", help="Print one line of JSON for each.")]
 Timeout = Annotated[
-    float, typer.Option(min=0.1, metavar="SECONDS", help="The maximum time to wait.")
+    float, typer.Option("--timeout", min=0.1, metavar="SECONDS", help="The maximum time to wait.")
 ]
 IslandName = Annotated[str, typer.Argument(metavar="ISLAND", help="The name of the island.")]
 

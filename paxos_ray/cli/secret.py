@@ -17,6 +17,7 @@ T = TypeVar("T")
 SecretFile = Annotated[
     Path | None,
     typer.Option(
+        "--secret-file",
         metavar="FILE",
         parser=options.path("file", exists=True),
         help="A file with the secret of the island, at least 16 bytes. By default the variable "

@@ -39,7 +39,8 @@ Key = Annotated[
     str, typer.Argument(metavar="KEY", help="The key of the actor: text, unless --key-type.")
 ]
 OfType = Annotated[
-    KeyType, typer.Option(metavar="TYPE", help="The type of the key: text, integer or uuid.")
+    KeyType,
+    typer.Option("--key-type", metavar="TYPE", help="The type of the key: text, integer or uuid."),
 ]
 
 

@@ -117,7 +117,9 @@ def keys(
     ] = None,
     after: Annotated[
         str | None,
-        typer.Option(metavar="KEY", help="Begin after this key: text, unless --key-type."),
+        typer.Option(
+            "--after", metavar="KEY", help="Begin after this key: text, unless --key-type."
+        ),
     ] = None,
     key_type: OfType = KeyType.TEXT,
     count: Annotated[int | None, number("Print at most this many keys.")] = None,
@@ -177,11 +179,13 @@ def items(
         str, typer.Argument(metavar="COLLECTION", help="The attribute, or a path: rooms.lobby.")
     ],
     after: Annotated[
-        str | None, typer.Option(metavar="KEY", help="Begin after this index or key.")
+        str | None, typer.Option("--after", metavar="KEY", help="Begin after this index or key.")
     ] = None,
     after_type: Annotated[
         KeyType | None,
-        typer.Option(metavar="TYPE", help="Its type, if it is not that of the first key."),
+        typer.Option(
+            "--after-type", metavar="TYPE", help="Its type, if it is not that of the first key."
+        ),
     ] = None,
     reverse: Annotated[bool, typer.Option("--reverse", help="Begin at the end.")] = False,
     count: Annotated[int | None, number("Print at most this many items.")] = None,
@@ -268,7 +272,9 @@ def send(
     arguments: Arguments = None,
     delay: Annotated[
         float | None,
-        typer.Option(min=0.001, metavar="SECONDS", help="Deliver the message after this time."),
+        typer.Option(
+            "--delay", min=0.001, metavar="SECONDS", help="Deliver the message after this time."
+        ),
     ] = None,
     key_type: OfType = KeyType.TEXT,
     exact: Exact = False,

@@ -82,7 +82,9 @@ def restore(
     storage: Annotated[
         str | None,
         typer.Option(
-            metavar="DIR", help="Store the island in this directory, on the disks of its nodes."
+            "--storage",
+            metavar="DIR",
+            help="Store the island in this directory, on the disks of its nodes.",
         ),
     ] = None,
     storage_sync: islands.StorageSync = True,
@@ -90,6 +92,7 @@ def restore(
     at: Annotated[
         str | None,
         typer.Option(
+            "--at",
             metavar="MOMENT",
             help="The point to restore from an archive: a time such as '2026-01-31 15:00', or a "
             "position of the log such as 5/17. By default the latest.",

@@ -31,10 +31,13 @@ _SEEDS = 1 << 32
 _DEFAULT_FAULTS = "kill,freeze,coordinator,scale"
 """The faults of an island that need no preparation of the cluster."""
 
-Minutes = Annotated[float, typer.Option(min=0.05, metavar="MINUTES", help="How long to run.")]
+Minutes = Annotated[
+    float, typer.Option("--minutes", min=0.05, metavar="MINUTES", help="How long to run.")
+]
 Faults = Annotated[
     str,
     typer.Option(
+        "--faults",
         metavar="KINDS",
         help="The faults to inject, separated by commas, or all: kill, freeze, partition, oneway, "
         "coordinator, node, rpc, scale, slow, host-kill, host-freeze, host-scale. partition, "
@@ -48,18 +51,28 @@ Seed = Annotated[
 DriverCommand = Annotated[
     str | None,
     typer.Option(
-        metavar="COMMAND", help="The program that breaks the network and kills nodes: see above."
+        "--driver",
+        metavar="COMMAND",
+        help="The program that breaks the network and kills nodes: see above.",
     ),
 ]
-Majority = Annotated[bool, typer.Option(help="Also freeze or partition a majority, temporarily.")]
+Majority = Annotated[
+    bool,
+    typer.Option(
+        "--majority/--no-majority", help="Also freeze or partition a majority, temporarily."
+    ),
+]
 Clients = Annotated[int, number("The number of client processes.")]
 Rate = Annotated[
     float,
-    typer.Option(min=1, metavar="RATE", help="The calls of counters per second, of all clients."),
+    typer.Option(
+        "--rate", min=1, metavar="RATE", help="The calls of counters per second, of all clients."
+    ),
 ]
 HtmlFile = Annotated[
     Path | None,
     typer.Option(
+        "--html",
         metavar="FILE",
         parser=options.path("file"),
         help="Also write the results to this file, as a web page.",

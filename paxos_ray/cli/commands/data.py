@@ -48,6 +48,7 @@ Arguments = Annotated[
 IdempotencyKey = Annotated[
     str | None,
     typer.Option(
+        "--idempotency-key",
         metavar="TEXT",
         help="Make it safe to repeat: within an hour, only one call with this key is applied.",
     ),
@@ -131,7 +132,7 @@ def put(
     value: Value,
     ttl: Annotated[
         float | None,
-        typer.Option(min=0.001, metavar="SECONDS", help="Delete the key after this time."),
+        typer.Option("--ttl", min=0.001, metavar="SECONDS", help="Delete the key after this time."),
     ] = None,
     exact: Exact = False,
     address: Address = None,
@@ -191,7 +192,12 @@ def watch(
     count: Annotated[int | None, number("Exit after this many changes.")] = None,
     timeout: Annotated[
         float | None,
-        typer.Option(min=0.1, metavar="SECONDS", help="Give up if nothing changes for this long."),
+        typer.Option(
+            "--timeout",
+            min=0.1,
+            metavar="SECONDS",
+            help="Give up if nothing changes for this long.",
+        ),
     ] = None,
     address: Address = None,
     as_json: Annotated[
@@ -231,7 +237,10 @@ def put_item(
     queue: QueueName,
     value: Value,
     priority: Annotated[
-        int, typer.Option(metavar="NUMBER", help="Items with a lower number are taken first.")
+        int,
+        typer.Option(
+            "--priority", metavar="NUMBER", help="Items with a lower number are taken first."
+        ),
     ] = 0,
     exact: Exact = False,
     address: Address = None,

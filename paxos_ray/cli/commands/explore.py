@@ -19,7 +19,10 @@ from paxos_ray.system import peak_memory_bytes
 
 def explore(
     citizens: Annotated[
-        int, typer.Option(metavar="NUMBER", help="How many citizens to begin with: 1, 3 or 5.")
+        int,
+        typer.Option(
+            "--citizens", metavar="NUMBER", help="How many citizens to begin with: 1, 3 or 5."
+        ),
     ] = 3,
     entries: Annotated[int, number("How many entries are proposed.", 0, 100)] = 2,
     reads: Annotated[int, number("How many reads are made.", 0, 100)] = 0,
@@ -27,6 +30,7 @@ def explore(
     change: Annotated[
         str,
         typer.Option(
+            "--change",
             metavar="CHANGE",
             help="The kind of change: emigrate (a citizen leaves) or embark (one joins).",
         ),

@@ -40,11 +40,13 @@ def http(
         str, typer.Argument(metavar="MODULE:CLASS", help="The class, such as shop.orders:Order.")
     ],
     method: Annotated[
-        list[str], typer.Option(metavar="NAME", help="A method, query or workflow to serve.")
+        list[str],
+        typer.Option("--method", metavar="NAME", help="A method, query or workflow to serve."),
     ],
     signal: Annotated[
         list[str] | None,
         typer.Option(
+            "--signal",
             metavar="NAME[=TYPE]",
             help="A signal to serve, whose name may have a *. TYPE is bool, int, float, str or "
             "MODULE:CLASS; by default any JSON.",
@@ -52,18 +54,22 @@ def http(
     ] = None,
     error: Annotated[
         list[str] | None,
-        typer.Option(metavar="CLASS=STATUS", help="An exception to show, such as shop:Gone=409."),
+        typer.Option(
+            "--error", metavar="CLASS=STATUS", help="An exception to show, such as shop:Gone=409."
+        ),
     ] = None,
     key_type: OfType = KeyType.TEXT,
     listen: Annotated[
-        str, typer.Option(metavar="IP", help="The address to listen on.")
+        str, typer.Option("--listen", metavar="IP", help="The address to listen on.")
     ] = "127.0.0.1",
     port: Annotated[
-        int, typer.Option(min=0, max=65535, metavar="PORT", help="With 0, any free port.")
+        int, typer.Option("--port", min=0, max=65535, metavar="PORT", help="With 0, any free port.")
     ] = 8000,
     storage: Annotated[
         str | None,
-        typer.Option(metavar="DIR", help="Start the island from this folder, unless it runs."),
+        typer.Option(
+            "--storage", metavar="DIR", help="Start the island from this folder, unless it runs."
+        ),
     ] = None,
     address: Address = None,
 ) -> None:

@@ -55,6 +55,7 @@ StorageShared = Annotated[
 Archive = Annotated[
     str | None,
     typer.Option(
+        "--archive",
         metavar="URL",
         help="Continuously write the log and the state to this folder, so that any point in time "
         "can be restored. A URL, or a path that all nodes share.",
@@ -62,7 +63,7 @@ Archive = Annotated[
 ]
 Keep = Annotated[
     float,
-    typer.Option(min=0.001, metavar="DAYS", help="The retention period of the archive."),
+    typer.Option("--keep", min=0.001, metavar="DAYS", help="The retention period of the archive."),
 ]
 Lines = Annotated[
     bool,
@@ -74,11 +75,12 @@ Lines = Annotated[
 ]
 Ports = Annotated[
     str | None,
-    typer.Option(metavar="FIRST-LAST", help="The range of ports for these connections."),
+    typer.Option("--ports", metavar="FIRST-LAST", help="The range of ports for these connections."),
 ]
 LabelSelector = Annotated[
     list[str] | None,
     typer.Option(
+        "--label-selector",
         metavar="LABEL=VALUE",
         help="Run the island only on nodes with this label. As in Ray, VALUE can also be '!a', "
         "'in(a,b)' or '!in(a,b)'. Repeat the option for several labels, or pass a JSON object.",
@@ -131,6 +133,7 @@ def launch(
     storage: Annotated[
         str | None,
         typer.Option(
+            "--storage",
             metavar="DIR",
             help="Store the island in this directory, on the disks of its nodes. If it is stored "
             "there already, it resumes from that state, with the number of citizens given now.",
@@ -234,6 +237,7 @@ def autoscale(
     reads_per_citizen: Annotated[
         float,
         typer.Option(
+            "--reads-per-citizen",
             min=0.001,
             metavar="RATE",
             help="How many session and eventual reads per second one citizen should answer.",

@@ -31,7 +31,7 @@ def limit(
     per_minute: Annotated[int | None, number("The most that begin in a minute.")] = None,
     rate: Annotated[int | None, number("The most that begin in any --period.")] = None,
     period: Annotated[
-        float | None, typer.Option(metavar="SECONDS", help="The period of --rate.")
+        float | None, typer.Option("--period", metavar="SECONDS", help="The period of --rate.")
     ] = None,
     create: Annotated[bool, _flag("--create", "Add the limit if the group lacks it.")] = False,
     lift: Annotated[bool, _flag("--lift", "Remove the bounds that you do not name.")] = False,

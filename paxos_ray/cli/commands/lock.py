@@ -66,11 +66,14 @@ def lock(
     address: Address = None,
     timeout: Annotated[
         float | None,
-        typer.Option(min=0.1, metavar="SECONDS", help="How long to wait for the lock."),
+        typer.Option(
+            "--timeout", min=0.1, metavar="SECONDS", help="How long to wait for the lock."
+        ),
     ] = None,
     grace: Annotated[
         float,
         typer.Option(
+            "--grace",
             min=0.1,
             metavar="SECONDS",
             help="How long the command may take to end after SIGTERM. Then it is killed.",

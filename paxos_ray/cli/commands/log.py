@@ -28,6 +28,7 @@ def log(
     since: Annotated[
         str | None,
         typer.Option(
+            "--since",
             metavar="POSITION",
             help="Begin after this position, for example 7/12. With `earliest`, begin with the "
             "oldest entry that the island still has. By default only new entries are printed.",
@@ -37,7 +38,10 @@ def log(
     timeout: Annotated[
         float | None,
         typer.Option(
-            min=0.1, metavar="SECONDS", help="Give up if no entry is committed for this long."
+            "--timeout",
+            min=0.1,
+            metavar="SECONDS",
+            help="Give up if no entry is committed for this long.",
         ),
     ] = None,
     address: Address = None,

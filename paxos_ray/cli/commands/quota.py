@@ -16,7 +16,9 @@ from paxos_ray.cli.output.status_table import SIZE_FIELDS, state_size
 QuotaOption = Annotated[
     str | None,
     typer.Option(
-        metavar="SIZE", help="Refuse growth when the state has this size, such as 500MB or 2GiB."
+        "--quota",
+        metavar="SIZE",
+        help="Refuse growth when the state has this size, such as 500MB or 2GiB.",
     ),
 ]
 

@@ -48,6 +48,7 @@ def recover(
     storage: Annotated[
         str | None,
         typer.Option(
+            "--storage",
             metavar="DIR",
             help="The directory in which the island is stored, if none of its processes runs.",
         ),

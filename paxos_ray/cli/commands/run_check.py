@@ -50,7 +50,10 @@ def check(
     timeout: Annotated[
         float | None,
         typer.Option(
-            min=0.1, metavar="SECONDS", help="The maximum time of one replay; by default a minute."
+            "--timeout",
+            min=0.1,
+            metavar="SECONDS",
+            help="The maximum time of one replay; by default a minute.",
         ),
     ] = None,
     as_json: Json = False,

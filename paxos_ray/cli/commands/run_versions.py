@@ -40,7 +40,9 @@ def move(
     address: Address = None,
     timeout: Annotated[
         float | None,
-        typer.Option(min=0.1, metavar="SECONDS", help="By default, it waits for all runs."),
+        typer.Option(
+            "--timeout", min=0.1, metavar="SECONDS", help="By default, it waits for all runs."
+        ),
     ] = None,
     as_json: Json = False,
 ) -> None:

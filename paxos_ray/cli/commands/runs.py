@@ -223,7 +223,9 @@ def follow(
     address: Address = None,
     timeout: Annotated[
         float | None,
-        typer.Option(min=0.1, metavar="SECONDS", help="Give up if nothing comes for this time."),
+        typer.Option(
+            "--timeout", min=0.1, metavar="SECONDS", help="Give up if nothing comes for this time."
+        ),
     ] = None,
     as_json: JsonLines = False,
 ) -> None:
@@ -369,7 +371,9 @@ def retry(
     as_json: Json = False,
     from_step: Annotated[
         str | None,
-        typer.Option(metavar="STEP", help="Go back to the step with this name or id."),
+        typer.Option(
+            "--from-step", metavar="STEP", help="Go back to the step with this name or id."
+        ),
     ] = None,
     new_keys: Annotated[
         bool | None,

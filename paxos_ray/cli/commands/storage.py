@@ -34,7 +34,9 @@ app = registration.new_app("storage", "List, check and delete stored islands.", 
 
 Storage = Annotated[
     str,
-    typer.Option(metavar="DIR", help="The directory that the islands were launched with."),
+    typer.Option(
+        "--storage", metavar="DIR", help="The directory that the islands were launched with."
+    ),
 ]
 MaybeName = Annotated[
     str | None,

@@ -59,18 +59,22 @@ def parse_seeds(text: str) -> range:
 
 def swarm(
     seeds: Annotated[
-        str, typer.Option(metavar="A..B", help="The seeds: from A to B, or one number.")
+        str, typer.Option("--seeds", metavar="A..B", help="The seeds: from A to B, or one number.")
     ] = "0..999",
     jobs: Annotated[
         int | None, number("How many processes to use. By default one for each core.")
     ] = None,
     most: Annotated[int, number("Stop after this many failures.")] = 20,
     trace: Annotated[
-        bool, typer.Option(help="Print each event of each schedule. Uses one process.")
+        bool,
+        typer.Option(
+            "--trace/--no-trace", help="Print each event of each schedule. Uses one process."
+        ),
     ] = False,
     scenarios: Annotated[
         Path,
         typer.Option(
+            "--scenarios",
             metavar="DIR",
             parser=options.path("any"),
             help="The directory for the scenarios of failures.",
@@ -82,6 +86,7 @@ def swarm(
     record: Annotated[
         Path | None,
         typer.Option(
+            "--record",
             metavar="DIR",
             parser=options.path("directory"),
             help="Record the citizens of each schedule in the directory DIR/SEED.",
@@ -90,6 +95,7 @@ def swarm(
     workload: Annotated[
         Workload,
         typer.Option(
+            "--workload",
             metavar="KIND",
             help="The kind of calls that clients make: "
             f"{', '.join(kind.value for kind in Workload)}. By default the seed decides.",

@@ -35,7 +35,7 @@ _GAP = 2  # characters between columns
 def top(
     name: IslandName,
     interval: Annotated[
-        float, typer.Option(min=0.1, metavar="SECONDS", help="The refresh interval.")
+        float, typer.Option("--interval", min=0.1, metavar="SECONDS", help="The refresh interval.")
     ] = 1.0,
     count: Annotated[int | None, number("Exit after this many refreshes.")] = None,
     address: Address = None,

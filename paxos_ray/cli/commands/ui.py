@@ -27,7 +27,8 @@ def ui(
         ),
     ] = None,
     port: Annotated[
-        int, typer.Option(min=0, max=65535, metavar="PORT", help="By default any free port.")
+        int,
+        typer.Option("--port", min=0, max=65535, metavar="PORT", help="By default any free port."),
     ] = 0,
     address: Address = None,
 ) -> None:

@@ -61,6 +61,7 @@ def demo(
     encoding: Annotated[
         str | None,
         typer.Option(
+            "--encoding",
             metavar="NAME",
             help="The encoding of the files, for example latin-1. By default the command detects "
             "it, and says so if it had to guess.",
