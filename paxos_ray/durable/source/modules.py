@@ -7,21 +7,22 @@ below a package of its own, to which its `import` statements lead.
 from __future__ import annotations
 
 import builtins
-import importlib
+import importlib.util
 import logging
 import os
-import pkgutil
+import pkgutil  # noqa: F401 - its `get_data` is replaced
 import sys
 import threading
 from collections.abc import Callable, Sequence
-from functools import cache, partial, wraps
+from functools import cache, cached_property, partial, wraps
 from hashlib import blake2b
 from importlib.machinery import ModuleSpec, PathFinder, SourceFileLoader
-from importlib.util import module_from_spec
+from importlib.util import find_spec, module_from_spec
 from inspect import currentframe
+from itertools import dropwhile
 from traceback import walk_stack
 from types import ModuleType
-from typing import Any
+from typing import Any, Final
 from weakref import WeakValueDictionary
 
 from typing_extensions import override
@@ -30,11 +31,14 @@ from paxos_ray.durable.data.deployment_fields import SourceRecord
 from paxos_ray.durable.source import before_import
 from paxos_ray.durable.source.folders import Folder
 from paxos_ray.durable.source.guards import refuse_second_receivers, refuse_temporary_databases
+from paxos_ray.durable.source.module_names import ModuleNames
+from paxos_ray.durable.source.sharing import pinned_modules, sharing_of
 from paxos_ray.durable.source.startup.sitecustomize import (
     FOLDER_VARIABLE,
     OWN_FOLDER,
     PACKAGES_VARIABLE,
     PackageFinder,
+    distributions_in,
 )
 from paxos_ray.machines.context import current_context
 from paxos_ray.machines.pickling.applications import (
@@ -48,6 +52,14 @@ from paxos_ray.process_changes import Hold, replace
 
 _beside: WeakValueDictionary[str, VersionBeside] = WeakValueDictionary()  # by their packages
 _lock = threading.Lock()
+_ABSENT: Final = object()
+
+_FINDERS_OF_DATA: Final = (
+    ("pkgutil", "get_data", "package"),
+    ("pkg_resources", "get_provider", "moduleOrReq"),
+    ("flask.sansio.scaffold", "get_root_path", "import_name"),
+)
+"""The functions that look a package up in `sys.modules`: a module, a name, and the parameter."""
 
 
 class UnpackedVersion(Application):
@@ -62,6 +74,21 @@ class UnpackedVersion(Application):
         files = (path.relative_to(folder.path) for path in folder.path.rglob("*") if path.is_file())
         self.file_names = [file.as_posix() for file in files if "__pycache__" not in file.parts]
         _prepare_process()
+
+    def shares(self, module: str) -> bool:
+        """Whether all versions use the current module of this ordinary name."""
+        return self.record.shares(module) or module in self.shared_imports
+
+    @cached_property
+    def shared_imports(self) -> set[str]:
+        """The modules that the current shared ones import, without this version's own workflows and
+        steps. A package stands for its `__init__.py` alone."""
+        if not self.record.shared:
+            return set()
+        main = Application.of_process
+        current = ModuleNames.of_process(self.packages | (main.packages if main else frozenset()))
+        pinned = pinned_modules(self.record, ModuleNames.in_folder(self.folder.path))
+        return sharing_of(self.record, current).shared.keys() - pinned
 
 
 class MainVersion(UnpackedVersion):
@@ -96,6 +123,7 @@ class VersionBeside(UnpackedVersion):
             return known
         new = cls(record, unpack())
         new.prefix = f"{package}."
+        _ = new.shared_imports  # now, since the finder runs under the lock of all imports
         spec = ModuleSpec(package, None, is_package=True)
         spec.submodule_search_locations = [str(new.folder.path)]
         with _lock:
@@ -133,7 +161,7 @@ def calling_version(module: str) -> Application | None:
     callers = (str(frame.f_globals.get("__name__")) for frame, _ in walk_stack(currentframe()))
     for name in (module, *callers):
         version = version_of_module(name)
-        if version is not None and not version.record.shares(name):
+        if version is not None and not version.shares(name):
             return version
     return None
 
@@ -157,17 +185,59 @@ class _BesideFinder:
         if (version := _beside.get(package)) is None:
             return None
         spec = PathFinder.find_spec(name, path)
-        if spec is not None and version.record.shares(ordinary):
-            spec.loader = _SharingLoader(name, spec.origin or "")
+        if spec is None and ordinary in version.shared_imports:
+            spec = ModuleSpec(name, None)  # a shared module can return instances of a new class
+        if spec is not None and version.shares(ordinary):
+            is_whole = version.record.shares(ordinary) or spec.submodule_search_locations is None
+            spec.loader = (_SharingLoader if is_whole else _PackageLoader)(name, spec.origin or "")
         elif spec is not None and isinstance(spec.loader, SourceFileLoader):
             spec.loader = _BesideLoader(name, spec.loader.path)
         return spec
+
+    def find_distributions(self, context: Any = None) -> list[object]:
+        """For `importlib.metadata`. A module may ask with its `__name__`, which has a prefix."""
+        name = getattr(context, "name", None)
+        version = _version_of_caller(_versions_beside()) if name else None
+        if name is None or version is None:
+            return []
+        ordinary = with_ordinary_names(name)
+        folders = str(version.folder.path), *(sys.path if ordinary != name else ())
+        return [each for folder in folders for each in distributions_in(folder, context, ordinary)]
 
 
 class _SharingLoader(SourceFileLoader):
     @override
     def exec_module(self, module: ModuleType) -> None:
         sys.modules[self.name] = importlib.import_module(with_ordinary_names(self.name))
+
+
+class _PackageLoader(SourceFileLoader):
+    @override
+    def exec_module(self, module: ModuleType) -> None:
+        importlib.import_module(with_ordinary_names(self.name))
+        module.__class__ = _SharedPackage
+
+
+class _SharedPackage(ModuleType):
+    """A package with the variables of the current `__init__.py`, but with its own submodules."""
+
+    def __getattr__(self, name: str) -> Any:
+        current = sys.modules[with_ordinary_names(self.__name__)]
+        if name == "__all__" and not hasattr(current, name):
+            return [each for each in vars(current) if not each.startswith("_")]
+        value = getattr(current, name)
+        if value is sys.modules.get(f"{current.__name__}.{name}", _ABSENT):
+            own = f"{self.__name__}.{name}"
+            return importlib.import_module(own) if find_spec(own) else value
+        return value
+
+    @override
+    def __setattr__(self, name: str, value: Any) -> None:
+        current = sys.modules[with_ordinary_names(self.__name__)]
+        if value is not sys.modules.get(f"{self.__name__}.{name}", _ABSENT):
+            setattr(current, name, value)
+        elif isinstance(vars(current).get(name, value), ModuleType):  # no function has its name
+            super().__setattr__(name, value)
 
 
 class _BesideLoader(SourceFileLoader):
@@ -219,7 +289,10 @@ def _install_hooks() -> None:
     """Only a process that imports a version beside another one gets these."""
     # Libraries have long imported `import_module`, which looks this function up in each call.
     replace(importlib._bootstrap, "_gcd_import", _importing_for_caller)  # noqa: SLF001
-    replace(pkgutil, "get_data", _getting_data_for_caller)
+    replace(importlib.util, "find_spec", _finding_spec_for_caller)
+    for module, name, parameter in _FINDERS_OF_DATA:
+        if hasattr(sys.modules.get(module), name):
+            replace(sys.modules[module], name, partial(_finding_data_for_caller, parameter))
     replace(logging.Logger.manager, "getLogger", _with_ordinary_loggers)
     refuse_second_receivers()
 
@@ -233,32 +306,56 @@ def _importing_for_caller(import_by_name: Callable[..., Any]) -> Callable[..., A
     return import_for_caller
 
 
-def _getting_data_for_caller(get_data: Callable[[str, str], bytes | None]) -> Callable[..., Any]:
-    @wraps(get_data)
-    def get_data_for_caller(package: str, resource: str) -> bytes | None:
-        return get_data(_name_for_caller(package), resource)
+def _finding_spec_for_caller(find: Callable[..., ModuleSpec | None]) -> Callable[..., Any]:
+    @wraps(find)
+    def find_for_caller(name: str, package: str | None = None) -> ModuleSpec | None:
+        if name.startswith("."):
+            return find(name, package and _name_for_caller(package))
+        return find(_name_for_caller(name))
 
-    return get_data_for_caller
+    return find_for_caller
+
+
+def _finding_data_for_caller(parameter: str, find: Callable[..., Any]) -> Callable[..., Any]:
+    @wraps(find)
+    def find_for_caller(*args: Any, **kwargs: Any) -> Any:
+        if parameter in kwargs:
+            args = kwargs.pop(parameter), *args
+        if args and isinstance(args[0], str):
+            args = _name_for_caller(args[0]), *args[1:]
+        return find(*args, **kwargs)
+
+    return find_for_caller
 
 
 def _with_ordinary_loggers(get_logger: Callable[[str], logging.Logger]) -> Callable[..., Any]:
     return lambda name: get_logger(with_ordinary_names(name))
 
 
+def _versions_beside() -> list[VersionBeside]:
+    return [version for reference in _beside.valuerefs() if (version := reference())]
+
+
 def _name_for_caller(module: str) -> str:
-    """The name of a module in the version whose code asks for it, directly or through a library."""
+    """The name of a module in the version whose code asks for it."""
     top = module.partition(".")[0]
-    versions = [reference() for reference in _beside.valuerefs()]
-    owners = {each.prefix: each for each in versions if each and top in each.packages}
-    if not owners:
-        return module
-    ordinary = {package for each in owners.values() for package in each.packages}
-    for frame, _ in walk_stack(sys._getframe(1).f_back):  # noqa: SLF001 - it is documented
-        caller = str(frame.f_globals.get("__name__"))
+    version = _version_of_caller([each for each in _versions_beside() if top in each.packages])
+    return module if version is None else version.prefix + module
+
+
+def _version_of_caller(versions: list[VersionBeside]) -> VersionBeside | None:
+    """The one of these versions whose code has called the present hook, directly or through a
+    library. None if it is the code with the ordinary names."""
+    if not versions:
+        return None
+    owners = {each.prefix: each for each in versions}
+    ordinary = {package for each in versions for package in each.packages}
+    callers = (str(frame.f_globals.get("__name__")) for frame, _ in walk_stack(currentframe()))
+    for caller in dropwhile(__name__.__eq__, callers):
         package = caller.partition(".")[0]
         if f"{package}." in owners:
-            return f"{package}.{module}"
+            return owners[f"{package}."]
         if package in ordinary or caller in (__name__, Application.__module__):
-            return module
+            return None
     application = current_application()  # the function of a step can be that of a library
-    return application.prefix + module if application and application.prefix in owners else module
+    return owners.get(application.prefix) if application else None

@@ -8,7 +8,6 @@ import pytest
 import paxos_ray
 from paxos_ray import InvalidClass, Source
 from paxos_ray.durable.data.deployment_fields import SourceRecord
-from paxos_ray.durable.deploy import deploying
 from paxos_ray.durable.source.folders import unpacked
 from paxos_ray.durable.source.modules import VersionBeside
 from paxos_ray.durable.source.pieces import SourceFiles
@@ -94,11 +93,6 @@ def release(project, price, **others):
         "helpers.py": f"PRICE = {price}",
     }
     return project.release(files | {f"shop/{name}.py": text for name, text in others.items()})
-
-
-@pytest.fixture
-def without_trial(monkeypatch):
-    monkeypatch.setattr(deploying, "check_second_import", lambda *_: None)  # it takes seconds
 
 
 def test_each_pinned_run_bills_its_own_price(island, project, without_trial, caplog):

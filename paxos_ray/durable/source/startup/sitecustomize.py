@@ -25,6 +25,21 @@ class PackageFinder:
         """The spec of a top-level package of the application; None for any other module."""
         return PathFinder.find_spec(name, [self._folder]) if name in self._packages else None
 
+    def find_distributions(self, context: object = None) -> "list[object]":
+        """The deployed metadata of the distribution that `importlib.metadata` asks for by name."""
+        return distributions_in(self._folder, context)
+
+
+def distributions_in(folder: str, context: object, name: "str | None" = None) -> "list[object]":
+    """The distributions in a folder that a search by name finds, unless it has its own path."""
+    from importlib.metadata import DistributionFinder, MetadataPathFinder
+
+    name = name or getattr(context, "name", None)
+    if not name or getattr(context, "path", None) is not sys.path:
+        return []
+    search = DistributionFinder.Context(name=name, path=[folder])
+    return list(MetadataPathFinder().find_distributions(search))
+
 
 if __name__ == "sitecustomize":
     sys.meta_path.insert(0, PackageFinder())
