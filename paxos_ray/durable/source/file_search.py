@@ -8,6 +8,7 @@ from collections.abc import Sequence
 from fnmatch import fnmatchcase
 from glob import iglob
 from heapq import nlargest
+from itertools import takewhile
 from os.path import commonpath, exists, realpath
 from pathlib import Path, PurePosixPath
 from typing import Final
@@ -35,6 +36,8 @@ class FileSearch:
         self.left_out: set[str] = set()
         """The names of the files that were left out unasked, although the application may need
         them."""
+        self.named: set[str] = set()
+        """The files and folders that the user has included by more than a final `*`."""
         self._sizes: dict[str, int] = {}
         self._exclude = [
             PurePosixPath(pattern if "/" in pattern.rstrip("/") else f"**/{pattern}").parts
@@ -54,6 +57,9 @@ class FileSearch:
         inside = [Path(realpath(self.root))]
         parts = PurePosixPath(pattern).parts
         is_found = False
+        is_wildcard = pattern.rstrip("/").endswith("*")
+        if is_wildcard:
+            self.named.add("/".join(takewhile(lambda part: "*" not in part, parts)))
         is_path = exists(self.root / pattern)
         for match in [pattern] if is_path else iglob(pattern, root_dir=self.root, recursive=True):
             name = PurePosixPath(match)
@@ -63,9 +69,11 @@ class FileSearch:
                 continue
             if not self._leads_inside(path, inside):
                 self._leave_out(str(name))
-            elif not pattern.rstrip("/").endswith("*") or self._belongs(str(name), path, inside):
+            elif not is_wildcard or self._belongs(str(name), path, inside):
                 is_found = True
                 self.add(str(name), path)
+                if not is_wildcard:
+                    self.named.add(str(name))
         return is_found
 
     def check_size(self) -> None:

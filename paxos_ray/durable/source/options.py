@@ -24,12 +24,20 @@ class Source:
     files with secrets (`*.env`, `*.pem`, `*.key`, `*.p12`, `*.pfx`). To deploy such a file, give
     `include` its path, or a pattern that does not end with `*`.
 
+    A file that a `.gitignore` names is deployed with a warning, until `include` or `exclude` names
+    it or its ignored folder. If it is a data file with a private key, it is left out like the
+    others, unless the group has it already.
+
+    If the application uses `importlib.metadata`, the metadata and entry points of its installed
+    distribution are deployed, too, as `NAME.dist-info`. A new version number is then new code.
+
     - `include`: further packages or modules by name, such as those that only strings refer to; or
       further files and folders, such as `"configs/*.yaml"`.
     - `exclude`: files and folders to leave out, even if they are included. A pattern without a
       slash applies at any depth, such as `"tests"` or `"*.csv"`.
     - `shared`: the names of modules or packages that cannot run twice in a process. Pinned runs use
-      their current version.
+      their current version, and that of the modules which they import, also in functions. That
+      does not extend to parent packages, nor to modules with the class, workflows or steps.
 
     Each takes one value or several. Paths are relative to the folder that has the top-level package
     of the class, and `**` stands for any number of folders. Raises `InvalidArgument`.

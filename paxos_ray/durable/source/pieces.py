@@ -92,6 +92,11 @@ def module_of(name: str) -> str | None:
     return path.removesuffix("/__init__").replace("/", ".")
 
 
+def is_metadata(name: str) -> bool:
+    """Whether the file with this name describes a distribution, for `importlib.metadata`."""
+    return name.partition("/")[0].endswith(".dist-info")
+
+
 def digest_of(piece: Piece) -> str:
     """The digest of a piece that is not compressed, in hex."""
     return sha256(b"%d %b%b" % (len(piece.children), piece.children, piece.data)).hexdigest()

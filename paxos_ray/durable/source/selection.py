@@ -4,12 +4,15 @@ from __future__ import annotations
 
 import logging
 import sys
+from collections.abc import Callable
 from contextlib import suppress
 from importlib.machinery import ModuleSpec, PathFinder
 from pathlib import Path
 
 from paxos_ray.durable.source.changed_files import check_unchanged
+from paxos_ray.durable.source.distributions import metadata_files
 from paxos_ray.durable.source.file_search import FileSearch
+from paxos_ray.durable.source.ignored_files import IgnoredFiles, has_private_key, listed
 from paxos_ray.durable.source.import_scan import imported_packages
 from paxos_ray.durable.source.options import Source, is_module_name
 from paxos_ray.durable.source.pieces import SourceFiles as SourceFiles
@@ -29,13 +32,20 @@ def has_source(cls: type) -> bool:
     return _why_no_source(cls) is None
 
 
-def select_files(cls: type, options: Source, *, warns: bool = True) -> SourceFiles:
-    """The files that `Source` describes. Raises `InvalidClass`, `InvalidArgument`, `TooLarge`."""
+def select_files(
+    cls: type,
+    options: Source,
+    *,
+    warns: bool = True,
+    is_deployed: Callable[[str], bool] = lambda _: False,
+) -> SourceFiles:
+    """The files that `Source` describes. `is_deployed` says whether the group has a file of this
+    name already. Raises `InvalidClass`, `InvalidArgument`, `TooLarge`."""
     if (reason := _why_no_source(cls)) is not None:
         raise InvalidClass(f"{cls.__qualname__} cannot be deployed from source: {reason}")
     try:
         selection = _Selection(cls.__module__, options)
-        files = selection.read()
+        files = selection.without_keys(selection.read(), is_deployed)
         _check_modules(cls, files, options, selection.search)
         check_unchanged(cls, files, selection.search.paths)
     except OSError as error:
@@ -43,8 +53,24 @@ def select_files(cls: type, options: Source, *, warns: bool = True) -> SourceFil
             f"a file of {cls.__qualname__} cannot be read: {error}. If hosts do not need it, leave "
             "it out with source=Source(exclude=[...])"
         ) from None
-    left_out = sorted(selection.search.left_out - files.contents.keys())
-    if left_out and warns:
+    if warns:
+        _warn(cls, selection, files)
+    search = selection.search
+    metadata = metadata_files(files, search.paths)
+    wanted = {name: each for name, each in metadata.items() if not search.is_excluded(name)}
+    return SourceFiles(files.contents | wanted)
+
+
+def _warn(cls: type, selection: _Selection, files: SourceFiles) -> None:
+    if ignored := selection.unnamed_ignored(files):
+        log.warning(
+            "%s is deployed with these files, although a .gitignore names them: %s. Hosts would "
+            "use this machine's copies. Name each in Source(exclude=[...]) to leave it out, or in "
+            "include to end this warning",
+            cls.__qualname__,
+            listed(ignored, selection.ignored),
+        )
+    if left_out := sorted(selection.search.left_out - files.contents.keys()):
         log.warning(
             "%s is deployed without these databases, possible secrets, or links that lead outside: "
             "%.1000s. Name such a file in Source(include=[...]) to store it in the island, or in "
@@ -52,7 +78,6 @@ def select_files(cls: type, options: Source, *, warns: bool = True) -> SourceFil
             cls.__qualname__,
             ", ".join(left_out),
         )
-    return files
 
 
 def _why_no_source(cls: type) -> str | None:
@@ -112,6 +137,7 @@ class _Selection:
         package = module.partition(".")[0]
         _, top = _name_and_top(module)
         self.search = FileSearch(top.parent, options.exclude)
+        self.ignored = IgnoredFiles(Path(sys.modules[module].__file__ or "").absolute())
         self._unadded: dict[str, list[Path]] = {}  # the user's paths of each name seen so far
         is_namespace = top.is_dir() and not any(top.glob("__init__.*"))
         self._add(package, [top, *self._user_paths(package)] if is_namespace else [top])
@@ -129,6 +155,34 @@ class _Selection:
                     for package in sorted(imported_packages(contents[name], self._is_wanted)):
                         self._add(package, self._user_paths(package))
         return SourceFiles(dict(sorted(contents.items())))
+
+    def without_keys(self, files: SourceFiles, is_deployed: Callable[[str], bool]) -> SourceFiles:
+        """Leave out the ignored data files that have private keys, unless they are wanted."""
+        keys = {
+            name
+            for name, content in files.contents.items()
+            if not module_of(name)
+            and name not in self.search.named
+            and has_private_key(content)
+            and self.search.paths[name] in self.ignored
+            and not is_deployed(name)
+        }
+        self.search.left_out |= keys
+        return SourceFiles({n: each for n, each in files.contents.items() if n not in keys})
+
+    def unnamed_ignored(self, files: SourceFiles) -> dict[str, Path]:
+        """The ignored files that `include` names neither alone nor with an ignored folder."""
+        paths = {name: self.search.paths[name] for name in files.contents}
+        return {n: path for n, path in paths.items() if self._is_ignored_and_unnamed(n, path)}
+
+    def _is_ignored_and_unnamed(self, name: str, path: Path) -> bool:
+        is_ignored = path in self.ignored
+        while name and path in self.ignored:
+            if name in self.search.named:
+                return False
+            name = name.rpartition("/")[0]
+            path = path.parent
+        return is_ignored
 
     def _is_wanted(self, package: str) -> bool:
         return bool(self._user_paths(package))
@@ -165,6 +219,8 @@ class _Selection:
                 "must not lead out of it: move or copy the files there"
             )
         self._add(package, paths)
+        name = included.replace(".", "/")
+        self.search.named |= {name, f"{name}.py"}
 
     def _locate(self, package: str) -> list[Path]:
         """The file or the folders from which a new import would take a top-level name."""

@@ -1,0 +1,88 @@
+"""Makes the files from which `importlib.metadata` reads the version of a deployed application."""
+
+from __future__ import annotations
+
+import json
+import re
+from collections.abc import Mapping
+from contextlib import suppress
+from importlib.metadata import Distribution, distributions
+from pathlib import Path
+from typing import Final
+from urllib.parse import unquote, urlsplit
+
+from paxos_ray.durable.source.pieces import SourceFiles, module_of
+from paxos_ray.machines.pickling.user_modules import is_on_every_node
+
+_READS_METADATA: Final = re.compile(
+    rb"importlib[._]metadata|from importlib import [\w\s,(]*\bmetadata\b|pkg_resources"
+)
+_LEFT_OUT: Final = re.compile(r"^(Description:|Requires-Dist:.*@).*\n([ \t].*\n)*", re.MULTILINE)
+"""A change of the README is no new code, and the address of a requirement can have a password."""
+
+
+def metadata_files(files: SourceFiles, paths: Mapping[str, Path]) -> dict[str, bytes]:
+    """A `.dist-info` folder for each installed distribution that has some of these files. An
+    application that reads no metadata gets none, since a new number would make it new code."""
+    modules = {name: paths[name] for name in files.contents if module_of(name)}
+    if not any(_READS_METADATA.search(files.contents[name]) for name in modules):
+        return {}
+    made: dict[str, bytes] = {}
+    seen = set()
+    for distribution in distributions():
+        with suppress(OSError, ValueError):  # another package may be damaged
+            headers = _headers_of(distribution)
+            name = _normalized_name(headers)
+            if name and name not in seen and not is_on_every_node(name):
+                seen.add(name)  # Python, too, takes the first
+                made |= _folder_of(distribution, name, headers, modules)
+    return made
+
+
+def _folder_of(
+    distribution: Distribution, name: str, headers: str, modules: Mapping[str, Path]
+) -> dict[str, bytes]:
+    packages = _packages_of(distribution, name, modules)
+    texts = {
+        "METADATA": _LEFT_OUT.sub("", headers),
+        "top_level.txt": "".join(f"{package}\n" for package in sorted(packages)),
+        # The folder hides that of an installation on the node.
+        "entry_points.txt": distribution.read_text("entry_points.txt"),
+    }
+    return {
+        f"{name}.dist-info/{n}": text.encode() for n, text in texts.items() if packages and text
+    }
+
+
+def _headers_of(distribution: Distribution) -> str:
+    text = distribution.read_text("METADATA") or distribution.read_text("PKG-INFO") or ""
+    return text.partition("\n\n")[0].rstrip("\n") + "\n"
+
+
+def _normalized_name(headers: str) -> str:
+    found = re.search(r"^Name: *([\w.-]+)", headers, re.MULTILINE)
+    return re.sub(r"[-_.]+", "_", found[1]).lower() if found else ""
+
+
+def _packages_of(distribution: Distribution, name: str, modules: Mapping[str, Path]) -> set[str]:
+    """The top-level packages of those modules that belong to a distribution."""
+    record = distribution.read_text("RECORD")
+    recorded = {line.partition(",")[0] for line in (record or "").splitlines()}
+    declared = "" if record else distribution.read_text("top_level.txt") or ""
+    named = {name, *declared.split()}
+    project = _editable_folder(distribution)
+    packages = set()
+    for file, path in modules.items():
+        package = re.split(r"[/.]", file)[0]
+        is_in_project = project is not None and path.resolve().is_relative_to(project)
+        if file in recorded or package in named or is_in_project:
+            packages.add(package)
+    return packages
+
+
+def _editable_folder(distribution: Distribution) -> Path | None:
+    """The project of an editable installation, whose record has none of its files: see PEP 610."""
+    match json.loads(distribution.read_text("direct_url.json") or "null"):
+        case {"url": str(url), "dir_info": {"editable": True}}:
+            return Path(unquote(urlsplit(url).path)).resolve()
+    return None

@@ -1,0 +1,139 @@
+"""Describes a deployment from source with regard to the files that its group has already."""
+
+from __future__ import annotations
+
+import logging
+import re
+import sys
+from collections.abc import Iterator, Mapping
+from functools import cached_property
+from pathlib import Path, PurePosixPath
+from typing import Any, Final
+
+from paxos_ray.client.client import Client
+from paxos_ray.durable.calling.port import call_store
+from paxos_ray.durable.code.deployment import functions_of
+from paxos_ray.durable.data.deployment_fields import Code, Deployment, SourceRecord, source_of
+from paxos_ray.durable.source.describing import describe_source
+from paxos_ray.durable.source.module_names import ModuleNames
+from paxos_ray.durable.source.options import Source
+from paxos_ray.durable.source.pieces import SourceFiles, is_metadata, module_of
+from paxos_ray.durable.source.selection import select_files
+from paxos_ray.durable.source.sharing import sharing_of
+from paxos_ray.durable.source.transfer import list_files
+from paxos_ray.handles.messages import TIMEOUT_S
+from paxos_ray.machines.actors.calls import Store, query_of
+from paxos_ray.machines.classes.decorators import is_pinned
+
+log = logging.getLogger("paxos_ray")
+
+_FINDS_DATA: Final = re.compile(
+    rb"\b(__file__|__path__|__spec__|find_spec|pkgutil|pkg_resources|importlib_resources|jinja2"
+    rb"|mako|Flask|Blueprint|Jinja2Templates|StaticFiles)\b|importlib.*\bresources\b"
+)
+"""The ways in which a module gets at the data files beside it."""
+
+_DJANGO_FOLDERS: Final = {"templates", "jinja2", "locale"}  # in any app
+
+
+class SourceRelease:
+    """The next source of the actors called `name`. They have the `current` deployment, unless they
+    are new."""
+
+    def __init__(self, client: Client, name: str, current: Deployment | None) -> None:
+        self._client = client
+        self._name = name
+        self._current = current
+        self._record = None if current is None else source_of(current)
+
+    @cached_property
+    def deployed(self) -> dict[str, str]:
+        """The digests of the group's current files by name. Pickled code has none."""
+        return list_files(self._client, self._name, self._record.digest) if self._record else {}
+
+    def describe(
+        self,
+        cls: type,
+        args: tuple[Any, ...],
+        kwargs: dict[str, Any],
+        options: Source,
+        *,
+        warns: bool = True,
+    ) -> tuple[Code, SourceFiles]:
+        """The code and the files of a class. Raises as `select_files` and `describe_source` do."""
+        files = select_files(cls, options, warns=warns, is_deployed=lambda n: n in self.deployed)
+        code = describe_source(cls, args, kwargs, options, files)
+        bare = SourceFiles({n: each for n, each in files.contents.items() if not is_metadata(n)})
+        if self._current is not None and bare != files:  # release 0.14 has deployed no metadata
+            bare_code = describe_source(cls, args, kwargs, options, bare)
+            is_known = code["fingerprint"] in self._current["former"]
+            if not is_known and self._had_without_metadata(self._current, bare_code, bare):
+                code = bare_code
+                files = bare
+        has_pinned_runs = options.shared or any(map(is_pinned, functions_of(cls).values()))
+        if warns and has_pinned_runs and (record := source_of(code)) is not None:
+            _warn_of_pinned_imports(record, files)
+            self._warn_of_data(record, files)
+        return code, files
+
+    def _had_without_metadata(self, current: Deployment, code: Code, bare: SourceFiles) -> bool:
+        """Whether the group has or has had this code. It does not count if hosts cannot start it,
+        perhaps for lack of metadata, or if it was replaced only to add that."""
+        if code["fingerprint"] in current["former"]:
+            return bare.digests != {n: d for n, d in self.deployed.items() if not is_metadata(n)}
+        if code["fingerprint"] != current["fingerprint"]:
+            return False
+        summary = call_store(self._client, query_of(self._name, Store.summary), TIMEOUT_S)
+        return summary["error"] is None
+
+    def _warn_of_data(self, record: SourceRecord, files: SourceFiles) -> None:
+        if self._record is None or self._record.digest == record.digest:
+            return
+        data = (name for name in self.deployed if not module_of(name) and not is_metadata(name))
+        changed = [name for name in data if files.digests.get(name) != self.deployed[name]]
+        readers = _shared_readers(record, files) if changed else []
+        reasons = {
+            "Django is set up once in a process": list(_of_django(changed)),
+            f"the shared {', '.join(readers)} may read them": changed if readers else [],
+            "their package is shared": [n for n in changed if record.shares(n.replace("/", "."))],
+        }
+        named: set[str] = set()
+        for reason, names in reasons.items():
+            if unnamed := sorted(set(names) - named):
+                named.update(unnamed)
+                log.warning(
+                    "these changed templates or data files reach the pinned runs of %r, since %s: "
+                    "%.1000s. A detached step has the files of its run's own version. Or leave "
+                    "the old files as they are, and give the new ones other names",
+                    self._name,
+                    reason,
+                    ", ".join(unnamed),
+                )
+
+
+def _warn_of_pinned_imports(record: SourceRecord, files: SourceFiles) -> None:
+    if pinned := sharing_of(record, ModuleNames(files.contents)).pinned:
+        log.warning(
+            "shared modules import these modules, which stay pinned because they have the class, "
+            "workflows or steps: %s. So a pinned run has its own classes and enums from there, "
+            "which are not equal to those of the shared code. Move what the shared code needs "
+            "into a module of its own",
+            ", ".join(f"{module} (imported by {pinned[module]})" for module in sorted(pinned)),
+        )
+
+
+def _shared_readers(record: SourceRecord, files: SourceFiles) -> list[str]:
+    modules = ModuleNames(files.contents)
+    shared = [*filter(record.shares, modules.texts), *sharing_of(record, modules).shared]
+    return sorted(module for module in shared if _FINDS_DATA.search(modules.texts[module]))
+
+
+def _of_django(names: list[str]) -> Iterator[str]:
+    """The templates and translations among these files, if this program has set Django up."""
+    settings = getattr(sys.modules.get("django.conf"), "settings", None)
+    if settings is None or not settings.configured:
+        return
+    engines: list[Mapping[str, Any]] = settings.TEMPLATES
+    given = [*settings.LOCALE_PATHS, *(path for each in engines for path in each.get("DIRS", ()))]
+    folders = _DJANGO_FOLDERS | {Path(path).name for path in given}
+    yield from (name for name in names if not folders.isdisjoint(PurePosixPath(name).parent.parts))
