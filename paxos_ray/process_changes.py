@@ -6,8 +6,10 @@ for ever. They are undone when the last hold is released.
 
 from __future__ import annotations
 
+import os
 import threading
-from collections.abc import Callable
+from collections.abc import Callable, Mapping
+from contextlib import ExitStack
 from dataclasses import dataclass, field
 from typing import Any, Final
 
@@ -52,6 +54,25 @@ def replace(owner: Any, name: str, wrap: Callable[[Any], object], *default: obje
             attribute.originals.append((replacement, vars(owner).get(name, _ABSENT)))
             setattr(owner, name, replacement)
             attribute.is_wanted = True
+
+
+def set_variables(variables: Mapping[str, str], until: ExitStack) -> None:
+    """Set environment variables `until` a stack is closed. A variable that other code has changed
+    by then is left alone."""
+    with _lock:
+        for name, value in variables.items():
+            if (original := os.environ.get(name)) != value:
+                os.environ[name] = value
+                until.callback(_restore_variable, name, value, original)
+
+
+def _restore_variable(name: str, value: str, original: str | None) -> None:
+    if os.environ.get(name) != value:
+        return
+    if original is None:
+        del os.environ[name]
+    else:
+        os.environ[name] = original
 
 
 class Hold:

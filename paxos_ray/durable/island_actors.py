@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 from collections.abc import Callable, Mapping, Sequence
+from os import PathLike
 from typing import TYPE_CHECKING, Any, Protocol
 
 from typing_extensions import TypeVar
@@ -27,6 +28,7 @@ if TYPE_CHECKING:
 
 T = TypeVar("T", default=Any)
 
+_Path = str | PathLike[str]
 _Migrate = Callable[[Any], Any]
 Migrations = _Migrate | Sequence[_Migrate] | Mapping[str, _Migrate]
 
@@ -57,6 +59,7 @@ class IslandActors(IslandObjects):
         correction: bool = False,
         downgrade: bool = False,
         adopt_environment: bool = False,
+        env_file: _Path | Sequence[_Path] | None = None,
         attempts: int | None = None,
         max_waiting: int | None = None,
         state_bytes: int | None = None,
@@ -100,6 +103,11 @@ class IslandActors(IslandObjects):
         - `ray_options`: what each host needs, such as `{"num_gpus": 1}` or a `runtime_env`.
         - `adopt_environment`: gives the hosts this job's `runtime_env`, namespace and output, even
           if the code and `ray_options` are known. Otherwise they keep those that they have.
+        - `env_file`: a `.env` file, or a list in which later ones win. The hosts get its variables,
+          whose values are not stored, and no host starts without them. They stay through later
+          deployments, until one passes `env_file` together with `adopt_environment`. New values
+          count like new `ray_options`. This program's own variables are not changed, except by a
+          test island, which sets them until it is shut down.
         - `args`, `kwargs`: for the constructor of each actor.
         - `migrate`: a function that changes an actor with the attributes of earlier code. It runs
           once for each existing actor, when that is next loaded. It is known by its name, so pass
@@ -206,6 +214,7 @@ class IslandActors(IslandObjects):
         if cls is not None:
             from paxos_ray.durable.code.migrations import Given
             from paxos_ray.durable.deploy.deploying import Wanted, deploy
+            from paxos_ray.durable.deploy.env_files import checked_paths, read_variables
 
             downgrade = flag("downgrade", downgrade)
             migrations = Given.checked(migrate, flag("correction", correction), downgrade)
@@ -213,11 +222,13 @@ class IslandActors(IslandObjects):
             wanted = Wanted(
                 cls, args, kwargs or {}, migrations, downgrade, adopt, settings, given, source
             )
+            if env_file is not None:
+                wanted = wanted._replace(variables=read_variables(checked_paths(env_file), {}))
             with observing(on_packed, self._on_packed):
                 return deploy(self._client, name, wanted, limit_s, progress)
         passed = {setting: value for setting, value in settings.items() if value is not None}
         needs_class = args or kwargs or migrate or adopt_environment or source is not None
-        if needs_class or passed.keys() - DEFAULT_KEEP_S.keys():
+        if needs_class or env_file is not None or passed.keys() - DEFAULT_KEEP_S.keys():
             raise InvalidArgument("settings need the class; to change only the hosts, use scale")
         feature_level.require(self._client, Feature.DURABLE_ACTORS)
         try:

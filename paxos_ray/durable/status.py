@@ -289,7 +289,7 @@ def describe_lost_environment(name: str, lost: list[str]) -> str:
         f"the actors {name!r} have lost the environment of the job that deployed them, with "
         f"{', '.join(lost)}. New hosts get that of the job that launched the island: deploy the "
         "class with adopt_environment=True from a job that has the right one, or run "
-        "`paxos-ray deploy` with --env"
+        "`paxos-ray deploy` with --env or --env-file"
     )
 
 
@@ -422,8 +422,8 @@ def _host_alarms(whose: str, name: str, summary: Summary, is_starting: bool) -> 
     if failed is not None:
         kept = "" if failed.version == status.version else " The earlier code goes on."
         line = (
-            f"a host of {whose} cannot start: {failed.error}.{kept} Correct the class or its "
-            "ray_options, and deploy it again"
+            f"a host of {whose} cannot start: {failed.error}.{kept} Correct the class, its "
+            "variables or its ray_options, and deploy it again"
         )
         yield f"a host of {whose} that cannot start", line
     if status.slots_without_host and not (is_starting or summary.get("held")):

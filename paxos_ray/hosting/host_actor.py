@@ -21,6 +21,7 @@ from paxos_ray.machines.errors import InvalidClass, UnknownObject
 from paxos_ray.process_changes import Hold
 from paxos_ray.system import raise_file_limit, resident_bytes
 from paxos_ray.transport.rpc import signed_methods
+from paxos_ray.wire.environments import without_values
 from paxos_ray.wire.errors import IslandShutDown
 from paxos_ray.wire.reports import LineAddress, RayAddress
 from paxos_ray.wire.settings import Settings
@@ -41,6 +42,11 @@ _GC_GROWTH_BYTES = 64 << 20
 _GC_GROWTH_SHARE = 0.25
 _GC_TIME_SHARE = 0.05
 _GROWTH_POLL_INTERVAL_S = 0.5
+
+_LACKS_VARIABLES = (
+    "its environment lacks {}, and the island does not store values. Pass each again, with --env, "
+    "--env-file or env_file, or do without it by --reset-env"
+)
 
 
 class HostIntroduction(NamedTuple):
@@ -122,7 +128,7 @@ class Host:
     ) -> tuple[LineAddress | None, str | None]:
         from paxos_ray.client.client import Client
         from paxos_ray.durable.calling.port import read_deployment
-        from paxos_ray.durable.data.deployment_fields import source_of
+        from paxos_ray.durable.data.deployment_fields import required_variables_of, source_of
         from paxos_ray.durable.runtime.log_records import show_attributes
         from paxos_ray.durable.runtime.marked_output import mark_output
         from paxos_ray.durable.runtime.misuse import exit_actor
@@ -144,13 +150,17 @@ class Host:
         raise_file_limit()  # a thousand methods may have connections
         client = await in_thread(connect, island, self._credentials)
         deployment = await read_deployment(client, name)
-        processes = RayStepProcesses(island, self._credentials, settings.relay_cpus)
+        required = required_variables_of(deployment)
+        if missing := [variable for variable in required if variable not in os.environ]:
+            return None, _LACKS_VARIABLES.format(", ".join(missing))
+        variables = {variable: os.environ[variable] for variable in required}
+        processes = RayStepProcesses(island, self._credentials, settings.relay_cpus, variables)
         try:
             if (source := source_of(deployment)) is not None:
                 await in_thread(install, client, name, source)
             self._service = await in_thread(HostService, client, name, id, deployment, processes)
         except InvalidClass as error:
-            return None, str(error)
+            return None, without_values(str(error), variables.items())  # the island stores it
         gc.freeze()  # modules and deployed code stay in use
         gc.set_threshold(_GC_THRESHOLD)
         line = await self._accept_lines(settings) if settings.lines else None

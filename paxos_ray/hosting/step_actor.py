@@ -38,6 +38,7 @@ from paxos_ray.transport.ray_internals import (
     resource_usage,
 )
 from paxos_ray.transport.starter import create_actor
+from paxos_ray.wire.environments import layered, with_exact_values
 from paxos_ray.wire.errors import InvalidArgument
 from paxos_ray.wire.labels import NODE_ID, checked_selector, selects
 from paxos_ray.wire.settings import STEP, namespace
@@ -148,12 +149,20 @@ def _has_room_for(request: ActorRecord) -> bool:
 
 
 class RayStepProcesses:
-    """The `StepProcesses` of an island. By default, each reserves these `cpus`."""
+    """The `StepProcesses` of an island. By default, each reserves these `cpus`. Each gets the
+    `variables`, which a host may have from its own node only."""
 
-    def __init__(self, island: str, credentials: Credentials, cpus: float = 0) -> None:
+    def __init__(
+        self,
+        island: str,
+        credentials: Credentials,
+        cpus: float = 0,
+        variables: Mapping[str, str] | None = None,
+    ) -> None:
         self.island = island
         self.credentials = credentials
         self.cpus = cpus
+        self.runtime_env = with_exact_values(variables or {})
 
     @property
     def prefix(self) -> str:
@@ -205,6 +214,8 @@ class _RayProcess:
             options["label_selector"] = pinned | (options.get("label_selector") or {})
         arguments = processes.island, processes.credentials, job
         try:
+            own = options.get("runtime_env") or {}
+            options["runtime_env"] = layered(processes.runtime_env, own)
             self._actor = await in_thread(call_ray, create_actor, DetachedStep, options, arguments)
         except (AssertionError, TypeError, ValueError) as error:
             if not await self.exists():  # another host may have been quicker

@@ -5,7 +5,8 @@ They have the values of variables, so they are sent between processes, but never
 
 from __future__ import annotations
 
-from collections.abc import Mapping
+import re
+from collections.abc import Iterable, Mapping
 from typing import Any, Final, NamedTuple
 
 RuntimeEnv = Mapping[str, Any]
@@ -16,6 +17,9 @@ NICENESS: Final = "RAY_worker_niceness"
 
 _IMAGES: Final = ("container", "image_uri")
 _UPLOADED: Final = "gcs://"
+_REFERENCE: Final = re.compile(r"\$(?=[\w{])")
+_PLAIN_DOLLAR: Final = "$${PAXOS_RAY_UNSET}"
+_MIN_HIDDEN_LENGTH: Final = 4  # a shorter value is part of most texts by chance
 
 
 class Environment(NamedTuple):
@@ -82,6 +86,24 @@ def layered(lower: RuntimeEnv, upper: RuntimeEnv) -> dict[str, Any]:
     if "py_modules" in fields:
         merged["py_modules"] = list(dict.fromkeys([*merged["py_modules"], *fields["py_modules"]]))
     return merged
+
+
+def with_exact_values(variables: Mapping[str, str]) -> RuntimeEnv:
+    """A `runtime_env` that sets just these values. Ray would expand the `$HOME` in a password. So
+    such a dollar is followed by a variable that is not set, which Ray removes afterwards."""
+    escaped = {name: _REFERENCE.sub(_PLAIN_DOLLAR, value) for name, value in variables.items()}
+    return {"env_vars": escaped}
+
+
+def without_values(text: str, variables: Iterable[tuple[str, str]]) -> str:
+    """An error's text, in which the values of these variables are replaced by their names."""
+    names = {
+        value.replace(_PLAIN_DOLLAR, "$"): name
+        for name, value in variables
+        if len(value) >= _MIN_HIDDEN_LENGTH
+    }
+    values = "|".join(map(re.escape, sorted(names, key=len, reverse=True)))
+    return re.sub(values, lambda found: f"${names[found[0]]}", text) if names else text
 
 
 def has_uploads(runtime_env: RuntimeEnv) -> bool:

@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import asyncio
 import json
 import os
 import signal
@@ -11,6 +12,7 @@ import uuid
 from collections.abc import Iterator
 from contextlib import contextmanager
 from pathlib import Path
+from types import SimpleNamespace
 from typing import Any
 
 import pytest
@@ -21,6 +23,7 @@ import paxos_ray
 from paxos_ray import Actors, InvalidArgument, InvalidClass, Island
 from paxos_ray.coordinator.maintenance.host_environments import HostEnvironments
 from paxos_ray.durable.deploy.environment import portable_options
+from paxos_ray.hosting import step_actor
 from paxos_ray.transport import environments
 from paxos_ray.transport.ray_calls import find_named, names
 from paxos_ray.wire.environments import Environment
@@ -266,3 +269,14 @@ def test_local_files_are_refused_over_ray_client(monkeypatch: pytest.MonkeyPatch
     assert portable({"working_dir": "s3://code/shop.zip"}) == {"working_dir": "s3://code/shop.zip"}
     with pytest.raises(paxos_ray.InvalidArgument, match="Ray Client"):
         portable({"py_modules": ["."]})
+
+
+def test_a_detached_step_gets_the_variables_of_its_host(monkeypatch: pytest.MonkeyPatch) -> None:
+    """Its node may lack one that the host has from its own."""
+    created = []
+    monkeypatch.setattr(step_actor, "call_ray", lambda *arguments: created.append(arguments[2]))
+    credentials = SimpleNamespace(root="root")
+    processes = step_actor.RayStepProcesses("shop", credentials, 0, {"KEY": "live", "MODE": "a"})
+    options = {"runtime_env": {"env_vars": {"MODE": "b"}}}
+    asyncio.run(processes.named("step").start(options, None))
+    assert created[0]["runtime_env"] == {"env_vars": {"KEY": "live", "MODE": "b"}}

@@ -5,7 +5,7 @@ from __future__ import annotations
 import logging
 import os
 from collections.abc import Iterator
-from contextlib import contextmanager
+from contextlib import ExitStack, contextmanager
 from enum import StrEnum
 from functools import partial
 from typing import TYPE_CHECKING, Annotated
@@ -21,10 +21,12 @@ from paxos_ray.cli.commands.data import Exact, parse_argument
 from paxos_ray.cli.exit_codes import CommandError, Exit
 from paxos_ray.cli.options import Address, IslandName, Json, number
 from paxos_ray.cli.output.render import print_json, print_row, reserve_output, say
+from paxos_ray.process_changes import set_variables
 
 if TYPE_CHECKING:
     from paxos_ray import RunCheck
     from paxos_ray.durable.checking.release import FileChanges, Release
+    from paxos_ray.durable.deploy.env_files import Variables
 
 
 class Outcome(StrEnum):
@@ -65,6 +67,10 @@ def deploy(
             "--env", metavar="NAME", help="Give the hosts this variable, without storing it."
         ),
     ] = None,
+    env_files: Annotated[
+        list[str] | None,
+        typer.Option("--env-file", metavar="PATH", help="Give them all variables of a .env file."),
+    ] = None,
     reset_env: Annotated[
         bool, typer.Option("--reset-env", help="Drop the environment of earlier deployments.")
     ] = False,
@@ -98,19 +104,23 @@ def deploy(
     path. The command lists the files that differ, checks the runs as `runs check` does, deploys,
     and waits for the hosts. A group that does not exist is created.
 
-    The group keeps its settings, and its hosts keep their environment. --env, --kwarg, --include,
-    --exclude and --shared can be repeated. Each of the last three replaces the list that the group
-    has, and '' clears it.
+    The group keeps its settings, and its hosts keep their environment. No host starts without a
+    variable of --env or --env-file, until --reset-env. A later file wins, and --env wins over all.
+
+    --env, --env-file, --kwarg, --include, --exclude and --shared can be repeated. Each of the last
+    three replaces the list that the group has, and '' clears it.
     """
     args = [parse_argument(argument, exact) for argument in arguments or ()]
     kwargs = parse_keywords(keywords, exact)
-    variables = {variable: _value_of(variable) for variable in env or ()}
+    variables = _variables_of(env or [], env_files or [])
     reserve_output()
-    with cluster.running(address), _each_warning_once():  # first, since the module may import Ray
+    # The cluster comes first, since the module may import Ray.
+    with cluster.running(address), _each_warning_once(), ExitStack() as stack:
         from paxos_ray.durable.checking.release import Release, Target
 
-        new_class = imported(cls)
-        migrations = None if migrate is None else imported(migrate)
+        set_variables(variables.values, until=stack)  # for the import and the check
+        new_class = imported(cls, variables.values)
+        migrations = None if migrate is None else imported(migrate, variables.values)
         target = within(run_check.ANSWER_TIMEOUT_S, partial(Target, secret.attach(name), group))
         if not reset_args and (dropped := target.dropped_arguments(args, kwargs)):
             raise CommandError(
@@ -161,6 +171,15 @@ def deploy(
             if dry_run
             else f"{group}: {outcome}, version {version}."
         )
+
+
+def _variables_of(names: list[str], paths: list[str]) -> Variables:
+    from paxos_ray.durable.deploy.env_files import read_variables
+
+    try:
+        return read_variables(paths, {name: _value_of(name) for name in names})
+    except paxos_ray.InvalidArgument as error:
+        raise CommandError(str(error), Exit.USAGE) from None
 
 
 def _value_of(variable: str) -> str:

@@ -21,7 +21,7 @@ from paxos_ray.transport.environments import cause_of, own_environment
 from paxos_ray.transport.peer import Peer
 from paxos_ray.transport.ray_calls import find_named
 from paxos_ray.transport.starter import create_actor
-from paxos_ray.wire.environments import Environment, Origin
+from paxos_ray.wire.environments import Environment, Origin, without_values
 from paxos_ray.wire.settings import STARTER
 
 log = logging.getLogger("paxos_ray")
@@ -32,8 +32,6 @@ FIELDS = ["ray_options", "environment"]
 STARTER_TIMEOUT_S = 30.0
 """A starter that has not created a host by then is restarted. It may only be slow to start, so the
 time doubles until it succeeds."""
-
-_MIN_HIDDEN_LENGTH = 4  # a shorter value is part of most texts by chance
 
 
 class CannotStart(Exception):
@@ -127,12 +125,8 @@ class HostEnvironments:
     def _cause(self, name: str, error: Exception) -> str:
         """The cause of an error, for the log. So the values of variables are replaced by their
         names: pip shows those that it finds in requirements."""
-        text = str(error)
         variables = [
             *self._variables.get(name, {}).items(),
             *self.launcher.runtime_env.get("env_vars", {}).items(),
         ]
-        for variable, value in sorted(variables, key=lambda each: -len(each[1])):
-            if len(value) >= _MIN_HIDDEN_LENGTH:
-                text = text.replace(value, f"${variable}")
-        return cause_of(text)
+        return cause_of(without_values(str(error), variables))

@@ -8,9 +8,10 @@ from typing import Any, NamedTuple
 from paxos_ray.durable.actors import HOSTS_TIMEOUT_S, Actors
 from paxos_ray.durable.checking.api import RunCheck, check_deployment
 from paxos_ray.durable.code.migrations import Given
-from paxos_ray.durable.data.deployment_fields import source_of
+from paxos_ray.durable.data.deployment_fields import required_variables_of, source_of
 from paxos_ray.durable.deploy.deploying import Wanted, deploy, plan_of, read_group
-from paxos_ray.durable.deploy.environment import changed_parts
+from paxos_ray.durable.deploy.env_files import Variables
+from paxos_ray.durable.deploy.environment import changed_parts, required_after
 from paxos_ray.durable.inspection import load_without_code
 from paxos_ray.durable.island_actors import IslandActors, Migrations
 from paxos_ray.durable.source.options import Source
@@ -75,7 +76,7 @@ class Release:
         correction: bool,
         downgrade: bool,
         hosts: int | None,
-        variables: Mapping[str, str],
+        variables: Variables,
         resets_environment: bool,
         limit_s: float | None,
     ) -> None:
@@ -91,6 +92,7 @@ class Release:
             settings={"hosts": hosts, "ray_options": None},
             source=source,
             variables=variables,
+            keeps_environment=True,
         )
         client = target.client
         group = target.group
@@ -100,11 +102,15 @@ class Release:
         current = None if group is None else group.deployment
         deadline = Deadline(HOSTS_TIMEOUT_S if limit_s is None else limit_s)
         self.environment = changed_parts(
-            client, target.name, current, variables, resets_environment, deadline
+            client, target.name, current, variables.values, resets_environment, deadline
         )
         """The names of the parts of the hosts' environment that change."""
         is_scaled = group is not None and hosts not in (None, group.summary["declared"])
-        self.has_changes = self._plan.new is not None or bool(self.environment) or is_scaled
+        required = required_after(current, variables.values, resets_environment)
+        has_processes = client.link.hosts.environments is not None
+        has_other_names = has_processes and required != required_variables_of(current or {})
+        has_new_environment = bool(self.environment) or has_other_names
+        self.has_changes = self._plan.new is not None or has_new_environment or is_scaled
 
     def files(self) -> FileChanges:
         """Compares the files with the current ones."""

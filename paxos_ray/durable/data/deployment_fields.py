@@ -134,6 +134,7 @@ class Deployment(Code, Settings, Layouts, _Versions, _Migrations):
     migrations: list[Fields]  # of `Migration`
     withdrawn: list[Fields]  # of `Withdrawal`
     environment: NotRequired[Fields | None]  # see `environment_of`
+    required_variables: NotRequired[dict[str, list[str]]]  # see `required_variables_of`
 
 
 class _Identity(TypedDict):
@@ -248,6 +249,27 @@ def environment_of(deployment: Mapping[str, Any]) -> EnvironmentRecord | None:
     """The environment of a deployment's hosts; None if it is the launcher's."""
     fields = deployment.get("environment")
     return None if fields is None else EnvironmentRecord._make(fields)
+
+
+def required_variables_of(deployment: Mapping[str, Any]) -> list[str]:
+    """The sorted names of the variables without which no host of a deployment may start."""
+    names: list[str] = (deployment.get("required_variables") or {}).get(_starter_of(deployment), [])
+    return names
+
+
+def requiring(deployment: Deployment, names: Collection[str]) -> Deployment:
+    """The deployment with these `required_variables_of`. They are stored under its starter: a
+    program of 0.14 or earlier keeps the field when it gives the hosts another environment."""
+    changed = deployment.copy()
+    changed.pop("required_variables", None)
+    if names:
+        changed["required_variables"] = {_starter_of(deployment): sorted(names)}
+    return changed
+
+
+def _starter_of(deployment: Mapping[str, Any]) -> str:
+    record = environment_of(deployment)
+    return "" if record is None else record.starter
 
 
 class SourceRecord(NamedTuple):

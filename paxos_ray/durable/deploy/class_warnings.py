@@ -4,10 +4,9 @@ from __future__ import annotations
 
 import decimal
 import logging
-import re
+import os
 from collections.abc import Collection, Iterable, Iterator, Mapping, Sequence
 from contextlib import suppress
-from pathlib import Path
 from typing import Any
 
 from paxos_ray.durable.code.class_survey import Survey, survey_of
@@ -19,14 +18,16 @@ from paxos_ray.durable.code.migrations import Given
 from paxos_ray.durable.code.ray_handles import HANDLE_ADVICE
 from paxos_ray.durable.code.shared_values import mutable_value_warnings
 from paxos_ray.durable.data.deployment_fields import INSTALLED_PART, Code
+from paxos_ray.durable.deploy.env_files import names_in
 from paxos_ray.durable.deploy.secret_warnings import argument_secret_warnings, code_secret_warnings
 from paxos_ray.durable.states.state_pickling import finalizer_warning, has_finalizer
 from paxos_ray.machines.classes.decorators import is_pinned
 from paxos_ray.machines.values.reprs import escaped
+from paxos_ray.wire.errors import InvalidArgument
 
 log = logging.getLogger("paxos_ray")
 
-_DOTENV_NAME = re.compile(r"^ *(?:export +)?(\w+) *= *[^=\s]", re.MULTILINE)
+_DOTENV_PATHS = ".env", "../.env"
 
 
 def warn_of_class(
@@ -44,16 +45,17 @@ def warn_of_arguments(name: str, args: Sequence[Any], kwargs: Mapping[str, Any])
 
 
 def warn_of_dotenv(name: str, variables: Collection[str]) -> None:
-    """Warn if a file `.env` has settings beyond the `variables` that hosts from source get."""
-    with suppress(OSError):
-        text = Path(".env").read_text("utf-8-sig", "replace")
-        if missing := sorted(set(_DOTENV_NAME.findall(text)).difference(variables)):
-            warning = (
-                f"the file .env is not deployed, so the hosts lack {', '.join(missing)}, unless "
-                "their nodes have these. Put them into the job's runtime_env, or pass them to "
-                "`paxos-ray deploy` with --env"
-            )
-            _log(name, [warning])
+    """Warn if a file `.env` in the working directory or its parent has settings beyond the
+    `variables` that hosts from source get."""
+    for path in filter(os.path.isfile, _DOTENV_PATHS):
+        with suppress(InvalidArgument):  # it cannot be read
+            if missing := sorted(names_in(path).difference(variables)):
+                warning = (
+                    f"the file {path} is not deployed, so the hosts lack {', '.join(missing)}, "
+                    f"unless their nodes have these. Pass --env-file {path} to `paxos-ray deploy`, "
+                    f"or env_file={path!r} to island.actors"
+                )
+                _log(name, [warning])
 
 
 def _log(name: str, warnings: Iterable[str]) -> None:

@@ -21,7 +21,13 @@ from paxos_ray.durable.data.deployment_fields import Code, Deployed, Deployment,
 from paxos_ray.durable.data.values import MESSAGE_BYTES
 from paxos_ray.durable.deploy.class_warnings import warn_of_arguments, warn_of_class, warn_of_dotenv
 from paxos_ray.durable.deploy.code_choice import CodeChoice, Described, checked_source
-from paxos_ray.durable.deploy.environment import portable_options, with_environment, with_variables
+from paxos_ray.durable.deploy.env_files import Variables
+from paxos_ray.durable.deploy.environment import (
+    portable_options,
+    required_after,
+    with_environment,
+    with_variables,
+)
 from paxos_ray.durable.deploy.retention import warn_of_shorter_times, with_inherited_times
 from paxos_ray.durable.limits import GivenLimits
 from paxos_ray.durable.source.options import Source
@@ -126,8 +132,9 @@ class Wanted(NamedTuple):
     settings: dict[str, Any]
     limits: GivenLimits | None = None
     source: bool | Source | None = None
-    variables: Mapping[str, str] | None = None
-    """Only the command `deploy` has them: see `with_variables`."""
+    variables: Variables | None = None
+    keeps_environment: bool = False
+    """Whether the hosts keep their environment even with new code: see `with_variables`."""
 
 
 def deploy(
@@ -154,10 +161,12 @@ def deploy(
         code, files = _describe(client, name, group, wanted, limit_s)
     else:
         code, files = plan.code, plan.files
+    given = wanted.variables.values if wanted.variables else {}
     variables = _variables_of_hosts(client, ray_options or {})
+    variables.update(required_after(group and group.deployment, given, reset=False))
     is_first_source = files is not None and not (group and source_of(group.deployment))
     if is_first_source and client.link.hosts.environments is not None:
-        warn_of_dotenv(name, variables.union(wanted.variables or ()))
+        warn_of_dotenv(name, variables)
     with AtHome(client):
         if files is None:
             warn_of_class(name, cls, code, variables, wanted.migrations)
@@ -215,6 +224,8 @@ def _describe(
     with AtHome(client):
         code, files = described = choice.describe(checked_source(wanted.source))
     _require_features(client, cls, code, wanted.settings)
+    if files is not None and wanted.variables is not None:
+        _refuse_stored_variables(wanted.variables, files)
     source = source_of(code)
     is_known = current is not None and (
         source == source_of(current) or deployment.is_outdated(current, code)
@@ -222,6 +233,15 @@ def _describe(
     if source and files is not None and not is_known and _has_pinned_workflows(cls):
         check_second_import(source, files, limit_s)
     return described
+
+
+def _refuse_stored_variables(variables: Variables, files: SourceFiles) -> None:
+    for name, content in files.contents.items():
+        if content.strip() and content in variables.files:
+            raise InvalidArgument(
+                f"the env file is among the application's files, as {name}, so the island would "
+                "store its values. Leave it out with Source(exclude=[...]) or --exclude"
+            )
 
 
 def _has_pinned_workflows(cls: type) -> bool:
@@ -302,16 +322,18 @@ def _update(
         with AtHome(client):
             new = deployment.successor(current, cls, code, settings, wanted.migrations, failed)
     adopt = wanted.adopt_environment
-    if wanted.variables is None:
-        new = with_environment(client, name, current, new, adopt, deadline)
+    variables = None if wanted.variables is None else wanted.variables.values
+    if wanted.keeps_environment:
+        new = with_variables(client, name, current, new, variables or {}, adopt, deadline)
     else:
-        new = with_variables(client, name, current, new, wanted.variables, adopt, deadline)
+        new = with_environment(client, name, current, new, variables, adopt, deadline)
     if new is not None and group is not None:
         new = with_inherited_times(new, group.summary, settings)
     # A program that passes the same number again does not undo a `scale`.
     is_new_number = hosts is not None and hosts != declared_hosts
     if new is not None and files is not None:
         upload(client, name, files)  # first, since a full island refuses it
+    client.link.hosts.set_variables(variables or {})
     if group is not None:  # before the code that needs them
         _declare_limits(client, name, wanted)
     if new is not None:

@@ -1,27 +1,44 @@
 """Decides whether a program that deploys durable actors gives its environment to their hosts.
 
-It does so with new code or new `ray_options`, or if it is asked to. Otherwise it only warns of
-differences: any program may pass the same class again, and must not change what the hosts see.
+It does so with new code, new `ray_options` or new values in an env file, or if it is asked to.
+Otherwise it only warns of differences: any program may pass the same class again, and must not
+change what the hosts see.
 
 The command `deploy` has no environment that is meant for hosts, so it only adds to theirs.
+
+A variable that was given by its name or in an env file is *required*: no host starts without it. It
+stays through all later deployments, until one gives variables in place of the earlier ones.
 """
 
 from __future__ import annotations
 
 import logging
 import time
-from collections.abc import Callable, Mapping
+from collections.abc import Callable, Collection, Mapping
 from functools import partial
 from typing import Any, Final, TypeVar
 
 from paxos_ray.client.client import Client
 from paxos_ray.client.interfaces import CallFailed, Environments, ProcessEnded
-from paxos_ray.durable.data.deployment_fields import Deployment, EnvironmentRecord, environment_of
+from paxos_ray.durable.data.deployment_fields import (
+    Deployment,
+    EnvironmentRecord,
+    environment_of,
+    required_variables_of,
+    requiring,
+)
 from paxos_ray.durable.status import describe_lost_environment
 from paxos_ray.machines.pickling.by_value import unpack
 from paxos_ray.machines.values.paged_snapshot import Fields
 from paxos_ray.retry import Deadline
-from paxos_ray.wire.environments import Environment, Origin, RuntimeEnv, has_uploads, layered
+from paxos_ray.wire.environments import (
+    Environment,
+    Origin,
+    RuntimeEnv,
+    has_uploads,
+    layered,
+    with_exact_values,
+)
 from paxos_ray.wire.errors import InvalidArgument, TimedOut, UpgradeNeeded
 
 log = logging.getLogger("paxos_ray")
@@ -48,11 +65,13 @@ def with_environment(
     name: str,
     current: Deployment | None,
     new: Deployment | None,
+    variables: Mapping[str, str] | None,
     adopt: bool,
     deadline: Deadline,
 ) -> Deployment | None:
     """The deployment that follows `current`, which is `new` apart from the environment; None if
-    nothing changes. Raises `InvalidClass` if the environment cannot be set up, and `TimedOut`."""
+    nothing changes. `variables` are those of env files, if any were passed. Raises `InvalidClass`
+    if the environment cannot be set up, `InvalidArgument` and `TimedOut`."""
     environments = client.link.hosts.environments
     following = new or current
     if environments is None or following is None:
@@ -63,9 +82,14 @@ def with_environment(
         and current["fingerprint"] == following["fingerprint"]
         and current["ray_digest"] == following["ray_digest"]
     )
-    if has_same_code_and_options and not group.must_change(environment_of(following), adopt):
+    record = environment_of(following)
+    required = required_after(current, variables or {}, reset=adopt and variables is not None)
+    group.give(variables or {}, required)
+    is_known = has_same_code_and_options and required == required_variables_of(following)
+    if is_known and not group.must_change(record, adopt):
         return new
-    return _with_record(following, new, group.capture(deadline, adopt))
+    group.keep_required(record, deadline)
+    return _with_record(following, new, group.capture(deadline, adopt), required)
 
 
 def with_variables(
@@ -85,9 +109,19 @@ def with_variables(
     if environments is None or following is None:
         return new
     group = _GroupEnvironment(client, environments, name, _override_of(following))
-    if not group.add(current, variables, reset, deadline):
+    required = required_after(current, variables, reset)
+    if group.add(current, variables, reset, deadline):
+        return _with_record(following, new, group.capture(deadline, adopt=True), required)
+    if required == required_variables_of(following):
         return new
-    return _with_record(following, new, group.capture(deadline, adopt=True))
+    return _with_record(following, new, following.get("environment"), required)
+
+
+def required_after(current: Deployment | None, given: Collection[str], reset: bool) -> list[str]:
+    """The required variables, once these are `given` beside the `current` ones, or after a `reset`
+    in their place."""
+    kept = () if current is None or reset else required_variables_of(current)
+    return sorted({*kept, *given})
 
 
 def changed_parts(
@@ -107,19 +141,24 @@ def changed_parts(
     return group.add(current, variables, reset, deadline)
 
 
+def _variables_in(runtime_env: RuntimeEnv) -> Mapping[str, str]:
+    return runtime_env.get("env_vars") or {}
+
+
 def _override_of(deployment: Deployment) -> RuntimeEnv:
     return unpack(deployment["ray_options"]).get("runtime_env") or {}
 
 
 def _with_record(
-    following: Deployment, new: Deployment | None, record: Fields | None
+    following: Deployment, new: Deployment | None, record: Fields | None, required: list[str]
 ) -> Deployment | None:
     generation = following["generation"]
     if new is None:
-        if record is None and environment_of(following) is None:
+        has_no_starters = record is None and environment_of(following) is None
+        if has_no_starters and required == required_variables_of(following):
             return None
         generation += 1  # only the environment changes, so `successor` has not counted it
-    return {**following, "environment": record, "generation": generation}
+    return requiring({**following, "environment": record, "generation": generation}, required)
 
 
 class _GroupEnvironment:
@@ -134,6 +173,33 @@ class _GroupEnvironment:
         self._name = name
         self._override = override
         self._own = environments.own()
+        self._given: Mapping[str, str] = {}
+        self._inherited: list[str] = []  # the required variables that this program lacks
+
+    def give(self, variables: Mapping[str, str], required: Collection[str] = ()) -> None:
+        """Add variables to the environment of this program. Raises `InvalidArgument`."""
+        if hidden := sorted(variables.keys() & _variables_in(self._override).keys()):
+            raise InvalidArgument(
+                f"an env file or --env cannot change {', '.join(hidden)}, which the ray_options of "
+                f"the actors {self._name!r} set. Remove that there first, with island.actors"
+            )
+        if variables:
+            given = with_exact_values(variables)
+            self._given = _variables_in(given)
+            self._own = self._own._replace(runtime_env=layered(self._own.runtime_env, given))
+        own = _variables_in(self._own.runtime_env)
+        self._inherited = [name for name in required if name not in own]
+
+    def keep_required(self, record: EnvironmentRecord | None, deadline: Deadline) -> None:
+        """Let `capture` pass on the required variables that only the present starter has."""
+        if self._inherited and record is not None:
+            self._inherit(self._origin(record, deadline))
+
+    def _inherit(self, origin: Origin | None) -> None:
+        known = {} if origin is None else _variables_in(origin.deployer.runtime_env)
+        if kept := {name: known[name] for name in self._inherited if name in known}:
+            runtime_env = layered({"env_vars": kept}, self._own.runtime_env)
+            self._own = self._own._replace(runtime_env=runtime_env)
 
     def must_change(self, record: EnvironmentRecord | None, adopt: bool) -> bool:
         """Whether the hosts, which have the same code as this program, need its environment. Warns
@@ -144,6 +210,7 @@ class _GroupEnvironment:
         try:
             if record is not None:
                 origin = self._environments.origin(record.starter, ANSWER_TIMEOUT_S)
+                self._inherit(origin)
                 # Ray keeps uploaded files only while the starter lives.
                 needs_files = origin is None and has_uploads(self._override)
             if origin is None:  # without a starter, the hosts have the launcher's environment
@@ -154,8 +221,11 @@ class _GroupEnvironment:
                 if record is not None:
                     lost = record.lost_with(launcher.parts(self._override))
         except CallFailed:
-            return adopt
+            return adopt or bool(self._given)
         hosts = origin.environment
+        has_given = self._given.items() <= _variables_in(hosts.runtime_env).items()
+        if not has_given or (self._given and lost):
+            return True
         differences = self._own.over(origin.launcher).differences(hosts, self._override)
         if adopt:
             return bool(differences or lost or needs_files) or hosts.job != self._own.job
@@ -190,11 +260,7 @@ class _GroupEnvironment:
     ) -> list[str]:
         """Let `capture` leave the environment that `with_variables` describes. Returns the names of
         the parts in which it differs from that of the hosts."""
-        if hidden := sorted(variables.keys() & (self._override.get("env_vars") or {}).keys()):
-            raise InvalidArgument(
-                f"--env cannot change {', '.join(hidden)}, which the ray_options of the actors "
-                f"{self._name!r} set. Remove that there first, with island.actors"
-            )
+        self.give(variables)
         launcher = self._launcher(deadline)
         if launcher is None:
             raise UpgradeNeeded("the coordinator runs an earlier release: renew the island first")
@@ -202,19 +268,17 @@ class _GroupEnvironment:
         origin = None
         lost: list[str] = []
         if record is not None:
-            ask = partial(self._environments.origin, record.starter)
-            origin = self._answer(ask, "their starter", deadline)
+            origin = self._origin(record, deadline)
             if origin is None:
                 lost = record.lost_with(launcher.parts(self._override))
         hosts = launcher if origin is None else origin.environment
-        given = layered(self._own.runtime_env, {"env_vars": dict(variables)})
-        own = self._own._replace(runtime_env=given)
+        own = self._own
         missing = [part for part in lost if part not in own.parts(self._override)]
         if missing and not reset:
             raise InvalidArgument(
                 f"the actors {self._name!r} have lost the environment of the job that deployed "
-                f"them, with {', '.join(missing)}. Pass each variable with --env, deploy from a "
-                "job that has the rest, or do without it by --reset-env"
+                f"them, with {', '.join(missing)}. Pass each variable with --env or --env-file, "
+                "deploy from a job that has the rest, or do without it by --reset-env"
             )
         self._own = own if reset or origin is None else own.over(origin.deployer)
         namespace = own.namespace or ("" if reset else hosts.namespace)
@@ -251,6 +315,11 @@ class _GroupEnvironment:
         parts = list(environment.parts(self._override))
         own = [name for name in environment.differences(launcher, self._override) if name in parts]
         return tuple(EnvironmentRecord(starter, parts, own))
+
+    def _origin(self, record: EnvironmentRecord, deadline: Deadline) -> Origin | None:
+        """See `Environments.origin`. Waits while Ray restarts the starter."""
+        ask = partial(self._environments.origin, record.starter)
+        return self._answer(ask, "their starter", deadline)
 
     def _launcher(self, deadline: Deadline) -> Environment | None:
         """See `Environments.of_launcher`. Waits while Ray restarts the coordinator."""

@@ -22,7 +22,7 @@ from paxos_ray.machines.actors.schema.step_rows import Callee
 from paxos_ray.machines.classes.results import report_error
 from paxos_ray.machines.errors import InvalidClass, UnknownObject, UnknownRun
 from paxos_ray.machines.operations import REGISTRY
-from paxos_ray.process_changes import Hold
+from paxos_ray.process_changes import Hold, set_variables
 from paxos_ray.retry import Deadline, spawn
 from paxos_ray.testing.local.child_runs import wait_for_runs
 from paxos_ray.testing.local.plan import Plan
@@ -105,6 +105,10 @@ class LocalHosts:
     def now_ms(self) -> int:
         """See `Hosts.now_ms`. It moves with log time."""
         return self._server.now_ms
+
+    def set_variables(self, variables: Mapping[str, str]) -> None:
+        """See `Hosts.set_variables`."""
+        set_variables(variables, until=self._server.lifetime)
 
     def check_options(self, options: Mapping[str, Any]) -> None:
         """Ray's options have no effect here."""

@@ -183,6 +183,7 @@ class LocalIsland(IslandActors):
             client.close(shut_down_error(self.name))
         self._server.end_watches()
         self._server.hold.release()
+        self._server.lifetime.close()
         if active_api() is not None:
             from paxos_ray.durable.runtime.spans import flush_spans
 

@@ -6,6 +6,7 @@ import os
 import threading
 import time
 from collections.abc import Callable, Sequence
+from contextlib import ExitStack
 from typing import Any
 
 from paxos_ray.client.client import Client
@@ -66,6 +67,8 @@ class LocalServer:
         self.id = os.urandom(8).hex()
         self.running = True
         self.hold = Hold()
+        self.lifetime = ExitStack()
+        """It is closed when the island is shut down."""
         self.clients: list[Client] = []
         self._unused_sessions: set[Position] = set()  # their clients may not know them yet
         self.has_quorum = True
