@@ -31,6 +31,8 @@ PUBLIC |= {"paxos_ray.island.viewer", "paxos_ray.island.samples"}
 PUBLIC |= {"paxos_ray.island.bulk", "paxos_ray.machines.actors.schema.dependency_rows"}
 # Only the command compares a release with the current code.
 PUBLIC |= {"paxos_ray.durable.checking.release"}
+# It reads env files itself, since it imports the application with their variables.
+PUBLIC |= {"paxos_ray.durable.deploy.env_files"}
 # Only the command reads the logs of a run.
 PUBLIC |= {"paxos_ray.island.run_logs"}
 # Sizes are written as in alarms, and control characters as in logs.

@@ -4,7 +4,7 @@ from __future__ import annotations
 
 import os
 import sys
-from collections.abc import Mapping
+from collections.abc import Callable
 from pathlib import Path
 from pkgutil import resolve_name
 from typing import TYPE_CHECKING, Annotated, Any
@@ -14,7 +14,6 @@ import typer
 import paxos_ray
 from paxos_ray.cli.commands.data import parse_argument
 from paxos_ray.cli.exit_codes import CommandError, Exit
-from paxos_ray.wire.environments import without_values
 
 if TYPE_CHECKING:
     from paxos_ray import Source
@@ -78,9 +77,9 @@ def source_with(
     )
 
 
-def imported(name: str, variables: Mapping[str, str] | None = None) -> Any:
-    """The value that `module:name` stands for. Raises `CommandError`, which does not show the
-    values of the `variables`."""
+def imported(name: str, redact: Callable[[str], str] = str) -> Any:
+    """The value that `module:name` stands for. Raises `CommandError`, with the text that `redact`
+    makes of the import's error."""
     module, _, member = name.partition(":")
     if not (module and member) or module.endswith(".py"):
         raise CommandError(
@@ -96,6 +95,5 @@ def imported(name: str, variables: Mapping[str, str] | None = None) -> Any:
     try:
         return resolve_name(name)
     except (Exception, SystemExit) as error:  # an exit with 0 must not pass for a success
-        why = without_values(str(error), (variables or {}).items())
-        first, *more = f"{type(error).__name__}: {why}".splitlines()
+        first, *more = f"{type(error).__name__}: {redact(str(error))}".splitlines()
         raise CommandError(f"{name} cannot be imported: {first}", Exit.USAGE, *more) from error

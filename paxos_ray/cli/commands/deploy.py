@@ -5,7 +5,7 @@ from __future__ import annotations
 import logging
 import os
 from collections.abc import Iterator
-from contextlib import ExitStack, contextmanager
+from contextlib import contextmanager
 from enum import StrEnum
 from functools import partial
 from typing import TYPE_CHECKING, Annotated
@@ -21,7 +21,6 @@ from paxos_ray.cli.commands.data import Exact, parse_argument
 from paxos_ray.cli.exit_codes import CommandError, Exit
 from paxos_ray.cli.options import Address, IslandName, Json, number
 from paxos_ray.cli.output.render import print_json, print_row, reserve_output, say
-from paxos_ray.process_changes import set_variables
 
 if TYPE_CHECKING:
     from paxos_ray import RunCheck
@@ -115,12 +114,11 @@ def deploy(
     variables = _variables_of(env or [], env_files or [])
     reserve_output()
     # The cluster comes first, since the module may import Ray.
-    with cluster.running(address), _each_warning_once(), ExitStack() as stack:
+    with cluster.running(address), _each_warning_once(), variables.applied():
         from paxos_ray.durable.checking.release import Release, Target
 
-        set_variables(variables.values, until=stack)  # for the import and the check
-        new_class = imported(cls, variables.values)
-        migrations = None if migrate is None else imported(migrate, variables.values)
+        new_class = imported(cls, variables.redact)
+        migrations = None if migrate is None else imported(migrate, variables.redact)
         target = within(run_check.ANSWER_TIMEOUT_S, partial(Target, secret.attach(name), group))
         if not reset_args and (dropped := target.dropped_arguments(args, kwargs)):
             raise CommandError(

@@ -10,6 +10,7 @@ import logging
 import os
 import re
 from collections.abc import Iterator, Mapping, Sequence
+from contextlib import ExitStack, contextmanager
 from dataclasses import dataclass, field
 from io import StringIO
 from typing import Final, NamedTuple
@@ -17,6 +18,8 @@ from typing import Final, NamedTuple
 from dotenv.parser import parse_stream
 from dotenv.variables import Variable, parse_variables
 
+from paxos_ray.process_changes import set_variables
+from paxos_ray.wire.environments import without_values
 from paxos_ray.wire.errors import InvalidArgument
 
 log = logging.getLogger("paxos_ray")
@@ -42,6 +45,17 @@ class Variables:
 
     values: Mapping[str, str] = field(repr=False)
     files: Sequence[bytes] = field(repr=False)
+
+    @contextmanager
+    def applied(self) -> Iterator[None]:
+        """Within this, the process has the variables itself."""
+        with ExitStack() as stack:
+            set_variables(self.values, until=stack)
+            yield
+
+    def redact(self, text: str) -> str:
+        """An error's text, with the names of the variables in place of their values."""
+        return without_values(text, self.values.items())
 
 
 class _Line(NamedTuple):
