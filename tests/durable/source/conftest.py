@@ -1,6 +1,7 @@
 import pytest
 
 from paxos_ray.durable.deploy import deploying
+from tests.durable.source.versions import install  # noqa: F401 - a fixture
 
 
 @pytest.fixture

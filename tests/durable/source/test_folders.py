@@ -1,13 +1,18 @@
 """The folders into which processes unpack the files of deployments."""
 
 import os
+import shutil
 import subprocess
 import sys
+import tempfile
 from concurrent.futures import ThreadPoolExecutor
+from itertools import chain, repeat
+from unittest import mock
 
 import pytest
 
-from paxos_ray import StorageError
+from paxos_ray import StorageError, system
+from paxos_ray.durable.source import folders
 from paxos_ray.durable.source.folders import unpacked
 from paxos_ray.durable.source.pieces import SourceFiles
 
@@ -97,3 +102,48 @@ def test_a_folder_outlives_a_forked_child_and_is_swept_after_a_kill(tmp_path):
     assert list(tmp_path.glob("*/killed.py"))
     folder = unpack(tmp_path)
     assert list(tmp_path.iterdir()) == [folder.path]
+
+
+def test_a_folder_is_made_with_its_parents_among_the_temporary_files(tmp_path, monkeypatch):
+    monkeypatch.setattr(tempfile, "tempdir", str(tmp_path / "new/deep"))
+    folder = unpack(None)
+    assert folder.path.parent == tmp_path / "new/deep"
+    assert folder.path.name.startswith(f"paxos-ray-source-{FILES.digest[:16]}-")
+
+
+def test_only_unused_folders_of_sources_are_swept(tmp_path):
+    used = unpack(tmp_path)
+    for name in "other", "paxos-ray-source-left":
+        (tmp_path / name).mkdir(mode=0o700)
+    assert unpacked(FILES.digest, pytest.fail, tmp_path).path == used.path
+    assert set(tmp_path.iterdir()) == {used.path, tmp_path / "other"}
+
+
+@pytest.mark.parametrize(("spare", "is_reused"), [(0, True), (-1, False)])
+def test_a_folder_is_only_read_up_to_the_limit(tmp_path, monkeypatch, spare, is_reused):
+    monkeypatch.setattr(folders, "MAX_BYTES", sum(map(len, FILES.contents.values())) + spare)
+    first = unpack(tmp_path)
+    assert (unpack(tmp_path).path == first.path) is is_reused
+
+
+def test_a_folder_that_cannot_be_removed_is_not_left_locked(tmp_path):
+    with mock.patch.object(shutil, "rmtree"):
+        path = unpack(tmp_path).path
+    os.close(system.lock_private_folder(path, is_shared=False))
+
+
+@pytest.mark.parametrize("error", [BlockingIOError, FileNotFoundError])
+def test_a_new_folder_that_another_process_sweeps_is_made_again(tmp_path, monkeypatch, error):
+    lock = mock.Mock(
+        wraps=system.lock_private_folder, side_effect=chain([error], repeat(mock.DEFAULT))
+    )
+    monkeypatch.setattr(system, "lock_private_folder", lock)
+    assert contents_of(unpack(tmp_path)) == FILES.contents
+
+
+def test_a_forked_child_leaves_the_folder_to_its_parent(tmp_path):
+    folder = unpack(tmp_path)
+    path = folder.path
+    with mock.patch.object(os, "getpid", return_value=0):
+        del folder
+    assert path.exists()

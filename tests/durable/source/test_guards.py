@@ -1,9 +1,15 @@
 """What would go wrong in silence in a copy of an application's files is refused."""
 
+import sqlite3
+import sys
+from contextlib import closing
+from types import ModuleType
+
 import pytest
 
 from paxos_ray.durable.data.deployment_fields import SourceRecord
 from paxos_ray.durable.deploy.class_warnings import warn_of_dotenv
+from paxos_ray.durable.source import guards
 from paxos_ray.durable.source.folders import unpacked
 from paxos_ray.durable.source.modules import VersionBeside
 from paxos_ray.durable.source.pieces import SourceFiles
@@ -62,3 +68,53 @@ def test_a_warning_names_the_settings_that_hosts_lack(tmp_path, monkeypatch, cap
     warn_of_dotenv("orders", ["URL", "KEY", "MODEL"])
     (warning,) = caplog.messages
     assert "lack KEY, MODEL," in warning and "sk-1" not in warning
+
+
+@pytest.mark.parametrize("path", ["str(path).encode()", "f'file:{path}'.replace('-', '%2D')"])
+def test_a_temporary_database_is_refused_in_any_spelling(path):
+    top = "import pathlib, sqlite3\npath = pathlib.Path(__file__).with_name('new.db')"
+    with pytest.raises(sqlite3.OperationalError, match=r"^the database new\.db would"):
+        import_beside(f"{top}\nsqlite3.dbapi2.connect({path}, uri=True)")
+
+
+def test_a_deployed_database_opens_by_its_uri_and_with_its_options():
+    top = "import pathlib, sqlite3\npath = pathlib.Path(__file__).with_name('data')"
+    opening = "it = sqlite3.connect(f'file:{path}?mode=ro', 1, 0, None, uri=True)"
+    with closing(import_beside(f"{top}\n{opening}", data=b"").it) as connection:
+        assert connection.isolation_level is None
+        assert connection.execute("PRAGMA database_list").fetchone()[2].endswith("/data")
+
+
+@pytest.fixture
+def signal(monkeypatch):
+    """Has the interface of Django's signals, and is a library's global variable."""
+
+    class Signal:
+        def connect(self, receiver, dispatch_uid=None):
+            return receiver
+
+    monkeypatch.setitem(sys.modules, "signals", library := ModuleType("signals"))
+    monkeypatch.setattr(
+        guards, "_CONNECTORS", [("absent", "A", "a"), ("signals", "Signal", "connect")]
+    )
+    library.Signal = Signal
+    library.saved = Signal()
+    return library.saved
+
+
+@pytest.mark.parametrize("arguments", ["own", "receiver=own", "own, dispatch_uid=None"])
+def test_a_receiver_is_noticed_in_any_argument(signal, arguments):
+    with pytest.raises(RuntimeError, match=r"^own would be called"):
+        import_beside(f"from signals import saved\ndef own(): pass\nsaved.connect({arguments})")
+
+
+def test_a_receiver_that_is_not_doubled_by_an_import_is_accepted(signal):
+    text = """
+from signals import saved
+def own(): pass
+class Value: pass
+def later(): return saved.connect(own)
+FOUND = saved.connect(own, dispatch_uid="own"), saved.connect(print), saved.connect(Value())
+"""
+    module = import_beside(text)
+    assert (module.later(), *module.FOUND[:2]) == (module.own, module.own, print)

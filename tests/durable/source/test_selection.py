@@ -6,6 +6,7 @@ import os
 import shutil
 import sys
 import warnings
+from contextlib import nullcontext
 from pathlib import Path
 from unittest import mock
 
@@ -271,3 +272,221 @@ def test_a_warning_of_the_compiler_is_no_change(root):
     for action in ("ignore", "error"):
         with warnings.catch_warnings(action=action):
             assert not added()
+
+
+@pytest.mark.parametrize(
+    ("change", "message"),
+    [
+        ({"__file__": "/absent/kiosk/orders.py"}, "is gone"),
+        ({"__file__": sys.executable}, "only bytecode"),
+        ({"__file__": __file__}, "does not fit the path"),
+    ],
+)
+def test_a_module_needs_its_own_file(root, change, message):
+    module = importlib.import_module("kiosk.orders")
+    with mock.patch.multiple(module, **change), pytest.raises(InvalidClass, match=message):
+        select()
+    assert has_source(module.Order)
+
+
+def test_a_class_of_python_has_no_source():
+    with pytest.raises(InvalidClass, match="no part of your application"):
+        select_files(mock.Mock, Source())
+
+
+def test_a_class_in_a_folder_that_is_left_out_is_refused(root):
+    write(root, {"kiosk/env/pyvenv.cfg": "", "kiosk/env/orders.py": ORDERS})
+    with pytest.raises(InvalidClass, match=r"kiosk/env/orders\.py lies in a virtual environment"):
+        select("kiosk.env.orders")
+
+
+def test_a_file_that_cannot_be_read_is_named(root):
+    denied = mock.patch.object(Path, "read_bytes", side_effect=PermissionError("kiosk/a"))
+    with denied, pytest.raises(InvalidClass, match="cannot be read: kiosk/a"):
+        select()
+
+
+def test_the_limits_themselves_are_allowed(root, monkeypatch):
+    monkeypatch.setattr(file_search, "MAX_FILES", 2)
+    monkeypatch.setattr(file_search, "MAX_BYTES", len(ORDERS))
+    assert not added()
+    write(root, {"kiosk/__init__.py": " "})
+    with pytest.raises(TooLarge, match=f"have {len(ORDERS) + 1} bytes.* are kiosk/orders.py"):
+        select()
+
+
+def test_the_folders_with_most_files_are_named(root, monkeypatch):
+    monkeypatch.setattr(file_search, "MAX_FILES", 5)
+    write(root, dict.fromkeys(["kiosk/a/b/1", "kiosk/a/c/2", "kiosk/a/3", "top"], ""))
+    with pytest.raises(TooLarge, match=r"in kiosk/a \(3\), kiosk \(2\), \. \(1\)\. "):
+        select(include="top")
+
+
+def test_each_kind_of_clutter_and_secret_is_known(root, caplog):
+    clutter = "#a# node_modules/a nohup.out a.pyo a.pid a.egg-info/a a.log.gz a.sqlite3-journal"
+    environments = "b/conda-meta/a b/a c/CACHEDIR.TAG c/a"
+    secrets = "a.KEY a.duckdb a.p12 a.pem a.pfx a.sqlite a.sqlite3"
+    kept = {"catalog", "a.logic", "a.keys", "a.db.txt"}
+    names = *clutter.split(), *environments.split(), *secrets.split(), *kept
+    write(root / "kiosk", dict.fromkeys(names, ""))
+    assert added() == {f"kiosk/{name}" for name in kept}
+    assert caplog.records[0].args[1].replace("kiosk/", "").split(", ") == secrets.split()
+    caplog.clear()
+    select_files(sys.modules["kiosk.orders"].Order, Source(), warns=False)
+    assert not caplog.text
+
+
+def test_a_hidden_folder_is_only_searched_if_it_is_named(root):
+    write(root, {".a/b/1.txt": "", "c/node_modules/2.txt": "", "c/__pycache__/3.txt": ""})
+    assert added(include=".a/*/*.txt") == {".a/b/1.txt"}
+    assert added(include="c/node_modules/*") == {"c/node_modules/2.txt"}
+    assert not added(include="c/**/*.txt")
+
+
+def test_links_that_are_left_out_are_named(root, tmp_path, caplog):
+    write(tmp_path, {"outside.txt": "", "src/a.pem": "", "src/a.log": "", "src/a.txt": ""})
+    for name, target in {
+        "kiosk/1": "../a.pem",
+        "kiosk/2": "../a.log",
+        "b.txt": "../outside.txt",
+    }.items():
+        (root / name).symlink_to(target)
+    assert added(include="*.txt") == {"a.txt"}
+    assert "outside: b.txt, kiosk/1, kiosk/2. " in caplog.text
+
+
+def test_an_application_below_a_hidden_folder_keeps_its_links(tmp_path, monkeypatch, root):
+    write(tmp_path / ".hidden", BASE | {"a.txt": ""})
+    (tmp_path / ".hidden/kiosk/link").symlink_to("../a.txt")
+    monkeypatch.syspath_prepend(tmp_path / ".hidden")
+    assert added() == {"kiosk/link"}
+
+
+@pytest.mark.parametrize(
+    ("pattern", "left"),
+    [
+        ("a", "b/1 [c]"),
+        ("kiosk/a", "b/1 b/a/1 [c]"),
+        ("kiosk/*/1", "b/a/1 [c]"),
+        ("kiosk/**/1", "[c]"),
+        ("b/a", "a/1 b/1 b/a/1 [c]"),
+        ("[c]", "a/1 b/1 b/a/1"),
+        ("kiosk/a/1/more", "a/1 b/1 b/a/1 [c]"),
+    ],
+)
+def test_only_a_pattern_without_a_slash_excludes_at_any_depth(root, pattern, left):
+    write(root / "kiosk", dict.fromkeys(["a/1", "b/1", "b/a/1", "[c]"], ""))
+    assert added(exclude=pattern) == {f"kiosk/{name}" for name in left.split()}
+
+
+def test_a_package_beside_that_of_the_class_is_found_without_the_path(root):
+    write(root, {"kiosk/late.py": "import kiosk_a, __main__", "kiosk_a.py": "", "__main__.py": ""})
+    importlib.import_module("kiosk.orders")
+    sys.path.remove(str(root))
+    assert added() == {"kiosk/late.py", "kiosk_a.py"}
+
+
+def test_a_finder_that_refuses_a_name_is_skipped(root, tmp_path, monkeypatch):
+    write(tmp_path, {"src/kiosk/late.py": "import kiosk_a", "other/kiosk_a.py": ""})
+    monkeypatch.syspath_prepend(tmp_path / "other")
+    cls = importlib.import_module("kiosk.orders").Order
+    refusing = mock.Mock(**{"find_spec.side_effect": ImportError})
+    with mock.patch.object(sys, "meta_path", [object(), refusing, *sys.meta_path]):
+        assert "kiosk_a.py" in select_files(cls, Source()).contents
+
+
+MEMBERS = """
+import functools
+
+def decorate(function):
+    return functools.wraps(function)(lambda: function())
+
+@decorate
+def decorated(): return "decorated"
+
+def numbers(x): return x in {1.5, float("nan")}, 1e999 - 1e999, 0.0
+
+def outer(first): return lambda: first.attribute + 1
+
+class Order:
+    @staticmethod
+    def static(): return "static"
+    @classmethod
+    def of_class(cls): return "of class"
+    @property
+    def computed(self): return "computed"
+    class Inner:
+        def inner(self): return "inner"
+"""
+
+
+@pytest.mark.parametrize(
+    ("old", "new"),
+    [
+        *((f'"{text}"', "1") for text in ("decorated", "static", "of class", "computed", "inner")),
+        ("0.0", "-0.0"),
+        ("+ 1", "- 1"),
+        (".attribute", ".other"),
+        ("(x): return x", "(y): return y"),
+    ],
+)
+def test_a_change_of_any_member_is_noticed(root, old, new):
+    write(root, {"kiosk/orders.py": MEMBERS})
+    assert not added()
+    write(root, {"kiosk/orders.py": MEMBERS.replace(old, new)})
+    with pytest.raises(InvalidClass, match="has changed"):
+        select()
+
+
+@pytest.mark.parametrize("text", [f"# moved\n{MEMBERS}", MEMBERS.replace("outer", "renamed"), "("])
+def test_moved_lines_and_functions_that_are_gone_prove_no_change(root, text):
+    write(root, {"kiosk/orders.py": MEMBERS})
+    assert not added()
+    write(root, {"kiosk/orders.py": text})
+    assert not added()
+
+
+def test_members_of_other_modules_and_copies_are_not_compared(root, tmp_path):
+    write(root, {"kiosk/other.py": ORDERS.replace('"total"', "1").replace('"charged"', "2")})
+    other = importlib.import_module("kiosk.other")
+    with mock.patch.multiple("kiosk.orders", charge=other.charge):
+        assert added() == {"kiosk/other.py"}
+    write(root, {"kiosk/other.py": ORDERS})
+    with mock.patch.object(other, "__file__", str(tmp_path / "other.py")):
+        assert added() == {"kiosk/other.py"}
+
+
+@pytest.mark.parametrize(
+    "damage",
+    [
+        lambda cache: b"",
+        lambda cache: cache[:20],
+        lambda cache: b"\0" + cache[1:],
+        lambda cache: cache[:4] + b"\1" + cache[5:],
+    ],
+    ids=["empty", "cut", "of another Python", "by hash"],
+)
+def test_an_unusable_cache_proves_no_change(root, monkeypatch, damage):
+    monkeypatch.setattr(sys, "dont_write_bytecode", False)
+    cache = Path(importlib.import_module("kiosk.orders").__spec__.cached)
+    write(root, {"kiosk/orders.py": ORDERS.replace("100", "25")})
+    with mock.patch.object(sys, "dont_write_bytecode", True):  # no import would have renewed it
+        assert not added()
+    with mock.patch.object(os, "access", return_value=False):
+        assert not added()
+    cache.write_bytes(damage(cache.read_bytes()))
+    assert not added()
+
+
+@pytest.mark.parametrize(("age_s", "is_compared"), [(1, True), (3, False)])
+def test_the_times_of_files_may_be_rounded(root, monkeypatch, age_s, is_compared):
+    cls = importlib.import_module("kiosk.orders").Order
+    write(root, {"kiosk/orders.py": ORDERS.replace('"total"', "25")})
+    start = (root / "kiosk/orders.py").stat().st_ctime + age_s
+    monkeypatch.setattr(system, "program_start_time", lambda: start)
+    with pytest.raises(InvalidClass) if is_compared else nullcontext():
+        select()
+    forget()
+    assert not added()
+    with pytest.raises(InvalidClass):  # a class that its module has replaced is always compared
+        select_files(cls, Source())

@@ -3,10 +3,12 @@
 import pickle
 import zlib
 from random import Random
+from unittest import mock
 
 import pytest
 
 from paxos_ray import AlreadyDeployed, IslandFull, IslandHeld, StorageError, UnknownObject
+from paxos_ray.durable.source import transfer
 from paxos_ray.durable.source.pieces import SourceFiles
 from paxos_ray.durable.source.transfer import download, list_files
 from paxos_ray.machines import Replica
@@ -191,3 +193,39 @@ def test_a_damaged_file_is_noticed(store, data):
     store.deploy_files(ONE, 0)
     with pytest.raises(StorageError, match="damaged"):
         download(store.client, NAME, ONE.digest)
+
+
+def test_many_pieces_travel_in_several_calls_and_each_only_once(store, monkeypatch):
+    monkeypatch.setattr(transfer, "_PIECES_PER_CALL", 3)
+    store.release(ONE, 0)
+    store.client.writes.clear()
+    files = SourceFiles(ONE.contents | {f"new/{n}": b"new %d" % (n // 2) for n in range(20)})
+    store.upload(files)
+    entries = [rows for _, _, (_, rows) in store.client.writes]
+    assert {len(rows) for rows in entries[:-1]} == {3} and entries[-1]
+    sent = [digest for rows in entries for digest, *_ in rows]
+    assert sorted(sent) == sorted(files.tree.pieces.keys() - ONE.tree.pieces.keys())
+    store.deploy_files(files, 1)
+    with mock.patch.object(store.client, "read", wraps=store.client.read) as read:
+        assert download(store.client, NAME, files.digest) == files
+    asked = [call.args[0][2][0] for call in read.call_args_list]
+    assert max(map(len, asked)) == 3 and sum(map(len, asked)) == len(files.tree.pieces)
+
+
+def test_an_entry_ends_with_the_piece_that_fills_it(store):
+    store.upload(SourceFiles({"weights": Random(0).randbytes(5 * (256 << 10))}))
+    assert [len(rows) for _, _, (_, rows) in store.client.writes] == [2, 2, 3]
+
+
+def test_only_a_download_waits_for_an_island_that_is_away(store):
+    store.release(ONE, 0)
+    for read, is_patient in (download, True), (list_files, False):
+        with mock.patch.object(transfer, "with_patience", wraps=transfer.with_patience) as wait:
+            read(store.client, NAME, ONE.digest)
+        assert {call.args[1] for call in wait.call_args_list} == {is_patient}
+
+
+def test_an_upload_asks_for_its_feature_level_first(store):
+    with mock.patch.object(transfer.feature_level, "require") as require:
+        store.upload(ONE)
+    require.assert_called_once_with(store.client, Feature.SOURCE)
