@@ -98,7 +98,7 @@ def shared_contents(
             values[step.key, f"an argument of {step.target.name}"] = call.args, call.keywords
             for name, value in _closure_of(call.func) if with_closures else ():
                 values[step.key, f"the variable `{name}`"] = value
-    with suppress(RuntimeError):  # it is nested too deeply, or is changing right now
+    with suppress(Exception):  # it is too deep, is changing right now, or is an expired row
         actor = id(run.instance.object)
         return {name: digest_of(_data(value, {actor})) for name, value in values.items()}
     return {}

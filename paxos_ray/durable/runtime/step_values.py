@@ -24,8 +24,9 @@ from paxos_ray.machines.actors.runs.values import key_of_value
 from paxos_ray.machines.actors.schema.holders import holder_of_run
 from paxos_ray.machines.errors import OperationFailed, TurnCancelled, format_error
 from paxos_ray.machines.level import Feature
-from paxos_ray.machines.pickling.by_value import pack
+from paxos_ray.machines.pickling.by_value import Reduce, pack
 from paxos_ray.machines.pickling.converted import reduce_converted
+from paxos_ray.machines.pickling.database_rows import is_model
 
 
 class StepValues:
@@ -58,9 +59,10 @@ class StepValues:
 
     def pack(self, attempt: Attempt, result: Any) -> bytes:
         """The pickle of a result, of any size. Raises whatever pickling raises."""
+        code = _code_of(attempt)
         if attempt.step.options.by_reference:
-            return _pack_for_anybody(self._client, result)
-        return _code_of(attempt).pack_value(result)
+            return _pack_for_anybody(self._client, result, partial(_reduce_result, code))
+        return code.pack_value(result)
 
     def must_store(self, attempt: Attempt, entry: Entry) -> bool:
         """Whether an outcome has a result of `pack` that needs `store`."""
@@ -128,12 +130,18 @@ class _Keeper:
         return Stored(self.client, content.size, key_of_value(self._holder, content.id))
 
 
-def _pack_for_anybody(client: Client, value: Any) -> bytes:
+def _reduce_result(code: ActorClass, part: Any) -> tuple[Any, ...] | None:
+    if is_model(type(part)):
+        code.reducer.warn_of_row(type(part))
+    return reduce_converted(part)
+
+
+def _pack_for_anybody(client: Client, value: Any, reduce: Reduce = reduce_converted) -> bytes:
     """Pickle a value like the argument of a call: it has the code of its classes, which a program
     may lack."""
     arguments: Any = (value,), {}
     with AtHome(client):
-        return plain_pickle(arguments) or pack(arguments, reduce=reduce_converted)
+        return plain_pickle(arguments) or pack(arguments, reduce=reduce)
 
 
 def _keep_value(keeper: _Keeper, value: Any) -> Stored[Any] | Exception:

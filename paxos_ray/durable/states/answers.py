@@ -23,7 +23,7 @@ from paxos_ray.machines.pickling.by_value import (
     pack,
     using,
 )
-from paxos_ray.machines.pickling.changed_classes import FieldMatcher
+from paxos_ray.machines.pickling.changed_classes import RowMatcher
 from paxos_ray.machines.pickling.converted import reduce_converted
 from paxos_ray.machines.pickling.layouts import OUTLINE_START
 from paxos_ray.machines.pickling.outlines import error_stand_in, is_outline, is_stand_in
@@ -44,7 +44,7 @@ class AnswerLoader:
 
     def load(self, packed: bytes, buffers: Sequence[memoryview] = ()) -> Any:
         """See `Receiver`."""
-        loader = FieldMatcher(self._catalogue)
+        loader = RowMatcher(self._catalogue)
         loader.refuses_renames = self._meets_versions
         loader.buffers = buffers
         value = loader.load(packed)

@@ -24,14 +24,14 @@ from paxos_ray.durable.code.ray_handles import (
 from paxos_ray.durable.collections.base import DurableCollection
 from paxos_ray.machines.pickling.by_name import named_member
 from paxos_ray.machines.pickling.by_value import Catalogue, Key, reduce_cached
-from paxos_ray.machines.pickling.changed_classes import FieldMatcher
+from paxos_ray.machines.pickling.changed_classes import RowMatcher
 from paxos_ray.machines.pickling.class_loader import ClassLoader, was_sent
 from paxos_ray.machines.pickling.layouts import Layout
 from paxos_ray.machines.pickling.structural_digest import StructureReader, read_with
 from paxos_ray.released_names import keep_names
 
 
-class StateLoader(FieldMatcher):
+class StateLoader(RowMatcher):
     """Loads one state or item, or the arguments of one call."""
 
     def __init__(

@@ -14,6 +14,7 @@ from itertools import combinations
 from types import FunctionType, MappingProxyType, ModuleType
 from typing import Any, Final
 
+from paxos_ray.client.steps import current_step
 from paxos_ray.durable.code.deployment import ACTOR_CLASS
 from paxos_ray.durable.code.process_values import is_generator, reduce_singleton
 from paxos_ray.durable.code.ray_handles import HANDLE_ADVICE, LostHandle, is_ray_handle
@@ -31,6 +32,7 @@ from paxos_ray.durable.states.state_pickling import (
 from paxos_ray.machines.pickling.by_value import pack, resolve
 from paxos_ray.machines.pickling.bytecode import assignments
 from paxos_ray.machines.pickling.converted import reduce_converted
+from paxos_ray.machines.pickling.database_rows import is_model
 from paxos_ray.machines.pickling.exceptions import reduction
 from paxos_ray.machines.pickling.user_modules import is_user_module
 from paxos_ray.machines.values.scalar_types import ATOMS
@@ -50,6 +52,11 @@ _VIEW_WARNING: Final = (
     "the arrays `self.{}` and `self.{}` share their memory, but are separate copies after the "
     "actor was loaded again. Take the view when you need it, or store its copy()"
 )
+_ROW_WARNING: Final = (
+    "the step {} returns a row of a database, of the model `{}`. The run keeps a copy, which "
+    "misses later changes of the row and of its columns. Return its id, or the plain values that "
+    "the workflow needs, and load the row in each step that uses it"
+)
 
 
 class StateReducer:
@@ -62,6 +69,7 @@ class StateReducer:
         self._warn = warn
         self._ordinary: set[type] = set()
         self._stored = Counter[type]()  # how often each sampled class was stored
+        self._steps_with_rows: set[str] = set()
         self.needs_loader = False
         """Whether any state has had a value that only a `StateLoader` may load."""
 
@@ -95,9 +103,19 @@ class StateReducer:
             return reduced
         if issubclass(cls, dict | list | set | deque) and is_user_module(cls.__module__):
             self._check_collection(value)
+        elif is_model(cls):
+            self.warn_of_row(cls)
         else:
             self._ordinary.add(cls)
         return None
+
+    def warn_of_row(self, model: type) -> None:
+        """A row is being pickled. Warn if it is part of a step's result or checkpoint."""
+        step = current_step.get()
+        name = step and step._attempt.method  # noqa: SLF001 - not for users
+        if name and name not in self._steps_with_rows:  # its related rows need no warnings
+            self._steps_with_rows.add(name)
+            self._warn(_ROW_WARNING.format(name, model.__qualname__))
 
     def check_views(self, attributes: dict[str, Any]) -> None:
         """Warn if two attributes of an actor are writable arrays with the same memory."""

@@ -30,6 +30,7 @@ from paxos_ray.machines.pickling.by_value import (
     unpack,
     using,
 )
+from paxos_ray.machines.pickling.database_rows import ROW_MAKERS, complete_row, is_mapped, is_model
 from paxos_ray.machines.pickling.layouts import Layout, layout_of, layouts_in
 from paxos_ray.machines.values.convert import DURABLE_COLLECTIONS
 from paxos_ray.machines.values.scalar_types import ATOMS
@@ -188,14 +189,8 @@ class FieldMatcher:
         old = self._old.get(cls)
         if old is None or _has_own_setstate(cls):
             return False
-        new, values = layout_of(cls), _values(cls, old, state)
-        if self.refuses_renames:
-            gone = [name for name in old.fields if name in values and name not in new.fields]
-            added = [name for name in new.fields if name not in (*values, *old.fields)]
-            if gone and added:
-                raise Mismatch(_as_renamed(cls, gone[0], added[0]))
-        if unset := _fill(cls, old, values):
-            self._unset[id(instance)] = instance, unset
+        new = layout_of(cls)
+        values = self._fields_of(instance, old, _values(cls, old, state))
         removed = removed_fields(old, new)
         if new.form == "pydantic model":
             instance.__setstate__(_model_state(cls, old, state, values))
@@ -209,6 +204,74 @@ class FieldMatcher:
             vars(instance).update({name: values[name] for name in removed if name in values})
             self._removed.append((instance, removed))
         return True
+
+    def _fields_of(self, instance: Any, old: Layout, values: dict[str, Any]) -> dict[str, Any]:
+        """The pickled `values` of an instance, to which the defaults of new fields are added."""
+        cls: type = type(instance)
+        new = layout_of(cls)
+        if self.refuses_renames:
+            gone = [name for name in old.fields if name in values and name not in new.fields]
+            added = [name for name in new.fields if name not in (*values, *old.fields)]
+            if gone and added:
+                raise Mismatch(_as_renamed(cls, gone[0], added[0]))
+        if unset := _fill(cls, old, values):
+            self._unset[id(instance)] = instance, unset
+        return values
+
+
+class RowMatcher(FieldMatcher):
+    """Also loads the rows of databases: see `database_rows`. Citizens do not use it, since those of
+    all releases must load the same values."""
+
+    warn: Callable[[str], None] | None = None
+    """Is told of the columns whose values are not known."""
+
+    _rows: list[tuple[Any, set[str]]] | None = None  # each with its fields that have got defaults
+
+    def load(self, packed: bytes) -> Any:
+        """See `FieldMatcher.load`."""
+        value = super().load(packed)
+        if self._rows:  # only now are they whole, since they can refer to each other
+            for row, defaulted in self._rows:
+                complete_row(row, defaulted, self.warn or _ignore)
+            self._rows = None
+        return value
+
+    def _find_class(self, module: str, name: str) -> Any:
+        if (module, name) in ROW_MAKERS:
+            self._leave_fast_attempt()
+        return super()._find_class(module, name)
+
+    def _compare(self, cls: type, old: Layout | None) -> None:
+        super()._compare(cls, old)
+        if is_mapped(cls):
+            self._leave_fast_attempt()
+
+    def _build(self, instance: Any, state: Any) -> bool:
+        cls: type = type(instance)
+        if not is_model(cls):
+            return super()._build(instance, state)
+        defaulted: set[str] = set()
+        self._rows = self._rows or []
+        self._rows.append((instance, defaulted))
+        old = self._old.get(cls)
+        if old is None or _has_own_setstate(cls):
+            return False
+        new = layout_of(cls)
+        stored = _values(cls, old, state)
+        values = self._fields_of(instance, old, dict(stored))
+        defaulted.update(name for name in new.fields if name in values and name not in stored)
+        if new.form == "pydantic model":
+            instance.__setstate__(_model_state(cls, old, state, values))
+        # An assignment would count as a change of the row. Besides its fields, it has its related
+        # rows, and SQLAlchemy's record of it.
+        vars(instance).update({name: values[name] for name in values if name not in new.private})
+        self._removed.append((instance, removed_fields(old, new)))
+        return True
+
+
+def _ignore(_: str) -> None:
+    pass
 
 
 def unpack_arguments(payload: bytes, catalogue: Catalogue, find: Find | None, level: int) -> Any:
@@ -226,7 +289,7 @@ def unpack_result(packed: bytes) -> Any:
         return unpack(packed)
     if (code := receiver.get()) is not None:
         return code.load(packed)
-    loader = FieldMatcher()
+    loader = RowMatcher()
     result = loader.load(packed)
     loader.drop_removed()
     return result
