@@ -6,6 +6,7 @@ import asyncio
 import sys
 from collections.abc import Callable, Mapping
 from contextlib import suppress
+from copy import copy
 from typing import Any, Literal, Self, TypeVar
 
 from paxos_ray.client.client import Client
@@ -112,13 +113,17 @@ class ActorMethod(ObjectMethod):
     result, `remote(…)` returns a response, and `send(…)` sends a message. Queries are always
     linearizable. For a workflow, each of these starts a run, and so does `start(…)`."""
 
-    __slots__ = ("_actor", "_attributes", "_compare_by", "_create", "_in_parents_place", "_run_id")
+    __slots__ = (
+        *("_actor", "_attributes", "_compare_by", "_create", "_in_parents_place", "_is_unordered"),
+        "_run_id",
+    )
 
     # These are set only if they were given, since earlier releases cannot unpickle them.
     _attributes: tuple[Any, ...]  # plain `GivenAttributes`
     _compare_by: str
     _create: bool
     _in_parents_place: bool
+    _is_unordered: bool
 
     def __init__(self, client: Client, name: str, actor: str, method: str) -> None:
         super().__init__(client, name, method, {})
@@ -219,6 +224,13 @@ class ActorMethod(ObjectMethod):
     async def start_async(self, /, *args: Any, **kwargs: Any) -> Run[Any]:
         """Async version of `start`. If it is cancelled, the run may still start."""
         return await self._starter().start(awaiting(self._client), args, kwargs)
+
+    def _unordered(self) -> Self:
+        """A copy for the HTTP router, whose requests come from unrelated clients. Its calls do not
+        wait for unanswered messages of this process, and no message waits for them."""
+        changed = copy(self)
+        changed._is_unordered = True  # noqa: SLF001 - of the same class
+        return changed
 
     def _starter(self) -> RunStarter:
         if self._delay_ms:
@@ -372,6 +384,8 @@ class ActorMethod(ObjectMethod):
             self._note_nested(context, caller, call)
         elif caller.concurrent:
             call.is_concurrent = self._method in caller.concurrent and not call.keyed
+        if hasattr(self, "_is_unordered"):
+            call.is_concurrent = True
         if (step := current_step.get()) is not None and (call.keyed or self._is_query):
             response.may_repeat = step._may_repeat
             response.step = step

@@ -151,6 +151,7 @@ class Exchange(NamedTuple):
             method = actor.__getattr__(name)
         else:  # new code lacks it, so the handle asks the island again
             method = await within(self.runs.timeout_s, asyncio.to_thread(actor.__getattr__, name))
+        method = method._unordered()  # noqa: SLF001 - requests come from unrelated clients
         return method.options(timeout_s=min(CAPACITY_WAIT_S, self.runs.timeout_s / 2), **options)
 
     def _run(self) -> Run[Any]:

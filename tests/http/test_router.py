@@ -272,10 +272,11 @@ def test_an_island_that_is_full_or_away(serve: Any, paxos_island: Any, caplog: A
     assert web.get(f"{run}/events", headers={"Accept": "text/event-stream"}).text[:6] == "retry:"
 
 
-def test_a_call_behind_an_approval_holds_up_nobody(serve: Any, web: Any) -> None:
+def test_a_call_behind_an_approval_holds_up_nobody(serve: Any, web: Any, orders: Any) -> None:
     run = start(web, "go")
     problem(serve(timeout_s=0.05).post("/a/add", json=ROPE, headers={"Idempotency-Key": "c"}), 504)
     later = web.post("/a/place", json=ROPE).json()["id"]
+    assert orders.waiting() == 1, "the start, and no placeholder"
     assert web.get("/a/count").json() == 0
     web.post(f"{run}/signals/go")
     assert web.post("/a/add", json=ROPE, headers={"Idempotency-Key": "c"}).status_code == 200

@@ -11,6 +11,7 @@ from paxos_ray.durable.host.cache import ActorCache
 from paxos_ray.durable.host.host import Host
 from paxos_ray.durable.host.item_reads import ItemReads
 from paxos_ray.durable.host.outcomes import OutcomeRecorder
+from paxos_ray.durable.host.placeholders import Placeholders
 from paxos_ray.durable.host.turns import Turns
 from paxos_ray.machines.actors.store import ActorStore
 from paxos_ray.machines.actors.turns.callers import ActorCallers
@@ -114,6 +115,24 @@ def calls_not_sent_to_the_new_host(patch: pytest.MonkeyPatch) -> None:
 def message_overtakes_its_calls(patch: pytest.MonkeyPatch) -> None:
     """Placeholders: an actor takes a message although earlier calls of its sender are missing."""
     plant(patch, Turns, "_pass_placeholder", "self.placeholders.put_calls_first(turn)", "True")
+
+
+@mutant(ORDER, run=actors)
+def message_runs_without_its_calls(patch: pytest.MonkeyPatch) -> None:
+    """Kept calls: a new host drops the calls of a caller that has ended."""
+    plant(patch, Placeholders, "_recover", "if kept.is_confirmed:", "if False:")
+
+
+@mutant(ORDER, run=actors)
+def lost_calls_go_unnoticed(patch: pytest.MonkeyPatch) -> None:
+    """Kept calls: messages run although their placeholder is not confirmed."""
+    plant(patch, Placeholders, "_fail_messages", "if is_message and", "if False and")
+
+
+@mutant(ONCE, run=actors)
+def unconfirmed_call_recovered(patch: pytest.MonkeyPatch) -> None:
+    """Kept calls: a new host runs one that an earlier host may have answered."""
+    plant(patch, Placeholders, "_recover", "if kept.is_confirmed:", "if True:")
 
 
 @mutant(ONCE, run=actors)

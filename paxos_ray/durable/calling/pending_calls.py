@@ -6,6 +6,7 @@ been lost, all that are not confirmed are sent again, to whichever host owns the
 
 A call can wait for days behind a run, and must not hold up the rest of its process, which may serve
 many users. So later messages pass it behind a placeholder, and a receipt confirms later replies.
+The store then keeps the call, since these messages outlast the process.
 """
 
 from __future__ import annotations
@@ -15,9 +16,10 @@ from collections import deque
 from collections.abc import Callable, Iterable, Iterator
 from dataclasses import dataclass, field
 from functools import partial
-from typing import Any, Final
+from typing import Any, Final, NamedTuple
 
 from paxos_ray.client.response import Response
+from paxos_ray.durable.calling.placeholders import kept_calls, posting
 from paxos_ray.durable.data.protocol import (
     BARRIER,
     CONFIRM_BYTES,
@@ -47,6 +49,7 @@ from paxos_ray.machines.actors.schema.receipts import NO_RECEIPT, Receipt
 from paxos_ray.machines.actors.schema.rows import named
 from paxos_ray.machines.errors import IslandHeld, TurnCancelled
 from paxos_ray.machines.operations import Operation
+from paxos_ray.machines.standard.backlog import BacklogCounts
 from paxos_ray.retry import Backoff
 from paxos_ray.wire.errors import OutcomeUnknown
 
@@ -77,7 +80,8 @@ _ROUTES_BACKOFF_S: Final = (0.004, 0.1)
 @dataclass(slots=True, eq=False)
 class Call:
     """A call, or a message if it has the `operation` that posts it. No message waits for a call
-    that `is_concurrent`: a query that keeps no order, or a call that has a placeholder."""
+    that `is_concurrent`: one that keeps no order, or a call that has a placeholder. The store has a
+    copy of one that `is_kept`."""
 
     key: str
     method: str
@@ -87,6 +91,7 @@ class Call:
     origin: Origin | None = None
     operation: Operation | None = None
     is_concurrent: bool = False
+    is_kept: bool = False
     lost_hosts: int = 0
     on_finished: Callable[[], None] | None = None
 
@@ -130,6 +135,14 @@ class _Host:
     silent_since: float = 0.0
     knows_notes: bool | None = None  # None until it has answered a `PROBE`
     probed_at: float = float("-inf")
+
+
+class _Pass(NamedTuple):
+    """The `calls` that the next message to an actor is to pass, and the number of their barrier."""
+
+    key: str
+    calls: dict[int, Call]
+    last: int
 
 
 class PendingCalls:
@@ -447,16 +460,18 @@ class PendingCalls:
                     overdue.append(key)
         if overdue and self._caller is not None:
             are_known = self._probe_hosts(parts)
-            for key in overdue if are_known else ():
-                self._post_placeholder(self._caller, key)
+            passes = list(filter(None, map(self._begin_pass, overdue))) if are_known else []
+            if passes:
+                then = partial(self._post_placeholders, self._caller, passes)
+                self._island.read(query_of(self._name, Store.backlog), then)
 
-    def _post_placeholder(self, caller: str, key: str) -> None:
-        """Let the store know that calls precede the next message: rule "placeholders"."""
+    def _begin_pass(self, key: str) -> _Pass | None:
+        """End the calls of an actor with a barrier, unless no message may pass them."""
         stream = self._stream_of(key)
         calls = {number: call for number, call in stream.calls.items() if call.key == key}
         # One would stop the later messages, too. The other may be sent again under another id.
         if any(call.method in STOPPING or call.response.may_repeat for call in calls.values()):
-            return
+            return None
         # It names a barrier, because the store has no trace of a query that was answered.
         last = max(calls)
         if calls[last].method != BARRIER:
@@ -464,10 +479,25 @@ class PendingCalls:
             self._leave(0, -1)  # it is counted when it finishes, like any call
             self._number(Call(key, BARRIER, b"", Response(), is_concurrent=True))
             last = stream.last
-        payload = Placeholder(caller, last).pack()
-        post = change_of(self._name, Store.deliver, key, BARRIER, payload, 0, len(payload))
         self._passing.add(key)
-        self._island.write(post, 0, partial(self._on_placeholder, key, calls))
+        return _Pass(key, calls, last)
+
+    def _post_placeholders(
+        self, caller: str, passes: list[_Pass], backlog: BacklogCounts, error: Exception | None
+    ) -> None:
+        """Let the store know that calls precede the next messages, and keep those calls: rules
+        "placeholders" and "kept calls"."""
+        for key, calls, last in passes:
+            done = partial(self._on_placeholder, key, calls)
+            unanswered = self._stream_of(key).calls
+            left = {n: call for n, call in calls.items() if unanswered.get(n) is call}
+            if error is not None or not left:
+                done(0, error)
+                continue
+            new = [_on_wire(number, call) for number, call in left.items() if not call.is_kept]
+            for number, kept in kept_calls(self._name, caller, new, backlog).items():
+                self._island.write(*kept, partial(_on_kept, left[number]))
+            self._island.write(*posting(self._name, key, Placeholder(caller, last)), done)
 
     def _on_placeholder(
         self, key: str, calls: dict[int, Call], _: int, error: Exception | None
@@ -677,6 +707,14 @@ class PendingCalls:
                 self._add_postponed(key)
         if calls:
             self._leave(weight, len(calls))
+
+
+def _on_kept(call: Call, _: int, error: Exception | None) -> None:
+    call.is_kept = error is None  # its host notices a call that is not
+
+
+def _on_wire(number: int, call: Call) -> WireCall:
+    return WireCall(number, call.key, call.method, call.payload, 0, call.keyed, call.origin)
 
 
 def _without_call(number: int, method: str = "", payload: bytes = b"") -> WireCall:

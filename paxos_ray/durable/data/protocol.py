@@ -24,6 +24,7 @@ BATCH_BYTES: Final = 1 << 20
 """A commit takes no more turns when it has this size."""
 
 _CLEANUP_MARK: Final = "\0 cleanup"
+_KEPT_CALL: Final = "call1"  # with the version of its format
 
 
 class Keyed(NamedTuple):
@@ -179,20 +180,24 @@ class Awaited(NamedTuple):
 
 class Placeholder(NamedTuple):
     """The arguments of a message with the method `BARRIER`. Its actor first takes the calls of the
-    `caller` up to the number `last`: see `host.placeholders`."""
+    `caller` up to the number `last`: see `host.placeholders`. A *kept call* also has that `call`,
+    in a keyword that hosts of release 0.14 ignore."""
 
     caller: str
     last: int
+    call: WireCall | None = None
 
     def pack(self) -> bytes:
         """The payload of the message."""
-        return pickle.dumps((tuple(self), {}), 5)
+        kwargs = {} if self.call is None else {_KEPT_CALL: _plain_calls([self.call])[0]}
+        return pickle.dumps(((self.caller, self.last), kwargs), 5)
 
     @classmethod
     def unpack(cls, payload: bytes) -> Self:
         """The inverse of `pack`."""
-        args, _ = pickle.loads(payload)
-        return cls(*args)
+        (caller, last), kwargs = pickle.loads(payload)
+        call = _named_calls([kwargs[_KEPT_CALL]])[0] if _KEPT_CALL in kwargs else None
+        return cls(caller, last, call)
 
 
 PROBE: Final = -1

@@ -21,6 +21,7 @@ rules make each call and message change its actor exactly once:
   dropped, and its calls are refused.
 - *Receipts.* While a call holds back that mark, a receipt does the same for the later calls.
 - *Placeholders.* An actor takes no message before the earlier calls of its sender.
+- *Kept calls.* The store has those calls, too. If they are lost, the messages behind them die.
 - *Late eviction.* An actor stays in memory until its turns are committed.
 - *Confirmed queries.* A query is answered after the earlier commits of its actor, and after a later
   linearizable read has shown that the epoch still holds.
@@ -41,6 +42,7 @@ from typing import Final
 from paxos_ray.durable.data.deployment_fields import HostSettings
 from paxos_ray.durable.data.effects import FiredTimer
 from paxos_ray.durable.data.protocol import (
+    BARRIER,
     BATCH_BYTES,
     CONFIRM_BYTES,
     FIND_RUNS,
@@ -321,6 +323,7 @@ class Host:
         if page is None:
             # Its replies are gone, so nothing shows which calls have run: rule "low-water mark".
             self._on_news([stream.caller.id], self.full)
+            self.turns.placeholders.wake(stream)
             return
         last = maxsize - 1 if page.is_last else max(page.commits[-1].numbers)
         read = "replies", stream.caller.id, after, last
@@ -420,6 +423,11 @@ class Host:
         ]
         if any(stream.open or not (stream.loaded or caller.has_ended) for stream in streams):
             return
+        placeholders = self.turns.placeholders
+        if any(
+            stream in placeholders.passed or stream in placeholders.waiting for stream in streams
+        ):
+            return
         del self._callers[caller.id]
         # If it calls again, it sees a gap, and so asks for any replies that it has missed.
         self._first_serial = max(self._first_serial, caller.serial + 1)
@@ -515,7 +523,8 @@ class Host:
         suspicious = number <= slot.suspicious_until or (NO_CALLER, number) in slot.starts
         if has_lost_host or suspicious:
             turn.blame = Blame(has_lost_host, suspicious)
-        self.turns.enqueue(turn)
+        if mail.method != BARRIER or self.turns.placeholders.take(turn):
+            self.turns.enqueue(turn)
 
     # -- slots --------------------------------------------------------------------------------
 

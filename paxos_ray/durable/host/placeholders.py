@@ -1,21 +1,71 @@
-"""Keeps a caller's messages behind its earlier calls, which the store does not have.
+"""Keeps a caller's messages behind its earlier calls, even if the caller and the host are lost.
 
 A caller posts a message before its calls to that actor are answered only after a *placeholder*: a
 message that names the last of those calls. A new host reads the messages before it gets the calls
 again. So the actor stops at the placeholder until they have arrived, and takes them first.
+
+A caller that has ended sends nothing again, and the store forgets which of its calls were answered.
+So the placeholder follows a *kept call* for each of them: a message with a copy of the call.
+
+- The commit that answers a call removes its kept call.
+- The call may have been answered before that message was seen. So a host *confirms* the message
+  if it still has the call. It confirms a placeholder if all its calls are answered or kept. The
+  store records a confirmation as an attempt at the message.
+- When the caller has ended, its confirmed kept calls take the place of those that have not arrived.
+  The messages behind a placeholder that is not confirmed die, since their calls may be lost.
 """
 
 from __future__ import annotations
 
 from collections import deque
-from collections.abc import Callable
+from collections.abc import Callable, Collection
+from dataclasses import dataclass, field
 from functools import partial
+from sys import maxsize
+from typing import Final, Protocol
 
-from paxos_ray.durable.data.protocol import BARRIER, Placeholder
-from paxos_ray.durable.host.slots import Actor, Slot, Stream, Turn
+from paxos_ray.durable.data.protocol import BARRIER, NO_RESULT, Placeholder, WireCall
+from paxos_ray.durable.host.slots import Actor, Blame, Outcome, Slot, Stream, Turn, TurnKind
 from paxos_ray.durable.host.store_client import StoreClient
-from paxos_ray.machines.actors.schema.answers import RepliesPage
+from paxos_ray.machines.actors.schema.answers import MailPage, RepliesPage
+from paxos_ray.machines.actors.schema.failure_messages import HANDLER_PREFIX
 from paxos_ray.machines.actors.schema.receipts import RECEIPT_NUMBER
+from paxos_ray.machines.actors.schema.rows import FAILED, HANDLED, AttemptRow
+from paxos_ray.machines.errors import TurnCancelled, format_error
+
+_LOST: Final = TurnCancelled(
+    "it was not run, because earlier calls of this actor may have been lost: their program has "
+    "ended before they were answered, and their host was replaced. Make the missing calls again, "
+    "and then retry the run or revive the message"
+)
+
+
+class _Turns(Protocol):
+    """See `Turns`."""
+
+    def advance(self, actor: Actor) -> None: ...
+    def enqueue(self, turn: Turn) -> None: ...
+    def discard(self, actor: Actor, outcome_of: Callable[[Turn], Outcome | None]) -> bool: ...
+
+
+@dataclass(slots=True)
+class _KeptCall:
+    """A `call` that the store has in the `message` with this number."""
+
+    call: WireCall
+    message: int
+    blame: Blame
+    is_confirmed: bool
+    is_recovered: bool = False  # its actor has got it from the message
+
+
+@dataclass(slots=True)
+class _Passed:
+    """The calls of one stream that messages have passed."""
+
+    kept: dict[int, _KeptCall] = field(default_factory=dict)  # by the number of the call
+    unconfirmed: dict[int, list[Turn]] = field(default_factory=dict)  # placeholders, by `last`
+    last_message: int | None = None  # of the slot, as read after the end of the caller
 
 
 def is_placeholder(turn: Turn) -> bool:
@@ -24,29 +74,53 @@ def is_placeholder(turn: Turn) -> bool:
 
 
 class Placeholders:
-    """The actors that wait at a placeholder. `stream_of` returns a caller's stream in a slot, and
-    `advance` lets an actor go on."""
+    """The placeholders and kept calls of a host. `stream_of` returns a caller's stream in a slot,
+    and `actor_of` the actor with a key."""
 
     def __init__(
         self,
+        turns: _Turns,
         store: StoreClient,
+        queries: Collection[str],
         stream_of: Callable[[Slot, str], Stream],
-        advance: Callable[[Actor], None],
+        actor_of: Callable[[Slot, str], Actor],
     ) -> None:
+        self._turns = turns
         self._store = store
+        self._queries = queries
         self._stream_of = stream_of
-        self._advance = advance
+        self._actor_of = actor_of
+        self.passed: dict[Stream, _Passed] = {}
+        """The streams that have kept calls, or placeholders that are not confirmed."""
         self.waiting: dict[Stream, dict[Actor, None]] = {}
-        """The actors, by the stream whose calls they wait for."""
+        """The streams whose calls may not have arrived, with the actors that wait for these."""
+
+    def take(self, message: Turn) -> bool:
+        """Note a placeholder or a kept call. Returns whether it belongs in its actor's queue."""
+        caller, last, call = Placeholder.unpack(message.payload)
+        slot = message.actor.slot
+        stream = self._stream_of(slot, caller)
+        passed = self.passed.setdefault(stream, _Passed())
+        self.waiting.setdefault(stream, {})
+        is_confirmed = message.attempts > 0
+        if call is None:
+            if not is_confirmed:
+                passed.unconfirmed.setdefault(last, []).append(message)
+            self._review(stream)
+        elif call.method in self._queries or last in passed.kept:
+            self._note(slot, message.number, HANDLED)
+        else:
+            passed.kept[last] = _KeptCall(call, message.number, message.blame, is_confirmed)
+        return call is None
 
     def put_calls_first(self, turn: Turn) -> bool:
         """Move the calls of a placeholder to the front of its actor's queue. Returns False if the
         actor has to wait for them."""
         actor = turn.actor
-        caller, last = Placeholder.unpack(turn.payload)
+        caller, last, _ = Placeholder.unpack(turn.payload)
         stream = self._stream_of(actor.slot, caller)
-        has_arrived = last < stream.next or last in stream.replies or stream.receipt.covers(last)
-        if not (has_arrived or stream.caller.has_ended):
+        is_recovered = stream.caller.has_ended and stream not in self.waiting
+        if not (_has_arrived(stream, last) or is_recovered):
             self.waiting.setdefault(stream, {})[actor] = None
             return False
         calls: dict[Turn, None] = {}
@@ -59,21 +133,175 @@ class Placeholders:
             actor.queue = deque([*calls, *(each for each in actor.queue if each not in calls)])
         return True
 
+    def on_recorded(self, call: Turn) -> None:
+        """Remove the kept call of a call whose outcome has just been added to the latest batch."""
+        stream = call.stream
+        assert stream is not None
+        passed = self.passed[stream]
+        slot = stream.slot
+        handled = slot.batches[-1].handled
+        if (kept := passed.kept.pop(call.number, None)) is not None:
+            handled.append(AttemptRow(slot.index, kept.message, HANDLED))
+        for placeholder in passed.unconfirmed.pop(call.number, ()):
+            handled.append(AttemptRow(slot.index, placeholder.number, FAILED))
+        self._drop_if_empty(stream)
+
+    def on_deleted(self, actor: Actor) -> None:
+        """An actor is deleted by force, so nothing depends on its earlier calls any more."""
+        for stream in [each for each in self.passed if each.slot is actor.slot]:
+            passed = self.passed[stream]
+            for number, kept in list(passed.kept.items()):
+                if kept.call.key == actor.key:
+                    self._remove(stream, number)
+            for last, placeholders in list(passed.unconfirmed.items()):
+                if placeholders[0].actor.key == actor.key:
+                    self._confirm(stream, last)
+            self._drop_if_empty(stream)
+
     def wake(self, stream: Stream) -> None:
-        """Let the actors that wait for a stream look at it again."""
-        for actor in self.waiting.pop(stream, ()):
-            if not actor.slot.forgotten:
-                self._advance(actor)
+        """Look at a stream again: calls may have arrived, or its caller may have ended."""
+        if stream not in self.waiting:
+            return
+        is_complete = self._review(stream)
+        if stream.caller.has_ended and not is_complete:
+            is_complete = self._recover(stream)
+        actors = self.waiting[stream]
+        self.waiting[stream] = {}
+        if is_complete:
+            del self.waiting[stream]
+        for actor in actors:
+            self._turns.advance(actor)
 
     def tick(self) -> None:
         """Ask whether the awaited callers still have sessions. If not, their calls never come."""
         for stream in list(self.waiting):
             self.wake(stream)
         for stream in self.waiting:
-            then = partial(self._on_replies, stream)
-            self._store.load_replies(stream.slot, stream.caller.id, RECEIPT_NUMBER, then)
+            if not stream.caller.has_ended:
+                then = partial(self._on_replies, stream)
+                self._store.load_replies(stream.slot, stream.caller.id, RECEIPT_NUMBER, then)
+
+    def forget(self, slot: Slot) -> None:
+        """Drop the streams of a slot that is forgotten."""
+        for stream in slot.streams.values():
+            self.passed.pop(stream, None)
+            self.waiting.pop(stream, None)
+
+    def _review(self, stream: Stream) -> bool:
+        """Confirm what can be confirmed, and remove the kept calls that were answered. Returns
+        whether all calls have arrived."""
+        passed = self.passed.get(stream)
+        if passed is None:
+            return True
+        is_complete = True
+        unanswered = _unanswered(stream, passed)
+        for number, kept in list(passed.kept.items()):
+            if number in unanswered:
+                if not kept.is_confirmed:
+                    kept.is_confirmed = True
+                    self._note(stream.slot, kept.message, FAILED)
+            elif _has_arrived(stream, number):
+                self._remove(stream, number)
+            else:
+                is_complete = False
+        unkept = [
+            call
+            for number, call in unanswered.items()
+            if not (number in passed.kept or call.method == BARRIER or call.method in self._queries)
+        ]
+        for last, (placeholder, *_) in list(passed.unconfirmed.items()):
+            if not _has_arrived(stream, last):
+                is_complete = False
+            elif not any(call.number < last and call.actor is placeholder.actor for call in unkept):
+                self._confirm(stream, last)
+        self._drop_if_empty(stream)
+        return is_complete
+
+    def _recover(self, stream: Stream) -> bool:
+        """Make up for the calls that a caller can no longer send. Returns False if messages of
+        that caller may still be on their way to this host."""
+        passed = self.passed[stream]
+        slot = stream.slot
+        if passed.last_message is None:
+            self._store.load_mail(slot, maxsize, partial(self._on_last_message, stream, passed))
+        if passed.last_message is None or slot.cursor < passed.last_message:
+            return False
+        for last, (placeholder, *_) in list(passed.unconfirmed.items()):
+            if not _has_arrived(stream, last):
+                self._fail_messages(placeholder, passed.last_message)
+                self._confirm(stream, last)  # afterwards, since a commit may end in between
+        for number, kept in sorted(passed.kept.items()):
+            if kept.is_recovered or _has_arrived(stream, number):
+                continue
+            if kept.is_confirmed:
+                self._enqueue(stream, kept)
+            else:
+                self._remove(stream, number)
+        self._drop_if_empty(stream)
+        return True
+
+    def _fail_messages(self, placeholder: Turn, last_message: int) -> None:
+        """A message does not name its sender. So all die that its caller may have sent."""
+
+        def outcome_of(turn: Turn) -> Outcome | None:
+            is_message = turn.kind is TurnKind.MESSAGE and turn.method != BARRIER
+            is_of_store = turn.timer is not None or turn.message_id.startswith(HANDLER_PREFIX)
+            if is_message and not is_of_store and placeholder.number < turn.number <= last_message:
+                return Outcome(NO_RESULT, format_error(_LOST), retry=False)
+            return None
+
+        actor = placeholder.actor
+        if placeholder in (*actor.queue, *(actor.paused or ())):  # or somebody has dropped it
+            self._turns.discard(actor, outcome_of)
+
+    def _enqueue(self, stream: Stream, kept: _KeptCall) -> None:
+        number, key, method, payload, _, keyed, origin = kept.call
+        actor = self._actor_of(stream.slot, key)
+        turn = Turn(TurnKind.CALL, actor, number, method, payload, stream, keyed, origin)
+        turn.blame = kept.blame
+        turn.kept_in = kept.message
+        kept.is_recovered = True
+        stream.open += 1
+        self._turns.enqueue(turn)
+
+    def _confirm(self, stream: Stream, last: int) -> None:
+        for placeholder in self.passed[stream].unconfirmed.pop(last):
+            self._note(stream.slot, placeholder.number, FAILED)
+
+    def _remove(self, stream: Stream, number: int) -> None:
+        self._note(stream.slot, self.passed[stream].kept.pop(number).message, HANDLED)
+
+    def _note(self, slot: Slot, message: int, outcome: int) -> None:
+        self._store.batch(slot).handled.append(AttemptRow(slot.index, message, outcome))
+
+    def _drop_if_empty(self, stream: Stream) -> None:
+        passed = self.passed.get(stream)
+        if passed is not None and not (passed.kept or passed.unconfirmed):
+            del self.passed[stream]
 
     def _on_replies(self, stream: Stream, page: RepliesPage | None) -> None:
         if page is None:
             stream.caller.has_ended = True
             self.wake(stream)
+
+    def _on_last_message(self, stream: Stream, passed: _Passed, page: MailPage) -> None:
+        if passed.last_message is None:
+            passed.last_message = page.last_message
+            self.wake(stream)
+
+
+def _has_arrived(stream: Stream, number: int) -> bool:
+    """Whether this host has admitted a call, or an earlier one has answered it."""
+    return number < stream.next or number in stream.replies or stream.receipt.covers(number)
+
+
+def _unanswered(stream: Stream, passed: _Passed) -> dict[int, Turn]:
+    """The calls of a stream that wait or run, at those actors where messages have passed any."""
+    keys = {kept.call.key: None for kept in passed.kept.values()}
+    keys |= {placeholders[0].actor.key: None for placeholders in passed.unconfirmed.values()}
+    return {
+        turn.number: turn
+        for actor in filter(None, map(stream.slot.actors.get, keys))
+        for turn in filter(None, (actor.turn, *actor.queue))
+        if turn.stream is stream
+    }

@@ -38,6 +38,7 @@ def stop(turns: Turns, call: Turn) -> None:
     else:
         placeholders = _take_placeholders(actor)  # their calls may arrive after the deletion
         _clear(turns, actor)
+        turns.placeholders.on_deleted(actor)
         for turn in (call, *placeholders):
             turns.enqueue(turn)
         return

@@ -21,7 +21,7 @@ and meanwhile begins neither a turn nor an activation, and stays in memory.
 - `Actor.paused`: a message has failed. Later messages wait behind it, while calls go on. Ended by
   the timer `RESUME`, or when the message is dropped.
 - `Placeholders.waiting`: the calls that precede its next message have not arrived. Ended by their
-  arrival, or by the end of their caller's session.
+  arrival, or after the end of their caller's session, when the kept calls have taken their place.
 - `Slot.draining`, `Handover.waiting`: its slot is assigned to another host, and begins no turn, or
   not this one. Ended by `Handover.update`, or when the slot is released or assigned back.
 - `ItemReads.holds_back`: a query that its turns have overtaken runs again. Ended with that query.

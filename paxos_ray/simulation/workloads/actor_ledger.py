@@ -66,6 +66,7 @@ class Job:
     source: Run | None = None  # the run that has sent it
     first: Job | None = None  # the first job with its idempotency key, if it has one
     earlier: tuple[Job, ...] = ()  # those of its sender to its actor that had not counted yet
+    passed: tuple[Job, ...] = ()  # the calls among these that were open when it was stored
     since: int = 0  # an index in the actor's history: when it was made, or when it has counted
     reply: bytes | None = None  # the one that was committed
     counted: bool = False
@@ -145,6 +146,12 @@ class Ledger:
             line[:] = job.earlier = tuple(earlier for earlier in line if not earlier.counted)
             if job.kind != QUERY:
                 line.append(job)
+
+    def note_passed(self, message: Job) -> None:
+        """A program knows that its message is stored. That must not count without the calls that
+        the program still relies on."""
+        calls = (job for job in message.earlier if job.kind != MESSAGE)
+        message.passed = tuple(job for job in calls if not (job.unknown or job.refused))
 
     # -- the methods --------------------------------------------------------------------------
 
@@ -259,6 +266,9 @@ class Ledger:
             raise Violation(ONCE, f"{job} has the idempotency key of {job.first.key_used_by}")
         if job.overtaken_by is not None and not job.unknown:
             raise Violation(ORDER, f"{job} counts after {job.overtaken_by}")
+        for call in job.passed:
+            if call.reply is None and not any(j.is_forced and j.key == job.key for j in self.jobs):
+                raise Violation(ORDER, f"{job} counts without {call}")
         if job.first is not None:
             job.first.key_used_by = job
         job.counted, job.since = True, len(self.history[job.key]) - 1

@@ -44,7 +44,7 @@ _CONCURRENT_QUERY: Final = "concurrent query"
 class HostProcess(Process):
     """A host with this version of the code. A `deaf` one gets no events."""
 
-    hosted = HostedCode(queries={_CONCURRENT_QUERY: True})
+    hosted = HostedCode(queries={QUERY: False, _CONCURRENT_QUERY: True})
 
     def __init__(
         self, island: ActorIsland, id: str, version: int, settings: HostSettings, batch_bytes: int
@@ -190,7 +190,9 @@ class CallerProcess(Process):
             return
         self.confirmed += job.kind == QUERY
         self.acknowledged += job.kind != QUERY
-        if job.kind != MESSAGE:
+        if job.kind == MESSAGE:
+            self.island.ledger.note_passed(job)
+        else:
             self.island.ledger.answered(job, response.result())
 
     def session_ended(self) -> None:

@@ -36,7 +36,7 @@ from paxos_ray.machines.errors import InvalidArguments, UnknownObject
 from paxos_ray.machines.pickling.exceptions import raised_here
 from paxos_ray.machines.standard.backlog import MAX_WAITING
 from paxos_ray.simulation.workloads.actor_collections import new_collections
-from paxos_ray.simulation.workloads.actor_ledger import GROUP, QUERY, RECEIPTS, WALL_OFFSET_MS, Run
+from paxos_ray.simulation.workloads.actor_ledger import GROUP, RECEIPTS, WALL_OFFSET_MS, Run
 from paxos_ray.simulation.workloads.actor_processes import KEY_TTL_MS, CallerProcess, HostProcess
 from paxos_ray.simulation.workloads.coroutines import ask, drive
 from paxos_ray.simulation.workloads.long_steps import LongStep
@@ -237,7 +237,7 @@ class WorkflowHost(HostProcess):
     """A host of this `version`. `code_of` returns the code of each."""
 
     island: WorkflowIsland
-    hosted = HostedCode(queries={**HostProcess.hosted.queries, QUERY: False}, workflows={WORKFLOW})
+    hosted = HostedCode(queries=HostProcess.hosted.queries, workflows={WORKFLOW})
 
     def __init__(
         self,

@@ -132,6 +132,8 @@ def test_a_new_host_waits_for_the_calls_while_their_session_lasts(
     for number in (0, 2):
         order.add.remote(number)
         order.add.send.remote(number + 1).result(SOON_S)
+    order.read()
+    orders[NEIGHBOUR].add("its commit follows the confirmations of the kept calls")
     with cut_off(server, monkeypatch):
         island.kill_hosts()
         approval.signal("go")
@@ -142,7 +144,7 @@ def test_a_new_host_waits_for_the_calls_while_their_session_lasts(
         if not returns:
             server.end_session()
             last.result(SOON_S)
-    assert orders["a"].read(timeout_s=SOON_S) == ([0, 1, 2, 3, 4] if returns else [1, 3, 4])
+    assert orders["a"].read(timeout_s=SOON_S) == [0, 1, 2, 3, 4]
 
 
 def test_a_forced_deletion_ends_the_calls_that_messages_have_passed(orders, approval):

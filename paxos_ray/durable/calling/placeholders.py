@@ -1,0 +1,45 @@
+"""The messages that stand for unanswered calls: see `durable.host.placeholders`."""
+
+from __future__ import annotations
+
+from collections.abc import Iterable
+from typing import NamedTuple
+
+from paxos_ray.durable.data.protocol import BARRIER, Placeholder, WireCall
+from paxos_ray.machines.actors.calls import Change, Store, change_of
+from paxos_ray.machines.actors.runs.values import PLACEHOLDER as LARGE_VALUE
+from paxos_ray.machines.standard.backlog import MAX_WAITING_BYTES, BacklogCounts
+
+
+class Posting(NamedTuple):
+    """The `change` that adds a message of this `size`."""
+
+    change: Change[int]
+    size: int
+
+
+def posting(group: str, key: str, placeholder: Placeholder) -> Posting:
+    """The message for a placeholder or a kept call."""
+    payload = placeholder.pack()
+    size = len(payload)
+    return Posting(change_of(group, Store.deliver, key, BARRIER, payload, 0, size), size)
+
+
+def kept_calls(
+    group: str, caller: str, calls: Iterable[WireCall], backlog: BacklogCounts
+) -> dict[int, Posting]:
+    """The messages that keep these calls, by their numbers. It counts them in `backlog`. There are
+    none if the group would then have more than half of the messages that it may have."""
+    postings = {
+        call.number: posting(group, call.key, Placeholder(caller, call.number, call))
+        for call in calls
+        # Large arguments are stored only while their caller lives.
+        if call.method != BARRIER and not call.payload.startswith(LARGE_VALUE)
+    }
+    count = backlog["waiting"] + backlog["dead"] + len(postings)
+    size = backlog["bytes"] + sum(each.size for each in postings.values())
+    if 2 * count > backlog["max_waiting"] or 2 * size > MAX_WAITING_BYTES:
+        return {}
+    backlog["waiting"] += len(postings)
+    backlog["bytes"] = size
+    return postings
