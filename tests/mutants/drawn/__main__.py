@@ -1,4 +1,4 @@
-"""Draws random mutants of the store and of storage, and prints which of them the tests catch.
+"""Draws random mutants of some packages, and prints which of them the tests catch.
 
 It changes the source files while it runs, and a mutant can delete any file that it may write. So
 run it in a copy of the tree, as a user without other files: see `tests/mutants/README.md`."""
@@ -22,6 +22,9 @@ from tests.mutants.drawn.trial import judge
 
 RECORD = Path("reach.jsonl")
 
+PACKAGES = "machines/actors", "machines/stored", "storage"
+"""The packages that are mutated by default."""
+
 LIBRARIES = "hypothesis.strategies", "numpy", "pydantic.main", "ray", "rich.console", "typer"
 """They are imported once, before the forks."""
 
@@ -29,19 +32,33 @@ NO_BEHAVIOUR = "tests/mutants", "tests/durable/test_call_budgets.py"
 """These tests notice a change of the source, or of the number of calls, even if it does no harm."""
 
 
-def record(tests: list[str]) -> int:
+def folder_of(package: str) -> str:
+    """The folder of a package, such as `durable/source` or `paxos_ray.durable.source`."""
+    folder = Path("paxos_ray", package.replace(".", "/").removeprefix("paxos_ray").strip("/"))
+    if not folder.is_dir():
+        raise argparse.ArgumentTypeError(f"there is no folder {folder}")
+    return f"{folder}/"
+
+
+def record(tests: list[str], packages: reach.Packages) -> int:
     options = [
         "-n0",
         "-q",
         "-m=not ray and not slow",
         *(f"--ignore={each}" for each in NO_BEHAVIOUR),
     ]
-    return pytest.main([*options, *tests], [reach.Recorder(RECORD)])
+    return pytest.main([*options, *tests], [reach.Recorder(RECORD, packages)])
 
 
-def run(seed: int, count: int, budget_s: float, only: list[int] | None) -> None:
-    mutants = list(islice(draw(seed), count))
+def run(
+    seed: int, count: int, budget_s: float, only: list[int] | None, packages: reach.Packages
+) -> None:
     reaches = reach.read(RECORD)
+    reached = set().union(*(each.statements for each in reaches))
+    for package in packages:
+        if not any(statement.startswith(package) for statement in reached):
+            sys.exit(f"no test in {RECORD} reaches {package}: record with the same --package")
+    mutants = list(islice(draw(seed, packages), count))
     for library in LIBRARIES:
         import_module(library)
     gc.collect()
@@ -49,7 +66,7 @@ def run(seed: int, count: int, budget_s: float, only: list[int] | None) -> None:
     verdicts = Counter()
     for number in only or range(count):
         mutant = mutants[number]
-        verdict, details = judge(mutant, reaches, budget_s)
+        verdict, details = judge(mutant, reaches, budget_s, packages)
         verdicts[verdict] += 1
         lines = unified_diff(mutant.path.read_text().splitlines(), mutant.source.splitlines(), n=0)
         change = "".join(f"    {line[0]} {line[1:].strip()}\n" for line in islice(lines, 3, None))
@@ -68,14 +85,18 @@ def main() -> None:
     running.add_argument("count", type=int)
     running.add_argument("--budget", type=float, default=10, help="seconds of tests for each")
     running.add_argument("--only", type=int, nargs="+", help="the numbers of the mutants to try")
+    for command in (recording, running):
+        about = f"a package to mutate; it can be repeated. By default {', '.join(PACKAGES)}"
+        command.add_argument("--package", type=folder_of, action="append", help=about)
     options = parser.parse_args()
+    packages = tuple(options.package or map(folder_of, PACKAGES))
     if Path(".git").exists():
         parser.error("this is a checkout: run the command in a copy of the tree without .git")
     if options.command == "record":
-        sys.exit(record(options.tests))
+        sys.exit(record(options.tests, packages))
     if not RECORD.exists():
         parser.error(f"{RECORD} is missing: run the command `record` first")
-    run(options.seed, options.count, options.budget, options.only)
+    run(options.seed, options.count, options.budget, options.only, packages)
 
 
 if __name__ == "__main__":

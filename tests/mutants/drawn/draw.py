@@ -13,7 +13,7 @@ from cosmic_ray.operators.provider import OperatorProvider
 from parso.python.tree import Keyword
 from parso.tree import NodeOrLeaf
 
-from tests.mutants.drawn.reach import PACKAGES
+from tests.mutants.drawn.reach import Packages
 
 
 class Mutant(NamedTuple):
@@ -38,12 +38,12 @@ class DeleteStatement:
         return Keyword("pass", node.start_pos, node.get_first_leaf().prefix)
 
 
-def sources() -> list[Path]:
+def sources(packages: Packages) -> list[Path]:
     """The files that are mutated."""
-    return sorted(path for package in PACKAGES for path in Path(package).rglob("*.py"))
+    return sorted({path for package in packages for path in Path(package).rglob("*.py")})
 
 
-def draw(seed: int) -> Iterator[Mutant]:
+def draw(seed: int, packages: Packages) -> Iterator[Mutant]:
     """Mutants at different places, all of which are equally likely.
 
     If operators were drawn instead, the eleven replacements of each `+` would fill the sample."""
@@ -52,7 +52,7 @@ def draw(seed: int) -> Iterator[Mutant]:
     operators.append(DeleteStatement())
     places = [
         (path, number, node)
-        for path in sources()
+        for path in sources(packages)
         for number, node in enumerate(ast_nodes(parso.parse(path.read_text())))
     ]
     chance = random.Random(seed)

@@ -18,7 +18,8 @@ from typing import NamedTuple
 
 import pytest
 
-PACKAGES = ("paxos_ray/machines/actors/", "paxos_ray/machines/stored/", "paxos_ray/storage/")
+Packages = tuple[str, ...]
+"""The folders that are mutated, each as `paxos_ray/storage/`."""
 
 DECLARATIONS = "tests/machines/actors/methods/test_declarations.py"
 """These tests check what runs at the import, which no probe shows. So each mutant gets them."""
@@ -68,9 +69,9 @@ class _Probes(ast.NodeTransformer):
 
 
 class Recorder:
-    """A plugin of pytest that appends to a record. Make it before the package is imported."""
+    """A plugin of pytest that appends to a record. Make it before the packages are imported."""
 
-    def __init__(self, path: Path) -> None:
+    def __init__(self, path: Path, packages: Packages) -> None:
         self.path = path
         self.statements: set[str] = set()
         self.passed = True
@@ -79,7 +80,7 @@ class Recorder:
 
         def with_probes(loader: SourceFileLoader, name: str) -> CodeType | None:
             relative = os.path.relpath(loader.path, root)
-            if not relative.startswith(PACKAGES):
+            if not relative.startswith(packages):
                 return get_code(loader, name)
             tree = _Probes(relative).visit(ast.parse(loader.get_source(name)))
             return compile(ast.fix_missing_locations(tree), loader.path, "exec", dont_inherit=True)

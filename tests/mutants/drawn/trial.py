@@ -18,14 +18,18 @@ from typing import NamedTuple, NoReturn
 import pytest
 
 from tests.mutants.drawn.draw import Mutant, sources
-from tests.mutants.drawn.reach import DECLARATIONS, Reach
+from tests.mutants.drawn.reach import DECLARATIONS, Packages, Reach
 
 ROUNDS_S = (0.6, 2.5)
 """Tests are collected in rounds, which end at these sums of their times, since most mutants fail
 in one of the first tests."""
 
-NEAREST = "tests/machines/", "tests/storage/", "tests/released/test_store_logs.py"
-"""These test the mutated packages directly, so they are preferred."""
+STORE = "paxos_ray/machines/", "paxos_ray/storage/"
+STORE_TESTS = "tests/machines/", "tests/storage/", "tests/released/test_store_logs.py"
+"""These test the store and storage directly, so they are preferred for those. For any other
+package, its own folder of tests is."""
+
+FUNCTIONS = ast.FunctionDef | ast.AsyncFunctionDef
 
 COLLECTION_S = 0.1
 """About the time that pytest needs to collect a file."""
@@ -39,10 +43,12 @@ class Failure(NamedTuple):
     wall_s: float
 
 
-def judge(mutant: Mutant, record: list[Reach], budget_s: float) -> tuple[str, str]:
+def judge(
+    mutant: Mutant, record: list[Reach], budget_s: float, packages: Packages
+) -> tuple[str, str]:
     """Run the tests that reach a mutant, as far as their recorded times fit into the budget.
     Returns `caught`, `survived` or `unclear`, and the details."""
-    statements = _statements(mutant)
+    statements = _statements(mutant, packages)
     reaching = [each for each in record if not statements.isdisjoint(each.statements)]
     always = [each for each in record if each.file == DECLARATIONS]
     reaching = always + _in_order([each for each in reaching if each not in always], mutant.path)
@@ -77,18 +83,20 @@ def _in_order(tests: list[Reach], path: Path) -> list[Reach]:
     near = {each.test: [s for s in each.statements if s.startswith(prefix)] for each in tests}
     counts = Counter(statement for statements in near.values() for statement in statements)
     cases = Counter()
+    own_tests = f"{Path('tests', *path.parent.parts[1:])}/"
+    nearest = STORE_TESTS if prefix.startswith(STORE) else own_tests
 
     def rank(reach: Reach) -> float:
         function = reach.test.partition("[")[0]
         cases[function] += 1
         rarity = sum(1 / counts[statement] for statement in near[reach.test])
-        distance = 1 if reach.file.startswith(NEAREST) else 10
+        distance = 1 if reach.file.startswith(nearest) else 10
         return distance * _cost(reach) * cases[function] ** 0.5 / (rarity + 0.1)
 
     return sorted(tests, key=rank)
 
 
-def _statements(mutant: Mutant) -> set[str]:
+def _statements(mutant: Mutant, packages: Packages) -> set[str]:
     """The statements at which a mutant can show. Code outside of functions runs at the import, so
     for it these are the uses of the names that it defines."""
     around = [
@@ -98,21 +106,21 @@ def _statements(mutant: Mutant) -> set[str]:
         and [*getattr(node, "decorator_list", ()), node][0].lineno <= mutant.line <= node.end_lineno
     ]
     inner = around[-1]
-    in_function = any(isinstance(node, ast.FunctionDef) for node in around[:-1])
+    in_function = any(isinstance(node, FUNCTIONS) for node in around[:-1])
     if in_function or isinstance(inner, ast.Lambda):
         return {f"{mutant.path}:{inner.lineno}"}
-    if isinstance(inner, ast.FunctionDef):
+    if isinstance(inner, FUNCTIONS):
         return {f"{mutant.path}:{node.lineno}" for node in inner.body}
     names = {node.name for node in around if isinstance(node, ast.ClassDef)}
     for node in ast.walk(inner):
         if isinstance(node, ast.Name) and isinstance(node.ctx, ast.Store):
             names.add(node.id)
-    uses = set().union(*(_uses()[name] for name in names))
-    return uses or set().union(*_uses().values())
+    uses = set().union(*(_uses(packages)[name] for name in names))
+    return uses or set().union(*_uses(packages).values())
 
 
 @functools.cache
-def _uses() -> dict[str, set[str]]:
+def _uses(packages: Packages) -> dict[str, set[str]]:
     """For each name, the statements in functions that mention it."""
     uses = defaultdict(set)
 
@@ -121,10 +129,10 @@ def _uses() -> dict[str, set[str]]:
         if in_function and isinstance(node, ast.Name | ast.Attribute):
             uses[node.id if isinstance(node, ast.Name) else node.attr].add(f"{path}:{line}")
         for child in ast.iter_child_nodes(node):
-            is_body = isinstance(node, ast.FunctionDef) and isinstance(child, ast.stmt)
+            is_body = isinstance(node, FUNCTIONS) and isinstance(child, ast.stmt)
             visit(child, path, line, in_function or is_body)
 
-    for path in sources():
+    for path in sources(packages):
         visit(ast.parse(path.read_text()), path, 0, False)
     return uses
 
