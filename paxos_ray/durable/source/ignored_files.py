@@ -61,7 +61,8 @@ class IgnoredFiles:
         return self._rules[folder]
 
     def _ignore_the_class(self, rules: list[_Rules], folder: Path) -> bool:
-        """Such rules are about something else, as those around a build or in a home directory."""
+        """Whether rules ignore the class's file, or its folder. They are then about something else,
+        as those around a build or in a home directory are."""
         own = self._own_file, *self._own_file.parents
         return any(_matches(rules, path) for path in own[:-1] if path.parent == folder)
 

@@ -24,7 +24,7 @@ class Sharing(NamedTuple):
 
     shared: dict[str, str]
     pinned: dict[str, str]
-    """Those that stay with their version, since they have workflows or steps."""
+    """The modules that stay with their version, since they have workflows or steps."""
 
 
 def sharing_of(record: SourceRecord, modules: ModuleNames) -> Sharing:
