@@ -220,7 +220,7 @@ class FieldMatcher:
 
 
 class RowMatcher(FieldMatcher):
-    """Also loads the rows of databases: see `database_rows`. Citizens do not use it, since those of
+    """A `FieldMatcher` that also completes `database_rows`. Citizens do not use it, since those of
     all releases must load the same values."""
 
     warn: Callable[[str], None] | None = None
