@@ -60,6 +60,7 @@ if TYPE_CHECKING:  # the names that `_WHERE` lists, for type checkers
     from paxos_ray.durable.collections.list import DurableList as DurableList
     from paxos_ray.durable.context import ActorContext as ActorContext
     from paxos_ray.durable.handles import ActorHandle as ActorHandle
+    from paxos_ray.durable.hosted import hosted as hosted
     from paxos_ray.durable.inspection import ActorInspection as ActorInspection
     from paxos_ray.durable.inspection import ActorTimer as ActorTimer
     from paxos_ray.durable.inspection import StoredCollection as StoredCollection
@@ -247,6 +248,7 @@ _WHERE = {
     "durable.collections.list": "DurableList",
     "durable.context": "ActorContext",
     "durable.handles": "ActorHandle",
+    "durable.hosted": "hosted",
     "durable.inspection": "ActorInspection ActorTimer StoredCollection StoredObject WaitingMessage",
     "durable.limits": "Limit",
     "durable.source.options": "Source",

@@ -59,7 +59,7 @@ SUBPACKAGES = {
 # public classes lie directly in the package, at several heights, since pickles have their modules.
 DURABLE = (
     # the data that callers, hosts and the store share, and what programs see of it
-    *("data", "previews", "transient", "limits", "activity", "status", "inspection"),
+    *("data", "previews", "transient", "hosted", "limits", "activity", "status", "inspection"),
     # the two sides of the protocol
     *("calling", "collections", "code", "source", "states", "workflows", "host"),
     # what programs use

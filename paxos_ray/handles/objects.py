@@ -5,6 +5,7 @@ from __future__ import annotations
 import logging
 import time
 from collections.abc import Callable, Coroutine, Mapping
+from threading import get_ident
 from typing import Any, Concatenate, Generic, ParamSpec, TypeVar, cast, overload
 
 from paxos_ray.client import feature_level
@@ -33,7 +34,11 @@ from paxos_ray.machines.classes.deployed_class import (
     pack_arguments,
     pack_for_deployment,
 )
-from paxos_ray.machines.classes.running_method import in_replicated_method, in_workflow
+from paxos_ray.machines.classes.running_method import (
+    in_replicated_method,
+    in_workflow,
+    shared_loop_threads,
+)
 from paxos_ray.machines.classes.upgrade import Comparison, successor_of
 from paxos_ray.machines.classes.upgrade_history import UpgradeHistory
 from paxos_ray.machines.context import Context, current_context
@@ -41,6 +46,7 @@ from paxos_ray.machines.errors import (
     AlreadyDeployed,
     ClassNeeded,
     InvalidClass,
+    NestedCall,
     UnknownMethod,
     WrongKind,
 )
@@ -106,6 +112,11 @@ class ObjectMethod(Method[Any]):
     def __call__(self, /, *args: Any, **kwargs: Any) -> Any:
         """Send the call, and wait for the result: at most `timeout_s` seconds, unless the method
         has an argument of that name."""
+        if shared_loop_threads and get_ident() in shared_loop_threads and self._callee().actor:
+            raise NestedCall(
+                f"a plain call of {self!r} would block the event loop that async methods share, "
+                f"and that actor may need it. Write `await handle.{self._method}.remote(…)`"
+            )
         timeout_s = self._timeout_of(kwargs)
         return self._wait(args, kwargs, timeout_s)
 

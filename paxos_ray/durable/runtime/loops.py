@@ -4,9 +4,11 @@ from __future__ import annotations
 
 import asyncio
 import threading
+from collections.abc import Iterable
 from contextlib import suppress
-from typing import Final
+from typing import Any, Final
 
+from paxos_ray.durable.runtime.django_connections import LoopThreads
 from paxos_ray.durable.runtime.turn_loop import new_loop
 
 SPARE_LOOPS: Final = 16
@@ -28,7 +30,9 @@ class Loops:
         try:
             return self._spare.pop()
         except IndexError:
-            return new_loop()
+            loop = new_loop()
+            loop.set_default_executor(LoopThreads(thread_name_prefix="asyncio"))
+            return loop
 
     def release(self, loop: asyncio.AbstractEventLoop) -> None:
         """End the tasks that a turn has left behind, and keep its loop for others."""
@@ -53,11 +57,14 @@ def has_tasks(loop: asyncio.AbstractEventLoop) -> bool:
     return any(not task.cancelling() for task in asyncio.all_tasks(loop))
 
 
-def has_tasks_with(loop: asyncio.AbstractEventLoop, actor: object) -> bool:
-    """Whether a loop has unfinished tasks whose coroutines have this actor in a variable."""
-    tasks = (task for task in asyncio.all_tasks(loop) if not task.cancelling())
-    frames = (frame for task in tasks for frame in task.get_stack(limit=1))
-    return any(value is actor for frame in frames for value in frame.f_locals.values())
+def tasks_with(tasks: Iterable[asyncio.Task[Any]], actor: object) -> list[asyncio.Task[Any]]:
+    """The tasks that are not cancelled, and whose coroutines have this actor in a variable."""
+
+    def has_actor(task: asyncio.Task[Any]) -> bool:
+        frames = task.get_stack(limit=1)
+        return any(value is actor for frame in frames for value in frame.f_locals.values())
+
+    return [task for task in tasks if not task.cancelling() and has_actor(task)]
 
 
 def discard(loop: asyncio.AbstractEventLoop) -> None:

@@ -38,9 +38,19 @@ _ATTRIBUTE_NOTE = (
     "others, pass a function as migrate= to island.actors."
 )
 _LOOP_NOTE = (
-    "Each durable actor has its own event loop, so actors cannot share the locks, events and "
-    "queues of asyncio. Use those of threading, or a transient attribute for each actor."
+    "Something that is bound to an event loop, such as a global client or lock, was used in "
+    "another loop. Each async turn has a loop of its own, unless its class is marked with "
+    "@paxos_ray.hosted(shared_loop=True). A message that fails in this way is not tried again, "
+    "since its request may have been sent."
 )
+_FOREIGN_LOOP_TEXTS: Final = (
+    "bound to a different event loop",
+    "attached to a different loop",
+    "Event loop is closed",
+    "on an event loop other than the current one",
+    "Timeout context manager should be used inside a task",  # aiohttp
+)
+"""asyncio has no class for these errors."""
 _PICKLING_NOTE = (
     "A step runs a copy of your code, which pickle may not find by its name. Keep the code in a "
     "module that Ray's workers can import, not in the main program, and call the step with "
@@ -113,9 +123,30 @@ def for_user(error: BaseException, actor: Any, exit_advice: str = _EXIT_ADVICE) 
         error.add_note(_GLOBALS_NOTE)
     if type(error) is AttributeError and actor is not None and error.obj is actor:
         error.add_note(_ATTRIBUTE_NOTE)
-    if type(error) is RuntimeError and str(error).endswith("bound to a different event loop"):
-        error.add_note(_LOOP_NOTE)
+    if is_from_foreign_loop(error):
+        with suppress(Exception):  # a user's class may refuse notes
+            if _LOOP_NOTE not in getattr(error, "__notes__", ()):
+                error.add_note(_LOOP_NOTE)
     return explain_exit(error, exit_advice).with_traceback(trace)
+
+
+def is_from_foreign_loop(error: BaseException) -> bool:
+    """Whether an error, or one that has led to it, says that an object of asyncio was used outside
+    its event loop."""
+    seen = set()
+    left: list[BaseException | None] = [error]
+    while left:
+        each = left.pop()
+        if each is None or id(each) in seen:
+            continue
+        seen.add(id(each))
+        text = each.args[0] if type(each) is RuntimeError and each.args else None
+        if isinstance(text, str) and any(known in text for known in _FOREIGN_LOOP_TEXTS):
+            return True
+        left += each.__cause__, each.__context__
+        if isinstance(each, BaseExceptionGroup):
+            left += each.exceptions
+    return False
 
 
 def check_arguments(method: Callable[..., Any], args: Any, kwargs: Any) -> None:

@@ -3,9 +3,10 @@
 from __future__ import annotations
 
 import heapq
-from collections.abc import Iterator
+from collections.abc import Iterable, Iterator
 from math import inf
 from pathlib import PurePath
+from types import FrameType
 
 from paxos_ray.durable import activity
 from paxos_ray.durable.activity import LISTED_TURNS, HostActivity, MethodStats, RunningTurn
@@ -166,7 +167,12 @@ def _waits_for_actors(step: Attempt) -> bool:
 def line_of(turn: Turn, package: str) -> str:
     """The line of the users' code at which a turn is."""
     task = turn.task
-    for frame in frames_of(turn.thread, task and task.get_coro()):
+    return line_in(frames_of(turn.thread, task and task.get_coro()), package)
+
+
+def line_in(frames: Iterable[FrameType], package: str) -> str:
+    """The line of the first of these frames that has users' code, such as that of `package`."""
+    for frame in frames:
         module = str(frame.f_globals.get("__name__"))
         if is_user_module(module) or module.partition(".")[0] == package:
             code = frame.f_code

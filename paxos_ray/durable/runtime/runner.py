@@ -9,6 +9,7 @@ from __future__ import annotations
 import asyncio
 import inspect
 import pickle
+import sys
 import time
 import weakref
 from collections.abc import Callable, Mapping
@@ -30,11 +31,18 @@ from paxos_ray.durable.data.protocol import MUST_EXIST, NO_RESULT, encode_error
 from paxos_ray.durable.data.values import MESSAGE_BYTES, pack_arguments, plain_pickle, too_large
 from paxos_ray.durable.host.slots import CALLS, STARTS, Actor, Outcome, Turn, TurnKind
 from paxos_ray.durable.island_actors import HostIsland
-from paxos_ray.durable.runtime.loops import Loops, discard, has_tasks, has_tasks_with
+from paxos_ray.durable.runtime.django_connections import (
+    DJANGO,
+    async_connections,
+    close_old_connections,
+)
+from paxos_ray.durable.runtime.hooks import call_within
+from paxos_ray.durable.runtime.loops import Loops, discard, has_tasks, tasks_with
 from paxos_ray.durable.runtime.misuse import (
     check_arguments,
     encode_raised,
     for_user,
+    is_from_foreign_loop,
     refuse_generator,
 )
 from paxos_ray.durable.runtime.notices import Notices
@@ -45,6 +53,7 @@ from paxos_ray.durable.runtime.pending_migrations import (
     item_digest,
     page_digest,
 )
+from paxos_ray.durable.runtime.process_loop import SharedTurn
 from paxos_ray.durable.runtime.storing import CACHE_SHARE, Instance, StateWriter
 from paxos_ray.durable.runtime.trials import with_changes
 from paxos_ray.durable.states.actor_class import ActorClass
@@ -186,6 +195,8 @@ class Runner:
         context_token = current_context.set(context)
         collections_token = current_collections.set(collections)
         receiver_token = receiver.set(self.code.answers)
+        if DJANGO in sys.modules:
+            close_old_connections()
         cause: BaseException | None
         try:
             return self._run(turn, instance, context)
@@ -213,9 +224,12 @@ class Runner:
             del self.running[turn]
             if is_repeat:
                 del repeats[context]
+            if DJANGO in sys.modules:
+                close_old_connections()
             self._report_mistakes()
-            if instance.loop is not None:
+            if instance.loop is not None or self.code.hosting.shared_loop:
                 context._detach()  # noqa: SLF001 - not for users
+            if instance.loop is not None:
                 if instance.is_stored and self._has_left_tasks(instance, instance.loop):
                     self.warn(f"{turn.method} {_TASK_WARNING}")
                 self._leave_loop(instance, instance.loop)
@@ -236,7 +250,8 @@ class Runner:
     def _failed(self, turn: Turn, error: BaseException, reply: bytes, text: str) -> Outcome:
         self.running[turn]._warn_of_grants(turn.method)  # noqa: SLF001 - not for users
         retry = None  # up to the last of its attempts
-        if BaseExceptionGroup("", [error]).subgroup((DoNotRetry, TooLarge)):  # also in a TaskGroup
+        is_final = BaseExceptionGroup("", [error]).subgroup((DoNotRetry, TooLarge))  # or in a group
+        if is_final or is_from_foreign_loop(error):  # whose request may well have been sent
             retry = False
         elif isinstance(error, IslandFull):
             retry = True
@@ -293,7 +308,11 @@ class Runner:
         if turn.is_cancelled:  # while it was loaded
             return Outcome(NO_RESULT)
         try:
-            result = function(instance.object, *args, **kwargs)
+            hook = code.hosting.around
+            if hook is None or function is _nothing:
+                result = function(instance.object, *args, **kwargs)
+            else:
+                result = call_within(hook, partial(function, instance.object, *args, **kwargs))
             if inspect.iscoroutine(result):
                 result = self._complete(turn, instance, result)
         except BaseException as error:  # noqa: BLE001 - the caller gets it, whatever it is
@@ -329,7 +348,9 @@ class Runner:
             instance.is_stored = not was_migrated
         else:
             try:
-                instance.object = self.code.create(partial(self._complete, turn, instance))
+                create = partial(self.code.create, partial(self._complete, turn, instance))
+                hook = self.code.hosting.around
+                instance.object = create() if hook is None else call_within(hook, create)
             except BaseException as error:  # noqa: BLE001 - the caller gets it, whatever it is
                 raise _UserError(error) from None
             instance.note_collections(instance.object)
@@ -438,7 +459,8 @@ class Runner:
             name = migration.name
             digest = migration.digest
             try:
-                result = self.code.load_migration(migration)(actor)
+                function = self.code.load_migration(migration)
+                result = call_within(self.code.hosting.around, partial(function, actor))
                 if inspect.iscoroutine(result):
                     result = self._complete(turn, instance, result)
                 if result is not None and type(result) is not type(actor):
@@ -498,10 +520,21 @@ class Runner:
 
     def _has_left_tasks(self, instance: Instance, loop: asyncio.AbstractEventLoop) -> bool:
         """Transient values may have tasks of their own, such as the reader of a connection."""
-        return has_tasks_with(loop, instance.object) if self.code.transients else has_tasks(loop)
+        if self.code.transients:
+            return bool(tasks_with(asyncio.all_tasks(loop), instance.object))
+        return has_tasks(loop)
 
     def _complete(self, turn: Turn, instance: Instance, coroutine: Any) -> Any:
         """Run a coroutine in the actor's event loop."""
+        if DJANGO in sys.modules:
+            async_connections.check()
+        if self.code.hosting.shared_loop:
+            shared = SharedTurn(_cancellable(turn, coroutine), instance)
+            try:
+                return shared.complete(self.package, self.alarm_soon)
+            finally:
+                if shared.has_left_tasks:
+                    self.warn(f"{turn.method} {_TASK_WARNING}")
         loop = instance.loop or self._loops.take()
         instance.loop = loop
         kept = self._kept.pop(loop, None)

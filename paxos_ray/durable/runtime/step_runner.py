@@ -6,16 +6,15 @@ from __future__ import annotations
 import asyncio
 import decimal
 import inspect
+import sys
 import threading
 import time
-import traceback
 from collections.abc import Callable
-from concurrent.futures import Future, ThreadPoolExecutor
+from concurrent.futures import Future
 from contextlib import suppress
-from contextvars import Context, ContextVar
+from contextvars import Context
 from functools import partial
-from itertools import islice
-from typing import Any, Final, NamedTuple
+from typing import Any, Final
 
 from paxos_ray.client.client import Client
 from paxos_ray.client.event_loop import shared_loop
@@ -30,18 +29,22 @@ from paxos_ray.durable.collections.owner import current_collections
 from paxos_ray.durable.data.invocation import DetachedInvocation
 from paxos_ray.durable.data.values import MESSAGE_BYTES
 from paxos_ray.durable.handles import ActorMethod
-from paxos_ray.durable.host.step_threads import MAX_STEP_THREADS
-from paxos_ray.durable.runtime.awaited_references import report_cancelled_waits
-from paxos_ray.durable.runtime.loops import discard
+from paxos_ray.durable.runtime.django_connections import (
+    DJANGO,
+    async_connections,
+    close_old_connections,
+)
+from paxos_ray.durable.runtime.hooks import call_within
 from paxos_ray.durable.runtime.misuse import (
     SAME_ANSWERS_NOTE,
     STEP_EXIT_ADVICE,
     explain_pickling,
     for_user,
 )
+from paxos_ray.durable.runtime.process_loop import process_loop
 from paxos_ray.durable.runtime.runner import Runner
+from paxos_ray.durable.runtime.step_loop import Awaiting, current_awaiting, new_step_loop, serve
 from paxos_ray.durable.runtime.step_values import StepValues
-from paxos_ray.durable.runtime.turn_loop import new_loop
 from paxos_ray.durable.workflow_contexts import StepContext
 from paxos_ray.durable.workflows.execution import current_execution
 from paxos_ray.durable.workflows.journal import (
@@ -65,63 +68,9 @@ from paxos_ray.machines.level import Feature
 from paxos_ray.machines.pickling.changed_classes import receiver
 from paxos_ray.wire.errors import UpgradeNeeded
 
-_THREADS_STUCK_S: Final = 10.0
 _KILL_S: Final = 5.0  # how long Ray may take to kill a task
 _PLAIN_RESULTS: Final = frozenset((type(None), bool, int, float, str, bytes, tuple, list, dict))
 _FUTILE: Final = "\nThere is no further attempt, because a retry of the child would run no step."
-
-
-class _Awaiting(NamedTuple):
-    """The `task` of an `attempt`, what that awaits, the `threads` that it has started, and the
-    `ray_tasks` that were cancelled with it."""
-
-    attempt: Attempt
-    task: asyncio.Task[None]
-    awaitable: Any
-    threads: set[Future[Any]]
-    ray_tasks: set[Any]
-
-
-_awaiting: ContextVar[_Awaiting | None] = ContextVar("paxos_ray awaiting", default=None)
-
-
-class _Threads(ThreadPoolExecutor):
-    """For `asyncio.to_thread` in the steps of a `loop`. Such a thread goes on when its step is
-    cancelled."""
-
-    def __init__(self, loop: asyncio.AbstractEventLoop, warn: Callable[[str], None]) -> None:
-        super().__init__(MAX_STEP_THREADS, "asyncio")
-        self._loop = loop
-        self._warn = warn
-        self._unfinished: dict[Future[Any], Attempt] = {}
-        self._is_watching = False
-
-    def submit(self, function: Any, /, *args: Any, **kwargs: Any) -> Future[Any]:
-        future = super().submit(function, *args, **kwargs)
-        if (awaiting := _awaiting.get()) is not None:
-            awaiting.threads.add(future)
-            future.add_done_callback(awaiting.threads.discard)
-            self._unfinished[future] = awaiting.attempt
-            future.add_done_callback(self._unfinished.pop)
-            if len(self._unfinished) > MAX_STEP_THREADS and not self._is_watching:
-                self._watch([])
-        return future
-
-    def _watch(self, earlier: list[Future[Any]]) -> None:
-        """While work is queued, warn if the same threads stay taken by steps that wait for runs."""
-        unfinished = self._unfinished.copy()
-        taken = list(islice(unfinished, MAX_STEP_THREADS))
-        self._is_watching = len(unfinished) > MAX_STEP_THREADS
-        if not self._is_watching:
-            return
-        self._loop.call_later(_THREADS_STUCK_S, self._watch, taken, context=Context())
-        steps = {unfinished[future] for future in taken}
-        if taken == earlier and all(step.context._awaited_actors() for step in steps):  # noqa: SLF001
-            self._warn(
-                f"all {MAX_STEP_THREADS:,} threads for asyncio.to_thread in a host belong to steps "
-                f"that wait for other actors or runs, such as {unfinished[taken[0]].method}. If "
-                "those need such a thread, too, none can end. Write `await run`, which needs none"
-            )
 
 
 class StepRunner:
@@ -142,12 +91,19 @@ class StepRunner:
         self._values = StepValues(client, runner)
         self._no_collections = runner.states.new_collections()
         self._loop: asyncio.AbstractEventLoop | None = None
+        is_shared = has_own_thread and runner.code.hosting.shared_loop
+        self._tasks: set[asyncio.Task[None]] | None = set() if is_shared else None
+        """The tasks of its steps, if their loop outlasts it."""
         self._is_closed = False
         self._lock = threading.Lock()
 
     def run(self, attempt: Attempt) -> Entry | None:
         """Begin an attempt. Returns its outcome, or None if that will be reported."""
+        if DJANGO in sys.modules:
+            close_old_connections()
         entry = attempt.step.variables.copy().run(self._run, attempt)
+        if DJANGO in sys.modules:
+            close_old_connections()
         while entry is not None and attempt.context._waits_for_room():  # noqa: SLF001
             time.sleep(CHECK_INTERVAL_S)
         if entry is not None and attempt.failed_children is not None:
@@ -158,7 +114,7 @@ class StepRunner:
     def serve(self, attempt: Attempt) -> None:
         """Run the event loop of the only `attempt` in this thread, until `close`."""
         if self._loop is not None:
-            _serve(self._loop, lambda error: self._report(attempt, self._failure(attempt, error)))
+            serve(self._loop, lambda error: self._report(attempt, self._failure(attempt, error)))
 
     def interrupt(self, attempt: Attempt) -> None:
         """An attempt is stopped, or abandoned. For any thread."""
@@ -167,11 +123,17 @@ class StepRunner:
                 self._loop.call_soon_threadsafe(self._cancel, attempt)
 
     def close(self) -> None:
-        """End the event loop, with its steps."""
+        """End the coroutines of all steps."""
         with self._lock:
             self._is_closed = True
             if self._loop is not None:
-                self._loop.call_soon_threadsafe(self._loop.stop)
+                self._loop.call_soon_threadsafe(self._end_tasks, self._loop)
+
+    def _end_tasks(self, loop: asyncio.AbstractEventLoop) -> None:
+        if self._tasks is None:
+            loop.stop()
+        for task in self._tasks or ():
+            task.cancel()
 
     def _run(self, attempt: Attempt) -> Entry | None:
         self._enter(attempt)
@@ -187,7 +149,9 @@ class StepRunner:
                 self._give_up_children(attempt)
             call = self._values.call_of(attempt)
             attempt.is_called = True
-            result = _call(call)
+            hook = attempt.context._group.code.hosting.around  # noqa: SLF001 - not for users
+            is_plain_call = hook is None or attempt.step.target.is_remote
+            result = _call(call) if is_plain_call else call_within(hook, call)
             is_plain = type(result) in _PLAIN_RESULTS
             if not is_plain and inspect.isawaitable(result) and not isinstance(result, Run):
                 attempt.is_called = False  # a busy loop may begin it much later
@@ -235,18 +199,24 @@ class StepRunner:
                 awaitable.close()
 
         def begin() -> None:
-            asyncio.create_task(self._await(attempt, awaitable)).add_done_callback(close_coroutine)
+            if DJANGO in sys.modules:
+                async_connections.check()
+            task = asyncio.create_task(self._await(attempt, awaitable))
+            task.add_done_callback(close_coroutine)
+            if self._tasks is not None:
+                self._tasks.add(task)
+                task.add_done_callback(self._tasks.discard)
 
         with self._lock:
             if not self._is_closed:
-                self._shared_loop().call_soon_threadsafe(begin)
+                self._step_loop().call_soon_threadsafe(begin)
                 return
         close_coroutine()
 
     async def _await(self, attempt: Attempt, awaitable: Any) -> None:
         task: Any = asyncio.current_task()
-        awaiting = _Awaiting(attempt, task, awaitable, set(), set())
-        _awaiting.set(awaiting)
+        awaiting = Awaiting(attempt, task, awaitable, set(), set(), self._cancel_ray_task)
+        current_awaiting.set(awaiting)
         attempt.task = awaiting
         attempt.is_called = True
         context = attempt.context
@@ -286,7 +256,7 @@ class StepRunner:
             await asyncio.gather(*map(asyncio.wrap_future, threads), return_exceptions=True)
             attempt.has_late_thread = any(not (t.cancelled() or t.exception()) for t in threads)
         self._report(attempt, self._ended(attempt, entry))
-        _awaiting.set(None)  # it refers to this task, and the cycle would keep the whole run
+        current_awaiting.set(None)  # it refers to this task, and the cycle would keep the whole run
 
     def _settle_children(self, attempt: Attempt, entry: Entry) -> Future[bool]:
         """See `FailedChildren.settle`."""
@@ -322,19 +292,18 @@ class StepRunner:
             attempt.has_noticed = True
             task.cancel()
 
-    def _cancel_ray_task(self, reference: Any) -> None:
+    def _cancel_ray_task(self, awaiting: Awaiting, reference: Any) -> None:
         """A coroutine has stopped waiting for an ObjectRef. If that is because of its own timeout,
         it may wait again."""
-        awaiting = _awaiting.get()
         hosts = self._client.link.hosts
-        if awaiting is None or reference in awaiting.ray_tasks or not hosts.is_task(reference):
+        if reference in awaiting.ray_tasks or not hosts.is_task(reference):
             return
         if awaiting.attempt.is_over and awaiting.attempt.task is awaiting:
             awaiting.ray_tasks.add(reference)
             # Ray drops a cancellation while an earlier one is on its way, also one with force.
             hosts.cancel_task(reference, force=awaiting.attempt.is_abandoned)
 
-    async def _end_ray_tasks(self, awaiting: _Awaiting) -> None:
+    async def _end_ray_tasks(self, awaiting: Awaiting) -> None:
         """Wait for the cancelled tasks of a coroutine, and kill those that outlast its grace."""
         references = awaiting.ray_tasks.copy()
         if not awaiting.attempt.is_abandoned:
@@ -393,16 +362,11 @@ class StepRunner:
             entry = entry._replace(payload=entry.payload + TASK_MARK)
         return entry
 
-    def _shared_loop(self) -> asyncio.AbstractEventLoop:
+    def _step_loop(self) -> asyncio.AbstractEventLoop:
         """The event loop that coroutine steps share. The caller must hold the lock."""
         if self._loop is None:
-            # A loop for turns lacks the socket that signal handlers need.
-            self._loop = new_loop() if self._has_own_thread else asyncio.new_event_loop()
-            self._loop.set_default_executor(_Threads(self._loop, self._runner.warn))
-            report_cancelled_waits(self._loop, self._cancel_ray_task)
-            if self._has_own_thread:
-                name = "paxos_ray steps"
-                threading.Thread(target=_serve, args=[self._loop], name=name, daemon=True).start()
+            is_own = self._tasks is None
+            self._loop = new_step_loop(self._has_own_thread) if is_own else process_loop()
         return self._loop
 
 
@@ -427,26 +391,3 @@ def _is_plain_call(attempt: Attempt, awaitable: Any) -> bool:
 
 async def _result_of(run: Run[Any]) -> Any:
     return await run
-
-
-def _serve(
-    loop: asyncio.AbstractEventLoop, on_error: Callable[[BaseException], None] | None = None
-) -> None:
-    """`on_error` gets an error that no task has, such as that of a signal handler."""
-    while True:
-        try:
-            loop.run_forever()
-            break
-        except (SystemExit, KeyboardInterrupt) as error:
-            if on_error is not None and not _is_from_task(error):
-                on_error(error)
-        except BaseException as error:  # a signal handler runs wherever the loop is waiting
-            if on_error is None:
-                raise
-            on_error(error)
-    discard(loop)
-
-
-def _is_from_task(error: BaseException) -> bool:
-    codes = [frame.f_code for frame, _ in traceback.walk_tb(error.__traceback__)]
-    return any(code.co_flags & inspect.CO_COROUTINE for code in codes)

@@ -34,6 +34,7 @@ from paxos_ray.durable.data.deployment_fields import (
     source_of,
 )
 from paxos_ray.durable.data.values import plain_pickle
+from paxos_ray.durable.hosted import hosting_of
 from paxos_ray.durable.states.answers import AnswerLoader
 from paxos_ray.durable.states.imported_code import ImportedCode
 from paxos_ray.durable.states.loaded_code import LoadedCode
@@ -127,6 +128,7 @@ class ActorClass:
         )
         self.pinned = frozenset(name for name in self.workflows if is_pinned(self.functions[name]))
         self.answers = AnswerLoader(code, bool(self.pinned or deployment.get("is_earlier")))
+        self.hosting = hosting_of(self.cls)
         self.transients = transient_names(self.cls)
         self._is_simple = _has_only_attributes(self.cls)
         self._layouts = [(change.since, change.unpack()) for change in layouts_of(deployment)]

@@ -18,6 +18,9 @@ running: dict[int, RunningMethod] = {}
 workflow_threads: set[int] = set()
 """The threads that are running the method of a workflow, which cannot make calls either."""
 
+shared_loop_threads: set[int] = set()
+"""The thread of the event loop that `async` methods share, if there is one: see `hosted`."""
+
 own_island: list[str] = []
 """The name of the island of which this process is a citizen; empty if that is not known."""
 

@@ -524,7 +524,7 @@ def test_actors_that_share_an_asyncio_lock_get_an_error_and_do_not_hang(
     outside.wait("lock")
     waiting = sharers[2].wait.remote()
     outside.wait("waits")
-    with pytest.raises(RuntimeError, match="cannot share the locks"):
+    with pytest.raises(RuntimeError, match=r"hosted\(shared_loop=True\)"):
         sharers[3].wait()
     outside.release("lock")
     waiting.result(SOON_S)

@@ -8,7 +8,7 @@ import paxos_ray
 from paxos_ray import Limit, context, step, workflow
 from paxos_ray.durable import activity
 from paxos_ray.durable.data.values import MESSAGE_BYTES
-from paxos_ray.durable.runtime import own_limits, step_runner
+from paxos_ray.durable.runtime import own_limits, step_loop
 from paxos_ray.machines.level import LEVEL, Feature
 from paxos_ray.machines.replica import message_router
 from paxos_ray.machines.standard import backlog
@@ -198,8 +198,8 @@ def test_the_error_of_a_further_attempt_says_that_its_answers_were_old(island, m
 
 
 def test_waits_that_take_all_threads_of_coroutines_cause_a_warning(island, monkeypatch, caplog):
-    monkeypatch.setattr(step_runner, "MAX_STEP_THREADS", 1)
-    monkeypatch.setattr(step_runner, "_THREADS_STUCK_S", 0.02)
+    monkeypatch.setattr(step_loop, "MAX_STEP_THREADS", 1)
+    monkeypatch.setattr(step_loop, "_THREADS_STUCK_S", 0.02)
     deploy(island)["a"].in_thread.start()
     (warning,) = until(lambda: caplog.messages)
     assert "all 1 threads for asyncio.to_thread" in warning

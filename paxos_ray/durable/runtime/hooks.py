@@ -1,0 +1,44 @@
+"""Calls users' code within the hook of its class: see `hosted`."""
+
+from __future__ import annotations
+
+import inspect
+from collections.abc import Callable, Coroutine
+from typing import Any
+
+from paxos_ray.durable.hosted import Hook
+from paxos_ray.machines.errors import InvalidClass
+
+
+def call_within(hook: Hook | None, call: Callable[[], Any]) -> Any:
+    """The result of a call. If that is a coroutine, it enters the hook when it begins: the hook's
+    context variables and thread-local values must be those of its task."""
+    if hook is None:
+        return call()
+    if inspect.iscoroutinefunction(call):
+        return _await_within(hook, call)
+    with _Entered(hook):
+        result = call()
+    return _await_within(hook, lambda: result) if inspect.iscoroutine(result) else result
+
+
+async def _await_within(hook: Hook, call: Callable[[], Coroutine[Any, Any, Any]]) -> Any:
+    with _Entered(hook):
+        return await call()
+
+
+class _Entered:
+    """The context manager of a hook, which cannot suppress an exception. Otherwise the changes of a
+    method that has failed halfway would be committed."""
+
+    def __init__(self, hook: Hook) -> None:
+        self._manager = hook()
+
+    def __enter__(self) -> None:
+        if not hasattr(self._manager, "__enter__"):
+            kind = type(self._manager).__name__
+            raise InvalidClass(f"around has returned a {kind}, which `with` cannot take")
+        self._manager.__enter__()
+
+    def __exit__(self, *raised: Any) -> None:
+        self._manager.__exit__(*raised)
