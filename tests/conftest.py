@@ -6,6 +6,7 @@ process share one Ray, since it takes seconds to start."""
 from __future__ import annotations
 
 import gc
+import logging
 import os
 import random
 import signal
@@ -71,6 +72,10 @@ sys.dont_write_bytecode = False
 
 # At Python's default of 700, the garbage collector takes a twentieth of the tests' time.
 gc.set_threshold(10_000)
+
+# Hosts log failed runs in a thread, so the records would reach `caplog` at any moment, even that of
+# the next test. The tests of that log turn it on.
+logging.getLogger("paxos_ray.failures").setLevel(logging.CRITICAL)
 
 # No deadlines: the machine may be busy.
 settings.register_profile("unhurried", deadline=None, suppress_health_check=[HealthCheck.too_slow])

@@ -62,6 +62,8 @@ class LoggedError(NamedTuple):
         """Whether the present release has caused it, and not an earlier one, Ray or a library."""
         if self.release != __version__:
             return False
+        if self.source == "paxos_ray.failures":  # of users' runs and messages
+            return False
         if self.pid == os.getpid() and _LOOKUP_IN_A_FAKE.search(self.text):
             return False
         if self.source == "paxos_ray" or _OWN_FRAME.search(self.text):

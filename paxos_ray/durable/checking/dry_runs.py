@@ -46,7 +46,7 @@ class _Warnings(Notices):
     """Logs the warnings about the code, but nothing about turns, since these do not count."""
 
     @override
-    def message_failed(self, turn: Turn, kind: type, error: str) -> None:
+    def message_failed(self, turn: Turn, kind: type, error: str, is_dead: bool) -> None:
         pass
 
     @override

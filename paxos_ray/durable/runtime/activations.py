@@ -24,7 +24,15 @@ from paxos_ray.durable.data.protocol import NO_RESULT, encode_run_id
 from paxos_ray.durable.data.trace_headers import HEADER_END, header_in, with_header
 from paxos_ray.durable.data.values import MESSAGE_BYTES
 from paxos_ray.durable.host.runs import not_a_workflow, paused, with_misfit
-from paxos_ray.durable.host.slots import STARTS, Outcome, RunDelivery, RunUpdate, Turn, TurnKind
+from paxos_ray.durable.host.slots import (
+    STARTS,
+    Cause,
+    Outcome,
+    RunDelivery,
+    RunUpdate,
+    Turn,
+    TurnKind,
+)
 from paxos_ray.durable.runtime.checked_replay import CheckedReplay
 from paxos_ray.durable.runtime.import_waits import ImportPending
 from paxos_ray.durable.runtime.interfaces import WorkflowRunner
@@ -38,6 +46,7 @@ from paxos_ray.durable.workflows.effects import Effects
 from paxos_ray.durable.workflows.execution import POLLING, ContinueAsNew, Execution, Misfit
 from paxos_ray.durable.workflows.history import History
 from paxos_ray.durable.workflows.journal import Entry
+from paxos_ray.durable.workflows.log_sources import mark_of
 from paxos_ray.durable.workflows.run import noting_runs
 from paxos_ray.machines.actors.runs.values import PLACEHOLDER, digest_in, stored_keys
 from paxos_ray.machines.actors.schema.failure_messages import PINNED_MARK, pinned_version
@@ -479,7 +488,9 @@ class Activations:
             loaded.trace.error_type = type(cause_of(error) or error).__name__
         reply = raised(error)
         text = failure_of(reply)
-        return Outcome(NO_RESULT, text, run=RunUpdate(FAILED, text, encode_raised(reply)))
+        update = RunUpdate(FAILED, text, encode_raised(reply))
+        cause = Cause(error, mark_of(loaded.execution.seed))
+        return Outcome(NO_RESULT, text, run=update, cause=cause)
 
 
 def _describe(error: BaseException) -> str:

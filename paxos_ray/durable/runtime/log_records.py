@@ -64,6 +64,14 @@ def _attributes() -> _Attributes:
     return _Attributes(group, key)
 
 
+def attributes_for(
+    group: str, key: object, run_id: str, tenant: str, mark: str
+) -> dict[str, object]:
+    """The `extra` of a record about an actor or its run, which is made outside its context."""
+    texts = map(escaped, (group, str(key), run_id, tenant))
+    return _Attributes._make((*texts, "", 0, mark))._asdict()
+
+
 def add_attributes() -> None:
     """From now on, all records of this process get the `_Attributes`.
 

@@ -57,15 +57,17 @@ class Notices:
             with suppress(Exception):  # users can add filters and handlers
                 log.warning("the actors %r: %s", self._name, escaped(text))
 
-    def message_failed(self, turn: Turn, kind: type, error: str) -> None:
-        """Report the first failure of a message. Of many alike, only a few are logged."""
+    def message_failed(self, turn: Turn, kind: type, error: str, is_dead: bool) -> None:
+        """Report the first failure of a message. Of many alike, only a few are logged. One that
+        `is_dead` is left to the `FailureLog`."""
         if self._client.closed:  # the host has ended, so this attempt does not count
             return
         text = f"the message {turn.method} to {self._name}[{decode_key(turn.actor.key)!r}] failed"
         unheard = self._client.link.hosts.unheard_errors
         if unheard is not None:
             unheard.append(f"{text}: {error}")
-        self._log_few((turn.method, kind), f"{text}: {error}")
+        if not is_dead:
+            self._log_few((turn.method, kind), f"{text}: {error}")
 
     def unread_signals(self, key: str, run_id: str, names: list[str]) -> None:
         """Report that a run has ended before it has taken these signals. Of many such runs, only a

@@ -29,7 +29,7 @@ from paxos_ray.durable.data.cron import Cron
 from paxos_ray.durable.data.deployment_fields import Deployed, Migration
 from paxos_ray.durable.data.protocol import MUST_EXIST, NO_RESULT, encode_error
 from paxos_ray.durable.data.values import MESSAGE_BYTES, pack_arguments, plain_pickle, too_large
-from paxos_ray.durable.host.slots import CALLS, STARTS, Actor, Outcome, Turn, TurnKind
+from paxos_ray.durable.host.slots import CALLS, STARTS, Actor, Cause, Outcome, Turn, TurnKind
 from paxos_ray.durable.island_actors import HostIsland
 from paxos_ray.durable.runtime.django_connections import (
     DJANGO,
@@ -258,9 +258,13 @@ class Runner:
         elif isinstance(error, TooManyMessages):
             if self.running[turn]._awaits_room:  # noqa: SLF001 - not for users
                 retry = True
-        if turn.kind not in CALLS and not turn.attempts and not turn.is_cancelled:
-            self._notices.message_failed(turn, type(error), text)
-        return Outcome(reply, text, retry=retry)
+        if turn.kind in CALLS:
+            return Outcome(reply, text, retry=retry)
+        if not turn.attempts and not turn.is_cancelled:
+            is_dead = not (self.deployment["attempts"] > 1 if retry is None else retry)
+            is_dead &= turn.kind is not TurnKind.ACTIVATION  # its failed migration only pauses it
+            self._notices.message_failed(turn, type(error), text, is_dead)
+        return Outcome(reply, text, retry=retry, cause=Cause(error))
 
     def _report_mistakes(self) -> None:
         """After a turn, in its thread: an alarm waits for the island."""

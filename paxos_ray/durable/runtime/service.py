@@ -31,6 +31,7 @@ from paxos_ray.durable.runtime.awaited_runs import admit_awaited
 from paxos_ray.durable.runtime.circles import SUSPECT_AFTER_S, circle_error, find_circle
 from paxos_ray.durable.runtime.detached import DetachedSteps
 from paxos_ray.durable.runtime.earlier_code import IMPORT_WAIT_S, EarlierCode
+from paxos_ray.durable.runtime.failure_log import FailureLog
 from paxos_ray.durable.runtime.hints import Hints
 from paxos_ray.durable.runtime.import_waits import ImportWaits, untimed
 from paxos_ray.durable.runtime.log_records import add_attributes
@@ -273,6 +274,7 @@ class HostService:
             report_overtaken=self._runner.report_overtaken,
             next_time=self._runner.next_time,
             report_end=self._trace_end,
+            report_failure=FailureLog(self._name).add,
             now_ms=self._runner.now_ms,
         )
 
