@@ -56,7 +56,7 @@ _SESSIONS = """
     from sqlalchemy.orm import Session
     from shop.models import Invoice
 
-    engine = create_engine("sqlite:///DATABASE", poolclass=NullPool)
+    engine = create_engine("sqlite:///DATABASE_FILE", poolclass=NullPool)
 
     def load():
         with Session(engine) as session:
@@ -79,7 +79,7 @@ _DJANGO = """
     from django.db import models
 
     if not settings.configured:
-        database = {"ENGINE": "django.db.backends.sqlite3", "NAME": "DATABASE"}
+        database = {"ENGINE": "django.db.backends.sqlite3", "NAME": "DATABASE_FILE"}
         settings.configure(DATABASES={"default": database}, INSTALLED_APPS=["shop"])
         django.setup()
     apps.all_models["shop"].clear()
@@ -192,7 +192,7 @@ class Shop:
         files["shop/queries.py"] = queries
         database = str(self._database)
         self._module = self._project.release(
-            {name: text.replace("DATABASE", database) for name, text in files.items()}
+            {name: text.replace("DATABASE_FILE", database) for name, text in files.items()}
         )
         return self._module.Order
 

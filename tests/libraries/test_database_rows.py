@@ -1,5 +1,9 @@
 """Runs that hold rows of SQLModel, SQLAlchemy and Django while a release changes their columns."""
 
+import json
+import subprocess
+import sys
+
 import pytest
 
 import paxos_ray
@@ -79,6 +83,34 @@ def test_the_check_lists_a_model_whose_new_field_has_no_constant_default(open_sh
     problems = check_runs(shop.orders, shop.write(column), source=True).problems
     assert len(problems) == len(PLACES)
     assert all("Invoice.new has no constant default" in run.error for run in problems)
+
+
+@pytest.mark.parametrize("place", PLACES)
+def test_the_check_warns_of_a_column_that_only_a_step_can_read(open_shop, caplog, place):
+    shop = open_shop("sqlalchemy")
+    shop.hold(place)
+    check_runs(shop.orders, shop.write("new: Mapped[str]"), source=True)
+    assert caplog.text.count("`Invoice` has no value for its column `new`") == 1
+
+
+def test_the_check_warns_of_a_renamed_column(open_shop, caplog):
+    shop = open_shop("sqlalchemy", "old: Mapped[str | None]")
+    shop.hold("result")
+    check_runs(shop.orders, shop.write("new: Mapped[str | None]"), source=True)
+    assert "`Invoice` has `old`, which is no column, and lacks `new`" in caplog.text
+
+
+def test_rows_of_django_go_on_with_the_values_of_the_database(tmp_path):
+    pytest.importorskip("django")
+    command = sys.executable, "-m", "tests.libraries.django_rows_program", tmp_path
+    results = json.loads(subprocess.check_output(command, timeout=300))
+    assert sum("Return its id" in text for text in results["before"]) == 3  # its three steps
+    assert results["has_passed"]
+    (warning,) = results["check"]
+    assert "`Invoice` has no value for its column `new`" in warning
+    assert results["saved"] == ["migrated"] * len(PLACES)
+    assert results["unsaved"] == "net"
+    assert results["table"] == [[101, "migrated"]]
 
 
 @pytest.mark.parametrize("library", LIBRARIES)

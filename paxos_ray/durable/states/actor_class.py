@@ -67,6 +67,7 @@ from paxos_ray.machines.pickling.by_value import (
     using,
 )
 from paxos_ray.machines.pickling.changed_classes import Mismatch
+from paxos_ray.machines.pickling.database_rows import has_row_library
 from paxos_ray.machines.pickling.exceptions import raised_here
 from paxos_ray.machines.pickling.layouts import Layout, layout_of
 
@@ -121,6 +122,8 @@ class ActorClass:
         is_beside = self.application is not None and self.application.prefix
         self.needs_loader: Callable[[bytes], bool] = bool if is_beside else needs_loader
         """Pickle alone would give an earlier version the classes of the current one."""
+        if not is_beside and has_row_library():
+            self.needs_loader = _needs_loader_with_rows
         self.functions = functions_of(self.cls)
         self.queries = frozenset(name for name, query in deployment["methods"].items() if query)
         self.workflows = frozenset(
@@ -181,6 +184,7 @@ class ActorClass:
 
     def _load_call(self, pickled: bytes) -> Any:
         loader = StateLoader(self.catalogue)
+        loader.warn = self._warn
         loader.refuses_renames = self._refuses_renames
         with AtHome(self._client):
             return loader.load_complete(pickled)
@@ -302,7 +306,7 @@ class ActorClass:
     ) -> StateLoader:
         """A loader for one pickle that this `version` of the code has written."""
         layouts = next(known for since, known in reversed(self._layouts) if since <= version)
-        return StateLoader(
+        loader = StateLoader(
             self.catalogue,
             self._code.find_function,
             layouts.get,
@@ -310,6 +314,8 @@ class ActorClass:
             has_finalizers=self._code.has_finalizers,
             code_of=code_of,
         )
+        loader.warn = self._warn
+        return loader
 
     def largest_attribute(self, instance: Any) -> str:
         """The name of the attribute with the largest pickle; empty if that is not known."""
@@ -417,3 +423,13 @@ def needs_loader(packed: bytes) -> bool:
     function that it calls, so this errs only towards the slower way, as for such a string."""
     # `in` takes several times as long for a short pickle.
     return packed.find(b"paxos_ray") >= 0 or packed.find(b"ray._private") >= 0
+
+
+def _needs_loader_with_rows(packed: bytes) -> bool:
+    """Whether a pickle `needs_loader`, or may have a row, which can name only its library."""
+    return (
+        packed.find(b"paxos_ray") >= 0
+        or packed.find(b"ray._private") >= 0
+        or packed.find(b"sqlalchemy.orm") >= 0
+        or packed.find(b"django.db") >= 0
+    )

@@ -31,6 +31,11 @@ _RENAMED: Final = (
 )
 
 
+def has_row_library() -> bool:
+    """Whether this process has loaded SQLAlchemy's or Django's models."""
+    return any(module in sys.modules for module, _ in ROW_MAKERS)
+
+
 def is_model(cls: type) -> bool:
     """Whether the instances of a class are rows."""
     django = sys.modules.get("django.db.models.base")
