@@ -35,6 +35,7 @@ from paxos_ray.durable.runtime.django_connections import (
     close_old_connections,
 )
 from paxos_ray.durable.runtime.hooks import call_within
+from paxos_ray.durable.runtime.kept_grants import warn_of_kept_grants
 from paxos_ray.durable.runtime.misuse import (
     SAME_ANSWERS_NOTE,
     STEP_EXIT_ADVICE,
@@ -60,6 +61,7 @@ from paxos_ray.durable.workflows.run import Run
 from paxos_ray.durable.workflows.steps import Attempt, decided, error_entry
 from paxos_ray.handles.idempotency import current_step
 from paxos_ray.handles.methods import Method
+from paxos_ray.handles.step_grants import step_grants
 from paxos_ray.machines.actors.calls import Store, change_of
 from paxos_ray.machines.classes.results import failure_of, raised
 from paxos_ray.machines.context import current_context
@@ -316,6 +318,8 @@ class StepRunner:
         """End an attempt with this outcome. No activation gives a late one its time."""
         if repeats:
             repeats.pop(attempt.context, None)
+        if step_grants:
+            warn_of_kept_grants(attempt, entry, self._runner.warn)
         return entry._replace(time_ms=self._runner.now_ms()) if attempt.is_over else entry
 
     def _success(self, attempt: Attempt, result: Any) -> Entry:

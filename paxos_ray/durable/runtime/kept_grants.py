@@ -1,0 +1,47 @@
+"""Warns of a step that returns while it holds something that belongs to its process's session."""
+
+from __future__ import annotations
+
+from collections.abc import Callable
+from typing import Final
+
+from paxos_ray.durable.workflows.journal import RESULT, Entry
+from paxos_ray.durable.workflows.steps import Attempt
+from paxos_ray.handles.step_grants import end_step
+
+_EXCLUDE_RUNS: Final = (
+    "Hold it in a `with` block within one step. To keep other runs out for several steps, make "
+    "these steps a workflow of one actor, and call that as a step: a run occupies its actor"
+)
+_GRANTS: Final = {  # what a step holds, and the remedy, by the kind of the object
+    "lock": ("a lock", _EXCLUDE_RUNS),
+    "election": ("the leadership of an election", _EXCLUDE_RUNS),
+    "semaphore": (
+        "permits of a semaphore",
+        "Hold them in a `with` block within one step, or use step.options(limit=…). For several "
+        "steps, make these a workflow of a group with max_runs, and call that as a step",
+    ),
+    "queue": (
+        "an item of a queue",
+        "Handle it within one step, in `with queue.taking() as item`. For longer work, start a run "
+        "in that block, with a run_id that is made from item.id",
+    ),
+    "barrier": ("a place at a barrier", "Call wait, or enter and exit within one step"),
+    "map": ("an ephemeral key", "Put the key without ephemeral, and delete it in a later step"),
+}
+_IN_HOST: Final = (
+    "the host, not to the run, so a release or a restart frees it while the run goes on"
+)
+_IN_PROCESS: Final = "the step's process, not to the run, so it is freed as soon as the step ends"
+
+
+def warn_of_kept_grants(attempt: Attempt, outcome: Entry, warn: Callable[[str], None]) -> None:
+    """An attempt has ended. For a failed one, see `ActorContext._warn_of_grants`."""
+    kinds = end_step(attempt.context)
+    for kind in kinds if outcome.kind == RESULT else ():
+        grant, remedy = _GRANTS[kind]
+        owner = _IN_PROCESS if attempt.is_detached else _IN_HOST
+        warn(
+            f"the step {attempt.method} has returned while it holds {grant}. That belongs to "
+            f"{owner}. {remedy}"
+        )
