@@ -10,13 +10,12 @@ from paxos_ray.client import feature_level
 from paxos_ray.client.client import Client
 from paxos_ray.durable.code import deployment
 from paxos_ray.durable.data.deployment_fields import Code, Deployment, SourceRecord, source_of
-from paxos_ray.durable.source.describing import describe_source
 from paxos_ray.durable.source.loading import note_own
 from paxos_ray.durable.source.options import Source
 from paxos_ray.durable.source.pieces import SourceFiles
+from paxos_ray.durable.source.releasing import SourceRelease
 from paxos_ray.durable.source.search_path import forget_earlier_versions
-from paxos_ray.durable.source.selection import has_source, select_files
-from paxos_ray.durable.source.transfer import list_files
+from paxos_ray.durable.source.selection import has_source
 from paxos_ray.machines.errors import InvalidClass, TooLarge
 from paxos_ray.machines.level import Feature
 from paxos_ray.machines.pickling.applications import current_application
@@ -91,9 +90,10 @@ class CodeChoice(NamedTuple):
 
     def _from_source(self, options: Source) -> Described:
         deployment.check_class(self.cls, self.args, self.kwargs)
-        files = select_files(self.cls, options)
+        release = SourceRelease(self.client, self.name, self.current)
+        code, files = release.describe(self.cls, self.args, self.kwargs, options)
         feature_level.require(self.client, Feature.SOURCE)
-        return Described(describe_source(self.cls, self.args, self.kwargs, options, files), files)
+        return Described(code, files)
 
     def _as_before(self, options: Source) -> Described:
         """Choose the code for a group that has source. The files of a program from before that are
@@ -116,14 +116,16 @@ class CodeChoice(NamedTuple):
         """The code, if the group has had it with another choice of files. With the present choice,
         an old program would pass for a new release."""
         assert self.current is not None
+        release = SourceRelease(self.client, self.name, self.current)
         for include, exclude in self.current.get("selections", [])[:-1]:
             with suppress(InvalidArgument, InvalidClass, TooLarge):
-                files = select_files(self.cls, Source(include, exclude), warns=False)
                 options = Source(include, exclude, current.shared)
-                code = describe_source(self.cls, self.args, self.kwargs, options, files)
+                code, files = release.describe(
+                    self.cls, self.args, self.kwargs, options, warns=False
+                )
                 if code["fingerprint"] in self.current["former"]:
                     # A new release may differ only in files that the earlier choice leaves out.
-                    deployed = list_files(self.client, self.name, current.digest)
+                    deployed = release.deployed
                     if any(deployed.get(name, own) != own for name, own in files.digests.items()):
                         return Described(code, files)
         return None
