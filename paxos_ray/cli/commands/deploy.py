@@ -141,9 +141,10 @@ def deploy(
             limit_s=timeout,
         )
         files = release.files()
+        shared_imports = release.shared_imports()
         check = _check(release, force)
         if not as_json:
-            _print_findings(files, release.environment, check)
+            _print_findings(files, shared_imports, release.environment, check)
         version = None if target.group is None else target.group.version
         outcome = _outcome_of(release, None if force else check, is_new=version is None)
         if not dry_run and outcome not in _REFUSALS:
@@ -157,6 +158,7 @@ def deploy(
                 "is_dry_run": dry_run,
                 "version": version,
                 "files": files._asdict(),
+                "shared_imports": shared_imports,
                 "environment": release.environment,
                 "check": None if check is None else run_check.result_json(check),
             }
@@ -228,10 +230,14 @@ def _outcome_of(release: Release, check: RunCheck | None, is_new: bool) -> Outco
     return Outcome.DEPLOYED if release.has_changes else Outcome.UNCHANGED
 
 
-def _print_findings(files: FileChanges, environment: list[str], check: RunCheck | None) -> None:
+def _print_findings(
+    files: FileChanges, shared_imports: list[str], environment: list[str], check: RunCheck | None
+) -> None:
     for change, names in files._asdict().items():
         for name in names:
             print_row(change, name)
+    if shared_imports:
+        say(f"Also shared, since shared modules import them: {', '.join(shared_imports)}.")
     if environment:
         say(f"The environment of the hosts differs in {', '.join(environment)}.")
     if check is not None:

@@ -14,7 +14,9 @@ from paxos_ray.durable.deploy.env_files import Variables
 from paxos_ray.durable.deploy.environment import changed_parts, required_after
 from paxos_ray.durable.inspection import load_without_code
 from paxos_ray.durable.island_actors import IslandActors, Migrations
+from paxos_ray.durable.source.module_names import ModuleNames
 from paxos_ray.durable.source.options import Source
+from paxos_ray.durable.source.sharing import sharing_of
 from paxos_ray.durable.source.transfer import list_files
 from paxos_ray.machines.errors import AlreadyDeployed
 from paxos_ray.machines.values.checks import text
@@ -122,6 +124,12 @@ class Release:
             changed=sorted(name for name in new.keys() & old.keys() if new[name] != old[name]),
             removed=sorted(old.keys() - new.keys()),
         )
+
+    def shared_imports(self) -> list[str]:
+        """The sorted names of the modules that are shared because a shared one imports them."""
+        record = source_of(self._plan.code)
+        assert record is not None and self._plan.files is not None
+        return sorted(sharing_of(record, ModuleNames(self._plan.files.contents)).shared)
 
     def check(self) -> RunCheck | None:
         """The result of `check_runs`; None if the group is new, or keeps its code."""

@@ -85,6 +85,15 @@ def test_a_release_lists_its_files_and_migrates(deploy, shop, project):
     assert order.read() == (2, 1000, "g")
 
 
+def test_the_imports_of_shared_modules_are_listed_but_not_stored(deploy, shop, project):
+    project.write({"till/models.py": "from till import status", "till/status.py": ""})
+    assert "import them: till.status.\n" in deploy("--shared", "till.models").err
+    result = json.loads(deploy("--json").out)
+    assert (result["outcome"], result["shared_imports"]) == ("unchanged", ["till.status"])
+    project.write({"till/models.py": ""})
+    assert json.loads(deploy("--json").out)["shared_imports"] == []
+
+
 def test_a_run_that_would_pause_blocks_the_release(deploy, shop, project):
     deploy()
     shop.actors("orders")["ann"].place.options(run_id="first").start()
