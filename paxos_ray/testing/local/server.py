@@ -68,7 +68,7 @@ class LocalServer:
         self.running = True
         self.hold = Hold()
         self.lifetime = ExitStack()
-        """It is closed when the island is shut down."""
+        """The changes of the process that are undone when the island is shut down."""
         self.clients: list[Client] = []
         self._unused_sessions: set[Position] = set()  # their clients may not know them yet
         self.has_quorum = True
