@@ -6,9 +6,9 @@ from concurrent.futures import ThreadPoolExecutor
 import pytest
 
 import paxos_ray
-from paxos_ray import testing
 from paxos_ray.durable.calling import pending_calls, placeholders
 from paxos_ray.durable.data.protocol import Placeholder, WireCall
+from tests.durable import outside
 from tests.durable.runs import ignores_unheard_errors, reaches
 from tests.support.soon import SOON_S, until
 
@@ -27,6 +27,12 @@ class Cart:
         if article == "refused":
             raise ValueError(article)
         self.articles.append(article)
+
+    def hang(self):
+        from tests.durable import outside
+
+        outside.notes.append("began")
+        outside.wait("the end of the test")
 
     @paxos_ray.query
     def read(self):
@@ -47,12 +53,6 @@ class Cart:
 class NewCart(Cart):
     def clear(self):
         self.articles = []
-
-
-@pytest.fixture
-def island():
-    with testing.island() as made:
-        yield made
 
 
 @pytest.fixture
@@ -159,9 +159,9 @@ def test_a_kept_call_that_was_applied_is_not_applied_again(island, carts, approv
     checkout = cart.checkout.start()
     end(program, carts)
     approval.signal("go")
-    until(lambda: len(carts.runs(method="approve", state="waiting")) and 0 in carts[KEY].read())
-    kill(island)
+    until(lambda: 0 in carts[KEY].read() and carts.runs(method="approve", state="waiting"))
     (second,) = carts.runs(method="approve", state="waiting")
+    kill(island)
     carts.run(KEY, second.id).signal("go")
     assert result_of(checkout, carts) == [0, "approved", 1]
 
@@ -176,6 +176,21 @@ def test_a_kept_call_that_no_host_has_confirmed_is_not_applied(island, carts, ap
     assert carts[KEY].read() == ["approved"]
 
 
+def test_a_kept_call_during_which_hosts_keep_dying_is_given_up(
+    island, carts, approval, program, cart
+):
+    cart.hang.remote()
+    cart.add.remote(0)
+    checkout = cart.checkout.start()
+    end(program, carts)
+    approval.signal("go")
+    for starts in range(1, 5):
+        until(lambda starts=starts: len(outside.notes) == starts)
+        kill(island)
+    assert result_of(checkout, carts) == [0]
+    assert len(outside.notes) == 4
+
+
 def test_a_living_program_gets_its_replies_and_each_call_counts_once(island, carts, approval, cart):
     calls = [cart.add.remote(article) for article in (0, "refused", 1)]
     checkout = cart.checkout.start()
@@ -187,14 +202,33 @@ def test_a_living_program_gets_its_replies_and_each_call_counts_once(island, car
     until(lambda: not carts.waiting())
 
 
-def test_a_forced_deletion_drops_the_kept_calls(island, carts, program, cart):
+@pytest.mark.parametrize("are_kept", [True, False])
+def test_nothing_depends_on_the_calls_before_a_forced_deletion(
+    island, carts, program, cart, monkeypatch, are_kept
+):
+    if not are_kept:
+        act_as_caller_of_release_0_14(monkeypatch)
     fill(cart)
     cart.checkout.start()
-    end(program, carts)
+    cart.read()
+    carts.cancel("no actor")
+    monkeypatch.setattr(program._client.callers["carts"]._calls, "flush", lambda now: None)
     kill(island)
     carts.delete(KEY, force=True)
+    carts[KEY].add.send("new")
+    program.end_session()
     until(lambda: not carts.waiting())
-    assert KEY not in carts
+    assert carts[KEY].read() == ["new"]
+
+
+def test_a_query_is_not_kept(carts, cart):
+    cart.add.remote(0)
+    call = WireCall(9, f"s{KEY}", "read", b"", 0, None, None)
+    caller = cart._client.callers["carts"]._calls
+    cart.checkout.start()
+    kept = placeholders.posting("carts", call.key, Placeholder(caller._caller, 9, call))
+    cart._client.write(kept.change).result(SOON_S)
+    until(lambda: carts.waiting() == 3)
 
 
 def test_what_has_passed_lost_calls_fails_and_can_be_retried(

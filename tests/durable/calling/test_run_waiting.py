@@ -1,0 +1,267 @@
+"""Waits for a run, on an island whose answers and events come from the test."""
+
+import asyncio
+from unittest.mock import AsyncMock, Mock
+
+import pytest
+
+from paxos_ray.durable.calling.large_values import RunName
+from paxos_ray.durable.data.protocol import decode_reply
+from paxos_ray.machines.actors.schema.run_rows import (
+    BLOCKED_NOTE,
+    CANCELLED,
+    COMPLETED,
+    FAILED,
+    PAUSED,
+    QUEUED,
+    RUN_ENDED,
+    RUN_RESULT,
+    WAITING,
+    ResultEvent,
+    RunRecord,
+    topic,
+)
+from paxos_ray.machines.errors import UnknownMethod
+from paxos_ray.machines.level import LEVEL, Feature
+from paxos_ray.wire.errors import TimedOut
+from tests.durable.calling.copies import private_copy
+
+run_waiting = private_copy("run_waiting")
+
+NAME = RunName("group", "sa", "run")
+TOPIC = topic("sa", "run")
+
+
+def record(state, **fields):
+    return RunRecord("sa", "run", 1_000, "method", b"", 5_000, 6_000, state)._replace(**fields)
+
+
+async def settle():
+    for _ in range(20):
+        await asyncio.sleep(0)
+
+
+class Island:
+    """`answers` has the next ones by method; the last of each stays. A watch takes `events`."""
+
+    def __init__(self, monkeypatch):
+        self.client = Mock(level=LEVEL)
+        self.client.core = self.client
+        self.answers = {"deployment": [{"id": "first"}], "run": [record(WAITING)]}
+        self.asked = []
+        self.watches = []
+        self.events = asyncio.Queue()
+        monkeypatch.setattr(run_waiting, "ask_island", self._ask)
+        monkeypatch.setattr(run_waiting, "Watch", self._watch)
+        monkeypatch.setattr(run_waiting, "spawn", asyncio.create_task)
+        monkeypatch.setattr(run_waiting, "_listeners", {})
+        monkeypatch.setattr(run_waiting, "_RETRY_DELAY_S", 0)
+
+    async def wait_for_end(self):
+        task = asyncio.create_task(run_waiting.ended_run(self.client, *NAME))
+        await settle()
+        return task
+
+    async def publish(self, event):
+        """An event of the run, or the end of the watch if it is None, or an error."""
+        if isinstance(event, str | ResultEvent):
+            key = RUN_ENDED if isinstance(event, str) else RUN_RESULT
+            event = Mock(key=key, event=event, position="position")
+        self.events.put_nowait(event)
+        await settle()
+
+    async def _ask(self, client, call):
+        method = call[1].removeprefix("actors.")
+        self.asked.append((method, *call[2]))
+        await asyncio.sleep(0)
+        answers = self.answers.get(method, [None])
+        return _outcome(answers.pop(0) if len(answers) > 1 else answers[0])
+
+    def _watch(self, client, group, keys, *_):
+        async def anext(timeout_s):
+            return _outcome(await self.events.get())
+
+        self.watches.append(keys)
+        watch = AsyncMock(anext=anext)
+        watch.__aenter__.return_value = watch
+        watch.__aexit__.return_value = False
+        return watch
+
+
+def _outcome(value):
+    if isinstance(value, Exception):
+        raise value
+    return value
+
+
+@pytest.fixture
+def island(monkeypatch):
+    return Island(monkeypatch)
+
+
+def test_only_the_small_result_of_this_very_run_saves_a_read(island):
+    async def main():
+        waiting = await island.wait_for_end()
+        assert island.client.events.prefers_leader is True
+        assert run_waiting.awaited_topics(island.client, "group") == {TOPIC}
+        for other in [
+            (999, 5_000, b"x"),
+            (1_001, 5_000, b"x"),
+            (1_000, 1, b"x"),
+            (1_000, 5_000, b""),
+        ]:
+            reads = len(island.asked)
+            await island.publish(ResultEvent(TOPIC, *other))
+            assert (waiting.done(), len(island.asked)) == (False, reads + 1)
+        await island.publish(ResultEvent("another topic", 1_000, 5_000, b"x"))
+        await island.publish(ResultEvent(TOPIC, 1_000, 5_000, b"reply"))
+        assert waiting.result() == record(COMPLETED, payload=b"reply")
+        assert len(island.asked) == reads + 1
+        island.client.replica_reads.saw.assert_called_with("position")
+        assert run_waiting.awaited_topics(island.client, "group") == set()
+
+    asyncio.run(main())
+
+
+@pytest.mark.parametrize(("level", "key"), [(-1, RUN_ENDED), (0, RUN_RESULT), (1, RUN_RESULT)])
+def test_waits_share_a_watch_of_the_events_that_the_island_has(island, level, key):
+    async def main():
+        island.client.level = Feature.FEWER_READS + level
+        waits = [await island.wait_for_end() for _ in range(2)]
+        island.answers["run"] = [record(FAILED)]
+        await island.publish(TOPIC)
+        assert [each.result().state for each in waits] == [FAILED] * 2
+        assert island.watches == [{key}]
+        assert island.asked[-1] == ("run", "sa", "run", True)
+
+    asyncio.run(main())
+
+
+@pytest.mark.parametrize(
+    ("event", "id", "watches"),
+    [
+        (TimedOut(""), "first", 1),
+        (TimedOut(""), "another", 2),
+        (TimedOut(""), "second", 2),
+        (None, "first", 2),
+        (KeyError(), "first", 2),
+    ],
+)
+def test_a_watch_is_replaced_when_it_ends_or_its_group_does(island, event, id, watches):
+    async def main():
+        waiting = await island.wait_for_end()
+        island.answers = {"deployment": [{"id": id}], "run": [record(FAILED)]}
+        await island.publish(event)
+        assert (len(island.watches), waiting.done()) == (watches, watches == 2)
+
+    asyncio.run(main())
+
+
+def test_a_run_that_ends_before_its_watch_begins_is_noticed(island):
+    async def main():
+        island.answers["run"] = [record(WAITING), record(FAILED)]
+        assert (await island.wait_for_end()).done()
+
+    asyncio.run(main())
+
+
+def test_a_watch_stays_for_the_next_wait_and_ends_without_one(island, monkeypatch):
+    async def main():
+        island.answers["run"] = [record(FAILED)]
+        await island.wait_for_end()
+        (listeners,) = run_waiting._listeners.values()
+        first = listeners._idle
+        assert 0 < first.when() - asyncio.get_running_loop().time() <= 2
+        monkeypatch.setattr(run_waiting, "_LINGER_S", 0)
+        await island.wait_for_end()
+        assert (first.cancelled(), listeners._task.cancelled()) == (True, True)
+        assert run_waiting._listeners == {}
+
+    asyncio.run(main())
+
+
+@pytest.mark.parametrize(("level", "reports"), [(-1, 0), (0, 2), (1, 2)])
+def test_the_store_learns_of_each_error_that_a_step_takes(island, level, reports):
+    island.client.level = Feature.DEPENDENT_RUNS + level
+    island.answers["run"] = [record(FAILED), record(FAILED, changed_ms=7_000, payload=b"error")]
+    assert asyncio.run(run_waiting.reply_of(island.client, NAME, True, None)) == b"error"
+    assert island.asked.count(("take_error", "sa", "run", None)) == reports
+
+
+@pytest.mark.parametrize(("state", "is_for_step"), [(FAILED, False), (COMPLETED, True)])
+def test_it_learns_of_no_other_end(island, state, is_for_step):
+    island.answers["run"] = [record(state)]
+    asyncio.run(run_waiting.reply_of(island.client, NAME, is_for_step, None))
+    assert {method for method, *_ in island.asked} <= {"run", "deployment"}
+
+
+def test_a_step_has_its_failed_child_retried(island):
+    step = Mock()
+    step._failed_children_on().retrying.return_value = "group", "actors.retry", ()
+    island.answers["run"] = [record(FAILED), record(COMPLETED)]
+    assert asyncio.run(run_waiting.taken_run(island.client, NAME, step)).state == COMPLETED
+    assert [each for each in island.asked if each[0] not in ("run", "deployment")] == [("retry",)]
+
+
+def test_an_old_citizen_is_asked_for_the_record_and_then_for_the_output(island):
+    island.answers["run_output"] = [UnknownMethod("run_output")]
+    island.answers["run_page"] = [("method", WAITING, 4, 3, [b"row"])]
+    page = asyncio.run(run_waiting.output_of(island.client, NAME, 3, lambda _: True))
+    assert page == (record(WAITING), 0, [b"row"])
+    reads = [each for each in island.asked if each[0] in ("run", "run_page")]
+    assert reads == [("run", "sa", "run", False), ("run_page", "sa", "run", True, 3)]
+
+
+@pytest.mark.parametrize(
+    ("runs", "is_changed", "warnings"),
+    [
+        ([record(PAUSED)], False, 0),
+        ([record(PAUSED)] * 2, False, 1),
+        ([record(PAUSED)] * 3, True, 0),
+        ([record(PAUSED), record(WAITING), record(PAUSED)], False, 0),
+        ([record(QUEUED, note="its actor, whose run is paused")] * 2, False, 1),
+        ([record(QUEUED, note=f"{BLOCKED_NOTE}; a remark")] * 2, False, 0),
+        ([record(WAITING, note="a signal")] * 2, False, 0),
+    ],
+)
+def test_a_pause_is_reported_once_when_two_answers_show_it(
+    monkeypatch, caplog, runs, is_changed, warnings
+):
+    async def main():
+        notice, changed = run_waiting._PauseNotice("group"), asyncio.Event()
+        for run in runs + runs[:1] * warnings:
+            if is_changed:
+                changed.set()
+            waiting = asyncio.create_task(notice.wait(changed, run, polls=True))
+            await settle()
+            assert waiting.done() != bool(caplog.messages), "after the warning it needs an event"
+            if not waiting.done():
+                changed.set()
+            await waiting
+            assert not changed.is_set()
+
+    monkeypatch.setattr(run_waiting, "_POLL_BACKOFF_S", (0, 0))
+    asyncio.run(main())
+    assert len(caplog.messages) == warnings
+
+
+@pytest.mark.parametrize(
+    ("run", "text"),
+    [
+        (record(PAUSED, note="it does not fit.\nmore"), "It is paused: it does not fit"),
+        (record(WAITING, note="a signal."), "It is waiting: it waits for a signal"),
+        (record(QUEUED), "It is queued: it waits for its actor"),
+    ],
+)
+def test_a_wait_is_described(run, text):
+    assert run_waiting.describe_wait(run) == text
+
+
+@pytest.mark.parametrize(
+    ("state", "payload", "error"),
+    [(CANCELLED, b"arguments", "RunCancelled"), (FAILED, b"", "OperationFailed")],
+)
+def test_a_run_without_a_reply_gets_one_with_its_note(state, payload, error):
+    reply = decode_reply(run_waiting.reply_in(record(state, note="the note", payload=payload)))
+    assert reply.value[0] == error
+    assert "the note" in str(reply.value)
