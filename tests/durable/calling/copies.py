@@ -1,4 +1,4 @@
-"""Modules that a test can patch, although tasks of earlier tests still use them in other threads."""
+"""Modules that a test can patch while tasks of earlier tests still run in other threads."""
 
 from importlib.util import find_spec, module_from_spec
 from types import ModuleType
