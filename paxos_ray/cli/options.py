@@ -67,9 +67,9 @@ Timeout = Annotated[
 IslandName = Annotated[str, typer.Argument(metavar="ISLAND", help="The name of the island.")]
 
 
-def number(help: str, least: int = 1, most: int | None = None) -> Any:
+def number(name: str, help: str, least: int = 1, most: int | None = None) -> Any:
     """An option for an integer from `least` to `most`."""
-    return typer.Option(min=least, max=most, metavar="NUMBER", help=help)
+    return typer.Option(name, min=least, max=most, metavar="NUMBER", help=help)
 
 
 class TakesNumbers(TyperCommand):

@@ -46,7 +46,8 @@ Faults = Annotated[
     ),
 ]
 Seed = Annotated[
-    int | None, number("The same seed gives the same faults. By default it is random.", least=0)
+    int | None,
+    number("--seed", "The same seed gives the same faults. By default it is random.", least=0),
 ]
 DriverCommand = Annotated[
     str | None,
@@ -62,7 +63,7 @@ Majority = Annotated[
         "--majority/--no-majority", help="Also freeze or partition a majority, temporarily."
     ),
 ]
-Clients = Annotated[int, number("The number of client processes.")]
+Clients = Annotated[int, number("--clients", "The number of client processes.")]
 Rate = Annotated[
     float,
     typer.Option(

@@ -189,7 +189,7 @@ def watch(
     prefix: Annotated[
         str, typer.Argument(metavar="PREFIX", help="Only keys that begin with this.")
     ] = "",
-    count: Annotated[int | None, number("Exit after this many changes.")] = None,
+    count: Annotated[int | None, number("--count", "Exit after this many changes.")] = None,
     timeout: Annotated[
         float | None,
         typer.Option(

@@ -76,7 +76,7 @@ def deploy(
     include: class_options.Include = None,
     exclude: class_options.Exclude = None,
     shared: class_options.Shared = None,
-    hosts: Annotated[int | None, number("The number of hosts; at first 2.")] = None,
+    hosts: Annotated[int | None, number("--hosts", "The number of hosts; at first 2.")] = None,
     migrate: class_options.Migrate = None,
     correction: class_options.Correction = False,
     downgrade: class_options.Downgrade = False,

@@ -24,9 +24,9 @@ def explore(
             "--citizens", metavar="NUMBER", help="How many citizens to begin with: 1, 3 or 5."
         ),
     ] = 3,
-    entries: Annotated[int, number("How many entries are proposed.", 0, 100)] = 2,
-    reads: Annotated[int, number("How many reads are made.", 0, 100)] = 0,
-    changes: Annotated[int, number("How many changes are made.", 0, 100)] = 0,
+    entries: Annotated[int, number("--entries", "How many entries are proposed.", 0, 100)] = 2,
+    reads: Annotated[int, number("--reads", "How many reads are made.", 0, 100)] = 0,
+    changes: Annotated[int, number("--changes", "How many changes are made.", 0, 100)] = 0,
     change: Annotated[
         str,
         typer.Option(
@@ -36,15 +36,21 @@ def explore(
         ),
     ] = "emigrate",
     elections: Annotated[
-        int, number("How many elections are started by a reported crash.", 0, 100)
+        int, number("--elections", "How many elections are started by a reported crash.", 0, 100)
     ] = 1,
-    crashes: Annotated[int, number("How many citizens crash.", 0, 100)] = 1,
-    faults: Annotated[int, number("How many messages are lost, late or repeated.", 0, 100)] = 0,
-    alarms: Annotated[
-        int, number("How many timers expire. Without them, no time passes.", 0, 100)
+    crashes: Annotated[int, number("--crashes", "How many citizens crash.", 0, 100)] = 1,
+    faults: Annotated[
+        int, number("--faults", "How many messages are lost, late or repeated.", 0, 100)
     ] = 0,
-    limit: Annotated[int | None, number("Stop after this many states, or a few more.")] = None,
-    jobs: Annotated[int | None, number("Has no effect: the search uses one process.")] = None,
+    alarms: Annotated[
+        int, number("--alarms", "How many timers expire. Without them, no time passes.", 0, 100)
+    ] = 0,
+    limit: Annotated[
+        int | None, number("--limit", "Stop after this many states, or a few more.")
+    ] = None,
+    jobs: Annotated[
+        int | None, number("--jobs", "Has no effect: the search uses one process.")
+    ] = None,
     plain: Annotated[
         bool,
         typer.Option("--plain", help="Also search crashes that no other citizen can notice yet."),

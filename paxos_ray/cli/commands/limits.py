@@ -27,9 +27,13 @@ def limit(
     limit_name: Annotated[
         str, typer.Argument(metavar="LIMIT", help="The name of a limit on steps, or max_runs.")
     ],
-    at_once: Annotated[int | None, number("The most attempts, or runs, at once.")] = None,
-    per_minute: Annotated[int | None, number("The most that begin in a minute.")] = None,
-    rate: Annotated[int | None, number("The most that begin in any --period.")] = None,
+    at_once: Annotated[
+        int | None, number("--at-once", "The most attempts, or runs, at once.")
+    ] = None,
+    per_minute: Annotated[
+        int | None, number("--per-minute", "The most that begin in a minute.")
+    ] = None,
+    rate: Annotated[int | None, number("--rate", "The most that begin in any --period.")] = None,
     period: Annotated[
         float | None, typer.Option("--period", metavar="SECONDS", help="The period of --rate.")
     ] = None,

@@ -34,7 +34,7 @@ def log(
             "oldest entry that the island still has. By default only new entries are printed.",
         ),
     ] = None,
-    count: Annotated[int | None, number("Exit after this many entries.")] = None,
+    count: Annotated[int | None, number("--count", "Exit after this many entries.")] = None,
     timeout: Annotated[
         float | None,
         typer.Option(

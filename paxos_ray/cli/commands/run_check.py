@@ -44,7 +44,9 @@ def check(
     migrate: class_options.Migrate = None,
     correction: class_options.Correction = False,
     downgrade: class_options.Downgrade = False,
-    state_bytes: Annotated[int | None, number("The new limit of an actor's state.")] = None,
+    state_bytes: Annotated[
+        int | None, number("--state-bytes", "The new limit of an actor's state.")
+    ] = None,
     exact: Exact = False,
     address: Address = None,
     timeout: Annotated[

@@ -35,7 +35,9 @@ def move(
         str | None, typer.Argument(metavar="KEY", help="The key of one run's actor.")
     ] = None,
     id: Annotated[str | None, typer.Argument(metavar="ID", help="The id of that run.")] = None,
-    version: Annotated[int | None, number("Move all runs of this version instead.")] = None,
+    version: Annotated[
+        int | None, number("--version", "Move all runs of this version instead.")
+    ] = None,
     key_type: OfType = KeyType.TEXT,
     address: Address = None,
     timeout: Annotated[

@@ -62,9 +62,9 @@ def swarm(
         str, typer.Option("--seeds", metavar="A..B", help="The seeds: from A to B, or one number.")
     ] = "0..999",
     jobs: Annotated[
-        int | None, number("How many processes to use. By default one for each core.")
+        int | None, number("--jobs", "How many processes to use. By default one for each core.")
     ] = None,
-    most: Annotated[int, number("Stop after this many failures.")] = 20,
+    most: Annotated[int, number("--most", "Stop after this many failures.")] = 20,
     trace: Annotated[
         bool,
         typer.Option(

@@ -37,7 +37,7 @@ def top(
     interval: Annotated[
         float, typer.Option("--interval", min=0.1, metavar="SECONDS", help="The refresh interval.")
     ] = 1.0,
-    count: Annotated[int | None, number("Exit after this many refreshes.")] = None,
+    count: Annotated[int | None, number("--count", "Exit after this many refreshes.")] = None,
     address: Address = None,
 ) -> None:
     """Show a live view of an island: its health, its leader, its rates, and each citizen's lag.

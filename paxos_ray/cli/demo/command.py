@@ -55,7 +55,8 @@ def demo(
     ] = None,
     address: Address = None,
     increments: Annotated[
-        int, number("How many words to count, at least. A shorter text is repeated.")
+        int,
+        number("--increments", "How many words to count, at least. A shorter text is repeated."),
     ] = 200_000,
     record: Record = None,
     encoding: Annotated[
