@@ -506,7 +506,7 @@ class Actors(Messages, Generic[T]):
         is_rolled_back = version is not None and summary["version"] < version
         if failed and (is_rolled_back or failed.version == (version or summary["version"])):
             why = failed.error
-            if failed.version != summary["version"]:
+            if failed.version != summary["version"] and not summary.get("is_refused"):
                 why += ("\n" if "\n" in why else ". ") + "The earlier code goes on"
             raise InvalidClass(f"a host of {self.name!r} cannot start: {why}")
 

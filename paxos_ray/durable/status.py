@@ -420,7 +420,8 @@ def _host_alarms(whose: str, name: str, summary: Summary, is_starting: bool) -> 
     status = status_of(name, summary)
     failed = start_error_in(summary)
     if failed is not None:
-        kept = "" if failed.version == status.version else " The earlier code goes on."
+        goes_on = failed.version != status.version and not summary.get("is_refused")
+        kept = " The earlier code goes on." if goes_on else ""
         line = (
             f"a host of {whose} cannot start: {failed.error}.{kept} Correct the class, its "
             "variables or its ray_options, and deploy it again"

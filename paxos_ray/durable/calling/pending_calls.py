@@ -47,7 +47,7 @@ from paxos_ray.machines.actors.calls import Store, change_of, query_of
 from paxos_ray.machines.actors.schema.keys import SLOTS, slot_of
 from paxos_ray.machines.actors.schema.receipts import NO_RECEIPT, Receipt
 from paxos_ray.machines.actors.schema.rows import named
-from paxos_ray.machines.errors import IslandHeld, TurnCancelled
+from paxos_ray.machines.errors import InvalidClass, IslandHeld, TurnCancelled
 from paxos_ray.machines.operations import Operation
 from paxos_ray.machines.standard.backlog import BacklogCounts
 from paxos_ray.retry import Backoff
@@ -576,6 +576,10 @@ class PendingCalls:
         self._reading_routes = False
         self._routes_read_at = self._now
         self._next_routes_at = self._now + self._backoff.next_s()
+        if isinstance(error, InvalidClass):
+            # No host has seen a call, so the numbers can begin again. Messages are still stored.
+            self._fail(self._take_numbered(), error)
+            return
         if error is not None:
             self.end(error)
             return

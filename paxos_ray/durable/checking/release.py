@@ -112,7 +112,9 @@ class Release:
         has_processes = client.link.hosts.environments is not None
         has_other_names = has_processes and required != required_variables_of(current or {})
         has_new_environment = bool(self.environment) or has_other_names
-        self.has_changes = self._plan.new is not None or has_new_environment or is_scaled
+        is_retried = group is not None and group.summary.get("is_refused", False)
+        has_new_hosts = is_scaled or is_retried
+        self.has_changes = self._plan.new is not None or has_new_environment or has_new_hosts
 
     def files(self) -> FileChanges:
         """Compares the files with the current ones."""

@@ -327,6 +327,9 @@ def _update(
         new = with_variables(client, name, current, new, variables or {}, adopt, deadline)
     else:
         new = with_environment(client, name, current, new, variables, adopt, deadline)
+    if new is None and group is not None and group.summary.get("is_refused"):
+        # The nodes may have changed. The present version has an error, and its hosts back off.
+        new = {**group.deployment, "generation": group.deployment["generation"] + 1}
     if new is not None and group is not None:
         new = with_inherited_times(new, group.summary, settings)
     # A program that passes the same number again does not undo a `scale`.

@@ -28,7 +28,7 @@ from paxos_ray.machines.actors.schema.limit_rows import Refusals
 from paxos_ray.machines.actors.schema.rows import DEAD, Commit, DeadMail
 from paxos_ray.machines.actors.schema.run_rows import RunRow, run_rows
 from paxos_ray.machines.context import Event
-from paxos_ray.machines.errors import TooManyMessages
+from paxos_ray.machines.errors import InvalidClass, TooManyMessages
 from paxos_ray.machines.level import Feature
 from paxos_ray.machines.operations import SEED_BYTES, Operation, encode_clock, encode_close
 from paxos_ray.machines.standard.backlog import ListedLetter
@@ -296,5 +296,9 @@ class Process:
         self.clock.after(self.island.delay("late read"), self._read, query, done)
 
     def _read(self, query: Operation, done: Done) -> None:
-        answer = self.island.read(query)
-        self.after(self.island.delay("late read"), done, answer, None)
+        answer = error = None
+        try:
+            answer = self.island.read(query)
+        except InvalidClass as refusal:  # the group's first host has failed to start
+            error = refusal
+        self.after(self.island.delay("late read"), done, answer, error)

@@ -14,6 +14,7 @@ from paxos_ray.machines.actors.schema.rows import plain
 from paxos_ray.machines.actors.schema.source_rows import root_of
 from paxos_ray.machines.actors.turns.hosts import DEPLOYMENT, SLOT, StoredDeployment
 from paxos_ray.machines.context import Context
+from paxos_ray.machines.errors import InvalidClass
 from paxos_ray.machines.level import Feature
 from paxos_ray.machines.standard.method_spec import change, query
 from paxos_ray.machines.standard.method_spec import since as since_level
@@ -94,7 +95,12 @@ class HostMethods(StoreBase):
 
     @query()
     def routes(self) -> list[str]:
-        """The owner of each slot."""
+        """The owner of each slot. Raises `InvalidClass` if the first deployment was refused."""
+        if (why := self._hosts.refusal) is not None:
+            raise InvalidClass(
+                f"the actors {self.name!r} have never served, and must be deployed again: a host "
+                f"cannot start: {why}"
+            )
         return self._hosts.routes()
 
     @change(host=TEXT, error=maybe(TEXT))

@@ -232,6 +232,7 @@ HostsSummary = TypedDict(
         "settled": bool,
         "error": Fields | None,  # see `start_error_in`
         "source": NotRequired[str],  # the digest of the files, if the code is from source
+        "is_refused": NotRequired[bool],  # there is an `error`, and no host has ever served
     },
 )
 _Contents = TypedDict(

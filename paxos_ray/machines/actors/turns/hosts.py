@@ -238,6 +238,13 @@ class ActorHosts:
         if self._hosts:
             self.dismiss(context, list(self._hosts))
 
+    @property
+    def refusal(self) -> str | None:
+        """Why a host could not start, if none has ever served."""
+        if self._error is None or any(host.node for host in self._hosts.values()):
+            return None
+        return None if any(slot.version for slot in self.slots) else self._error.error
+
     def routes(self) -> list[str]:
         """The owner of each slot; empty for one without."""
         return [slot.host for slot in self.slots]
@@ -266,6 +273,8 @@ class ActorHosts:
         }
         if (source := root_of(self.deployment)) is not None:
             summary["source"] = source
+        if self.refusal is not None:
+            summary["is_refused"] = True
         return summary
 
     # -- for the coordinator ------------------------------------------------------------------
