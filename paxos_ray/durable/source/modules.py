@@ -32,6 +32,7 @@ from paxos_ray.durable.source import before_import
 from paxos_ray.durable.source.folders import Folder
 from paxos_ray.durable.source.guards import refuse_second_receivers, refuse_temporary_databases
 from paxos_ray.durable.source.module_names import ModuleNames
+from paxos_ray.durable.source.search_path import forget_earlier_versions
 from paxos_ray.durable.source.sharing import pinned_modules, sharing_of
 from paxos_ray.durable.source.startup.sitecustomize import (
     FOLDER_VARIABLE,
@@ -244,7 +245,10 @@ class _BesideLoader(SourceFileLoader):
     @override
     def exec_module(self, module: ModuleType) -> None:
         vars(module)["__builtins__"] = _Builtins(self.name.partition(".")[0])
-        super().exec_module(module)
+        try:
+            super().exec_module(module)
+        finally:
+            forget_earlier_versions()
 
 
 class _Builtins(dict[str, Any]):

@@ -74,6 +74,18 @@ def test_a_program_deploys_its_own_files_after_check_runs(orders, shop, project)
     assert download(shop._client, "orders", digest).contents["common/prices.py"] == b"PRICE = 2"
 
 
+def test_a_late_import_does_not_get_an_earlier_version(deploy, shop, project):
+    late = f"{ORDERS}\ndef later():\n    import taxes\n    return taxes.RATE"
+    project.write({"till/orders.py": late, "taxes.py": "RATE = 1"})
+    deploy()
+    shop.actors("orders")["ann"].place.start()
+    shop.advance(0)
+    module = project.release({"taxes.py": "RATE = 2"}, "till.orders")
+    shop.actors("orders", module.Order, source=True)
+    assert paxos_ray.check_runs(shop.actors("orders"), module.Order).checked == 1
+    assert module.later() == 2
+
+
 def test_files_that_are_edited_during_the_check_are_not_deployed(orders, deploy, monkeypatch):
     check = Release.check
 
