@@ -231,7 +231,8 @@ def _describe(
         source == source_of(current) or deployment.is_outdated(current, code)
     )
     if source and files is not None and not is_known and _has_pinned_workflows(cls):
-        check_second_import(source, files, limit_s)
+        variables = wanted.variables.values if wanted.variables else {}
+        check_second_import(source, files, limit_s, variables)
     return described
 
 

@@ -7,9 +7,11 @@ from __future__ import annotations
 
 import json
 import logging
+import os
 import subprocess
 import sys
 import tempfile
+from collections.abc import Mapping
 from typing import Final
 
 from paxos_ray.durable.data.deployment_fields import SourceRecord
@@ -31,8 +33,14 @@ _PROGRAM: Final = (
 _passed: set[str] = set()  # each test deploys the same files again
 
 
-def check_second_import(record: SourceRecord, files: SourceFiles, limit_s: float | None) -> None:
-    """Raises `InvalidClass` if a module that is not shared cannot run twice, and `TimedOut`."""
+def check_second_import(
+    record: SourceRecord,
+    files: SourceFiles,
+    limit_s: float | None,
+    variables: Mapping[str, str] | None = None,
+) -> None:
+    """Raises `InvalidClass` if a module that is not shared cannot run twice, and `TimedOut`. The
+    trial gets the `variables` of the hosts."""
     description = json.dumps(record)
     if description in _passed:
         return
@@ -45,6 +53,7 @@ def check_second_import(record: SourceRecord, files: SourceFiles, limit_s: float
                 stdin=subprocess.DEVNULL,
                 stdout=subprocess.DEVNULL,
                 stderr=subprocess.DEVNULL,
+                env={**os.environ, **(variables or {})},
                 timeout=min(limit_s or TIMEOUT_S, 86_400),
             )
         except subprocess.TimeoutExpired as error:

@@ -141,3 +141,24 @@ def test_the_warning_names_a_file_in_the_parent_folder(tmp_path, monkeypatch, ca
     warn_of_dotenv("orders", ["TILL_NAME", "TILL_USER", "TILL_URL"])
     (warning,) = caplog.messages
     assert "lack TILL_KEY, TILL_PASSWORD," in warning and "--env-file ../.env" in warning
+
+
+@pytest.mark.slow
+def test_the_trial_of_a_second_import_has_the_variables(project, tmp_path, caplog, monkeypatch):  # noqa: F811
+    code = """
+        import os
+        import paxos_ray
+
+        KEY = os.environ["TILL_KEY"]
+
+        class Order:
+            @paxos_ray.workflow(pinned=True)
+            async def place(self): ...
+    """
+    with monkeypatch.context() as patch:
+        patch.setenv("TILL_KEY", "own")
+        order = project.release({"shop/orders.py": code}).Order
+    (tmp_path / ".env").write_text("TILL_KEY=live")
+    with testing.island() as island:
+        island.actors("orders", order, source=True, env_file=tmp_path / ".env")
+    assert "cannot try" not in caplog.text
