@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import decimal
+import inspect
 import logging
 import os
 from collections.abc import Collection, Iterable, Iterator, Mapping, Sequence
@@ -20,8 +21,9 @@ from paxos_ray.durable.code.shared_values import mutable_value_warnings
 from paxos_ray.durable.data.deployment_fields import INSTALLED_PART, Code
 from paxos_ray.durable.deploy.env_files import names_in
 from paxos_ray.durable.deploy.secret_warnings import argument_secret_warnings, code_secret_warnings
+from paxos_ray.durable.hosted import hosting_of
 from paxos_ray.durable.states.state_pickling import finalizer_warning, has_finalizer
-from paxos_ray.machines.classes.decorators import is_pinned
+from paxos_ray.machines.classes.decorators import is_pinned, is_workflow
 from paxos_ray.machines.values.reprs import escaped
 from paxos_ray.wire.errors import InvalidArgument
 
@@ -56,6 +58,26 @@ def warn_of_dotenv(name: str, variables: Collection[str]) -> None:
                     f"or env_file={path!r} to island.actors"
                 )
                 _log(name, [warning])
+
+
+def warn_of_loops(name: str, cls: type) -> None:
+    """Warn if a class from source has `async` methods, and has not chosen their event loop. A
+    private one may only be a part of a workflow."""
+    methods = [
+        method
+        for method, function in functions_of(cls).items()
+        if method[0] != "_" and not is_workflow(function)
+        if inspect.iscoroutinefunction(function)
+        or inspect.iscoroutinefunction(inspect.unwrap(function))
+    ]
+    if methods and hosting_of(cls).shared_loop is None:
+        warning = (
+            f"each call of an async method, such as {cls.__qualname__}.{methods[0]}, has an event "
+            "loop of its own, so it cannot use a global client, engine or lock of asyncio. To "
+            "share one loop, as in a web server, mark the class with "
+            "@paxos_ray.hosted(shared_loop=True). To keep the loops apart, pass False"
+        )
+        _log(name, [warning])
 
 
 def _log(name: str, warnings: Iterable[str]) -> None:

@@ -19,7 +19,12 @@ from paxos_ray.durable.code.code_reader import unwrap
 from paxos_ray.durable.code.migrations import Given
 from paxos_ray.durable.data.deployment_fields import Code, Deployed, Deployment, source_of
 from paxos_ray.durable.data.values import MESSAGE_BYTES
-from paxos_ray.durable.deploy.class_warnings import warn_of_arguments, warn_of_class, warn_of_dotenv
+from paxos_ray.durable.deploy.class_warnings import (
+    warn_of_arguments,
+    warn_of_class,
+    warn_of_dotenv,
+    warn_of_loops,
+)
 from paxos_ray.durable.deploy.code_choice import CodeChoice, Described, checked_source
 from paxos_ray.durable.deploy.env_files import Variables
 from paxos_ray.durable.deploy.environment import (
@@ -224,8 +229,10 @@ def _describe(
     with AtHome(client):
         code, files = described = choice.describe(checked_source(wanted.source))
     _require_features(client, cls, code, wanted.settings)
-    if files is not None and wanted.variables is not None:
-        _refuse_stored_variables(wanted.variables, files)
+    if files is not None:
+        warn_of_loops(name, cls)
+        if wanted.variables is not None:
+            _refuse_stored_variables(wanted.variables, files)
     source = source_of(code)
     is_known = current is not None and (
         source == source_of(current) or deployment.is_outdated(current, code)

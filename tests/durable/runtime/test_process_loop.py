@@ -150,6 +150,28 @@ def test_the_error_of_a_foreign_loop_names_the_option_and_ends_its_message(islan
     assert module.events.count("attempt") == 3
 
 
+@pytest.mark.parametrize("mark", ["", "@paxos_ray.hosted(shared_loop=False)", SHARED])
+def test_a_deployment_from_source_warns_until_it_has_chosen(deploy, caplog, mark):
+    deploy(mark)
+    assert ["hosted(shared_loop=True)" in each for each in caplog.messages] == [True] * (not mark)
+
+
+def test_workflows_and_their_private_parts_need_no_choice(island, project, caplog):
+    text = """
+        import paxos_ray
+
+        class Order:
+            @paxos_ray.workflow
+            async def place(self):
+                await self._pay()
+
+            async def _pay(self):
+                pass
+    """
+    island.actors("orders", project.release({"shop/orders.py": text}).Order, source=True)
+    assert caplog.messages == []
+
+
 def test_only_a_task_that_has_the_actor_ends_with_its_turn(deploy, caplog):
     module, customers = deploy()
     customers["a"].leave_tasks()
