@@ -7,7 +7,7 @@ import pickle
 from collections.abc import Iterator
 from typing import NamedTuple
 
-from paxos_ray.durable.data.protocol import BARRIER
+from paxos_ray.durable.data.protocol import BARRIER, DELETE, Placeholder
 from paxos_ray.machines.actors.calls import Store, StoreReader
 from paxos_ray.machines.actors.schema.answers import MailPage, TimerCall
 from paxos_ray.machines.actors.schema.keys import SLOTS
@@ -34,7 +34,11 @@ def stored_calls(ask: StoreReader, with_timers: bool) -> Iterator[StoredCall]:
             if call.method == SIGNAL_RUN:
                 name, payload = pickle.loads(call.payload)
                 yield call._replace(method="", payload=payload, signal=name)
-            elif call.method not in ("", BARRIER, *FOR_RUNS):  # these run no method of the class
+            elif call.method == BARRIER:
+                kept = Placeholder.unpack(call.payload).call
+                if kept is not None and kept.method != DELETE:
+                    yield call._replace(method=kept.method, payload=kept.payload)
+            elif call.method not in ("", *FOR_RUNS):  # these run no method of the class
                 yield call
 
 

@@ -286,3 +286,12 @@ def test_kept_calls_take_at_most_half_of_the_room_for_messages(carts, cart, call
     fill(cart, range(calls))
     cart.checkout.start()
     assert carts.status().waiting == waiting
+
+
+def test_a_check_of_new_code_finds_the_kept_calls_that_would_fail(carts, cart):
+    class Renamed(Cart):
+        add = None
+
+    cart.add.remote(0)
+    cart.checkout.start()
+    assert [each.method for each in paxos_ray.check_runs(carts, Renamed).calls] == ["add"]
