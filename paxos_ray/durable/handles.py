@@ -226,8 +226,8 @@ class ActorMethod(ObjectMethod):
         return await self._starter().start(awaiting(self._client), args, kwargs)
 
     def _unordered(self) -> Self:
-        """A copy for the HTTP router, whose requests come from unrelated clients. Its calls do not
-        wait for unanswered messages of this process, and no message waits for them."""
+        """A copy for the HTTP router, whose requests come from unrelated clients. Its calls and
+        starts keep no order with the unanswered ones of this process."""
         changed = copy(self)
         changed._is_unordered = True  # noqa: SLF001 - of the same class
         return changed
@@ -252,6 +252,7 @@ class ActorMethod(ObjectMethod):
             patience_s=self.patience_s,
             idempotency_key=self._key,
             compare_by=getattr(self, "_compare_by", None),
+            is_unordered=hasattr(self, "_is_unordered"),
         )
 
     @property

@@ -284,6 +284,13 @@ def test_a_call_behind_an_approval_holds_up_nobody(serve: Any, web: Any, orders:
     assert web.get("/a/count").json() == 3
 
 
+def test_a_start_does_not_wait_for_the_calls_of_the_servers_own_code(web: Any, orders: Any) -> None:
+    start(web, "go")
+    orders["a"].add.remote(**ROPE)
+    assert web.post("/a/place", json=ROPE).status_code == 202
+    assert orders.waiting() == 1, "the start, and no placeholder"
+
+
 def test_calls_beyond_the_capacity_are_refused(
     serve: Any, web: Any, paxos_island: Any, monkeypatch: pytest.MonkeyPatch
 ) -> None:

@@ -74,6 +74,7 @@ NOTE_INTERVAL_S: Final = 0.2
 """A slot whose low-water mark lags by this time gets notes at this interval."""
 
 _UNORDERED: Final = ""  # in place of a key, for counting calls that nothing waits for
+_UNORDERED_MESSAGES: Final = "-"  # likewise; no encoded key begins with this
 _ROUTES_BACKOFF_S: Final = (0.004, 0.1)
 
 
@@ -81,7 +82,7 @@ _ROUTES_BACKOFF_S: Final = (0.004, 0.1)
 class Call:
     """A call, or a message if it has the `operation` that posts it. No message waits for a call
     that `is_concurrent`: one that keeps no order, or a call that has a placeholder. The store has a
-    copy of one that `is_kept`."""
+    copy of one that `is_kept`. A message that `is_concurrent` waits for no call."""
 
     key: str
     method: str
@@ -214,7 +215,7 @@ class PendingCalls:
 
     def add(self, call: Call) -> None:
         """Make a call, or send a message, after all earlier ones to its actor."""
-        key = _UNORDERED if call.is_concurrent else call.key
+        key = _unordered_key(call) if call.is_concurrent else call.key
         count = self._open.get(key, 0)
         has_open_calls = count > 0
         has_open_messages = count < 0
@@ -228,7 +229,7 @@ class PendingCalls:
                 self._postponed.setdefault(call.key, deque()).append(call)
                 return
         if call.operation is not None:
-            self._open[call.key] = count - 1
+            self._open[key] = count - 1
             self._posting[call] = None
             done: Done = partial(self._on_posted, call)
             if call.response.may_repeat is not None:
@@ -696,7 +697,7 @@ class PendingCalls:
             weight += call.response.weight
             if call.on_finished is not None:
                 call.on_finished()
-            key = _UNORDERED if call.is_concurrent else call.key
+            key = _unordered_key(call) if call.is_concurrent else call.key
             if call.operation is None:
                 count = self._open[key] - 1
             else:  # messages are counted downwards
@@ -711,6 +712,10 @@ class PendingCalls:
                 self._add_postponed(key)
         if calls:
             self._leave(weight, len(calls))
+
+
+def _unordered_key(call: Call) -> str:
+    return _UNORDERED if call.operation is None else _UNORDERED_MESSAGES
 
 
 def _on_kept(call: Call, _: int, error: Exception | None) -> None:

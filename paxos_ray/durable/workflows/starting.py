@@ -124,6 +124,7 @@ class RunStarter(NamedTuple):
     patience_s: float | None
     idempotency_key: IdempotencyKey | None
     compare_by: str | None
+    is_unordered: bool
 
     async def start(self, waiter: Waiter, args: Fields, kwargs: dict[str, Any]) -> Run[Any]:
         """Start a run, and wait until it is in the log, or is part of the present turn."""
@@ -219,7 +220,9 @@ class RunStarter(NamedTuple):
             own = self.idempotency_key.within(f"{len(self.key)}:{self.key}")  # as for calls
             digest = call_digest("start", ([], {}), (start.id, start.digest[-DIGEST_BYTES:]), {})
             change = with_key(change, own.key, own.ttl_ms, digest)
-        self._caller.add(Call(self.key, self.method, b"", response, operation=change))
+        call = Call(self.key, self.method, b"", response, operation=change)
+        call.is_concurrent = self.is_unordered
+        self._caller.add(call)
 
     @property
     def _caller(self) -> ActorCaller:
