@@ -13,6 +13,7 @@ So the placeholder follows a *kept call* for each of them: a message with a copy
   store records a confirmation as an attempt at the message.
 - When the caller has ended, its confirmed kept calls take the place of those that have not arrived.
   The messages behind a placeholder that is not confirmed die, since their calls may be lost.
+  So do those behind a call whose large arguments have gone with its caller.
 """
 
 from __future__ import annotations
@@ -27,16 +28,18 @@ from typing import Final, Protocol
 from paxos_ray.durable.data.protocol import BARRIER, NO_RESULT, Placeholder, WireCall
 from paxos_ray.durable.host.slots import Actor, Blame, Outcome, Slot, Stream, Turn, TurnKind
 from paxos_ray.durable.host.store_client import StoreClient
+from paxos_ray.machines.actors.runs.values import PLACEHOLDER as LARGE_VALUE
 from paxos_ray.machines.actors.schema.answers import MailPage, RepliesPage
 from paxos_ray.machines.actors.schema.failure_messages import HANDLER_PREFIX
 from paxos_ray.machines.actors.schema.receipts import RECEIPT_NUMBER
 from paxos_ray.machines.actors.schema.rows import FAILED, HANDLED, AttemptRow
-from paxos_ray.machines.errors import TurnCancelled, format_error
+from paxos_ray.machines.errors import InvalidArguments, TurnCancelled, format_error
+from paxos_ray.wire.errors import ValueLost
 
 _LOST: Final = TurnCancelled(
     "it was not run, because earlier calls of this actor may have been lost: their program has "
-    "ended before they were answered, and their host was replaced. Make the missing calls again, "
-    "and then retry the run or revive the message"
+    "ended before they were answered, and the island could not keep them. Make the missing calls "
+    "again, and then retry the run or revive the message"
 )
 
 
@@ -104,9 +107,9 @@ class Placeholders:
         self.waiting.setdefault(stream, {})
         is_confirmed = message.attempts > 0
         if call is None:
-            if not is_confirmed:
+            if not is_confirmed:  # a new host may read thousands that are: `wake` reviews those
                 passed.unconfirmed.setdefault(last, []).append(message)
-            self._review(stream)
+                self._review(stream)
         elif call.method in self._queries or last in passed.kept:
             self._note(slot, message.number, HANDLED)
         else:
@@ -133,7 +136,7 @@ class Placeholders:
             actor.queue = deque([*calls, *(each for each in actor.queue if each not in calls)])
         return True
 
-    def on_recorded(self, call: Turn) -> None:
+    def on_recorded(self, call: Turn, outcome: Outcome) -> None:
         """Remove the kept call of a call whose outcome has just been added to the latest batch."""
         stream = call.stream
         assert stream is not None
@@ -145,6 +148,10 @@ class Placeholders:
         for placeholder in passed.unconfirmed.pop(call.number, ()):
             handled.append(AttemptRow(slot.index, placeholder.number, FAILED))
         self._drop_if_empty(stream)
+        if _has_lost_arguments(call, outcome):
+            behind = [each for last, (each, *_) in passed.unconfirmed.items() if last > call.number]
+            if first := next((each for each in behind if each.actor is call.actor), None):
+                self._fail_messages(first, slot.cursor)
 
     def on_deleted(self, actor: Actor) -> None:
         """An actor is deleted by force, so nothing depends on its earlier calls any more."""
@@ -293,6 +300,13 @@ class Placeholders:
 def _has_arrived(stream: Stream, number: int) -> bool:
     """Whether this host has admitted a call, or an earlier one has answered it."""
     return number < stream.next or number in stream.replies or stream.receipt.covers(number)
+
+
+def _has_lost_arguments(call: Turn, outcome: Outcome) -> bool:
+    """Whether a call has failed because its large arguments have gone with their caller."""
+    kind, _, text = (outcome.error or "").partition(": ")
+    is_unreadable = kind == InvalidArguments.__name__ and f" {ValueLost.__name__}: " in text
+    return is_unreadable and call.payload.startswith(LARGE_VALUE)
 
 
 def _unanswered(stream: Stream, passed: _Passed) -> dict[int, Turn]:

@@ -6,8 +6,9 @@ from concurrent.futures import ThreadPoolExecutor
 import pytest
 
 import paxos_ray
-from paxos_ray.durable.calling import pending_calls, placeholders
+from paxos_ray.durable.calling import large_values, pending_calls, placeholders
 from paxos_ray.durable.data.protocol import Placeholder, WireCall
+from paxos_ray.durable.host.placeholders import Placeholders
 from tests.durable import outside
 from tests.durable.runs import ignores_unheard_errors, reaches
 from tests.support.soon import SOON_S, until
@@ -253,6 +254,46 @@ def test_what_has_passed_lost_calls_fails_and_can_be_retried(
     carts.revive()
     checkout.retry()
     assert checkout.result(SOON_S) == ["before", "later", "after"]
+
+
+def test_what_has_passed_a_call_whose_large_arguments_are_gone_fails(
+    island, carts, approval, program, cart, monkeypatch
+):
+    monkeypatch.setattr(large_values, "PATIENCE_S", 0)
+    cart.add.send("before")
+    cart.approve.remote(bytes(5 << 20))
+    cart.add.remote(0)
+    checkout = carts.run(KEY, cart.checkout.start().id)
+    end(program, carts)
+    island._client.link.value_stores._pieces.clear()  # as citizens do, when the session has ended
+    approval.signal("go")
+    with pytest.raises(paxos_ray.PaxosError, match=LOST):
+        checkout.result(SOON_S)
+    checkout.retry()
+    assert checkout.result(SOON_S) == ["before", 0]
+
+
+def test_a_new_host_does_not_review_all_calls_for_each_placeholder(
+    island, carts, approval, program, cart, monkeypatch
+):
+    for article in range(15):
+        cart.add.remote(article)
+        cart.add.send(article)
+    end(program, carts)
+    reviews = []
+    take, review = Placeholders.take, Placeholders._review
+
+    def counting_take(self, message):
+        with monkeypatch.context() as patch:
+            patch.setattr(self, "_review", lambda each: reviews.append(review(self, each)))
+            return take(self, message)
+
+    monkeypatch.setattr(Placeholders, "take", counting_take)
+    kill(island)
+    approval.signal("go")
+    until(lambda: not carts.waiting())
+    assert len(carts[KEY].read()) == 31
+    assert not reviews
 
 
 def test_calls_that_are_not_kept_still_count_while_their_host_lives(
