@@ -1,0 +1,7 @@
+from enum import StrEnum
+
+
+class State(StrEnum):
+    OPEN = "open"
+    APPROVED = "approved"
+    DECLINED = "declined"
