@@ -26,8 +26,8 @@ NOT_PORTABLE = re.compile(
     r"""["'](/proc|/sys/|/dev/shm|\\0\w)|\bimport (ctypes|resource)\b|\bselect\.(select|epoll)\b"""
     r"|\bos\.(memfd|pidfd|sched_[gs]et|eventfd|f(data)?sync|closerange|pipe2|posix_f|O_TMPFILE)"
     r"|\bsocket\.(MSG_CMSG_CLOEXEC|TCP_KEEP|TCP_USER|SO_PEERCRED)|\bsys\.platform\b"
-    r"|importlib\.metadata|importlib import .*metadata"
 )
+READS_METADATA = re.compile(r"importlib\.metadata|importlib import .*metadata")
 
 
 @pytest.fixture
@@ -49,7 +49,13 @@ def child() -> Iterator[subprocess.Popen[bytes]]:
         process.kill()
 
 
-def test_no_other_module_depends_on_linux_or_on_the_metadata_of_the_package() -> None:
+def test_only_the_metadata_of_applications_is_read() -> None:
+    """Ray's `py_modules` ships this package without its own."""
+    found = {path for path in PACKAGE.rglob("*.py") if READS_METADATA.search(path.read_text())}
+    assert found and all(path.is_relative_to(PACKAGE / "durable/source") for path in found), found
+
+
+def test_no_other_module_depends_on_linux() -> None:
     found = {
         str(path.relative_to(PACKAGE)): match[0]
         for path in PACKAGE.rglob("*.py")
