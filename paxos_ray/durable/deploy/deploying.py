@@ -170,7 +170,8 @@ def deploy(
     variables = _variables_of_hosts(client, ray_options or {})
     variables.update(required_after(group and group.deployment, given, reset=False))
     is_first_source = files is not None and not (group and source_of(group.deployment))
-    if is_first_source and client.link.hosts.environments is not None:
+    may_lack_dotenv = files is not None and client.link.hosts.environments is not None
+    if may_lack_dotenv and is_first_source:
         warn_of_dotenv(name, variables)
     with AtHome(client):
         if files is None:
@@ -191,6 +192,8 @@ def deploy(
     try:
         summary = actors.await_hosts(is_done, version, deadline, progress, limit_s is None)
     except InvalidClass:
+        if may_lack_dotenv and not is_first_source:  # a release may need a new setting
+            warn_of_dotenv(name, variables)
         if group is not None and "hosts" in settings:
             _undo_scaling(client, name, group.summary, settings["hosts"])
         raise

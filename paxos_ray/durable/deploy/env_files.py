@@ -18,6 +18,7 @@ from typing import Final, NamedTuple
 from dotenv.parser import parse_stream
 from dotenv.variables import Variable, parse_variables
 
+from paxos_ray.machines.pickling.applications import without_inputs
 from paxos_ray.process_changes import set_variables
 from paxos_ray.wire.environments import without_values
 from paxos_ray.wire.errors import InvalidArgument
@@ -55,7 +56,7 @@ class Variables:
 
     def redact(self, text: str) -> str:
         """An error's text, with the names of the variables in place of their values."""
-        return without_values(text, self.values.items())
+        return without_values(without_inputs(text), self.values.items())
 
 
 class _Line(NamedTuple):

@@ -17,7 +17,12 @@ from paxos_ray.durable.source.folders import Folder, unpacked
 from paxos_ray.durable.source.modules import MainVersion, UnpackedVersion, VersionBeside
 from paxos_ray.durable.source.transfer import download
 from paxos_ray.machines.errors import InvalidClass, UnknownObject, format_error
-from paxos_ray.machines.pickling.applications import Application, member_of, with_ordinary_names
+from paxos_ray.machines.pickling.applications import (
+    Application,
+    member_of,
+    with_ordinary_names,
+    without_inputs,
+)
 from paxos_ray.wire.errors import StorageError
 
 _MAX_TRACEBACK_LENGTH: Final = 6_000
@@ -72,7 +77,8 @@ def describe_failure(error: BaseException, application: Application) -> str:
         for frame in trace.stack
         if not frame.filename.startswith(own) and "importlib" not in frame.filename
     ]
-    text = f"{format_error(error)}\n{''.join(trace.format())[-_MAX_TRACEBACK_LENGTH:]}"
+    lines = without_inputs("".join(trace.format()))[-_MAX_TRACEBACK_LENGTH:]
+    text = f"{without_inputs(format_error(error))}\n{lines}"
     if isinstance(application, UnpackedVersion):
         text = text.replace(f"{application.folder.path}/", "")
     if isinstance(error, ModuleNotFoundError | FileNotFoundError):

@@ -24,6 +24,13 @@ VERSION_DIGITS: Final = 12
 
 _MAX_ERROR_LENGTH: Final = 2_000
 _VERSION_PREFIX: Final = re.compile(rf"{VERSION_PACKAGE}[0-9a-f]{{{VERSION_DIGITS}}}\.")
+_QUOTED_INPUT: Final = re.compile(r", input_value=.*?(?=, input_type=|$)", re.MULTILINE)
+
+
+def without_inputs(text: str) -> str:
+    """The error of an import, without the values that pydantic quotes. Those of settings are
+    secrets, and since it shortens them, a search for the values would not find them."""
+    return _QUOTED_INPUT.sub("", text)
 
 
 def with_ordinary_names(text: str) -> str:
@@ -75,7 +82,7 @@ class Application:
                 return self.module(name)
         except BaseException as error:
             if not _is_missing(name, error):
-                why = with_ordinary_names(format_error(error))[:_MAX_ERROR_LENGTH]
+                why = with_ordinary_names(without_inputs(format_error(error)))[:_MAX_ERROR_LENGTH]
                 turn_imports.failure = f"the module {name} cannot be imported: {why}"
             raise
 

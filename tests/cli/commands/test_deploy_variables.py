@@ -140,3 +140,40 @@ def test_the_variables_of_a_program_stay(cluster, name, project):
     with pytest.raises(paxos_ray.InvalidClass, match=r"lacks TILL_KEY.* earlier code goes on"):
         deploy(3, adopt_environment=True)
     assert deploy(3, env_file=[], adopt_environment=True)[1] == "sandbox"
+
+
+SETTINGS = """
+from pydantic import SecretStr
+from pydantic_settings import BaseSettings
+
+class Settings(BaseSettings, env_file="../.env" if __file__.startswith({folder!r}) else None):
+    till_region: str
+    till_token: SecretStr
+
+Settings()
+"""
+TOKEN = "tok_" + "WXYZ" * 12
+
+
+def test_pydantic_shows_no_part_of_a_value(shop, program, project):
+    project.write({"till/__init__.py": SETTINGS.format(folder="/nowhere")})
+    Path("../.env").write_text(f"TILL_TOKEN={TOKEN}")
+    ran = program("deploy", "shop", "orders", "till.orders:Order", "--env-file=../.env")
+    assert "till_region" in ran.err
+    assert "WXYZ" not in ran.out + ran.err
+
+
+@pytest.mark.slow
+def test_a_forgotten_file_is_named_and_no_part_of_a_value_is_stored(cluster, name, project, caplog):
+    island = paxos_ray.launch(name, 1)
+    file = Path("../.env")
+    file.write_text(f"TILL_TOKEN={TOKEN}")
+    order = project.release({}, "till.orders").Order
+    orders = island.actors("orders", order, source=True, hosts=1, env_file=file)
+    file.write_text(f"TILL_TOKEN={TOKEN}\nTILL_REGION=eu")
+    settings = {"till/__init__.py": SETTINGS.format(folder=str(project.folder))}
+    with pytest.raises(paxos_ray.InvalidClass, match="till_region"):
+        island.actors("orders", project.release(settings, "till.orders").Order, source=True)
+    assert "WXYZ" not in orders.status().error
+    assert "the hosts lack TILL_REGION" in caplog.text
+    island.shutdown()
