@@ -73,6 +73,7 @@ class SourceRelease:
         has_pinned_runs = options.shared or any(map(is_pinned, functions_of(cls).values()))
         if warns and has_pinned_runs and (record := source_of(code)) is not None:
             _warn_of_pinned_imports(record, files)
+            self._warn_of_shared_code(record, files)
             self._warn_of_data(record, files)
         return code, files
 
@@ -85,6 +86,26 @@ class SourceRelease:
             return False
         summary = call_store(self._client, query_of(self._name, Store.summary), TIMEOUT_S)
         return summary["error"] is None
+
+    def _warn_of_shared_code(self, record: SourceRecord, files: SourceFiles) -> None:
+        """The check of runs replays only what they have done so far."""
+        if self._record is None or self._record.digest == record.digest or not record.shared:
+            return
+        names = (name for name, old in self.deployed.items() if files.digests.get(name) != old)
+        imported = sharing_of(record, ModuleNames(files.contents)).shared
+        modules = filter(None, map(module_of, names))
+        changed = sorted(each for each in modules if record.shares(each) or each in imported)
+        if not changed:
+            return
+        summary = call_store(self._client, query_of(self._name, Store.summary), TIMEOUT_S)
+        if summary.get("versions"):
+            log.warning(
+                "these shared modules have changed, also for the pinned runs of %r: %.1000s. The "
+                "check cannot tell whether those still need a name that is gone. If a model has a "
+                "new column, migrate the database first",
+                self._name,
+                ", ".join(changed),
+            )
 
     def _warn_of_data(self, record: SourceRecord, files: SourceFiles) -> None:
         if self._record is None or self._record.digest == record.digest:

@@ -65,8 +65,8 @@ def _warn(cls: type, selection: _Selection, files: SourceFiles) -> None:
     if ignored := selection.unnamed_ignored(files):
         log.warning(
             "%s is deployed with these files, although a .gitignore names them: %s. Hosts would "
-            "use this machine's copies. Name each in Source(exclude=[...]) to leave it out, or in "
-            "include to end this warning",
+            "use this machine's copies. To leave one out, name it in Source(exclude=[...]) or "
+            "--exclude. To end this warning, name it in include or --include",
             cls.__qualname__,
             listed(ignored, selection.ignored),
         )

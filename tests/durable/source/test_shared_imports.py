@@ -2,6 +2,8 @@
 
 import pytest
 
+from paxos_ray import Source
+from tests.durable.runs import reaches
 from tests.durable.source.pinned import orders, result_after_release
 
 pytestmark = pytest.mark.usefixtures("without_trial")
@@ -76,3 +78,19 @@ def test_the_imports_of_the_current_version_count(island, project):
     first |= {"shop/status.py": STATUS, "shop/models.py": ""}
     second = {"shop/models.py": "def paid():\n from .status import Status\n return Status.PAID"}
     assert result_after_release(island, project, first, second, shared="shop.models") is True
+
+
+@pytest.mark.parametrize("has_run", [True, False])
+def test_a_release_names_the_changed_shared_modules(island, project, caplog, has_run):
+    files = {"shop/models.py": "from shop.status import Status", "shop/status.py": STATUS}
+    first = project.release(orders("import shop.models, shop.prices") | files | PRICES[0])
+    group = island.actors("orders", first.Order, source=Source(shared="shop.models"))
+    if has_run:
+        reaches(group[1].place.start(), "waiting")
+    island.actors("orders", project.release(PRICES[1]).Order, source=True)
+    assert caplog.messages == []
+    second = project.release({"shop/status.py": STATUS.replace("PAID", "SETTLED")})
+    island.actors("orders", second.Order, source=True)
+    assert ["pinned runs of 'orders': shop.status. " in m for m in caplog.messages] == [
+        True
+    ] * has_run
