@@ -5,6 +5,8 @@ from __future__ import annotations
 
 import asyncio
 import threading
+import weakref
+from collections.abc import Hashable
 from functools import lru_cache
 from typing import Self
 
@@ -22,19 +24,21 @@ async def kept_model(name: str) -> Model | None:
     if current(paxos_ray.RunContext) is not None:
         # The method has a thread of its own, and only reads what the model supports.
         return _model_for(name, None)
-    if current(paxos_ray.StepContext) is not None:
-        return await asyncio.to_thread(_model_for, name, asyncio.get_running_loop())
+    if (step := current(paxos_ray.StepContext)) is not None:
+        place = asyncio.get_running_loop(), weakref.ref(step._group)  # noqa: SLF001 - not for users
+        return await asyncio.to_thread(_model_for, name, place)
     return None
 
 
-def _model_for(name: str, loop: asyncio.AbstractEventLoop | None) -> Model:
+def _model_for(name: str, place: Hashable) -> Model:
     with _building:  # or all requests that a new host resumes would build one each
-        return _build(name, loop)
+        return _build(name, place)
 
 
 @lru_cache(maxsize=256)
-def _build(name: str, loop: asyncio.AbstractEventLoop | None) -> Model:
-    """Each `loop` gets its own model, because a connection works in only one."""
+def _build(name: str, place: Hashable) -> Model:
+    """A `place` is an event loop, since a connection works in only one, and a host, since the hosts
+    of test islands can share their loop but have other variables."""
     return _OpenModel(infer_model(name))
 
 

@@ -13,7 +13,7 @@ from pydantic_ai.providers.openai import OpenAIProvider
 import paxos_ray
 from paxos_ray.agents import PaxosDurability, output
 from tests.agents.application import attempts, emitted, release, shown_text
-from tests.agents.provider import API_KEY
+from tests.agents.provider import API_KEY, Provider
 from tests.durable import outside
 from tests.durable.runs import ignores_unheard_errors
 from tests.durable.source.projects import stored_bytes
@@ -36,6 +36,16 @@ def test_a_kill_repeats_only_the_interrupted_request(island, deploy, provider):
     assert (len(provider.requests), outside.notes) == (3, ["find"])
     for kind in ("tool_start", "tool_end"):
         assert list(emitted(run, kind)) == [{"type": kind, "tool": "find", "call": "call_0"}]
+
+
+def test_a_model_in_the_shared_loop_ends_with_its_host(island, deploy, provider, monkeypatch):
+    chat = deploy("paxos_ray.hosted(shared_loop=True)(Chat)")["ann"]
+    chat.ask("hello")
+    with Provider() as other:  # as in the next test of a user, which has the same loop
+        monkeypatch.setenv("OPENAI_BASE_URL", other.variables["OPENAI_BASE_URL"])
+        island.kill_hosts()
+        chat.ask("hello")
+        assert (len(provider.requests), len(other.requests)) == (1, 1)
 
 
 def test_a_broken_stream_is_shown_once(deploy, provider):
