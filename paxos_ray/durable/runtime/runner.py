@@ -264,7 +264,8 @@ class Runner:
             is_dead = not (self.deployment["attempts"] > 1 if retry is None else retry)
             is_dead &= turn.kind is not TurnKind.ACTIVATION  # its failed migration only pauses it
             self._notices.message_failed(turn, type(error), text, is_dead)
-        return Outcome(reply, text, retry=retry, cause=Cause(error))
+        turn.cause = Cause(error)
+        return Outcome(reply, text, retry=retry)
 
     def _report_mistakes(self) -> None:
         """After a turn, in its thread: an alarm waits for the island."""

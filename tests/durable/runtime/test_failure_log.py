@@ -2,8 +2,10 @@
 
 from __future__ import annotations
 
+import gc
 import logging
 import threading
+import weakref
 
 import httpx
 import pytest
@@ -12,6 +14,7 @@ from paxos_ray import DoNotRetry, context, step, workflow
 from paxos_ray.durable.host.slots import Cause, Failure
 from paxos_ray.durable.runtime import failure_log
 from paxos_ray.machines.actors.schema.keys import encode_key
+from tests.durable import outside
 from tests.support.soon import SOON_S, until
 
 
@@ -34,6 +37,13 @@ class Order:
             raise DoNotRetry("nobody cares")
 
     def pay(self):
+        decline()
+
+    def scan(self):
+        from tests.durable import outside
+
+        image = set()
+        outside.notes.append(weakref.ref(image))
         decline()
 
     def refuse(self):
@@ -143,6 +153,18 @@ def test_a_run_that_cannot_begin_and_a_handler_that_fails_are_logged(orders, log
     record = logged()[2]
     assert record.getMessage() == "the run 'early' of orders['broken'].place has failed"
     assert "no such order" in str(record.exc_info[1])
+
+
+@pytest.mark.filterwarnings("ignore:the message")
+def test_the_variables_of_a_failed_message_wait_for_no_garbage_collection(island, orders):
+    gc.disable()
+    try:
+        orders["a"].scan.send()
+        island.advance(0)
+        (image,) = outside.notes
+        until(lambda: image() is None)
+    finally:
+        gc.enable()
 
 
 @pytest.mark.filterwarnings("ignore:the message")
