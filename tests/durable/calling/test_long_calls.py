@@ -279,3 +279,13 @@ def test_a_crowded_client_parks_the_calls_that_wait_for_runs(rig):
     rig.respond(sent, NOTE, reply=pickle.dumps([KEY]))
     assert rig.parked == [waiting]
     assert rig.count == 3
+
+
+def test_a_message_after_the_end_of_all_calls_waits_its_own_time(rig):
+    rig.call()
+    rig.message()
+    probe(rig)
+    rig.calls.end(OutcomeUnknown("ended"))
+    rig.call()
+    rig.message()
+    assert not any(each.is_probe for each in rig.connect() + rig.flush(0.026))

@@ -209,3 +209,12 @@ def test_a_closed_client_answers_later_with_its_error(client):
     shared_loop().call_soon_threadsafe(read)
     until(lambda: len(events) == 2)
     assert events == ["returned", (None, client.closed_by)]
+
+
+@pytest.mark.parametrize("planned_s", [None, 60.0])
+def test_a_host_gets_the_idle_time_that_was_set_without_the_class(monkeypatch, planned_s):
+    times = {"keep_idle_actors_s": SimpleNamespace(planned_s=planned_s)} if planned_s else {}
+    monkeypatch.setattr(port, "retention_in", lambda _: times)
+    monkeypatch.setattr(port, "ask_island", AsyncMock(return_value={"keep_idle_actors_s": 10.0}))
+    deployment = asyncio.run(port.read_deployment(Mock(), "group"))
+    assert deployment == {"keep_idle_actors_s": planned_s or 10.0}

@@ -108,6 +108,17 @@ def test_a_receiver_is_noticed_in_any_argument(signal, arguments):
         import_beside(f"from signals import saved\ndef own(): pass\nsaved.connect({arguments})")
 
 
+def test_a_signal_is_not_taken_for_its_own_receiver(signal):
+    text = """
+import signals
+class Callable(signals.Signal):
+    def __call__(self): pass
+signals.own = Callable()
+FOUND = signals.own.connect(print)
+"""
+    assert import_beside(text).FOUND is print
+
+
 def test_a_receiver_that_is_not_doubled_by_an_import_is_accepted(signal):
     text = """
 from signals import saved

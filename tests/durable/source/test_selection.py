@@ -446,6 +446,14 @@ def test_moved_lines_and_functions_that_are_gone_prove_no_change(root, text):
     assert not added()
 
 
+def test_a_change_is_noticed_behind_files_that_are_not_compared(root):
+    write(root, {"kiosk/a.csv": "", "kiosk/a.py": "", "kiosk/orders.py": MEMBERS})
+    assert added() == {"kiosk/a.csv", "kiosk/a.py"}
+    write(root, {"kiosk/orders.py": MEMBERS.replace("+ 1", "- 1")})
+    with pytest.raises(InvalidClass, match="has changed"):
+        select()
+
+
 def test_members_of_other_modules_and_copies_are_not_compared(root, tmp_path):
     write(root, {"kiosk/other.py": ORDERS.replace('"total"', "1").replace('"charged"', "2")})
     other = importlib.import_module("kiosk.other")

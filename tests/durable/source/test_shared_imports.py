@@ -56,6 +56,13 @@ def test_a_shared_package_file_keeps_its_names_and_its_submodules(island, projec
     assert (tools.own.PRICE, tools.flag) == (250, "set")
 
 
+def test_a_shared_package_file_lists_the_submodules_of_its_version(island, project):
+    files = {"shop/models.py": "import shop.tools", "shop/tools/own.py": "PRICE = 100"}
+    first = files | orders("import shop.tools.own, shop.models", "vars(shop.tools)['own'].PRICE")
+    second = {"shop/tools/own.py": "PRICE = 250"}
+    assert result_after_release(island, project, first, second, shared="shop.models") == 100
+
+
 def test_the_module_of_a_step_stays_pinned(island, project):
     first = orders("from shop.billing import charge", step="charge") | PRICES[0]
     first["shop/billing.py"] = "from shop.prices import PRICE\ndef charge(): return PRICE"

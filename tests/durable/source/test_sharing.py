@@ -72,6 +72,7 @@ def test_the_imports_of_a_pinned_module_are_not_shared():
         ("step(lambda: a.charge(b.N))", "a"),
         ("step(partial(a.charge, b.N))", "a"),
         ("retrying(step, a.charge, b.total())", "a"),
+        ("retrying(step, a.Client.charge)", "a"),
         ("step(b.passed_on)", "a b"),
         ("step(1), step(), print(a.client, b.total())", ""),
     ],

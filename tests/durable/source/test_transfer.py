@@ -186,7 +186,9 @@ def test_a_malformed_upload_is_refused(store):
     assert "uploads" not in store.shop.replica.snapshot()
 
 
-@pytest.mark.parametrize("data", [b"not compressed", zlib.compress(b"other")])
+@pytest.mark.parametrize(
+    "data", [b"not compressed", *(zlib.compress(b"other %d" % n) for n in range(8))]
+)
 def test_a_damaged_file_is_noticed(store, data):
     store.upload(ONE)
     store.client.write((REGISTRY, "upload", (NAME, [(ONE.digests["b.py"], b"", data)])))
