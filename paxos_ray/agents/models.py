@@ -25,7 +25,7 @@ async def kept_model(name: str) -> Model | None:
         # The method has a thread of its own, and only reads what the model supports.
         return _model_for(name, None)
     if (step := current(paxos_ray.StepContext)) is not None:
-        place = asyncio.get_running_loop(), weakref.ref(step._group)  # noqa: SLF001 - not for users
+        place = asyncio.get_running_loop(), weakref.ref(step.island)  # each host has its own
         return await asyncio.to_thread(_model_for, name, place)
     return None
 
