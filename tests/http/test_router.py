@@ -274,6 +274,7 @@ def test_an_island_that_is_full_or_away(serve: Any, paxos_island: Any, caplog: A
 
 def test_a_call_behind_an_approval_holds_up_nobody(serve: Any, web: Any, orders: Any) -> None:
     run = start(web, "go")
+    until(lambda: not orders.waiting())  # the run has begun
     problem(serve(timeout_s=0.05).post("/a/add", json=ROPE, headers={"Idempotency-Key": "c"}), 504)
     later = web.post("/a/place", json=ROPE).json()["id"]
     assert orders.waiting() == 1, "the start, and no placeholder"
@@ -286,6 +287,7 @@ def test_a_call_behind_an_approval_holds_up_nobody(serve: Any, web: Any, orders:
 
 def test_a_start_does_not_wait_for_the_calls_of_the_servers_own_code(web: Any, orders: Any) -> None:
     start(web, "go")
+    until(lambda: not orders.waiting())  # the run has begun
     orders["a"].add.remote(**ROPE)
     assert web.post("/a/place", json=ROPE).status_code == 202
     assert orders.waiting() == 1, "the start, and no placeholder"

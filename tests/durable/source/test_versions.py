@@ -53,7 +53,8 @@ def test_the_main_version_hides_every_other_copy(install, tmp_path, monkeypatch,
     assert os.environ[FOLDER_VARIABLE] == folder
     assert os.environ[PACKAGES_VARIABLE] == "depot depot_tools"
     modules.Hold.assert_called_once_with()
-    assert type(sys.meta_path[0]) is PackageFinder  # before that of an editable installation
+    finders = [type(each) for each in sys.meta_path if type(each) is not modules._BesideFinder]
+    assert finders[0] is PackageFinder  # before that of an editable installation
     sys.path.insert(0, str(tmp_path))
     assert version.module("depot.orders").PRICE == 1
 
