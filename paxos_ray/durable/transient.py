@@ -20,7 +20,11 @@ class transient(Generic[T]):  # noqa: N801 - a decorator
 
     An actor keeps its event loop for as long as it has any transient value. At most 1,000
     actors in a host do so. The others rebuild these attributes in each `async` turn. Each run of a
-    workflow builds its own transient attributes."""
+    workflow builds its own transient attributes.
+
+    With `hosted(shared_loop=True)`, there is no such limit. But that loop outlasts the actor, so
+    the tasks of a value go on after it was dropped. Keep a client with tasks in a global variable
+    instead."""
 
     def __init__(self, make: Callable[[Any], T]) -> None:
         self._make = make

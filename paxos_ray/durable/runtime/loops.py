@@ -1,4 +1,5 @@
-"""The event loops of `async` methods. Each turn has its own, so one that blocks delays no other."""
+"""The default event loops of `async` methods. Each turn has its own, so one that blocks delays no
+other. `process_loop` has the alternative."""
 
 from __future__ import annotations
 

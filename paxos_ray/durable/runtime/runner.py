@@ -530,7 +530,7 @@ class Runner:
         return has_tasks(loop)
 
     def _complete(self, turn: Turn, instance: Instance, coroutine: Any) -> Any:
-        """Run a coroutine in the actor's event loop."""
+        """Run a coroutine in the actor's event loop, or in the shared one."""
         if DJANGO in sys.modules:
             async_connections.check()
         if self.code.hosting.shared_loop:
