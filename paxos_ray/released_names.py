@@ -211,7 +211,9 @@ def keep_names(module: str) -> None:
     Those in the table get their released names. Exceptions and warnings that the package exports
     get their public names, such as `paxos_ray.TimedOut`, since tracebacks show them. A module calls
     this at its end, with its own name."""
-    known = {name: value for name, value in vars(sys.modules[module]).items() if name[:2] != "__"}
+    known = {
+        name: value for name, value in vars(sys.modules[module]).copy().items() if name[:2] != "__"
+    }
     exported = [known[name] for name in sys.modules[PACKAGE].__all__ if name in known]
     errors = [cls for cls in exported if isinstance(cls, type) and issubclass(cls, BaseException)]
     own_errors = [cls for cls in errors if cls.__module__ == module]
@@ -229,7 +231,7 @@ def keep_names(module: str) -> None:
 
 def _rename(named: type | FunctionType, module: str, name: str) -> None:
     named.__module__, named.__qualname__ = module, name
-    for method in vars(named).values():  # the pickle of an actor's class names each method
+    for method in vars(named).copy().values():  # the pickle of an actor's class names each method
         # A library may put one function into the classes of all its users, as `dataclasses` does.
         if isinstance(method, FunctionType) and str(method.__module__).startswith(f"{PACKAGE}."):
             method.__module__, method.__qualname__ = module, f"{name}.{method.__name__}"

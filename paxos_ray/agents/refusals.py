@@ -20,7 +20,7 @@ import paxos_ray
 def refuse_limiters(agent: AbstractAgent[Any, Any]) -> None:
     """Raises `InvalidArgument` if the agent's runs share a limiter. One run cannot wake another,
     so they would fail only under load, or in a replay."""
-    if any(isinstance(each, AbstractConcurrencyLimiter) for each in vars(agent).values()):
+    if any(isinstance(each, AbstractConcurrencyLimiter) for each in vars(agent).copy().values()):
         raise paxos_ray.InvalidArgument(
             "an agent in a workflow cannot have max_concurrency, or a limiter as its "
             "max_tool_concurrency: give its group max_runs, or its steps a limit"

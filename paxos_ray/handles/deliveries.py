@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import logging
+import threading
 import weakref
 from contextlib import suppress
 from dataclasses import dataclass
@@ -111,7 +112,8 @@ class Taking(Holding[Taken[V]]):
             None if retry_delay_ms is None else milliseconds("retry_delay_ms", retry_delay_ms)
         )
         self._blocks: dict[int, TakingBlock] = {}  # by delivery
-        _takings.add(self)
+        with _takings_lock:
+            _takings.add(self)
 
     def block(self, client: Client, queue: str, delivery: int) -> TakingBlock | None:
         """The block that has this delivery, if it is one of this context manager."""
@@ -142,12 +144,15 @@ class Taking(Holding[Taken[V]]):
 
 
 _takings: weakref.WeakSet[Taking[Any]] = weakref.WeakSet()
+_takings_lock = threading.RLock()  # even `list` of a weak set can be interrupted by an addition
 
 
 def block_of(client: Client, queue: str, delivery: object) -> TakingBlock | None:
     """The block of this process that has the delivery, if any."""
     if isinstance(delivery, int):
-        for taking in list(_takings):
+        with _takings_lock:
+            takings = list(_takings)
+        for taking in takings:
             if (block := taking.block(client, queue, delivery)) is not None:
                 return block
     return None

@@ -127,7 +127,7 @@ class Transaction(ChangeMethod[P, R]):
         self.has_values = True
         self._methods = {
             method.name: method
-            for method in vars(owner).values()
+            for method in vars(owner).copy().values()
             if isinstance(method, MachineMethod) and method is not self
         }
 

@@ -38,7 +38,7 @@ def survey_of(cls: type) -> Survey:
 
 def methods_in(cls: type) -> Iterator[FunctionType]:
     """The functions in the body of a class, without their decorators."""
-    for member in vars(cls).values():
+    for member in vars(cls).copy().values():
         function = member.__func__ if isinstance(member, staticmethod | classmethod) else member
         layers = []  # from the outermost decorator inwards
         while isinstance(function, FunctionType) and function not in layers:

@@ -126,7 +126,7 @@ class OriginReader:
 
 def _variable_names(actor: type) -> dict[int, str]:
     """The global variables that the methods of a class use, by the ids of their values."""
-    members = (member for cls in actor.__mro__ for member in vars(cls).values())
+    members = (member for cls in actor.__mro__ for member in vars(cls).copy().values())
     methods = (inspect.unwrap(each) for each in members if type(each) is FunctionType)
     return {
         id(method.__globals__[name]): name
@@ -193,7 +193,7 @@ class _ContentReader:
             return self._members(vars(value), names, depth, names) if is_own else value.__name__
         if kind in (list, tuple, dict, set, frozenset) and len(value) <= _MAX_ITEMS:
             if kind in (set, frozenset):
-                return sorted(repr(self._content(each, 0)) for each in value)
+                return sorted(repr(self._content(each, 0)) for each in list(value))
             items = [*value, *value.values()] if kind is dict else value
             return [self._content(each, depth - 1) for each in items]
         if kind is partial:
@@ -213,7 +213,9 @@ class _ContentReader:
             return value.__name__
         self._depths[id(value)] = depth
         if isinstance(value, type):
-            names = (n for n in vars(value) if n[:2] != "__" or n in ("__init__", "__call__"))
+            names = (
+                n for n in vars(value).copy() if n[:2] != "__" or n in ("__init__", "__call__")
+            )
             return self._members(vars(value), names, depth), self._content(value.__bases__, depth)
         code = value.__code__
         scope = value.__globals__
@@ -261,7 +263,7 @@ class _ContentReader:
 def _attributes(value: Any) -> Mapping[str, Any]:
     """The `__dict__` of an object, without asking a lazy proxy."""
     with suppress(AttributeError):
-        return object.__getattribute__(value, "__dict__")  # type: ignore[no-any-return]
+        return dict(object.__getattribute__(value, "__dict__"))
     return {}
 
 

@@ -116,7 +116,7 @@ class _NameReader(ActorCodeReader):
 def _computed_in(package: str) -> set[str]:
     """The names in the imported modules of a package whose values the source does not spell out."""
     names = {"__file__"}
-    for name, module in list(sys.modules.items()):
+    for name, module in sys.modules.copy().items():
         if f"{name}.".startswith(f"{package}."):
             with suppress(OSError, TypeError):  # it is empty, or has no source
                 tree = ast.parse(inspect.getsource(module))

@@ -98,7 +98,7 @@ class Reach(ActorCodeReader):
                 yield cls.__qualname__, cls
         yield from list(self._hidden)
         for module in list(self._modules):
-            for name, value in list(vars(module).items()):
+            for name, value in vars(module).copy().items():
                 if not name.startswith("__"):
                     yield f"{module.__name__}:{name}", value
 

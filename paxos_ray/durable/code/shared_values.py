@@ -193,8 +193,8 @@ def _class_attributes(cls: type, survey: Survey) -> list[str]:
     marked = {name for base in cls.__mro__ for name in _marked(base)}
     for base in cls.__mro__:
         if base not in survey.classes:
-            marked.update(vars(base))
-    return [name for name in vars(cls) if is_data(cls, name) and name not in marked]
+            marked.update(vars(base).copy())
+    return [name for name in vars(cls).copy() if is_data(cls, name) and name not in marked]
 
 
 def _marked(cls: type) -> list[str]:

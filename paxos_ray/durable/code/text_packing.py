@@ -138,7 +138,7 @@ class TextPacker:
 
     def _check_class(self, cls: type) -> None:
         """A class that the application lacks is pickled with the values of its variables."""
-        methods = (unwrap(each) for base in cls.__mro__ for each in vars(base).values())
+        methods = (unwrap(each) for base in cls.__mro__ for each in vars(base).copy().values())
         for method in filter(self._has_text, methods):
             for name in global_names(method.__code__):
                 value = method.__globals__.get(name)

@@ -58,11 +58,13 @@ def code_secret_warnings(
 def _variables_of(owner: Any) -> Iterator[NamedValue]:
     """The variables that are pickled with a module, a class or a function."""
     if isinstance(owner, ModuleType) and is_user_module(owner.__name__):
-        yield from _globals(vars(owner), [name for name in vars(owner) if name != "__builtins__"])
+        yield from _globals(
+            vars(owner), [name for name in vars(owner).copy() if name != "__builtins__"]
+        )
     elif not isinstance(owner, type | FunctionType) or not _has_its_code_pickled(owner):
         return
     elif isinstance(owner, type):
-        for name, value in list(vars(owner).items()):
+        for name, value in vars(owner).copy().items():
             if name.startswith("__"):  # libraries keep the fields of a class in several of these
                 yield NamedValue(value, f"a default in the class `{owner.__qualname__}`")
             else:

@@ -99,7 +99,7 @@ def _loaded_code(module: str, members: Mapping[str, Any]) -> Iterator[CodeType]:
         kind = type(value)
         if issubclass(kind, type):
             if (vars(value).get("__module__"), value.__name__) == (module, name):
-                pending += vars(value).items()
+                pending += vars(value).copy().items()
         elif kind is staticmethod or kind is classmethod:
             pending.append((name, value.__func__))
         elif kind is property:

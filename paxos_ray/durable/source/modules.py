@@ -225,7 +225,7 @@ class _SharedPackage(ModuleType):
     def __getattr__(self, name: str) -> Any:
         current = sys.modules[with_ordinary_names(self.__name__)]
         if name == "__all__" and not hasattr(current, name):
-            return [each for each in vars(current) if not each.startswith("_")]
+            return [each for each in vars(current).copy() if not each.startswith("_")]
         value = getattr(current, name)
         if value is sys.modules.get(f"{current.__name__}.{name}", _ABSENT):
             own = f"{self.__name__}.{name}"

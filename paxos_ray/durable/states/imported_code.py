@@ -44,7 +44,7 @@ class ImportedCode(LoadedCode):
     def layouts(self) -> Mapping[Key, Layout]:
         packages = tuple(f"{self._application.prefix}{p}." for p in self._application.packages)
         modules = (m for name, m in sys.modules.copy().items() if f"{name}.".startswith(packages))
-        values = (each for module in modules for each in list(vars(module).values()))
+        values = (each for module in modules for each in vars(module).copy().values())
         classes = (each for each in values if issubclass(type(each), type))
         own = (cls for cls in classes if self._application.owns(cls.__module__))
         return {key_of(cls): layout_of(cls) for cls in own if layout_of(cls).form != "class"}

@@ -177,7 +177,8 @@ def attributes_of(instance: Any) -> dict[str, Any]:
 def intercepts_attributes(cls: type) -> bool:
     """Whether pickle would run a hook of the class on an instance that is still empty: it asks the
     instance for `__setstate__`, and assigns to its slots."""
-    names = {name for base in cls.__mro__ for name in vars(base)}
+    # Another thread may pickle the first instance, which adds `__slotnames__` to the class.
+    names = {name for base in cls.__mro__ for name in vars(base).copy()}
     if "__setstate__" in names:
         return False
     if "__getattr__" in names:

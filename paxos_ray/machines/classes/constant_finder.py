@@ -144,20 +144,20 @@ class ConstantFinder:
         )
 
     def _visit_all(self, values: Iterable[Any], name: str) -> None:
-        for value in values:
+        for value in list(values):  # other threads may change them
             self.visit(value, name, None)
 
     def _class(self, cls: type) -> None:
         if not is_user_module(cls.__module__):
             return
         self._classes.append(cls)
-        for name, value in vars(cls).items():
+        for name, value in vars(cls).copy().items():
             if is_data(cls, name) or isinstance(value, _CODE):
                 self.visit(value, f"`{cls.__qualname__}.{name}`", partial(setattr, cls, name))
             elif isinstance(value, list | dict | set):
                 self._special_names.add(name)
             elif isinstance(value, Enum):
-                self._unwatched += vars(value).values()
+                self._unwatched += vars(value).copy().values()
         self._visit_all((*cls.__bases__, type(cls)), cls.__qualname__)
 
     def _function(self, function: FunctionType) -> None:
@@ -185,7 +185,7 @@ class ConstantFinder:
         for name in global_names(code):
             if name in function.__globals__:
                 self._global(function.__globals__, name, function.__module__)
-        self._visit_all(vars(function).values(), label)
+        self._visit_all(vars(function).copy().values(), label)
 
     def _watch_cache(self, function: Any, name: str) -> None:
         """Empty the cache of `functools.lru_cache` when a call is undone; or after each call, if
@@ -230,7 +230,8 @@ class ConstantFinder:
         self, value: dict[Any, Any], name: str, ignored: frozenset[str] = frozenset()
     ) -> None:
         """`ignored` are keys that may be added and removed without counting as a change."""
-        saved = {key: item for key, item in value.items() if key not in ignored}
+        items = value.copy().items() if type(value) is dict else list(value.items())
+        saved = {key: item for key, item in items if key not in ignored}
         keys, values = list(saved), list(saved.values())
 
         def is_unchanged() -> bool:
@@ -282,11 +283,11 @@ class ConstantFinder:
         attributes = getattr(value, "__dict__", None)
         if type(attributes) is dict:
             if frozen:
-                self._visit_all(attributes.values(), name)
+                self._visit_all(attributes.copy().values(), name)
             else:
                 self._dict(attributes, name, frozenset(lazy))
         for owner in cls.__mro__:
-            for slot, member in list(vars(owner).items()):
+            for slot, member in vars(owner).copy().items():
                 if isinstance(member, MemberDescriptorType) and is_user_module(owner.__module__):
                     read = partial(getattr, value, slot, ABSENT)
                     self.visit(read(), name, partial(object.__setattr__, value, slot))
@@ -314,7 +315,7 @@ class ConstantFinder:
         for cls in self._classes:
             names = attributes | {item for item in of_locals if _has_data(cls, item)}
             if any_name:
-                names |= {item for item in vars(cls) if is_data(cls, item)}
+                names |= {item for item in vars(cls).copy() if is_data(cls, item)}
             for name in sorted(names):
                 self._watch_attribute(cls, name, f"`{cls.__qualname__}.{name}`")
         for module in self._modules.values():

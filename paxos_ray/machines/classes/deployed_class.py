@@ -215,7 +215,7 @@ def companion_classes(cls: type) -> list[type]:
     known = examine_class(cls)[1]
     return [
         other
-        for other in list(vars(sys.modules.get(cls.__module__, object)).values())
+        for other in vars(sys.modules.get(cls.__module__, object)).copy().values()
         if isinstance(other, type) and other not in known and is_user_module(other.__module__)
     ]
 

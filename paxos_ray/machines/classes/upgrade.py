@@ -86,11 +86,11 @@ def _aliases(cls: type, companions: Classes) -> Classes:
     """The other names that classes have in their modules. After `Item = Article`, instances of a
     former class `Item` are those of `Article`, as with pickle."""
     packed = {(module, name): other for module, name, other in companions}
-    values = list(vars(sys.modules.get(cls.__module__, object)).values())
+    values = list(vars(sys.modules.get(cls.__module__, object)).copy().values())
     classes = [other for other in values if isinstance(other, type) and key_of(other) in packed]
     aliases = []
     for other in dict.fromkeys(examine_class(cls)[1][1:] + classes):
-        for name, value in list(vars(sys.modules.get(other.__module__, object)).items()):
+        for name, value in vars(sys.modules.get(other.__module__, object)).copy().items():
             if value is other and name != other.__name__:
                 aliases.append((other.__module__, name, pack_class(other, BytesIO())))
     return tuple(aliases)

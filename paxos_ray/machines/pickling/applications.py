@@ -119,7 +119,7 @@ def member_of(module: ModuleType | None, qualname: str) -> Any:
 def _generated_class(module: ModuleType, qualname: str) -> type | None:
     """The only class of this name that a module has under another name, as from a factory; or
     that pydantic has made from one of its generic models, as for `Page[int]`."""
-    values = list(vars(module).values())
+    values = list(vars(module).copy().values())
     if isinstance(generic := vars(module).get(qualname.partition("[")[0]), type):
         values += type.__subclasses__(generic)
     classes = (each for each in values if issubclass(type(each), type))

@@ -529,7 +529,9 @@ def _class_packer_of(pickling: Any) -> Any:
                 return reduced
             if type(value) is functools.cached_property:
                 attributes = {
-                    name: attribute for name, attribute in vars(value).items() if name != "lock"
+                    name: attribute
+                    for name, attribute in vars(value).copy().items()
+                    if name != "lock"
                 }
                 return functools.cached_property, (value.func,), attributes
             if type(value) is itertools.count:

@@ -62,7 +62,7 @@ class ClassLoader(pickle.Unpickler):
         inner = [
             value
             for cls in self.new_classes
-            for name, value in vars(cls).items()
+            for name, value in vars(cls).copy().items()
             if isinstance(value, type) and value.__qualname__ == name
         ]
         return [cls for cls in self.new_classes if cls not in inner]

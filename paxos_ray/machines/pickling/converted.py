@@ -34,5 +34,5 @@ def converts(cls: type) -> bool:
         and is_user_module(cls.__module__)
         and not issubclass(cls, Enum)
         and cls not in copyreg.dispatch_table
-        and all(_HOOKS.isdisjoint(vars(base)) for base in own)
+        and all(_HOOKS.isdisjoint(vars(base).copy()) for base in own)
     )

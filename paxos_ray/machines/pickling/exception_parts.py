@@ -17,7 +17,7 @@ def members_of(error: BaseException) -> dict[str, Any]:
     for cls in type(error).__mro__:
         if cls in (BaseExceptionGroup, BaseException, object):
             continue  # their attributes are made from `args`
-        for name, member in vars(cls).items():
+        for name, member in vars(cls).copy().items():
             if isinstance(member, MemberDescriptorType | GetSetDescriptorType):
                 with suppress(AttributeError):
                     members[name] = member.__get__(error)

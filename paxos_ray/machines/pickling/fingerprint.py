@@ -91,12 +91,14 @@ class CodeReader(StructureReader):
     def _namespace(self, cls: type) -> Mapping[str, Any]:
         if _SCHEMA in vars(cls):
             schema = _schema(vars(cls)[_SCHEMA])  # first, as this may complete the class
-            attributes = {name: v for name, v in vars(cls).items() if name not in _PYDANTIC_DERIVED}
+            attributes = {
+                name: v for name, v in vars(cls).copy().items() if name not in _PYDANTIC_DERIVED
+            }
             return {**attributes, _SCHEMA: schema}
-        namespace = dict(vars(cls))
+        namespace = vars(cls).copy()
         if issubclass(cls, Flag):  # it caches each combination of members
             declared = {member.value for member in cls.__members__.values()}
-            by_value = namespace["_value2member_map_"].items()
+            by_value = namespace["_value2member_map_"].copy().items()
             namespace["_value2member_map_"] = {v: member for v, member in by_value if v in declared}
         if _has_copied_init(cls):
             del namespace["__init__"]

@@ -38,7 +38,7 @@ def _rest_of_members(enum: Any, attributes: dict[str, Any]) -> Iterator[_Reduced
         if name in attributes:
             yield _Reduced(type.__setattr__, (enum, name, attributes.pop(name)))
         yield _Reduced(setattr, (loaded, "_name_", member.name))
-        for attribute, value in vars(member).items():
+        for attribute, value in vars(member).copy().items():
             if not (attribute.startswith("_") and attribute.endswith("_")):
                 yield _Reduced(dict.setdefault, (_Reduced(vars, (loaded,)), attribute, value))
 

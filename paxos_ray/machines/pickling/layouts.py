@@ -107,7 +107,7 @@ def _is_instance_field(field: Any) -> bool:
 def _attributes(cls: Any) -> Mapping[str, Any]:
     """The attributes of a class or of its record, with those that it inherits."""
     if isinstance(cls, type):
-        return ChainMap(*(dict(vars(base)) for base in cls.__mro__))
+        return ChainMap(*(vars(base).copy() for base in cls.__mro__))
     if cls.origin[1] == "_make_skeleton_class":
         return ChainMap(cls.state[0], *(dict(_attributes(base)) for base in cls.args[2]))
     with suppress(ImportError, AttributeError):

@@ -98,7 +98,7 @@ def _attributes(cls: type) -> dict[str, bytes]:
     digests: dict[str, bytes] = {}
     for base in reversed(cls.__mro__):
         if is_user_module(base.__module__):
-            for name, value in vars(base).items():
+            for name, value in vars(base).copy().items():
                 if name not in _IGNORED_ATTRIBUTES:
                     part = value.__code__ if type(value) is FunctionType else value
                     digests[name] = _digest(StructureReader(cyclic=True, deep=True).of(part))
@@ -165,6 +165,8 @@ class StructureReader:
         if kind is list or kind is tuple:
             return _hashed(b"l" if kind is list else b"t", map(of, value))
         if kind is dict:
+            if self._deep:  # other threads may change the values that code refers to
+                value = value.copy()
             return _hashed(b"d", chain(map(of, value), (b"=",), map(of, value.values())))
         if kind is set or kind is frozenset:
             return _hashed(b"e" if kind is set else b"z", sorted(map(of, self._members(value))))
@@ -183,7 +185,7 @@ class StructureReader:
 
     def _members(self, members: Iterable[Any]) -> Iterable[Any]:
         """The members of a set, in the order in which they are read."""
-        return members
+        return list(members) if self._deep else members
 
     def _namespace(self, cls: type) -> Mapping[str, Any]:
         """The attributes of a class that are read."""
@@ -224,8 +226,10 @@ class StructureReader:
         """The encoding of an object's state. The order of attributes does not count."""
         if type(state) is tuple and len(state) == 2 and type(state[1]) is dict:
             return self._state(state[0]) + b"&" + self._state(state[1])
-        if type(state) is dict and all(type(name) is str for name in state):
-            return _hashed(b"a", (_text(n) + self.of(state[n]) for n in sorted(state)))
+        if type(state) is dict:
+            named = state.copy() if self._deep else state
+            if all(type(name) is str for name in named):
+                return _hashed(b"a", (_text(n) + self.of(named[n]) for n in sorted(named)))
         return self.of(state)
 
     def _lenient(self, value: Any) -> bytes:
@@ -258,7 +262,7 @@ class StructureReader:
         attributes = self._namespace(cls)
         parts = [_text(name), self.of(type(cls)), *map(self.of, cls.__bases__)]
         for attribute in sorted(attributes):
-            if attribute not in _IGNORED_ATTRIBUTES:
+            if attribute not in _IGNORED_ATTRIBUTES and attribute in attributes:  # unless deleted
                 parts += (_text(attribute), self.of(attributes[attribute]))
         return _hashed(b"C", parts)
 

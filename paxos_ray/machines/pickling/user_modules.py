@@ -50,7 +50,7 @@ def loaded_user_modules() -> Iterator[ModuleType]:
     stands for all of its modules, as it does in cloudpickle's registry."""
     application = current_application()
     context = application and application.packages, _included_package.get()
-    for top, names in _user_packages(tuple(sys.modules), context).items():
+    for top, names in _user_packages(tuple(sys.modules.copy()), context).items():
         for name in names:
             module = sys.modules.get(name)
             # A module can have several names there, such as `__mp_main__` for `__main__`.

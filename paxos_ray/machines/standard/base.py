@@ -56,7 +56,7 @@ class Standard:
         bases = [base for base in cls.__bases__ if issubclass(base, Standard)]
         cls.changes = {name: spec for base in bases for name, spec in base.changes.items()}
         cls.queries = {name: spec for base in bases for name, spec in base.queries.items()}
-        for name, function in vars(cls).items():
+        for name, function in vars(cls).copy().items():
             if hasattr(function, CHANGE_MARK):
                 cls.changes[name] = MethodSpec(
                     function, getattr(function, CHANGE_MARK), 2, cls.since

@@ -120,7 +120,7 @@ class Bridge:
                 with suppress(Exception):  # it has slots, or cannot be compared
                     if of_test is not of_host and not isinstance(of_host, Enum):
                         before = vars(self._to_test(of_host))
-                        for name, value in vars(of_test).items():
+                        for name, value in vars(of_test).copy().items():
                             if name not in before or not _is_same(before[name], value):
                                 vars(of_host)[name] = self.to_host(value)
 
