@@ -5,9 +5,6 @@ from __future__ import annotations
 from datetime import timedelta
 from functools import partial
 
-import ray
-from ray.exceptions import RayError
-
 from paxos_ray.citizen.archiver import Archiver
 from paxos_ray.citizen.state import CitizenState
 from paxos_ray.citizen.value_archiver import ValueArchiver
@@ -16,8 +13,6 @@ from paxos_ray.storage.archive import LOG, archiving_citizen
 from paxos_ray.storage.archive_values import PieceSource
 from paxos_ray.storage.archive_writer import ArchiveWriter
 from paxos_ray.storage.container import Container
-from paxos_ray.transport.ray_calls import find_named
-from paxos_ray.transport.rpc import pack
 from paxos_ray.wire.large_values import Content
 from paxos_ray.wire.settings import CITIZEN, Settings
 from paxos_ray.wire.signing import Credentials
@@ -81,6 +76,12 @@ def _read_piece(
     island: str, id: str, credentials: Credentials, content: Content, number: int
 ) -> bytes | None:
     """A piece of a large value from another citizen; None if it has none, or does not answer."""
+    import ray
+    from ray.exceptions import RayError
+
+    from paxos_ray.transport.ray_calls import find_named
+    from paxos_ray.transport.rpc import pack
+
     citizen = find_named(CITIZEN + id, island)
     if citizen is None:
         return None

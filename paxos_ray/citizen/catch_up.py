@@ -21,8 +21,6 @@ from paxos_ray.core.log import NOTHING
 from paxos_ray.core.message_checks import is_chain
 from paxos_ray.core.messages import Behind, Denied, Request, Synchronize
 from paxos_ray.storage.kept_log import BATCH_BYTES, KeptLog
-from paxos_ray.transport.peer import Peer
-from paxos_ray.transport.ray_calls import named
 from paxos_ray.wire.codec import reply_version, seal, unseal
 from paxos_ray.wire.reports import InstallProgress
 from paxos_ray.wire.settings import CITIZEN
@@ -145,6 +143,9 @@ class CatchUp:
         """Receive all entries that the donor has for this citizen. Returns whether they reach the
         end of its log."""
         state = self._state
+        from paxos_ray.transport.peer import Peer
+        from paxos_ray.transport.ray_calls import named
+
         peer = Peer(named(CITIZEN + donor, state.settings.island), state.credentials)
         recipient = state.identity.id, state.identity.cookie
         while True:

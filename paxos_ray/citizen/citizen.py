@@ -19,7 +19,6 @@ from typing import Any
 from paxos_ray.citizen.archive_duty import start_archiver
 from paxos_ray.citizen.catch_up import CATCHING_UP, CatchUp
 from paxos_ray.citizen.clock import WallClock
-from paxos_ray.citizen.gc_tuning import tune_gc
 from paxos_ray.citizen.pace import PaceMeter
 from paxos_ray.citizen.pending_calls import PendingCalls
 from paxos_ray.citizen.persistence import Persistence
@@ -27,6 +26,7 @@ from paxos_ray.citizen.recovery import Recovery, start_as_founder
 from paxos_ray.citizen.snapshots.transfer import SnapshotTransfer
 from paxos_ray.citizen.state import CitizenState
 from paxos_ray.citizen.status import StatusReporter
+from paxos_ray.citizen.surroundings import Surroundings
 from paxos_ray.citizen.value_service import ValueService
 from paxos_ray.citizen.watchdog import watchdog
 from paxos_ray.core import Position, Pulse
@@ -70,10 +70,11 @@ class Citizen:
         initial: InitialState | None = None,
         credentials: Credentials = NO_SECRET,
         version: int = VERSION,
+        *,
+        surroundings: Surroundings,
     ) -> None:
-        tune_gc()
         write_version(version if version > VERSION else None)  # in tests only
-        state = self.state = CitizenState(identity, settings, target, credentials)
+        state = self.state = CitizenState(identity, settings, target, credentials, surroundings)
         self._lock, self._clock, self._legislator = state.lock, state.clock, state.legislator
         self._now = self._clock.now()  # the time of the present call
         self._ticked_at = self._now - _TICK_INTERVAL_MS
@@ -95,7 +96,12 @@ class Citizen:
             storage = settings.storage
             self.persistence = None if storage is None else Persistence(state, storage)
             self._disk = None if self.persistence is None else self.persistence.disk
-            self._start(initial)
+            try:
+                self._start(initial)
+            except BaseException:
+                if self.persistence is not None and surroundings.is_guest:
+                    self.persistence.close()  # the program may try again
+                raise
         self.snapshots = SnapshotTransfer(state, self.persistence, self._adopt)
         self.catch_up = (
             None if self._disk is None else CatchUp(state, self._disk.kept_log, self.receive)
@@ -468,6 +474,14 @@ class Citizen:
         """If this citizen leads, add nothing to the log for this time: the island is being shut
         down."""
         self._paused_until = time.monotonic() + seconds
+
+    def close(self) -> None:
+        """End the threads of a citizen whose process lives on, and close its files. The caller
+        must not hold the lock, and must make no further call."""
+        self._clock.stop()
+        self._leader_reads.close()
+        if self.persistence is not None:
+            self.persistence.close()
 
     def install_snapshot(self, owner: str, known: int, pieces: list[Any]) -> TurnResult:
         """Begin to install another citizen's snapshot, from its pieces or references to them. No

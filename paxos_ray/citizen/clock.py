@@ -44,6 +44,15 @@ class TimeoutClock:
             self._read_at = _ms()
         threading.Thread(target=_beat, args=(weakref.ref(self),), name="clock", daemon=True).start()
 
+    def stop(self) -> None:
+        """End that thread."""
+        self._is_started = False
+
+    @property
+    def is_started(self) -> bool:
+        """Whether the clock detects long pieces of work."""
+        return self._is_started
+
     def now(self) -> int:
         """The time since an arbitrary moment. The caller must hold the citizen's lock."""
         with self._lock:
@@ -79,7 +88,7 @@ class TimeoutClock:
 
 
 def _beat(reference: weakref.ref[TimeoutClock]) -> None:
-    while (clock := reference()) is not None:
+    while (clock := reference()) is not None and clock.is_started:
         with clock.citizen_lock:
             clock.now()
         del clock

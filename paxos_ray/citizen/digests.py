@@ -29,15 +29,18 @@ class DigestMaker:
     """Computes the digests of the state at the moment when this object is created. The creator must
     hold the citizen's lock. Raises `OSError` or `CannotSnapshot` if no process can be started."""
 
-    def __init__(self, replica: Replica, state_file: OwnStateFile | None = None) -> None:
+    def __init__(
+        self, replica: Replica, state_file: OwnStateFile | None = None, may_fork: bool = True
+    ) -> None:
         kinds = replica.objects()
         objects = [replica.deployed(name) for name in kinds if kinds[name] == DEPLOYED]
         large = [deployed for deployed in objects if deployed.has_slow_digest]
         # From that level on, digests of standard objects are computed in small steps, and most of
         # them are known already. Below it, a forked copy of the process computes all digests.
+        start = _start_in_fork if may_fork else _run_now
         if replica.level < Feature.PAGED_STATE:
             large = [deployed for deployed in large if deployed.process is not None]
-            self._rest = _start_in_fork(lambda: _digests(replica, large))
+            self._rest = start(lambda: _digests(replica, large))
         elif state_file is not None and replica.is_in_file:
             steps = replica.digesting()
             self._rest = state_file.submit(lambda: _in_steps(steps, _FILE_PAUSE_RATIO)).result
@@ -46,7 +49,7 @@ class DigestMaker:
         local = [deployed for deployed in large if deployed.process is None]
         states: Callable[[], Mapping[str, bytes]] = dict
         if local:
-            states = cache(_start_in_fork(partial(_state_digests, local)))
+            states = cache(start(partial(_state_digests, local)))
         self._large = [_LargeObjectDigest(deployed, states) for deployed in large]
 
     def make(self) -> Digests:
@@ -104,6 +107,12 @@ def _start_in_fork(work: Callable[[], _T]) -> Callable[[], _T]:
         return value
 
     return result
+
+
+def _run_now(work: Callable[[], _T]) -> Callable[[], _T]:
+    """Take the place of `_start_in_fork` in a process that must not be forked."""
+    result = work()
+    return lambda: result
 
 
 def _state_digests(objects: Iterable[DeployedObject]) -> dict[str, bytes]:

@@ -14,11 +14,16 @@ from typing import Any
 import ray
 
 from paxos_ray.citizen.citizen import Citizen
+from paxos_ray.citizen.gc_tuning import tune_gc
 from paxos_ray.citizen.pending_calls import seal_turn
+from paxos_ray.citizen.surroundings import Surroundings
 from paxos_ray.core import Entry, Position
+from paxos_ray.serving.applied_log import end_own_process
 from paxos_ray.serving.event_feed import WATCH_GROUP, WATCH_THREADS
 from paxos_ray.serving.queries import QUERY_GROUP, QUERY_THREADS
 from paxos_ray.storage.state_copy import CopyPosition
+from paxos_ray.transport.ray_internals import is_ray_worker, own_address
+from paxos_ray.transport.worker_process import was_restarted
 from paxos_ray.wire.errors import StorageError
 from paxos_ray.wire.events import Mark, Rows
 from paxos_ray.wire.fields import BASELINE_VERSION
@@ -38,14 +43,28 @@ CONCURRENCY_GROUPS = (
 """The number of threads that a citizen has for each kind of call that must not wait for pulses."""
 
 
+def ray_surroundings() -> Surroundings:
+    """The surroundings of a citizen in this process, as Ray describes them."""
+    return Surroundings(
+        node=str(ray.get_runtime_context().get_node_id()),
+        address=str(ray.util.get_node_ip_address()),
+        ray_address=own_address(),
+        was_restarted=was_restarted(),
+        is_guest=False,
+        end=end_own_process,
+    )
+
+
 class CitizenEndpoints:
     """Creates a `Citizen` with these arguments, and passes each remote call to one of its parts.
 
     It must get no private methods, see `legacy_methods`."""
 
     def __init__(self, *arguments: Any) -> None:
+        if is_ray_worker():
+            tune_gc()
         try:
-            self.citizen = Citizen(*arguments)
+            self.citizen = Citizen(*arguments, surroundings=ray_surroundings())
         except StorageError as error:  # callers get only its text, so they know no subclass
             raise StorageError(error.path, error.why) from error
         self._credentials = self.citizen.state.credentials

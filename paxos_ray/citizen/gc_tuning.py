@@ -32,7 +32,6 @@ from paxos_ray.machines.paging.deferred_free import Large, set_release_handler
 from paxos_ray.retry import Deadline
 from paxos_ray.serving.pauses import Pacer
 from paxos_ray.system import resident_bytes, return_free_memory
-from paxos_ray.transport.ray_internals import is_ray_worker
 
 SLOW_COLLECTION_S = 0.01
 """If a full collection takes more CPU time than this, later ones exclude the present objects."""
@@ -87,10 +86,7 @@ def _keep_returning_memory() -> None:
 
 @cache
 def tune_gc() -> None:
-    """Apply these settings, once, if this is the process of a Ray actor. Other processes may have
-    other users, and stay as they are."""
-    if not is_ray_worker():
-        return
+    """Apply these settings, once. They are only for a process that a citizen has to itself."""
     gc.callbacks.append(FreezeAfterSlowCollection())
     gc.freeze()  # the imported modules stay in use
     set_release_handler(start_release_thread())

@@ -52,13 +52,18 @@ def _equip(services: ObjectServices) -> None:
 
 class Maintenance:
     """The maintenance of one citizen. `lock` is the citizen's. All methods except `audited` are
-    called with the lock held."""
+    called with the lock held. Unless the citizen `may_fork`, all objects stay in its process, and
+    their checkpoints and digests are made while it waits."""
 
     def __init__(
-        self, lock: AbstractContextManager[None], state_file: OwnStateFile | None = None
+        self,
+        lock: AbstractContextManager[None],
+        state_file: OwnStateFile | None = None,
+        may_fork: bool = True,
     ) -> None:
         self._lock = lock
         self._state_file = state_file
+        self._may_fork = may_fork
         self._renewing: set[int] = set()
         self._audits: dict[Position, Future[Digests | None]] = {}
         self._stamped_at = 0  # when the last entry was applied
@@ -68,7 +73,11 @@ class Maintenance:
     def adopt(self, replica: Replica) -> None:
         """Maintain `replica` from now on."""
         _equip(replica.services)
-        replica.renew_aside(self.renew)
+        if self._may_fork:
+            replica.renew_aside(self.renew)
+        else:
+            replica.services.start_process = None
+            replica.services.run_in_fork = None
         self.quota_watch.stop()
 
     # -- checkpoints --------------------------------------------------------------------------
@@ -76,6 +85,9 @@ class Maintenance:
     def renew(self, deployed: DeployedObject) -> None:
         """Make a new checkpoint of an object in the background. If the object has grown large, move
         it to a process of its own instead."""
+        if not self._may_fork:
+            deployed.renew()
+            return
         if id(deployed) in self._renewing:
             return
         self._renewing.add(id(deployed))
@@ -138,7 +150,7 @@ class Maintenance:
         position = replica.applied
 
         def start() -> Callable[[], tuple[DigestMaker, Digests]]:
-            maker = DigestMaker(replica, self._state_file)
+            maker = DigestMaker(replica, self._state_file, self._may_fork)
             return lambda: (maker, maker.make())
 
         def done(result: tuple[DigestMaker, Digests] | Exception) -> None:

@@ -25,7 +25,6 @@ from paxos_ray.core.messages import Kept, Outcome
 from paxos_ray.machines import ClassNeeded, InvalidSnapshot, Replica
 from paxos_ray.machines.classes.deployed_class import PYTHON
 from paxos_ray.machines.stored.tables import Checkpoint
-from paxos_ray.serving.applied_log import end_process
 from paxos_ray.serving.history import copy_history, restore_history
 from paxos_ray.serving.pauses import Pacer
 from paxos_ray.storage.applied import AppliedRecord
@@ -43,7 +42,6 @@ from paxos_ray.storage.file import (
     size_on_disk,
 )
 from paxos_ray.storage.pairing import check_if_suspect, finish_checkpoint, new_label
-from paxos_ray.transport.worker_process import was_restarted
 from paxos_ray.wire.codec import VERSION, seal, seal_into
 from paxos_ray.wire.errors import StorageError
 
@@ -67,8 +65,9 @@ class Persistence:
         self._state = state
         identity, sync = state.identity, state.settings.storage_sync
         path = Path(directory) / file_name(identity.id, identity.cookie)
-        claim_directory(path.parent, identity.republic)
-        self.is_restart = identity.returns or was_restarted()
+        if not state.surroundings.is_guest:
+            claim_directory(path.parent, identity.republic)
+        self.is_restart = identity.returns or state.surroundings.was_restarted
         """Whether the citizen has run before, and must `resume`."""
         if self.is_restart:
             file = CitizenFile(path, sync=sync, wait_s=_FILE_LOCK_TIMEOUT_S)
@@ -83,7 +82,7 @@ class Persistence:
         assert state.state_file is not None
         self._state_file = state.state_file
         self._removal = state.state_file.removal
-        on_failure = partial(_end_process, self._removal)
+        on_failure = partial(_end_citizen, self._removal, state.surroundings.end)
         self.disk = Disk(file, on_failure, state.absence_bytes, self.is_restart)
         self.record = AppliedRecord(path, sync)
         self._changed_rows = ChangedRows(self.disk, state.settings.limits.cache_bytes)
@@ -152,7 +151,7 @@ class Persistence:
                 applied_log.replica.check(chain(entries(), accepted))
         except (ClassNeeded, InvalidSnapshot) as error:
             raise StorageError(file.path, explain_unusable_state(error)) from None
-        lenient = self._state.identity.accepts_loss and not was_restarted()
+        lenient = self._state.identity.accepts_loss and not self._state.surroundings.was_restarted
         began_s = time.thread_time()
         replayed = replay_log(file.path, applied_log, entries(), self.record, lenient)
         self._changed_rows.replay_s = time.thread_time() - began_s
@@ -317,6 +316,8 @@ class Persistence:
         state, disk = self._state, self.disk
         try:
             with disk.checkpoint_lock:
+                if disk.is_stopped:
+                    return None
                 with state.lock:
                     if not state.legislator.stateful:
                         return None
@@ -348,7 +349,7 @@ class Persistence:
 
         def write() -> Position | None:
             writer = disk.begin()
-            writer.is_outdated = lambda: state.applied_log.replica is not replica
+            writer.is_outdated = lambda: state.applied_log.replica is not replica or disk.is_stopped
             if rows is None:
                 write_pieces(writer)
             else:
@@ -403,6 +404,14 @@ class Persistence:
             if not head.is_outdated():
                 self._state_file.maintain(tables)
 
+    def close(self) -> None:
+        """End the threads that use the files, and close these."""
+        self.disk.stop()
+        with self.disk.checkpoint_lock:
+            self._state_file.close()
+            self.disk.close()
+            self.record.close()
+
     def delete(self) -> None:
         """Delete the file: this citizen has left the island. It can write nothing after that."""
         self._removal.has_begun = True
@@ -414,8 +423,8 @@ def _is_durable(outcome: Outcome, top: Position | None) -> bool:
     return outcome.position is None or (top is not None and outcome.position <= top)
 
 
-def _end_process(removal: Removal, error: StorageError) -> None:
+def _end_citizen(removal: Removal, end: Callable[[str], None], error: StorageError) -> None:
     """End a citizen that cannot write: it could not keep its promises after a restart."""
     removal.await_kill()
-    log.critical("this process ends, because it cannot write its file: %s", error)
-    end_process()
+    log.critical("this citizen ends, because it cannot write its file: %s", error)
+    end(f"its file cannot be written: {error.why}")

@@ -5,18 +5,16 @@ from __future__ import annotations
 import os
 from pathlib import Path
 
-import ray
-
 from paxos_ray.citizen.clock import TimeoutClock
 from paxos_ray.citizen.maintenance import Maintenance, new_replica
 from paxos_ray.citizen.recorder import RecordingLock
 from paxos_ray.citizen.state_file import OwnStateFile
+from paxos_ray.citizen.surroundings import Surroundings
 from paxos_ray.core.patience import MAX_STRETCH
 from paxos_ray.serving.applied_log import AppliedLog
 from paxos_ray.serving.event_feed import EventFeed
 from paxos_ray.serving.log_tail import LogTail
 from paxos_ray.storage.file import file_name
-from paxos_ray.transport.ray_internals import own_address
 from paxos_ray.wire.reports import Identity, LineAddress
 from paxos_ray.wire.settings import Settings, TargetSize, absence_bytes
 from paxos_ray.wire.signing import Credentials
@@ -32,15 +30,21 @@ class CitizenState:
     `lock` guards `legislator`, `applied_log`, `maintenance` and `target`."""
 
     def __init__(
-        self, identity: Identity, settings: Settings, target: TargetSize, credentials: Credentials
+        self,
+        identity: Identity,
+        settings: Settings,
+        target: TargetSize,
+        credentials: Credentials,
+        surroundings: Surroundings,
     ) -> None:
         self.identity = identity
         self.settings = settings
         self.target = target
         """The island's latest target size. Citizens store it because the coordinator cannot."""
         self.credentials = credentials
-        self.node = str(ray.get_runtime_context().get_node_id())
-        self.ray_address = own_address()
+        self.surroundings = surroundings
+        self.node = surroundings.node
+        self.ray_address = surroundings.ray_address
         self.line_address: LineAddress | None = None
         self.has_coordinator = False
         """Whether a coordinator has called yet."""
@@ -50,11 +54,13 @@ class CitizenState:
         self.state_file: OwnStateFile | None = None
         if settings.storage is not None:
             path = Path(settings.storage) / file_name(identity.id, identity.cookie)
-            self.state_file = OwnStateFile(path, settings.storage_sync, limits.cache_bytes)
-        self.maintenance = Maintenance(self.lock, self.state_file)
+            self.state_file = OwnStateFile(
+                path, settings.storage_sync, limits.cache_bytes, surroundings.end
+            )
+        self.maintenance = Maintenance(self.lock, self.state_file, not surroundings.is_guest)
         tail, event_feed = LogTail(limits.stream_bytes), EventFeed(limits.event_bytes)
         replica = new_replica(self.state_file)
-        self.applied_log = AppliedLog(replica, tail, event_feed, self.lock.flush)
+        self.applied_log = AppliedLog(replica, tail, event_feed, self.lock.flush, surroundings.end)
         """Holds the replica. Installing a snapshot replaces it, so parts must not keep it."""
         self.maintenance.adopt(self.applied_log.replica)
         self.absence_bytes = absence_bytes(limits)

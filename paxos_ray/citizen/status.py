@@ -8,8 +8,6 @@ import threading
 from collections.abc import Callable
 from contextlib import suppress
 
-import ray
-
 from paxos_ray.citizen.archiver import Archiver
 from paxos_ray.citizen.event_copy import EventCopy
 from paxos_ray.citizen.pace import PaceMeter
@@ -116,7 +114,7 @@ class StatusReporter:
             id=view.id,
             pid=os.getpid(),
             node=self._state.node,
-            address=str(ray.util.get_node_ip_address()),
+            address=self._state.surroundings.address,
             role=view.role,
             top=view.top,
             minimum=view.minimum,

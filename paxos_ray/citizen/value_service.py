@@ -10,7 +10,7 @@ from pathlib import Path
 from typing import Any
 
 from paxos_ray.citizen.state import CitizenState
-from paxos_ray.citizen.value_store import LargeValues, ObjectStore
+from paxos_ray.citizen.value_store import LargeValues
 from paxos_ray.core.log import NOTHING
 from paxos_ray.machines import Replica
 from paxos_ray.machines.paging.paged_map import Pages
@@ -29,10 +29,12 @@ class ValueService:
     none."""
 
     def __init__(self, state: CitizenState, file: Path | None) -> None:
-        sync = state.settings.storage_sync
-        self.store = LargeValues(
-            ObjectStore() if file is None else ValueFiles(folder_of(file), sync)
-        )
+        if file is None:
+            from paxos_ray.citizen.object_store import ObjectStore
+
+            self.store = LargeValues(ObjectStore())
+        else:
+            self.store = LargeValues(ValueFiles(folder_of(file), state.settings.storage_sync))
         self._state = state
         self._scrub_lock = threading.Lock()
         self._references: Pages[str, Any] | None = None

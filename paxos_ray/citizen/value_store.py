@@ -18,13 +18,9 @@ import time
 from collections.abc import Hashable, Iterable, Iterator
 from contextlib import suppress
 from dataclasses import dataclass, field
-from typing import Any, Protocol
+from typing import Protocol
 from zlib import crc32
 
-import ray
-from ray.exceptions import RayError
-
-from paxos_ray.transport.large_values import put_piece
 from paxos_ray.wire.large_values import Content, digest_of
 
 log = logging.getLogger("paxos_ray")
@@ -35,7 +31,7 @@ UNUSED_TIMEOUT_S = 60.0
 VERIFY_INTERVAL_S = 24 * 3_600.0
 """How often a copy that seems unchanged is compared with its digest again."""
 
-_UNREADABLE = (OSError, LookupError, RayError)
+_UNREADABLE = (OSError, LookupError)
 
 
 class PieceStore(Protocol):
@@ -53,51 +49,6 @@ class PieceStore(Protocol):
     def use_spare(self, id: str) -> bool: ...
     def make_private(self, content: Content) -> None: ...
     def delete(self, id: str) -> None: ...
-
-
-class ObjectStore:
-    """Pieces in Ray's object store, as objects of this process. Ray moves them to its disk if there
-    is no room. See `ValueFiles` for the methods."""
-
-    def __init__(self) -> None:
-        self._drafts: dict[str, dict[int, Any]] = {}  # id -> number -> reference
-        self._values: dict[str, dict[int, Any]] = {}
-
-    def ids(self) -> list[str]:
-        return list(self._values)
-
-    def version(self, id: str) -> Hashable | None:
-        pieces = self._values.get(id)
-        return None if pieces is None else pieces[0].binary()
-
-    def write(self, content: Content, number: int, piece: bytes) -> None:
-        self._drafts.setdefault(content.id, {})[number] = put_piece(piece)
-
-    def written(self, content: Content) -> Iterator[bytes]:
-        return (ray.get(self._drafts[content.id][number]) for number in range(content.pieces))
-
-    def complete(self, content: Content) -> None:
-        self._values[content.id] = self._drafts.pop(content.id)
-
-    def abandon(self, id: str) -> None:
-        self._drafts.pop(id, None)
-
-    def stored(self, content: Content) -> Iterator[bytes]:
-        return (self.read(content, number) for number in range(content.pieces))
-
-    def read(self, content: Content, number: int) -> bytes:
-        piece: bytes = ray.get(self._values[content.id][number])
-        return piece
-
-    def use_spare(self, id: str) -> bool:
-        return False
-
-    def make_private(self, content: Content) -> None:
-        pass
-
-    def delete(self, id: str) -> None:
-        self.abandon(id)
-        self._values.pop(id, None)
 
 
 @dataclass(slots=True, eq=False)

@@ -25,11 +25,23 @@ from paxos_ray.wire.messages import EventRequest
 log = logging.getLogger("paxos_ray")
 
 
+def end_process() -> None:
+    """End this process at once, without any cleanup: a replica with a wrong state must not answer
+    calls."""
+    os._exit(1)
+
+
+def end_own_process(why: str) -> None:
+    """End a citizen that has a process to itself. The caller has logged `why`."""
+    end_process()
+
+
 class AppliedLog:
     """Applies entries to `replica`. It stores them in `tail`, for log streams, and their events in
-    `event_feed`, for watches. `flush` is called before the process ends after an error."""
+    `event_feed`, for watches. After an error, it calls `flush`, and then `end` with the reason."""
 
     __slots__ = (
+        "_end",
         "_failed",
         "_flush",
         "_known_after",
@@ -40,12 +52,18 @@ class AppliedLog:
     )
 
     def __init__(
-        self, replica: Replica, tail: LogTail, event_feed: EventFeed, flush: Callable[[], None]
+        self,
+        replica: Replica,
+        tail: LogTail,
+        event_feed: EventFeed,
+        flush: Callable[[], None],
+        end: Callable[[str], None] = end_own_process,
     ) -> None:
         self.replica = replica
         self.tail = tail
         self.event_feed = event_feed
         self._flush = flush
+        self._end = end
         self._failed: dict[Position, FailedCalls] = {}  # of the entries in the tail that have any
         self._known_after = replica.applied
         self._operations = 0  # applied so far
@@ -58,7 +76,8 @@ class AppliedLog:
     def for_installed_state(self, replica: Replica) -> AppliedLog:
         """A new applied log for a state that was installed from a snapshot. It shares the
         events."""
-        applied_log = AppliedLog(replica, LogTail(self.tail.limit), self.event_feed, self._flush)
+        tail = LogTail(self.tail.limit)
+        applied_log = AppliedLog(replica, tail, self.event_feed, self._flush, self._end)
         applied_log.restart()
         return applied_log
 
@@ -72,16 +91,16 @@ class AppliedLog:
         """Apply the next entry. Returns its encoded replies (None without any), and whether it
         requests an audit, which is a digest of the resulting state.
 
-        If applying fails halfway, the process ends, because its state would differ from the
+        If applying fails halfway, the citizen ends, because its state would differ from the
         others."""
         try:
             applied = self.replica.apply(entry)
-        except BaseException:
-            log.critical("applying %s failed: this process ends", entry.position, exc_info=True)
+        except BaseException as error:
+            log.critical("applying %s failed: this citizen ends", entry.position, exc_info=True)
             try:
                 self._flush()  # the record must have the entry that caused this
             finally:
-                end_process()
+                self._end(f"applying {entry.position} failed: {error!r}")
             raise
         if failed := self.replica.failures.now:
             self._store_failed(entry.position, failed)
@@ -142,9 +161,3 @@ class AppliedLog:
             for record, previous in zip(records, positions, strict=False)
         ]
         return entries if verdict == AVAILABLE else None
-
-
-def end_process() -> None:
-    """End this process at once, without any cleanup: a replica with a wrong state must not answer
-    calls."""
-    os._exit(1)

@@ -90,7 +90,7 @@ class LeaderReads:
     ) -> None:
         self._state = state
         self._results = results
-        self._jobs: SimpleQueue[ReadJob] = SimpleQueue()
+        self._jobs: SimpleQueue[ReadJob | None] = SimpleQueue()
         self._thread: threading.Thread | None = None
         self.answered = 0  # the number of queries so far
 
@@ -112,6 +112,10 @@ class LeaderReads:
             self._thread.start()
         return CallResult(call.number, messages.WAITS, messages.ANSWER_PENDING)
 
+    def close(self) -> None:
+        """End the thread, after the reads that it has."""
+        self._jobs.put(None)
+
     def _result(self, job: ReadJob) -> CallResult:
         answer = ClientAnswer(
             job.position, encode_answers(job.answers, self._state.most), job.level
@@ -129,8 +133,7 @@ class LeaderReads:
     # -- in the background --------------------------------------------------------------------
 
     def _run_jobs(self) -> None:
-        while True:
-            job = self._jobs.get()
+        while (job := self._jobs.get()) is not None:
             if time.monotonic() - job.asked_at < messages.PENDING_ANSWER_TIMEOUT_S:
                 try:
                     result = self._complete(job)

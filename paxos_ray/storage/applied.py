@@ -94,6 +94,10 @@ class AppliedRecord:
             return
         self.last, self._size = self._size, self._size + written
 
+    def close(self) -> None:
+        """Close the file."""
+        os.close(self._file)
+
     def drop_before(self, offset: int) -> None:
         """Drop the records before `offset`, which was `last` when a checkpoint was begun."""
         draft = self._path.with_name(f"{self._path.name}.part")

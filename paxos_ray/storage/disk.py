@@ -69,7 +69,7 @@ class Disk:
     """The file of one citizen. `follow`, and reading the attributes, need the citizen's lock.
 
     `on_failure` is called with the error when the file cannot be written: the citizen's further
-    replies would not be durable, so its process must end. `absence_bytes` is for `KeptLog`.
+    replies would not be durable, so it must end. `absence_bytes` is for `KeptLog`.
 
     Only one thread at a time may use the file: APSW raises an error in a second one, instead of
     letting it wait. So with `is_restart`, the caller has the file to itself until `resume`."""
@@ -102,6 +102,8 @@ class Disk:
         """The time of the last write of the log, by the monotonic clock."""
         self.full = False
         """Whether only the reserve is left, see `disk_space.RESERVE_BYTES`."""
+        self.is_stopped = False
+        """Whether the file is about to be closed."""
         self._on_failure = on_failure
         self._changes: deque[DiskChange] = deque()
         self._flushed = 0  # the number of the last change on the disk
@@ -201,6 +203,19 @@ class Disk:
         with self._file_lock, suppress(StorageError):
             self.file.truncate_wal()
 
+    def stop(self) -> None:
+        """End the background thread, and wait for that."""
+        self.is_stopped = True
+        self._wake.set()
+        if self._thread.is_alive():
+            self._thread.join()
+
+    def close(self) -> None:
+        """Close the files, after `stop`."""
+        with self._file_lock:
+            self.kept_log.close()
+            self.file.close()
+
     def _guarded(self, write: Callable[..., Any], *arguments: Any, size: int = 0) -> Any:
         try:
             return on_disk(write, *arguments, size=size)
@@ -210,7 +225,7 @@ class Disk:
 
     def _run_background(self) -> None:
         pause_s = FLUSH_INTERVAL_S
-        while True:
+        while not self.is_stopped:
             self._wake.wait(pause_s)
             self._wake.clear()
             if self._changes:

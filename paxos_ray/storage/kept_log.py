@@ -122,6 +122,13 @@ class KeptLog:
         with self._lock:
             self._delete()
 
+    def close(self) -> None:
+        """Close the file."""
+        with self._lock:
+            if self._db is not None:
+                self._db.close()
+            self._db = None
+
     # -- the caller holds the lock -----------------------------------------------------------
 
     def _connection(self) -> apsw.Connection:

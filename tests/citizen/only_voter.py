@@ -7,7 +7,6 @@ import threading
 from contextlib import contextmanager
 from types import SimpleNamespace
 
-from paxos_ray.citizen import persistence
 from paxos_ray.citizen.endpoints import CitizenEndpoints
 from paxos_ray.machines import encode_batch, encode_open
 from paxos_ray.machines.operations import with_key
@@ -116,8 +115,10 @@ class OnlyVoter:
 
 
 def do_without_ray(monkeypatch):
-    monkeypatch.setattr(persistence, "was_restarted", lambda: False)  # this is no actor
+    monkeypatch.setattr(
+        "paxos_ray.citizen.endpoints.was_restarted", lambda: False
+    )  # this is no actor
     no_ray = SimpleNamespace(get_node_id=lambda: "node", worker=SimpleNamespace(mode=None))
     monkeypatch.setattr("ray.get_runtime_context", lambda: no_ray)
     monkeypatch.setattr("ray.util.get_node_ip_address", lambda: "127.0.0.1")
-    monkeypatch.setattr("paxos_ray.citizen.state.own_address", lambda: None)
+    monkeypatch.setattr("paxos_ray.citizen.endpoints.own_address", lambda: None)

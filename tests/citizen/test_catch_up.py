@@ -93,13 +93,13 @@ class Pair:
 
 @pytest.fixture
 def pair(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> Pair:
-    monkeypatch.setattr(persistence, "was_restarted", lambda: False)
+    monkeypatch.setattr("paxos_ray.citizen.endpoints.was_restarted", lambda: False)
     monkeypatch.setattr(persistence.Disk, "is_due", False)
     monkeypatch.setattr(KeptLog, "set_limit", lambda kept, _: setattr(kept, "limit", 1 << 30))
     pair = Pair(tmp_path)
     donor = SimpleNamespace(committed=SimpleNamespace(remote=pair.read))
-    monkeypatch.setattr(catch_up, "named", lambda *_: None)
-    monkeypatch.setattr(catch_up, "Peer", lambda *_: donor)
+    monkeypatch.setattr("paxos_ray.transport.ray_calls.named", lambda *_: None)
+    monkeypatch.setattr("paxos_ray.transport.peer.Peer", lambda *_: donor)
     return pair
 
 

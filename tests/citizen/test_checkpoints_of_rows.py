@@ -142,7 +142,7 @@ def test_the_scan_ends_a_citizen_that_lacks_a_row(voter, monkeypatch):
     with closing(connect(directory / voter.state.state_file.path.name)) as db, db:
         db.execute("DELETE FROM row WHERE number = (SELECT max(number) FROM row)")
     ended = threading.Event()
-    monkeypatch.setattr(state_file, "end_process", ended.set)
+    monkeypatch.setattr("paxos_ray.serving.applied_log.end_process", ended.set)
     monkeypatch.setattr(state_file, "_FIRST_SCRUB_S", 0)
     monkeypatch.setattr(state_file, "SCRUB_SHARE", 1)
     damaged = voter.restart_from(directory)

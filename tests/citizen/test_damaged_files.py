@@ -12,7 +12,7 @@ from paxos_ray.storage.database import connect
 
 pytestmark = [
     pytest.mark.slow,
-    pytest.mark.may_log("this citizen ends for good", "this process ends"),
+    pytest.mark.may_log("this citizen ends for good", "this citizen ends"),
 ]
 
 
@@ -27,7 +27,7 @@ def own(voter, monkeypatch):
     def end():
         raise Ended
 
-    monkeypatch.setattr(state_file, "end_process", end)
+    monkeypatch.setattr("paxos_ray.serving.applied_log.end_process", end)
     monkeypatch.setattr(state_file, "_FIRST_SCRUB_S", 3_600)
     monkeypatch.setattr(state_file.OwnStateFile, "_purge", lambda _: 3_600)
     voter.convert()

@@ -16,12 +16,14 @@ from typing import Any
 
 import pytest
 
-from paxos_ray.citizen import clock, state
+from paxos_ray.citizen import clock
 from paxos_ray.citizen.actor import CitizenActor
+from paxos_ray.citizen.surroundings import Surroundings
 from paxos_ray.coordinator.relaying.members import Member
 from paxos_ray.coordinator.relaying.router import Router
 from paxos_ray.core.government import Citizen, Government
 from paxos_ray.machines import encode_open
+from paxos_ray.serving.applied_log import end_own_process
 from paxos_ray.wire import messages
 from paxos_ray.wire.codec import seal
 from paxos_ray.wire.reports import Identity
@@ -223,13 +225,11 @@ async def longest_write(router: Router, for_s: float) -> float:
 def simulated_loop(monkeypatch: pytest.MonkeyPatch) -> Iterator[SimulatedLoop]:
     """The event loop to run everything in. Ray is replaced, and random numbers come from a seed."""
     loop = SimulatedLoop()
-    context = SimpleNamespace(get_node_id=lambda: "node")
-    ray = SimpleNamespace(get_runtime_context=lambda: context)
-    monkeypatch.setattr(state, "ray", ray)
+    surroundings = Surroundings("node", "127.0.0.1", None, False, False, end_own_process)
+    monkeypatch.setattr("paxos_ray.citizen.endpoints.ray_surroundings", lambda: surroundings)
     store = SimpleNamespace(get=lambda held, timeout: held)
-    monkeypatch.setattr("paxos_ray.citizen.snapshots.chunks.ray", store)
+    monkeypatch.setattr("paxos_ray.citizen.snapshots.chunks.on_ray", store)
     monkeypatch.setattr("ray.is_initialized", lambda: True)  # all callees are in this process
-    monkeypatch.setattr(state, "own_address", lambda: None)
     monkeypatch.setattr(clock, "_ms", lambda: int(loop.time() * 1000))
     monkeypatch.setattr(clock.TimeoutClock, "start", lambda _: None)  # no work here takes long
     monkeypatch.setattr("os.urandom", random.Random(1).randbytes)

@@ -18,9 +18,7 @@ from collections.abc import Callable, Iterator, Sequence
 from itertools import chain
 from typing import Any
 
-import ray
-from ray.util.queue import Queue
-
+from paxos_ray.citizen import on_ray
 from paxos_ray.citizen.snapshots.stream import StreamAddress, read_stream
 from paxos_ray.core import Entry
 from paxos_ray.machines import Replica
@@ -112,15 +110,15 @@ class SnapshotWriter:
 
     def _put(self, parts: Sequence[bytes | memoryview], number: int) -> Any:
         if not self.in_pieces:
-            return ray.put(self._credentials.sign(SNAPSHOT, *parts))  # type: ignore[arg-type]
+            return on_ray.put(self._credentials.sign(SNAPSHOT, *parts))  # type: ignore[arg-type]
         label = _LABEL.pack(self._snapshot_id, number)
         piece = self._credentials.sign(PIECE, label, *parts)  # type: ignore[arg-type]
-        return piece if max(self.written, len(piece)) <= SMALL_BYTES else ray.put(piece)
+        return piece if max(self.written, len(piece)) <= SMALL_BYTES else on_ray.put(piece)
 
 
 def in_store(pieces: Sequence[Any]) -> list[Any]:
     """References to these pieces, which may be references already."""
-    return [ray.put(piece) if type(piece) is bytes else piece for piece in pieces]
+    return [on_ray.put(piece) if type(piece) is bytes else piece for piece in pieces]
 
 
 class _PieceFile(io.RawIOBase):
@@ -206,7 +204,7 @@ class SnapshotReader(PieceReader):
             only = next(references)
             if type(only) is tuple:
                 references = read_stream(StreamAddress(*only), credentials)
-            elif isinstance(only, Queue):
+            elif type(only) is not bytes and on_ray.is_queue(only):
                 references = chain.from_iterable(iter(only.get, []))
             else:
                 yield self._copied(memoryview(credentials.verify(SNAPSHOT, _content(only))))
@@ -234,4 +232,4 @@ class SnapshotReader(PieceReader):
 
 
 def _content(piece: Any) -> object:
-    return piece if type(piece) is bytes else ray.get(piece, timeout=PIECE_TIMEOUT_S)
+    return piece if type(piece) is bytes else on_ray.get(piece, timeout=PIECE_TIMEOUT_S)

@@ -8,14 +8,16 @@ from __future__ import annotations
 
 import time
 from collections.abc import Callable, Iterator
-from typing import Any, Final
+from typing import TYPE_CHECKING, Any, Final
 
 from paxos_ray.citizen.snapshots import rows
 from paxos_ray.machines.values.plain_pickle import dumps, loads
 from paxos_ray.storage.page_copy import PageDraft
 from paxos_ray.storage.page_source import PagePart, PageRequest
 from paxos_ray.storage.state_copy import CopyPosition
-from paxos_ray.transport.peer import Peer
+
+if TYPE_CHECKING:
+    from paxos_ray.transport.peer import Peer
 
 _PREFIX: Final = b"\x00pages 1\x00"  # with the version of requests and parts
 _POLL_INTERVAL_S: Final = 0.02

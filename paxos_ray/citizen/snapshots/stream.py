@@ -11,10 +11,7 @@ import time
 from collections.abc import Iterator
 from typing import Any, NamedTuple
 
-import ray
-
-from paxos_ray.transport.ray_calls import find_named
-from paxos_ray.transport.rpc import pack
+from paxos_ray.citizen import on_ray
 from paxos_ray.wire.errors import TimedOut
 from paxos_ray.wire.settings import CITIZEN
 from paxos_ray.wire.signing import Credentials
@@ -76,13 +73,16 @@ class PieceStream:
 
 def read_stream(address: StreamAddress, credentials: Credentials) -> Iterator[Any]:
     """References to the pieces of a stream. Raises `TimedOut`, and errors of Ray."""
+    from paxos_ray.transport.ray_calls import find_named
+    from paxos_ray.transport.rpc import pack
+
     donor = find_named(CITIZEN + address.donor, address.island)
     if donor is None:
         raise TimedOut(f"{address.donor} has ended before it sent its state")
     count = 0
     while True:
         signed = pack(credentials, "fetch", (address.key, count))
-        pieces = ray.get(donor.fetch.remote(signed), timeout=IDLE_TIMEOUT_S)
+        pieces = on_ray.get(donor.fetch.remote(signed), timeout=IDLE_TIMEOUT_S)
         if pieces is None:
             return
         count += len(pieces)

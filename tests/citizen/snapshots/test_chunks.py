@@ -27,8 +27,10 @@ STATE = {"short": list(range(500)), "long": bytes(range(256)) * 600, "none": byt
 @pytest.fixture(autouse=True)
 def store(monkeypatch: pytest.MonkeyPatch) -> None:
     """Replace Ray's object store: each value is its own reference. Pieces are small."""
-    store = SimpleNamespace(put=lambda held: held, get=lambda held, timeout: held)
-    monkeypatch.setattr(chunks, "ray", store)
+    store = SimpleNamespace(
+        put=lambda held: held, get=lambda held, timeout: held, is_queue=lambda _: False
+    )
+    monkeypatch.setattr(chunks, "on_ray", store)
     monkeypatch.setattr(chunks, "PIECE_BYTES", 1_000)
 
 

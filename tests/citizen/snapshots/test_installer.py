@@ -34,8 +34,8 @@ class Setup:
         self.now = 0.0
         self._left = behind
         self._grows = grows
-        store = SimpleNamespace(get=lambda held, timeout: held)
-        monkeypatch.setattr(chunks, "ray", store)
+        store = SimpleNamespace(get=lambda held, timeout: held, is_queue=lambda _: False)
+        monkeypatch.setattr(chunks, "on_ray", store)
         monkeypatch.setattr(installer, "time", time_with(perf_counter=lambda: self.now))
         self.installer = SnapshotInstaller(
             self.lock, NO_SECRET, self._create_log, self._entries_after, self.taken.append
@@ -111,8 +111,8 @@ class RowCopy:
         file.draft = Mock(sender="")
         monkeypatch.setattr(SnapshotInstaller, "_copy_pages", Mock())
         donor = SimpleNamespace(freeze=SimpleNamespace(remote=self._ask))
-        monkeypatch.setattr(installer, "find_named", lambda *_: donor)
-        monkeypatch.setattr(installer, "Peer", lambda *_: donor)
+        monkeypatch.setattr("paxos_ray.transport.ray_calls.find_named", lambda *_: donor)
+        monkeypatch.setattr("paxos_ray.transport.peer.Peer", lambda *_: donor)
         monkeypatch.setattr(rows, "part_of", lambda _: part)
         unused: Any = None
         self.installer = SnapshotInstaller(

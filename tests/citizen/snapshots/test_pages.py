@@ -94,8 +94,8 @@ class Join:
 def join(tmp_path, monkeypatch):
     join = Join(tmp_path)
     donor = SimpleNamespace(freeze=SimpleNamespace(remote=join.ask))
-    monkeypatch.setattr(installer, "find_named", lambda *_: donor)
-    monkeypatch.setattr(installer, "Peer", lambda *_: donor)
+    monkeypatch.setattr("paxos_ray.transport.ray_calls.find_named", lambda *_: donor)
+    monkeypatch.setattr("paxos_ray.transport.peer.Peer", lambda *_: donor)
     monkeypatch.setattr(rows.RowFetcher, "pieces", lambda _: [])
     monkeypatch.setattr(rows, "_RETRY_DELAY_S", 0)
     monkeypatch.setattr(page_source, "PAGES_PER_PART", 4)

@@ -27,13 +27,19 @@ ADDRESS = StreamAddress("island", "donor", 77)
 def sender(monkeypatch: pytest.MonkeyPatch) -> SnapshotSender:
     """A sender of small pieces, which readers reach without Ray."""
     sender = SnapshotSender()
-    store = SimpleNamespace(put=lambda held: held, get=lambda held, timeout: held)
+    store = SimpleNamespace(
+        put=lambda held: held, get=lambda held, timeout: held, is_queue=lambda _: False
+    )
     fetch = SimpleNamespace(remote=lambda arguments: sender.fetch_streamed(*arguments))
-    monkeypatch.setattr(chunks, "ray", store)
+    monkeypatch.setattr(chunks, "on_ray", store)
     monkeypatch.setattr(chunks, "PIECE_BYTES", 1_000)
-    monkeypatch.setattr(stream, "ray", store)
-    monkeypatch.setattr(stream, "pack", lambda credentials, method, arguments: arguments)
-    monkeypatch.setattr(stream, "find_named", lambda *_: SimpleNamespace(fetch=fetch))
+    monkeypatch.setattr(stream, "on_ray", store)
+    monkeypatch.setattr(
+        "paxos_ray.transport.rpc.pack", lambda credentials, method, arguments: arguments
+    )
+    monkeypatch.setattr(
+        "paxos_ray.transport.ray_calls.find_named", lambda *_: SimpleNamespace(fetch=fetch)
+    )
     return sender
 
 
