@@ -89,6 +89,7 @@ if TYPE_CHECKING:  # the names that `_WHERE` lists, for type checkers
     from paxos_ray.durable.workflows.run import Run as Run
     from paxos_ray.durable.workflows.run import RunFollower as RunFollower
     from paxos_ray.durable.workflows.stored import Stored as Stored
+    from paxos_ray.embedding.embed import embed as embed
     from paxos_ray.handles.barrier import Barrier as Barrier
     from paxos_ray.handles.barrier import Inside as Inside
     from paxos_ray.handles.counter import Counter as Counter
@@ -261,6 +262,7 @@ _WHERE = {
     "durable.workflows.moves": "RunMove",
     "durable.workflows.reports": "RunEvent RunHistory RunOutput RunStatus RunStep StepAttempt",
     "durable.workflows.run": "Run RunFollower",
+    "embedding.embed": "embed",
     "handles.messages": "DeadMessage Messages",
     "handles.holding": "Holding",
     "handles.barrier": "Barrier Inside",

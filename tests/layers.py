@@ -8,7 +8,7 @@ from __future__ import annotations
 LAYERS = (
     "process_changes",
     *("released_names", "procession", "core", "machines", "system", "own_release", "retry", "wire"),
-    *("storage", "client", "handles", "durable", "recording", "simulation", "serving", "testing"),
-    *("lines", "transport", "citizen", "hosting", "coordinator", "island", "chaos", ""),
-    *("agents", "http", "cli"),
+    *("storage", "client", "handles", "durable", "recording", "simulation", "serving", "local"),
+    *("testing", "lines", "transport", "citizen", "hosting", "coordinator", "island", "embedding"),
+    *("chaos", "", "agents", "http", "cli"),
 )

@@ -74,7 +74,7 @@ DURABLE = (
 STORE = ("schema", "holdings", "tables", "turns", "limits", "runs", "methods", "store")
 STORE += ("calls", "starts")  # for its callers
 
-KNOWS_RAY = {"transport", "citizen", "hosting", "coordinator", "island", "chaos"}
+KNOWS_RAY = {"transport", "citizen", "hosting", "coordinator", "island", "embedding", "chaos"}
 # Modules that the pure layers must not import. These get the time and random numbers from their
 # caller, and never block, so the simulator can run them.
 IMPURE = {

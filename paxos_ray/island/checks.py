@@ -2,15 +2,12 @@
 
 from __future__ import annotations
 
-import os
 import tempfile
 import time
 import warnings
 from collections import Counter
 from collections.abc import Callable, Iterator, Mapping, Sequence
 from pathlib import Path
-
-import ray
 
 from paxos_ray.coordinator.membership import disks, placement
 from paxos_ray.coordinator.membership.nodes import check_size, fitting_nodes
@@ -25,7 +22,7 @@ from paxos_ray.storage.file import SUFFIX
 from paxos_ray.storage.filesystems import CONTAINER, MEMORY, filesystem_of, is_shared
 from paxos_ray.storage.inventory import NodeDirectory
 from paxos_ray.storage.locations import make_directory
-from paxos_ray.storage.paths import PathName, check_lasting, is_url, local_path, url_of
+from paxos_ray.storage.paths import PathName, check_lasting, is_url, url_of
 from paxos_ray.wire.errors import (
     CannotRecord,
     FewCitizens,
@@ -76,16 +73,6 @@ def _describe_sharing(voters: Sequence[str], nodes: Sequence[Node]) -> str:
     )
     if used < len(nodes):
         text += ". Spot nodes get no majority, unless label_selector chooses only them"
-    return text
-
-
-def check_name(name: object) -> str:
-    """The name of an island as a `str`. Raises `InvalidArgument` if it is empty or has a slash."""
-    text = native(name)
-    if type(text) is not str or not text or "/" in text:
-        raise InvalidArgument(
-            f"the name of an island must be a non-empty str without a slash, not {name!r}"
-        )
     return text
 
 
@@ -151,47 +138,9 @@ def check_autoscale(autoscale: object, settings: Settings, citizens: int | None 
     check_size(autoscale.maximum, settings)
 
 
-def directory_of(directory: PathName | None, island: str, option: str = "record") -> str | None:
-    """The absolute path of the directory for the files of the citizens of `island`: a subdirectory
-    of `directory`, which several islands can share. Raises `InvalidArgument`, which names the
-    `option`, and `StorageError` as `storage_root` does."""
-    if directory is None:
-        return None
-    from paxos_ray.recording.files import safe_name
-
-    if option == "storage":
-        root = storage_root(directory)
-        check_lasting(str(root), option)
-    else:
-        root = _absolute(directory, option)
-    return str(root / safe_name(island))
-
-
-def storage_root(storage: PathName) -> Path:
-    """The absolute path of the directory `storage`. Links are kept, since each node has its own.
-    Raises `InvalidArgument`.
-
-    Earlier releases took `~` and `file:` for the names of directories. Raises `StorageError` if
-    islands are stored there, because a launch would replace them with empty ones."""
-    root = _absolute(storage, "storage")
-    literal = Path(os.fsdecode(storage)).absolute()
-    if literal != root and (
-        _has_islands(literal)
-        or (ray.is_initialized() and any(run_on_nodes(_has_islands, literal).values()))
-    ):
-        raise StorageError(
-            literal,
-            f"an earlier release has stored islands here, but {os.fspath(storage)!r} now means "
-            f"{root}: give {str(literal)!r} as storage, or shut the islands down and move their "
-            f"directories to {root} on every node",
-        )
-    return root
-
-
-def _absolute(directory: object, option: str) -> Path:
-    if not isinstance(directory, str | os.PathLike):
-        raise InvalidArgument(f"{option} must be a directory as str or Path, not {directory!r}")
-    return local_path(directory, option).absolute()
+def nodes_have_islands(root: Path) -> bool:
+    """Whether islands are stored in `root` on any node."""
+    return any(run_on_nodes(_has_islands, root).values())
 
 
 def _has_islands(root: Path) -> bool:

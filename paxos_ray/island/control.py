@@ -3,41 +3,29 @@ it or the island may be under recovery. Some of them wait until the island has i
 
 from __future__ import annotations
 
-import contextlib
 import time
 from collections.abc import Callable
 from typing import Any
-
-import ray
 
 from paxos_ray.client.client import Client
 from paxos_ray.client.interfaces import CallFailed, NoAnswer, ProcessEnded, ProcessLost
 from paxos_ray.client.progress import display
 from paxos_ray.core.government import Government
 from paxos_ray.island.progress import CopyWatch, summary
+from paxos_ray.local.server import LocalCall
 from paxos_ray.retry import Deadline
-from paxos_ray.transport.lookup import holds_name
-from paxos_ray.transport.peer import Peer
-from paxos_ray.transport.ray_calls import call_ray, named
-from paxos_ray.transport.worker_process import in_worker
 from paxos_ray.wire import legacy_texts
 from paxos_ray.wire.errors import Superseded, TimedOut, UpgradeNeeded
 from paxos_ray.wire.reports import Progress, confirmed_progress
-from paxos_ray.wire.settings import DEPUTY, DEPUTY_IDLE_TIMEOUT_S, TargetSize
+from paxos_ray.wire.settings import TargetSize
 
 ATTEMPT_TIMEOUT_S = 10.0
 """After this time without an answer, the call to the coordinator is repeated."""
 
 RETRY_DELAY_S = 0.05
 
-_PING_TIMEOUT_S = 2.0
+PING_TIMEOUT_S = 2.0
 _VOTERS_TIMEOUT_S = 5.0  # a voter that takes longer is asked again
-_DRAIN_S = 0.2  # until the last messages of a coordinator have reached its clients
-
-_DEPUTY_RESTART_DELAY_S = DEPUTY_IDLE_TIMEOUT_S + 2.0
-"""The time from the coordinator's return until its clients have switched back, and the deputy
-relays nothing any more. If the deputy were killed while it relayed a pulse, the leader would wait
-for the replies until its timeout."""
 
 _LONG_POLL_S = 0.5  # the coordinator reports progress at least this often, even without a change
 
@@ -68,8 +56,7 @@ class Control:
             try:
                 call = getattr(self.client.coordinator, method).remote(*arguments)
                 limit_s = deadline.left_s(at_least=0.01, at_most=attempt_s)
-                # While a worker waits in `get`, Ray lends its CPUs to others, such as citizens.
-                return call.get(limit_s) if in_worker() else call.wait(limit_s)
+                return _result_of(call, limit_s)
             except ProcessEnded:
                 self.client.follow()
                 self.client.check()
@@ -106,11 +93,11 @@ class Control:
             ) from None
         return progress
 
-    def _confirm(self, progress: Progress, deadline: Deadline) -> Progress:
+    def confirm(self, progress: Progress, deadline: Deadline) -> Progress:
         """If `progress` is `shaped`, check that all voters still answer, and return the result."""
         if not progress.shaped:
             return progress
-        limit_s = deadline.left_s(at_least=_PING_TIMEOUT_S, at_most=_VOTERS_TIMEOUT_S)
+        limit_s = deadline.left_s(at_least=PING_TIMEOUT_S, at_most=_VOTERS_TIMEOUT_S)
         return confirmed_progress(self.ask("survey", with_grace(deadline), False, limit_s))
 
     def set_target(
@@ -163,7 +150,7 @@ class Control:
         news, copies = -1, CopyWatch()
         with display(task, show) as report:
             while True:
-                progress = self._confirm(poll(news), deadline)
+                progress = self.confirm(poll(news), deadline)
                 news = progress.news
                 report(summary(progress))
                 if progress.target > target:
@@ -179,45 +166,12 @@ class Control:
                 if deadline.expired:
                     raise TimedOut(f"{task}: not done in {timeout_s:g} s; {summary(progress)}")
 
-    def restart(self, deadline: Deadline) -> None:
-        """Let Ray restart the coordinator, while the deputy serves its clients, and then the
-        deputy, so that both run the installed package. This takes about ten seconds, and ends when
-        the island is shaped. Raises `TimedOut` if the coordinator is not back or a voter is missing
-        at the `deadline`, and `RayNotInitialised`."""
-        island, coordinator = self.client.island, self.client.coordinator
-        old_pid = self.ask("alive", deadline, attempt_s=_PING_TIMEOUT_S)
-        # A call wakes the deputy. Without it, clients would find the deputy too, but later.
-        with contextlib.suppress(ValueError, CallFailed):
-            deputy = Peer(named(DEPUTY, island), coordinator.credentials)
-            deputy.alive.remote().get(timeout=_PING_TIMEOUT_S)
-        _restart(coordinator)
-        try:
-            while self.ask("alive", deadline, attempt_s=_PING_TIMEOUT_S) == old_pid:
-                time.sleep(RETRY_DELAY_S)
-        except TimedOut as error:
-            raise TimedOut(f"all citizens are renewed, but {error}") from None
-        time.sleep(_DEPUTY_RESTART_DELAY_S)
-        with contextlib.suppress(ValueError):  # the island is being shut down
-            actor = named(DEPUTY, island)
-            # Checked after the lookup, so the deputy is this island's even if another island takes
-            # the name meanwhile.
-            if holds_name(island, coordinator):
-                _restart(Peer(actor, coordinator.credentials))
-                self._await_voters(Deadline(deadline.left_s(at_least=ATTEMPT_TIMEOUT_S)))
 
-    def _await_voters(self, deadline: Deadline) -> None:
-        """Wait until the island is shaped, whatever its target is by now. Raises `TimedOut`."""
-        progress = self.progress(deadline)
-        while not (progress := self._confirm(progress, deadline)).shaped:
-            if deadline.expired:
-                raise TimedOut(f"all citizens are renewed, but one is missing: {summary(progress)}")
-            progress = self.progress(deadline, progress.news)
+def _result_of(call: Any, limit_s: float) -> Any:
+    """While a worker waits in `get`, Ray lends its CPUs to others, such as citizens."""
+    if not isinstance(call, LocalCall):
+        from paxos_ray.transport.worker_process import in_worker
 
-
-def _restart(relay: Peer) -> None:
-    """Tell the clients to leave this coordinator or deputy, then let Ray restart its process."""
-    # Release 0.2.0 lacks the method, so this call may end it already.
-    with contextlib.suppress(AttributeError, CallFailed):
-        relay.leave.remote().get(timeout=_PING_TIMEOUT_S)
-        time.sleep(_DRAIN_S)
-    call_ray(ray.kill, relay.actor, no_restart=False)
+        if in_worker():
+            return call.get(limit_s)
+    return call.wait(limit_s)

@@ -24,8 +24,6 @@ from paxos_ray.machines.operations import REGISTRY
 from paxos_ray.machines.values.checks import Duration, flag, integer, native, text
 from paxos_ray.released_names import keep_names
 from paxos_ray.retry import Deadline
-from paxos_ray.transport.ray_calls import unknown
-from paxos_ray.transport.registry import client
 from paxos_ray.wire.errors import (
     IslandReplaced,
     IslandShutDown,
@@ -47,16 +45,22 @@ if TYPE_CHECKING:
 log = logging.getLogger("paxos_ray")
 
 _SETTINGS_TIMEOUT_S = 30.0
+_SERVE_POLL_INTERVAL_S = 1.0
 _RELEASE_TIMEOUT_S = 1.0  # to end this process's session before a shutdown
 _COORDINATOR_DELAY_S = (
     2.0  # the coordinator may answer this much later than the citizens that it asks
 )
 
 
-class Island(IslandActors):
-    """A handle of an island on the connected Ray cluster. `launch` and `attach` return it.
+embedded_islands: dict[str, Callable[[str | bytes | None], Island]] = {}
+"""For each island that this process has embedded: returns its handle, given the secret."""
 
-    You can pass it to tasks and actors. The island continues when the driver that launched it ends.
+
+class Island(IslandActors):
+    """A handle of an island. `launch`, `embed` and `attach` return it.
+
+    An island on Ray continues when the driver that launched it ends, and you can pass its handle to
+    tasks and actors. An embedded island ends with its program.
 
     The handle stays with the island that had the name when the handle was made, also after a
     recovery. After that island is shut down, all calls through the handle, and through the handles
@@ -237,6 +241,7 @@ class Island(IslandActors):
         from paxos_ray.coordinator.membership.nodes import check_size
         from paxos_ray.island import checks
         from paxos_ray.island.host_renewal import renew_hosts, restart_starters
+        from paxos_ray.island.relay_renewal import restart_relays
 
         timeout_s = seconds_of(timeout_s)
         deadline = Deadline(timeout_s)
@@ -261,7 +266,7 @@ class Island(IslandActors):
             task, current.target, timeout_s, progress, poll, deadline
         )
         restart_starters(self.name)
-        self._control.restart(Deadline(deadline.left_s(at_least=ATTEMPT_TIMEOUT_S)))
+        restart_relays(self._control, Deadline(deadline.left_s(at_least=ATTEMPT_TIMEOUT_S)))
         renew_hosts(self._client, deadline, progress)
         text = "The renewal is complete: all replicas, the coordinator and its deputy are new."
         tell_coordinator(self._control, event_now("renewal", "info", text))
@@ -344,6 +349,20 @@ class Island(IslandActors):
         feature_level.require(self._client, Feature.HOLD, timeout_s)
         was_held: bool = self._client.write((REGISTRY, "release", ())).result(timeout_s)
         return was_held
+
+    def serve_forever(self) -> None:
+        """Wait until the island is shut down, or the program is interrupted.
+
+        An embedded island works only while its program runs, and never keeps that alive. So a
+        program that only serves timers, schedules and open runs ends with this call. It also starts
+        the hosts of the groups that the program has not used. An island on Ray works without it.
+
+        Raises `StorageError` if an embedded island stops because of its files."""
+        with contextlib.suppress(IslandShutDown):
+            while True:
+                with contextlib.suppress(TimedOut):
+                    self._control.progress(Deadline(ATTEMPT_TIMEOUT_S))
+                time.sleep(_SERVE_POLL_INTERVAL_S)
 
     def shutdown(
         self, timeout_s: Duration = 30.0, *, archive: bool = True, progress: bool | None = None
@@ -455,7 +474,8 @@ class Island(IslandActors):
 
 
 def attach(name: str, *, secret: str | bytes | None = None) -> Island:
-    """Return a handle of the running island `name`.
+    """Return a handle of the running island `name`: the one that this process has embedded, or
+    else the one on the connected Ray cluster.
 
     `secret` is the one that the island was launched with, by default the environment variable
     `PAXOS_RAY_SECRET`. A wrong secret raises `WrongSecret`. Without one, the first call to an
@@ -465,6 +485,11 @@ def attach(name: str, *, secret: str | bytes | None = None) -> Island:
     given and the island does not answer."""
     name = native(name)
     credentials = credentials_of(name, secret)
+    if (embedded := embedded_islands.get(name)) is not None:
+        return embedded(secret)
+    from paxos_ray.transport.ray_calls import unknown
+    from paxos_ray.transport.registry import client
+
     try:
         return Island(name, client(name, credentials))
     except ValueError:

@@ -13,9 +13,8 @@ from paxos_ray.island import checks
 from paxos_ray.island.archive import parse_moment, parse_retention
 from paxos_ray.island.island import Island
 from paxos_ray.island.launcher import Launcher
-from paxos_ray.island.restart import (
-    for_next_launch,
-)
+from paxos_ray.island.names import check_name, directory_of
+from paxos_ray.island.stored_launch import for_next_launch
 from paxos_ray.machines.pickling.applications import refuse_in_import
 from paxos_ray.machines.values.checks import Duration, flag, integer, milliseconds, seconds
 from paxos_ray.released_names import keep_names
@@ -147,11 +146,11 @@ def launch(
     `archive` is in a container's own filesystem.
     """
     refuse_in_import("launch")
-    name = checks.check_name(name)
+    name = check_name(name)
     get_if_exists = flag("get_if_exists", get_if_exists)
     citizens = integer("citizens", citizens, least=1)
     credentials_of(name, secret)  # raises an error if it is too short
-    record_directory = checks.directory_of(record, name)
+    record_directory = directory_of(record, name)
     timeout_s = seconds_of(timeout_s)
     settings = Settings(
         parliament_size,
@@ -163,7 +162,7 @@ def launch(
         session_ms=milliseconds("session_ms", session_ms, SESSION_LEAST_MS),
         lines=lines,
         ports=ports,
-        storage=checks.directory_of(storage, name, "storage"),
+        storage=directory_of(storage, name, "storage"),
         storage_sync=storage_sync,
         archive=checks.archive_of(archive),
         keep_s=parse_retention(keep, has_archive=archive is not None),

@@ -34,7 +34,6 @@ from paxos_ray.island.recovery import first_identity, launch_first, marker
 from paxos_ray.island.restart import (
     await_files,
     await_names_released,
-    for_next_launch,
     is_left_by_crash,
     killed_on_error,
     start_error,
@@ -42,6 +41,7 @@ from paxos_ray.island.restart import (
     without_coordinator,
 )
 from paxos_ray.island.shutdown import kill_actors
+from paxos_ray.island.stored_launch import for_next_launch
 from paxos_ray.retry import Deadline
 from paxos_ray.storage.inventory import RestartPlan
 from paxos_ray.transport.ray_calls import names

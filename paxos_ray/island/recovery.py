@@ -37,20 +37,19 @@ from paxos_ray.coordinator.membership.stored_files import list_files, run_on_nod
 from paxos_ray.coordinator.relaying.members import Member, find, launch
 from paxos_ray.core import Entry
 from paxos_ray.core.retirement import EPOCH, inherited_entries, next_epoch
-from paxos_ray.island import checks
 from paxos_ray.island.control import Control
 from paxos_ray.island.conveyor import conveyor, send
 from paxos_ray.island.events import tell_citizens
 from paxos_ray.island.large_values import pass_values
+from paxos_ray.island.names import directory_of
 from paxos_ray.island.recovery_plan import Prospect, most_advanced, of_latest_island, plan_recovery
 from paxos_ray.island.restart import (
-    for_next_launch,
     killed_on_error,
-    latest_options,
     start_error,
     started,
 )
 from paxos_ray.island.state_copy import ANSWER_TIMEOUT_S, copy_state, with_rows
+from paxos_ray.island.stored_launch import for_next_launch, latest_options
 from paxos_ray.machines.values.checks import Duration, native
 from paxos_ray.released_names import keep_names
 from paxos_ray.retry import Deadline
@@ -163,7 +162,7 @@ def recover(
 
 
 def _directory(name: str, storage: PathName | None) -> str | None:
-    return checks.directory_of(storage, name, "storage")
+    return directory_of(storage, name, "storage")
 
 
 @contextlib.contextmanager

@@ -6,15 +6,12 @@ from __future__ import annotations
 import contextlib
 import logging
 import time
-import uuid
 from collections.abc import Callable, Iterator, Sequence, Set
-from dataclasses import replace
 from pathlib import Path
 
 import ray
 from ray.exceptions import RayError
 
-from paxos_ray.citizen.persistence import PROOF
 from paxos_ray.client.interfaces import CallFailed
 from paxos_ray.coordinator.membership.placement import Needs
 from paxos_ray.coordinator.membership.stored_files import (
@@ -28,10 +25,9 @@ from paxos_ray.coordinator.membership.stored_files import (
 from paxos_ray.coordinator.relaying.members import Member
 from paxos_ray.island.checks import check_storage_directories
 from paxos_ray.island.events import tell_citizens
-from paxos_ray.machines.classes.deployed_class import PYTHON
+from paxos_ray.island.stored_launch import check_secret, latest_options
 from paxos_ray.retry import Deadline
-from paxos_ray.storage.archive_writer import folder_to_continue
-from paxos_ray.storage.file import USED, citizen_id_of, decode_options
+from paxos_ray.storage.file import USED, citizen_id_of
 from paxos_ray.storage.inventory import RestartPlan, StoredCitizen, plan_restart
 from paxos_ray.storage.listing import fault
 from paxos_ray.transport.killed_actors import has_had_process
@@ -43,7 +39,6 @@ from paxos_ray.wire.errors import (
     NameTaken,
     StorageError,
     TimedOut,
-    WrongSecret,
     error_line,
     storage_error_in,
 )
@@ -52,8 +47,6 @@ from paxos_ray.wire.settings import CITIZEN, Settings, TargetSize
 from paxos_ray.wire.signing import NO_SECRET, Credentials
 
 log = logging.getLogger("paxos_ray")
-
-_LAUNCH_NUMBER_DIGITS = 8  # a launch's id begins with its number; the rest is random
 
 
 def list_unused_files(name: str, settings: Settings, shared: bool) -> list[StoredCitizen]:
@@ -97,44 +90,12 @@ def await_files(
     while True:
         plan = plan_restart(name, list_unused_files(name, settings, shared))
         if plan is None or plan.enough:
-            _check_secret(plan, credentials)
+            check_secret(plan, credentials)
             return plan
         damaged = {citizen_id_of(file.path) for file in plan.unusable if not file.used}
         if deadline.expired or damaged.issuperset(plan.missing):
             raise _missing_files_error(name, plan)
         time.sleep(FILES_POLL_INTERVAL_S)
-
-
-def latest_options(plan: RestartPlan) -> tuple[Settings, TargetSize] | None:
-    """The settings of the island's last launch, and its last target size; None if no file has them
-    intact."""
-    options = filter(None, (decode_options(file.about) for file in plan.returning))
-    return max(options, key=lambda pair: (pair[0].launch, pair[1]), default=None)
-
-
-def for_next_launch(settings: Settings, plan: RestartPlan | None) -> Settings:
-    """Add the launch id, Python version and archive folder to the settings of a stored island.
-    `plan` is None for its first launch. Raises `StorageError` if its archive cannot be read."""
-    options = None if plan is None else latest_options(plan)
-    last_launch = "" if options is None else options[0].launch
-    number = int(last_launch[:_LAUNCH_NUMBER_DIGITS] or 0) + 1
-    launch = f"{number:0{_LAUNCH_NUMBER_DIGITS}}{uuid.uuid4().hex[:8]}"
-    folder = None
-    # An island with too few files is recovered, which gives it a new cluster id and a new folder.
-    if plan is not None and plan.enough and settings.archive is not None:
-        reach = max(file.reach for file in plan.returning)
-        folder = (
-            folder_to_continue(settings.archive, plan.republic, last_launch, reach),
-            plan.republic,
-        )
-    return replace(settings, launch=launch, python=PYTHON, archive_folder=folder)
-
-
-def _check_secret(plan: RestartPlan | None, credentials: Credentials) -> None:
-    for file in () if plan is None else plan.returning:
-        if credentials.secret and not file.proof:
-            raise WrongSecret("the island was stored without a secret: pass none")
-        credentials.under(file.republic).verify(PROOF, file.proof)
 
 
 def _missing_files_error(name: str, plan: RestartPlan) -> MissingFiles:

@@ -19,7 +19,7 @@ from paxos_ray.coordinator.membership.stored_files import (
     run_on_nodes,
 )
 from paxos_ray.core.position import Position
-from paxos_ray.island.checks import check_name, storage_root
+from paxos_ray.island.names import check_name, storage_root
 from paxos_ray.island.ray_cluster import TaskFailed, start
 from paxos_ray.island.recovery import marker
 from paxos_ray.island.restart import await_names_released, format_missing_voters

@@ -103,7 +103,11 @@ def calls_of(lockstep: Lockstep, work: Callable[[], object]) -> list[Call]:
 
 def _name_of(code: CodeType) -> str | None:
     file = code.co_filename.removeprefix(PACKAGE)
-    if file == code.co_filename or file.startswith("testing/") or code.co_name in INLINED:
+    if (
+        file == code.co_filename
+        or file.startswith(("testing/", "local/"))
+        or code.co_name in INLINED
+    ):
         return None
     if (file, code.co_name) == ("system.py", "profiling"):  # it was entered before the count began
         return None

@@ -24,14 +24,14 @@ from paxos_ray.durable.data.protocol import Done
 from paxos_ray.durable.runtime import workers
 from paxos_ray.durable.runtime.service import HostService
 from paxos_ray.durable.workflows.processes import Process
+from paxos_ray.local.link import LocalProcess
 from paxos_ray.machines.actors.schema.answers import hosts_in
 from paxos_ray.machines.operations import REGISTRY
 from paxos_ray.machines.replica.event_buffer import FoundEvents
 from paxos_ray.procession.wakeup import Wakeup
 from paxos_ray.retry import spawn
 from paxos_ray.testing import LocalIsland
-from paxos_ray.testing.local.hosts import LocalHosts
-from paxos_ray.testing.local.link import LocalProcess
+from paxos_ray.testing.local.hosts import WatchedHosts
 from paxos_ray.testing.local.plan import Plan
 from paxos_ray.testing.local.server import CITIZEN, LocalServer
 from paxos_ray.wire.codec import unseal
@@ -190,7 +190,7 @@ class _Watch:
         self._respond(self._look(), None)
 
 
-class _Hosts(LocalHosts):
+class _Hosts(WatchedHosts):
     """Plain `HostService`s, without the checks that a test island adds."""
 
     def __init__(self, lockstep: Lockstep, server: LocalServer) -> None:

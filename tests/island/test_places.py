@@ -11,6 +11,7 @@ import pytest
 import paxos_ray
 from paxos_ray import InvalidArgument, NotStored, StorageError
 from paxos_ray.island import checks
+from paxos_ray.island.names import directory_of
 from paxos_ray.storage.inventory import NodeDirectory
 from paxos_ray.storage.locations import new_backup_url
 from paxos_ray.wire.reports import Node
@@ -34,7 +35,7 @@ def home(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> Path:
 
 @pytest.mark.parametrize("option", ["storage", "record"])
 def test_directories_on_nodes_are_paths(option: str, home: Path) -> None:
-    assert checks.directory_of("~/islands/", "shop", option) == str(home / "islands/shop")
+    assert directory_of("~/islands/", "shop", option) == str(home / "islands/shop")
     for url in ("s3://bucket/islands", Path("s3://bucket/islands")):
         with pytest.raises(InvalidArgument, match=f"{option} must be a path on a disk"):
             paxos_ray.launch("shop", **{option: url})  # type: ignore[arg-type]
@@ -53,7 +54,7 @@ def test_islands_in_a_directory_with_the_literal_name_are_not_replaced(
             start("shop", storage=storage)
     with pytest.raises(StorageError, match="an earlier release"):
         paxos_ray.erase("shop", storage)
-    assert checks.directory_of(literal, "shop", "storage") == str(literal / "shop")
+    assert directory_of(literal, "shop", "storage") == str(literal / "shop")
 
 
 @pytest.mark.parametrize("below", ["runtime_resources/working_dir_files/_ray_pkg_1", "artifacts/a"])
@@ -70,7 +71,7 @@ def test_nothing_is_kept_in_temporary_directories_of_ray(
                 paxos_ray.launch("shop", **{option: place})  # type: ignore[arg-type]
         with pytest.raises(InvalidArgument, match="give an absolute path"):
             new_backup_url(os.path.abspath(place), "shop")
-    assert checks.directory_of(tmp_path / "session_1/artifacts", "shop", "storage")
+    assert directory_of(tmp_path / "session_1/artifacts", "shop", "storage")
 
 
 def outcome(*mounts: str, shared: bool = False) -> str:

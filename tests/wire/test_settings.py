@@ -12,7 +12,8 @@ import pytest
 from paxos_ray.client.live_iterator import LONG_S, limit_of, seconds_of
 from paxos_ray.core.government import Citizen, Government
 from paxos_ray.core.position import Position
-from paxos_ray.island.checks import check_leaving, check_name
+from paxos_ray.island.checks import check_leaving
+from paxos_ray.island.names import check_name
 from paxos_ray.wire.errors import InvalidArgument
 from paxos_ray.wire.settings import Autoscale, Limits, Settings, TargetSize
 

@@ -306,6 +306,10 @@ class Replica:
         """The number of open sessions."""
         return len(self._sessions)
 
+    def session_names(self) -> list[Position]:
+        """The names of the open sessions."""
+        return self._sessions.names()
+
     @property
     def extra_calls(self) -> int:
         """See `IslandServices.extra_calls`."""

@@ -111,6 +111,10 @@ class Sessions:
     def __len__(self) -> int:
         return len(self._open)
 
+    def names(self) -> list[Position]:
+        """The names of all open sessions, in order."""
+        return sorted(self._open)
+
     def expire(self, stamp: int) -> Sequence[Position]:
         """Remove the sessions that have expired at `stamp` (ms of log time). Returns their names,
         in the order of their deadlines."""

@@ -18,12 +18,12 @@ from paxos_ray.core.government import Government
 from paxos_ray.durable.island_actors import HostIsland, IslandActors
 from paxos_ray.durable.workflows.step_identity import target_of
 from paxos_ray.handles.island_objects import check_quota_bytes
+from paxos_ray.local.link import LocalLink
 from paxos_ray.machines.classes.results import unreported_errors
 from paxos_ray.machines.values.checks import Duration, flag, milliseconds, text
 from paxos_ray.retry import Deadline
 from paxos_ray.testing.errors import UnheardError
-from paxos_ray.testing.local.hosts import LocalHosts
-from paxos_ray.testing.local.link import LocalLink
+from paxos_ray.testing.local.hosts import WatchedHosts
 from paxos_ray.testing.local.plan import Kills, Plan
 from paxos_ray.testing.local.server import LocalServer
 from paxos_ray.wire.errors import shut_down_error
@@ -47,12 +47,12 @@ class LocalIsland(IslandActors):
         self,
         name: str,
         server: LocalServer,
-        hosts: LocalHosts | None = None,
+        hosts: WatchedHosts | None = None,
         plan: Plan | None = None,
     ) -> None:
         self.name = name
         self._server = server
-        self._hosts: LocalHosts = hosts or LocalHosts(
+        self._hosts: WatchedHosts = hosts or WatchedHosts(
             server,
             lambda: self.another_client()._client,  # noqa: SLF001
             plan or Plan(),

@@ -3,32 +3,12 @@
 from __future__ import annotations
 
 from collections.abc import Sequence
-from concurrent.futures import Future
-from typing import Any
 
 from typing_extensions import override
 
 from paxos_ray.client.interfaces import RemoteCall, ValueStores
+from paxos_ray.local.server import CompletedCall
 from paxos_ray.wire.large_values import Content
-
-
-class CompletedCall(RemoteCall):
-    """A call that already has its result, or its error."""
-
-    def __init__(self, result: Any, error: Exception | None = None) -> None:
-        self._future: Future[Any] = Future()
-        if error is None:
-            self._future.set_result(result)
-        else:
-            self._future.set_exception(error)
-
-    @override
-    def future(self) -> Future[Any]:
-        return self._future
-
-    @override
-    def wait(self, timeout_s: float | None = None) -> Any:
-        return self._future.result(timeout_s)
 
 
 class LocalValueStores(ValueStores):

@@ -6,13 +6,14 @@ import os
 import threading
 import time
 from collections.abc import Callable, Sequence
-from contextlib import ExitStack
 from typing import Any
 
-from paxos_ray.client.client import Client
+from typing_extensions import override
+
 from paxos_ray.client.interfaces import ConnectionLost
 from paxos_ray.core.log import Entry
 from paxos_ray.core.position import Position
+from paxos_ray.local.server import IslandServer
 from paxos_ray.machines import (
     LEVEL,
     Operation,
@@ -27,7 +28,6 @@ from paxos_ray.machines import (
 from paxos_ray.machines.operations import SEED_BYTES, Batch, decode, encode_clock
 from paxos_ray.machines.replica.long_answers import LongAnswer
 from paxos_ray.machines.values.digest import run_steps
-from paxos_ray.process_changes import Hold
 from paxos_ray.serving.applied_log import AppliedLog
 from paxos_ray.serving.event_feed import EventFeed
 from paxos_ray.serving.leader_reads import ReplicaAccess, answer_queries, encode_answers
@@ -36,7 +36,7 @@ from paxos_ray.serving.queries import ReplicaQueries
 from paxos_ray.testing.local.large_values import LocalValueStores
 from paxos_ray.testing.local_log import LocalLog
 from paxos_ray.wire.codec import reply_version, seal, unseal
-from paxos_ray.wire.errors import NoQuorum
+from paxos_ray.wire.errors import IslandShutDown, NoQuorum
 from paxos_ray.wire.messages import ClientAnswer, SessionOpened
 from paxos_ray.wire.reports import Progress
 from paxos_ray.wire.settings import Limits, Settings, TargetSize
@@ -45,11 +45,12 @@ CITIZEN = "local"
 """The id of the only citizen."""
 
 
-class LocalServer:
+class LocalServer(IslandServer):
     """Serves the methods that clients call on the coordinator and the citizens of a real island.
     Thread-safe."""
 
     def __init__(self, session_ms: int, limits: Limits) -> None:
+        super().__init__(CITIZEN)
         self._lock = threading.RLock()
         self._grown = threading.Condition(self._lock)
         self._limits = limits
@@ -64,12 +65,6 @@ class LocalServer:
         state = ReplicaAccess(self._lock, lambda: self._replica, lambda: True, limits.answer_bytes)
         self._queries = ReplicaQueries(state, lambda: self.government)
         self.value_stores = LocalValueStores(CITIZEN)
-        self.id = os.urandom(8).hex()
-        self.running = True
-        self.hold = Hold()
-        self.lifetime = ExitStack()
-        """The changes of the process that are undone when the island is shut down."""
-        self.clients: list[Client] = []
         self._unused_sessions: set[Position] = set()  # their clients may not know them yet
         self.has_quorum = True
         """Whether writes and linearizable reads are answered."""
@@ -148,9 +143,14 @@ class LocalServer:
         """The end of the log."""
         return self._log.top
 
+    @override
+    def end(self, island: str) -> Exception | None:
+        return None if self.running else IslandShutDown(f"island {island!r} has ended")
+
     @property
+    @override
     def now_ms(self) -> int:
-        """The island's wall clock."""
+        """The island's wall clock. It moves with log time."""
         return self._began_ms + self._replica.last_stamp
 
     @property

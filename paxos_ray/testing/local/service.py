@@ -19,19 +19,13 @@ from paxos_ray.durable.runtime.service import HostService
 from paxos_ray.durable.runtime.step_processes import StepProcesses
 from paxos_ray.durable.workflows.journal import PROGRESS, Entry
 from paxos_ray.durable.workflows.steps import Attempt
+from paxos_ray.local.hosts import disconnect
 from paxos_ray.machines.actors.schema.keys import slot_of
 from paxos_ray.machines.actors.schema.step_rows import Callee
 from paxos_ray.machines.standard.backlog import OVER_QUOTA
 from paxos_ray.process_changes import Hold
 from paxos_ray.testing.local.plan import Plan
 from paxos_ray.testing.local.replays import LocalActivations
-from paxos_ray.wire.errors import IslandShutDown
-
-
-def disconnect(client: Client) -> None:
-    """Cut off the methods that still run in a host that has ended. Its session is not renewed any
-    more, so it keeps its locks until it expires."""
-    client.close(IslandShutDown("this host of the test island has ended"))
 
 
 class LocalService(HostService):

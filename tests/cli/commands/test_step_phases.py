@@ -18,10 +18,10 @@ from paxos_ray.durable.calling.waiters import Blocking, finish
 from paxos_ray.durable.status import alarms_of
 from paxos_ray.durable.workflows.reports import read_history
 from paxos_ray.island.viewer import Viewer
+from paxos_ray.local.processes import LocalStepProcess
 from paxos_ray.machines.actors.calls import query_of
 from paxos_ray.machines.actors.schema.keys import encode_key
 from paxos_ray.machines.actors.schema.step_rows import IN_USE, MISSING
-from paxos_ray.testing.local.processes import _LocalProcess
 from tests.support.soon import SOON_S, until
 
 PLACE = f"in process {os.getpid()} on local"
@@ -62,13 +62,13 @@ def command(jobs, program):
 def cluster_has_room(monkeypatch):
     """No process begins until this is set."""
     room = threading.Event()
-    start = _LocalProcess.start
+    start = LocalStepProcess.start
 
     async def start_later(*args):
         await asyncio.to_thread(room.wait)
         await start(*args)
 
-    monkeypatch.setattr(_LocalProcess, "start", start_later)
+    monkeypatch.setattr(LocalStepProcess, "start", start_later)
     yield room
     room.set()
 

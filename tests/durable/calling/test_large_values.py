@@ -10,8 +10,8 @@ import pytest
 import paxos_ray
 from paxos_ray.durable.calling import large_values
 from paxos_ray.handles.large_map import referenced_values
+from paxos_ray.local.server import CompletedCall
 from paxos_ray.machines.level import Feature
-from paxos_ray.testing.local.large_values import CompletedCall
 from tests.durable import outside
 from tests.durable.ballast import LARGE, SIZE, fill
 from tests.durable.runs import ignores_unheard_errors, reaches

@@ -2,69 +2,50 @@
 
 from __future__ import annotations
 
-import asyncio
 import threading
 from collections.abc import Callable
-from typing import Any
+from typing import Any, NamedTuple
 from weakref import WeakValueDictionary
 
 from typing_extensions import override
 
 from paxos_ray.client.client import Client
-from paxos_ray.client.event_loop import in_thread
-from paxos_ray.client.interfaces import Hosts, Link, References, RemoteProcess, ValueStores
-from paxos_ray.retry import spawn
-from paxos_ray.testing.local.large_values import CompletedCall
-from paxos_ray.testing.local.server import CITIZEN, LocalServer
-from paxos_ray.wire.errors import IslandShutDown
+from paxos_ray.client.interfaces import (
+    Hosts,
+    Link,
+    References,
+    RemoteCall,
+    RemoteProcess,
+    ValueStores,
+)
+from paxos_ray.local.server import Done, IslandServer
 from paxos_ray.wire.messages import ReplicaRoster
-from paxos_ray.wire.signing import NO_SECRET, Credentials
-
-_WAITING = {"watch", "holders", "look"}
-"""The methods that can block."""
+from paxos_ray.wire.signing import Credentials
 
 
 class LocalProcess(RemoteProcess):
     """Calls the methods of the island's server."""
 
-    credentials = NO_SECRET
-
-    def __init__(self, server: LocalServer) -> None:
+    def __init__(self, server: IslandServer) -> None:
         self._server = server
+        self.credentials = server.credentials
 
     @override
-    def ask(
-        self, method: str, arguments: tuple[Any, ...], done: Callable[[Any, Exception | None], None]
-    ) -> None:
-        loop, call = asyncio.get_running_loop(), getattr(self._server, method)
-
-        async def wait() -> None:
-            done(*await in_thread(_outcome, call, arguments))
-
-        if method in _WAITING:
-            spawn(wait())
-        else:
-            loop.call_soon(done, *_outcome(call, arguments))
+    def ask(self, method: str, arguments: tuple[Any, ...], done: Done) -> None:
+        self._server.ask(method, arguments, done)
 
     def __getattr__(self, method: str) -> _Method:
-        return _Method(getattr(self._server, method))
+        return _Method(self._server, method)
 
 
-def _outcome(call: Callable[..., Any], arguments: tuple[Any, ...]) -> tuple[Any, Exception | None]:
-    try:
-        return call(*arguments), None
-    except Exception as error:  # noqa: BLE001 - the caller gets it
-        return None, error
-
-
-class _Method:
+class _Method(NamedTuple):
     """A method that is called by `remote`."""
 
-    def __init__(self, call: Callable[..., Any]) -> None:
-        self._call = call
+    server: IslandServer
+    name: str
 
-    def remote(self, *arguments: Any) -> CompletedCall:
-        return CompletedCall(*_outcome(self._call, arguments))
+    def remote(self, *arguments: Any) -> RemoteCall:
+        return self.server.call(self.name, arguments)
 
 
 class NoReferences(References):
@@ -102,16 +83,20 @@ class NoReferences(References):
 class LocalLink(Link):
     """The link to an island in this process. Its server is both coordinator and citizen."""
 
-    references = NoReferences()
-    credentials: Credentials = NO_SECRET
+    references: References = NoReferences()
 
-    def __init__(self, island: str, server: LocalServer, hosts: Hosts) -> None:
+    def __init__(self, island: str, server: IslandServer, hosts: Hosts) -> None:
         self.island = island
         self._hosts = hosts
         self.known = threading.Event()
         self.known.set()
         self._server = server
         self._process = LocalProcess(server)
+
+    @property
+    @override
+    def credentials(self) -> Credentials:
+        return self._server.credentials
 
     @property
     @override
@@ -132,7 +117,7 @@ class LocalLink(Link):
 
     @override
     def end(self) -> Exception | None:
-        return None if self._server.running else IslandShutDown(f"island {self.island!r} has ended")
+        return self._server.end(self.island)
 
     @override
     def check(self) -> None:
@@ -162,11 +147,11 @@ class LocalLink(Link):
 
     @override
     def roster(self) -> ReplicaRoster | None:
-        return ReplicaRoster(1, (CITIZEN,))
+        return ReplicaRoster(1, (self._server.citizen_id,))
 
     @override
     def citizens(self) -> tuple[str, ...]:
-        return (CITIZEN,)
+        return (self._server.citizen_id,)
 
     @override
     def citizen(self, id: str) -> Any | None:
@@ -186,11 +171,13 @@ class LocalLink(Link):
         return local_client, (self.island, self._server.id)
 
 
-_servers: WeakValueDictionary[str, LocalServer] = WeakValueDictionary()
+_servers: WeakValueDictionary[str, IslandServer] = WeakValueDictionary()
 
 
 def local_client(island: str, id: str) -> Client:
     """A client for a handle that is unpickled, such as one in the state of a deployed object."""
     if id not in _servers:
-        raise TypeError(f"island {island!r} exists only in the process of its test")
+        raise TypeError(
+            f"island {island!r} exists only in the process of its test, or of its `embed`"
+        )
     return _servers[id].clients[0]

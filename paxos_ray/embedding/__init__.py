@@ -1,0 +1,1 @@
+"""`embed`: a stored island of one citizen, in the program's own process."""

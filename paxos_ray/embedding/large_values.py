@@ -1,0 +1,37 @@
+"""The large values of an embedded island, which its citizen keeps in files."""
+
+from __future__ import annotations
+
+from collections.abc import Sequence
+
+from typing_extensions import override
+
+from paxos_ray.client.interfaces import RemoteCall, ValueStores
+from paxos_ray.local.server import IslandServer
+from paxos_ray.wire.large_values import Content
+
+
+class CitizenValueStores(ValueStores):
+    """Calls the methods for large values of a `server`."""
+
+    def __init__(self, server: IslandServer) -> None:
+        self._server = server
+
+    @override
+    def voters(self, limit_s: float) -> tuple[tuple[str, ...], tuple[str, ...]]:
+        ids = (self._server.citizen_id,)
+        return ids, ids
+
+    @override
+    def keep(
+        self, ids: Sequence[str], content: Content, number: int, piece: bytes
+    ) -> dict[str, RemoteCall]:
+        return {id: self._server.call("keep_piece", (content, number, piece)) for id in ids}
+
+    @override
+    def has(self, id: str, content: Content) -> RemoteCall:
+        return self._server.call("has_value", (content,))
+
+    @override
+    def read(self, id: str, content: Content, number: int) -> RemoteCall:
+        return self._server.call("read_piece", (content, number))

@@ -1,0 +1,127 @@
+"""The server of an embedded island: it has the methods of a coordinator and of a citizen."""
+
+from __future__ import annotations
+
+import time
+from concurrent.futures import Future
+from functools import partial
+from typing import Any
+
+from typing_extensions import override
+
+from paxos_ray.citizen.citizen import Citizen
+from paxos_ray.client.event_loop import shared_loop
+from paxos_ray.client.interfaces import RemoteCall
+from paxos_ray.core.position import Position
+from paxos_ray.embedding.citizen_thread import CitizenThread
+from paxos_ray.embedding.large_values import CitizenValueStores
+from paxos_ray.embedding.reports import Reporter
+from paxos_ray.local.server import Done, IslandServer, LocalCall, settle
+from paxos_ray.machines import encode_open
+from paxos_ray.retry import Deadline
+from paxos_ray.wire import messages
+from paxos_ray.wire.codec import reply_version, seal, unseal
+from paxos_ray.wire.large_values import Content
+from paxos_ray.wire.messages import ClientAnswer, SessionOpened
+from paxos_ray.wire.settings import Limits
+
+_LOG_METHODS = "open", "write", "read"
+_LOG_POLL_INTERVAL_S = 0.02
+
+
+class EmbeddedServer(IslandServer):
+    """Serves the clients of a `citizen` that runs in this `thread`."""
+
+    blocking_methods = frozenset(
+        {"watch", "holders", "look", "extract", "progress", "survey"}
+        | {"keep_piece", "has_value", "read_piece"}
+    )
+
+    def __init__(self, thread: CitizenThread, citizen: Citizen) -> None:
+        super().__init__(citizen.state.identity.id)
+        self.thread = thread
+        self.citizen = citizen
+        self.settings = citizen.state.settings
+        self.credentials = citizen.state.credentials
+        self.value_stores = CitizenValueStores(self)
+        self.reporter = Reporter(thread, citizen)
+        self.progress = self.reporter.progress
+        self.survey = self.reporter.survey
+        self.look = citizen.replica_queries.answer
+        self.watch = citizen.await_events
+        self.extract = citizen.read_log
+        self._loop = shared_loop()
+
+    @property
+    @override
+    def now_ms(self) -> int:
+        return time.time_ns() // 1_000_000
+
+    @override
+    def end(self, island: str) -> Exception | None:
+        error = self.thread.error
+        return None if error is None else error.with_traceback(None)
+
+    @override
+    def ask(self, method: str, arguments: tuple[Any, ...], done: Done) -> None:
+        if method in _LOG_METHODS:
+            self._submit(method, arguments, partial(self._in_loop, done))
+        else:
+            super().ask(method, arguments, done)
+
+    @override
+    def call(self, method: str, arguments: tuple[Any, ...]) -> RemoteCall:
+        future: Future[Any] = Future()
+        if self.thread.error is not None:
+            future.set_exception(self.thread.error)
+        elif method in _LOG_METHODS:
+            self._submit(method, arguments, partial(settle, future))
+        else:
+            return super().call(method, arguments)
+        return LocalCall(future)
+
+    def _in_loop(self, done: Done, result: Any, error: Exception | None) -> None:
+        self._loop.call_soon_threadsafe(done, result, error)
+
+    def _submit(self, method: str, arguments: tuple[Any, ...], done: Done) -> None:
+        if method != "open":
+            kind = messages.WRITE if method == "write" else messages.READ
+            self.thread.submit(kind, arguments[0], done)
+            return
+        lifetime_ms = self.settings.session_ms
+
+        def opened(sealed: bytes, error: Exception | None) -> None:
+            if error is None:
+                answer: ClientAnswer = unseal(sealed)
+                session = SessionOpened(answer.position, lifetime_ms, answer.level)
+                sealed = seal(session, version=reply_version())
+            done(sealed, error)
+
+        self.thread.submit(messages.WRITE, encode_open(lifetime_ms), opened)
+
+    # -- further methods of the coordinator, and of the citizen -------------------------------
+
+    def limits(self) -> Limits:
+        """See `Coordinator.limits`."""
+        return self.settings.limits
+
+    def holders(self, since: Position, _: str | None, limit_s: float) -> tuple[str, ...]:
+        """See `Coordinator.holders`."""
+        deadline = Deadline(limit_s)
+        while self.citizen.state.applied_log.replica.applied <= since:
+            if deadline.expired or self.thread.error is not None:
+                return ()
+            time.sleep(_LOG_POLL_INTERVAL_S)
+        return (self.citizen_id,)
+
+    def keep_piece(self, content: Content, number: int, piece: bytes) -> bool:
+        """See `LargeValues.hold`."""
+        return self.citizen.large_values.store.hold(content, number, piece)
+
+    def has_value(self, content: Content) -> bool:
+        """See `LargeValues.has`."""
+        return self.citizen.large_values.store.has(content)
+
+    def read_piece(self, content: Content, number: int) -> bytes | None:
+        """See `LargeValues.piece`."""
+        return self.citizen.large_values.store.piece(content, number)

@@ -1,0 +1,72 @@
+"""Checks the name of an island, and finds its directories. This needs no Ray."""
+
+from __future__ import annotations
+
+import os
+import sys
+from pathlib import Path
+
+from paxos_ray.machines.values.checks import native
+from paxos_ray.storage.file import SUFFIX
+from paxos_ray.storage.paths import PathName, check_lasting, local_path
+from paxos_ray.wire.errors import InvalidArgument, StorageError
+
+
+def check_name(name: object) -> str:
+    """The name of an island as a `str`. Raises `InvalidArgument` if it is empty or has a slash."""
+    text = native(name)
+    if type(text) is not str or not text or "/" in text:
+        raise InvalidArgument(
+            f"the name of an island must be a non-empty str without a slash, not {name!r}"
+        )
+    return text
+
+
+def directory_of(directory: PathName | None, island: str, option: str = "record") -> str | None:
+    """The absolute path of the directory for the files of the citizens of `island`: a subdirectory
+    of `directory`, which several islands can share. Raises `InvalidArgument`, which names the
+    `option`, and `StorageError` as `storage_root` does."""
+    if directory is None:
+        return None
+    from paxos_ray.recording.files import safe_name
+
+    if option == "storage":
+        root = storage_root(directory)
+        check_lasting(str(root), option)
+    else:
+        root = _absolute(directory, option)
+    return str(root / safe_name(island))
+
+
+def storage_root(storage: PathName) -> Path:
+    """The absolute path of the directory `storage`. Links are kept, since each node has its own.
+    Raises `InvalidArgument`.
+
+    Earlier releases took `~` and `file:` for the names of directories. Raises `StorageError` if
+    islands are stored there, because a launch would replace them with empty ones."""
+    root = _absolute(storage, "storage")
+    literal = Path(os.fsdecode(storage)).absolute()
+    if literal != root and _has_islands_anywhere(literal):
+        raise StorageError(
+            literal,
+            f"an earlier release has stored islands here, but {os.fspath(storage)!r} now means "
+            f"{root}: give {str(literal)!r} as storage, or shut the islands down and move their "
+            f"directories to {root} on every node",
+        )
+    return root
+
+
+def _absolute(directory: object, option: str) -> Path:
+    if not isinstance(directory, str | os.PathLike):
+        raise InvalidArgument(f"{option} must be a directory as str or Path, not {directory!r}")
+    return local_path(directory, option).absolute()
+
+
+def _has_islands_anywhere(root: Path) -> bool:
+    if any(root.glob(f"*/*{SUFFIX}")):
+        return True
+    if "ray" not in sys.modules or not sys.modules["ray"].is_initialized():
+        return False
+    from paxos_ray.island.checks import nodes_have_islands
+
+    return nodes_have_islands(root)

@@ -1,0 +1,70 @@
+"""Restarts the coordinator of an island and its deputy, for `Island.renew`."""
+
+from __future__ import annotations
+
+import contextlib
+import time
+
+import ray
+
+from paxos_ray.client.interfaces import CallFailed
+from paxos_ray.island.control import ATTEMPT_TIMEOUT_S, PING_TIMEOUT_S, RETRY_DELAY_S, Control
+from paxos_ray.island.progress import summary
+from paxos_ray.retry import Deadline
+from paxos_ray.transport.lookup import holds_name
+from paxos_ray.transport.peer import Peer
+from paxos_ray.transport.ray_calls import call_ray, named
+from paxos_ray.wire.errors import TimedOut
+from paxos_ray.wire.settings import DEPUTY, DEPUTY_IDLE_TIMEOUT_S
+
+_DRAIN_S = 0.2  # until the last messages of a coordinator have reached its clients
+
+_DEPUTY_RESTART_DELAY_S = DEPUTY_IDLE_TIMEOUT_S + 2.0
+"""The time from the coordinator's return until its clients have switched back, and the deputy
+relays nothing any more. If the deputy were killed while it relayed a pulse, the leader would wait
+for the replies until its timeout."""
+
+
+def restart_relays(control: Control, deadline: Deadline) -> None:
+    """Let Ray restart the coordinator, while the deputy serves its clients, and then the
+    deputy, so that both run the installed package. This takes about ten seconds, and ends when
+    the island is shaped. Raises `TimedOut` if the coordinator is not back or a voter is missing
+    at the `deadline`, and `RayNotInitialised`."""
+    island, coordinator = control.client.island, control.client.coordinator
+    old_pid = control.ask("alive", deadline, attempt_s=PING_TIMEOUT_S)
+    # A call wakes the deputy. Without it, clients would find the deputy too, but later.
+    with contextlib.suppress(ValueError, CallFailed):
+        deputy = Peer(named(DEPUTY, island), coordinator.credentials)
+        deputy.alive.remote().get(timeout=PING_TIMEOUT_S)
+    _restart(coordinator)
+    try:
+        while control.ask("alive", deadline, attempt_s=PING_TIMEOUT_S) == old_pid:
+            time.sleep(RETRY_DELAY_S)
+    except TimedOut as error:
+        raise TimedOut(f"all citizens are renewed, but {error}") from None
+    time.sleep(_DEPUTY_RESTART_DELAY_S)
+    with contextlib.suppress(ValueError):  # the island is being shut down
+        actor = named(DEPUTY, island)
+        # Checked after the lookup, so the deputy is this island's even if another island takes
+        # the name meanwhile.
+        if holds_name(island, coordinator):
+            _restart(Peer(actor, coordinator.credentials))
+            _await_voters(control, Deadline(deadline.left_s(at_least=ATTEMPT_TIMEOUT_S)))
+
+
+def _await_voters(control: Control, deadline: Deadline) -> None:
+    """Wait until the island is shaped, whatever its target is by now. Raises `TimedOut`."""
+    progress = control.progress(deadline)
+    while not (progress := control.confirm(progress, deadline)).shaped:
+        if deadline.expired:
+            raise TimedOut(f"all citizens are renewed, but one is missing: {summary(progress)}")
+        progress = control.progress(deadline, progress.news)
+
+
+def _restart(relay: Peer) -> None:
+    """Tell the clients to leave this coordinator or deputy, then let Ray restart its process."""
+    # Release 0.2.0 lacks the method, so this call may end it already.
+    with contextlib.suppress(AttributeError, CallFailed):
+        relay.leave.remote().get(timeout=PING_TIMEOUT_S)
+        time.sleep(_DRAIN_S)
+    call_ray(ray.kill, relay.actor, no_restart=False)

@@ -1,0 +1,50 @@
+"""What the next start of a stored island takes from its files, on Ray or embedded."""
+
+from __future__ import annotations
+
+import uuid
+from dataclasses import replace
+
+from paxos_ray.citizen.persistence import PROOF
+from paxos_ray.machines.classes.deployed_class import PYTHON
+from paxos_ray.storage.archive_writer import folder_to_continue
+from paxos_ray.storage.file import decode_options
+from paxos_ray.storage.inventory import RestartPlan
+from paxos_ray.wire.errors import WrongSecret
+from paxos_ray.wire.settings import Settings, TargetSize
+from paxos_ray.wire.signing import Credentials
+
+_LAUNCH_NUMBER_DIGITS = 8  # a launch's id begins with its number; the rest is random
+
+
+def latest_options(plan: RestartPlan) -> tuple[Settings, TargetSize] | None:
+    """The settings of the island's last launch, and its last target size; None if no file has them
+    intact."""
+    options = filter(None, (decode_options(file.about) for file in plan.returning))
+    return max(options, key=lambda pair: (pair[0].launch, pair[1]), default=None)
+
+
+def for_next_launch(settings: Settings, plan: RestartPlan | None) -> Settings:
+    """Add the launch id, Python version and archive folder to the settings of a stored island.
+    `plan` is None for its first launch. Raises `StorageError` if its archive cannot be read."""
+    options = None if plan is None else latest_options(plan)
+    last_launch = "" if options is None else options[0].launch
+    number = int(last_launch[:_LAUNCH_NUMBER_DIGITS] or 0) + 1
+    launch = f"{number:0{_LAUNCH_NUMBER_DIGITS}}{uuid.uuid4().hex[:8]}"
+    folder = None
+    # An island with too few files is recovered, which gives it a new cluster id and a new folder.
+    if plan is not None and plan.enough and settings.archive is not None:
+        reach = max(file.reach for file in plan.returning)
+        folder = (
+            folder_to_continue(settings.archive, plan.republic, last_launch, reach),
+            plan.republic,
+        )
+    return replace(settings, launch=launch, python=PYTHON, archive_folder=folder)
+
+
+def check_secret(plan: RestartPlan | None, credentials: Credentials) -> None:
+    """Raise `NotAdmitted` unless the island was stored with these credentials."""
+    for file in () if plan is None else plan.returning:
+        if credentials.secret and not file.proof:
+            raise WrongSecret("the island was stored without a secret: pass none")
+        credentials.under(file.republic).verify(PROOF, file.proof)

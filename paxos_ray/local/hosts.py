@@ -1,0 +1,213 @@
+"""The hosts of durable actors on an island in this process. They are the real ones, in threads."""
+
+from __future__ import annotations
+
+import asyncio
+import os
+from collections.abc import Callable, Mapping
+from contextlib import suppress
+from functools import partial
+from typing import TYPE_CHECKING, Any
+
+from paxos_ray.client.client import Client
+from paxos_ray.client.event_loop import in_thread, shared_loop
+from paxos_ray.client.interfaces import ProcessEnded
+from paxos_ray.durable.runtime.step_processes import ProcessSweeper
+from paxos_ray.durable.workflows.processes import Process
+from paxos_ray.local.processes import LocalProcesses
+from paxos_ray.local.server import Done, IslandServer
+from paxos_ray.machines.actors.calls import ALL_SUMMARIES, Store, change_of
+from paxos_ray.machines.actors.schema.answers import Summary, hosts_in
+from paxos_ray.machines.errors import InvalidClass
+from paxos_ray.process_changes import Hold, set_variables
+from paxos_ray.retry import spawn
+from paxos_ray.wire.errors import IslandShutDown, PaxosError
+
+if TYPE_CHECKING:
+    from paxos_ray.durable.data.deployment_fields import Deployed
+    from paxos_ray.durable.runtime.service import HostService
+
+UNSETTLED_POLL_INTERVAL_S = 0.01
+"""How often the stores are read while hosts change."""
+
+
+def disconnect(client: Client) -> None:
+    """Cut off the methods that still run in a host that has ended. Its session is not renewed any
+    more, so it keeps its locks until it expires."""
+    client.close(IslandShutDown("this host has ended"))
+
+
+class LocalHosts:
+    """The `Hosts` of an island in this process, and their supervisor. `new_client` makes a client
+    of it: each host has its own, as a process has."""
+
+    environments = None
+    unheard_errors: list[str] | None = None
+
+    poll_interval_s = 1.0
+    """How often the stores are read while no host changes."""
+
+    def __init__(
+        self, server: IslandServer, new_client: Callable[[], Client], processes: LocalProcesses
+    ) -> None:
+        self._server = server
+        self._new_client = new_client
+        self.processes = processes
+        self._client: Client | None = None
+        self._changed = asyncio.Event()
+        self._tasks: dict[str, asyncio.Task[None]] = {}
+        self._services: Mapping[str, HostService] = {}
+        self._unanswered: dict[Done, str] = {}  # the host of each request that has no response yet
+
+    def ask(self, host: str, method: str, arguments: tuple[Any, ...], done: Done) -> None:
+        """See `Hosts.ask`."""
+        service, loop = self._services.get(host), shared_loop()
+        if service is None:
+            loop.call_soon(done, None, ProcessEnded("the host has ended"))
+        elif method == "exchange":
+            self._unanswered[done] = host
+            loop.call_soon(service.exchange, arguments[0], partial(self._respond, done))
+        elif method == "waits_for":
+            waits = spawn(service.present_waits(*arguments))
+            waits.add_done_callback(
+                lambda _: None if waits.cancelled() else done(waits.result(), None)
+            )
+        elif method == "ping":
+            loop.call_soon(done, service.activity(*arguments[1:]), None)
+        else:
+            loop.call_soon(done, getattr(service, method)(*arguments), None)
+
+    def supervise(self) -> None:
+        """See `Hosts.supervise`."""
+        shared_loop().call_soon_threadsafe(self._start)
+
+    def knows_actor(self, handle: Any) -> bool:
+        """See `Hosts.knows_actor`. This island has no cluster that it could outlive."""
+        return True
+
+    def is_detached(self, handle: Any) -> bool:
+        """See `Hosts.is_detached`. The hosts of this island are no processes that could end."""
+        return True
+
+    def is_task(self, awaitable: Any) -> bool:
+        """This island does not know Ray, so its tasks run on when their steps are cancelled."""
+        return False
+
+    def begin_task(self, function: Any, *args: Any) -> None:
+        """See `is_task`."""
+
+    def cancel_task(self, reference: Any, force: bool) -> None:
+        """See `is_task`."""
+
+    def watch_task(self, function: Any, reference: Any) -> asyncio.Task[Exception] | None:
+        """See `is_task`."""
+        return None
+
+    def now_ms(self) -> int:
+        """See `Hosts.now_ms`."""
+        return self._server.now_ms
+
+    def set_variables(self, variables: Mapping[str, str]) -> None:
+        """See `Hosts.set_variables`."""
+        set_variables(variables, until=self._server.lifetime)
+
+    def check_options(self, options: Mapping[str, Any]) -> None:
+        """Ray's options have no effect here."""
+
+    # -- for subclasses -----------------------------------------------------------------------
+
+    async def _read_groups(self, client: Client) -> dict[str, Summary]:
+        """The summaries of the groups that are to have hosts."""
+        from paxos_ray.durable.calling.port import ask_island
+
+        return await ask_island(client, ALL_SUMMARIES)
+
+    def _new_service(self, client: Client, name: str, id: str, deployment: Deployed) -> HostService:
+        """Make a host, in the task that runs it. Raises `InvalidClass`."""
+        from paxos_ray.durable.runtime.service import HostService
+
+        return HostService(client, name, id, deployment, self.processes)
+
+    # -- in the event loop --------------------------------------------------------------------
+
+    def _respond(self, done: Done, result: Any, error: Exception | None) -> None:
+        if self._unanswered.pop(done, None) is not None:
+            shared_loop().call_soon(done, result, error)
+
+    def _start(self) -> None:
+        self._changed.set()
+        if self._client is None and self._server.running:
+            self._client = self._new_client()
+            spawn(self._supervise(self._client))
+
+    async def _supervise(self, client: Client) -> None:
+        from paxos_ray.durable.calling.port import ask_island
+
+        sweeper = ProcessSweeper(self.processes, partial(ask_island, client))
+        sweeping: asyncio.Task[None] | None = None
+        while self._server.running and not client.closed:
+            self._changed.clear()
+            is_changing = False
+            with suppress(PaxosError):  # the actors were retired, or the island has ended
+                groups = await self._read_groups(client)
+                if sweeper.is_due(groups, self.now_ms()) and (sweeping is None or sweeping.done()):
+                    sweeping = spawn(self._sweep(sweeper, groups))
+                await self._follow(client, groups)
+                is_changing = any(map(_is_changing, groups.values()))
+            interval_s = UNSETTLED_POLL_INTERVAL_S if is_changing else self.poll_interval_s
+            timer = shared_loop().call_later(interval_s, self._changed.set)
+            await self._changed.wait()
+            timer.cancel()
+
+    async def _follow(self, client: Client, groups: Mapping[str, Summary]) -> None:
+        """Have one task for each host of these groups, and end the other hosts."""
+        from paxos_ray.durable.calling.port import ask_island
+
+        wanted = {host.id: name for name, group in groups.items() for host in hosts_in(group)}
+        for id in [id for id in self._tasks if id not in wanted]:
+            self._tasks.pop(id).cancel()
+        for name, group in groups.items():
+            for id in set(group.get("departed", ())).difference(self._services):
+                await ask_island(client, change_of(name, Store.free_permits, id))
+        for id in [id for id in wanted if id not in self._tasks]:
+            self._tasks[id] = spawn(self._serve(client, wanted[id], id))
+
+    async def _sweep(self, sweeper: ProcessSweeper, groups: Mapping[str, Summary]) -> None:
+        with suppress(PaxosError):  # the actors were retired, or the island was shut down
+            await sweeper.sweep(groups, self.now_ms())
+
+    async def _serve(self, client: Client, name: str, id: str) -> None:
+        from paxos_ray.durable.calling.port import ask_island, read_deployment
+        from paxos_ray.durable.data.deployment_fields import source_of
+        from paxos_ray.durable.source.loading import import_class
+
+        error = None
+        own = self._new_client()
+        with suppress(PaxosError):  # the actors were retired, or the island was shut down
+            try:
+                deployment = await read_deployment(client, name)
+                with Hold():  # the island may be shut down meanwhile
+                    if (source := source_of(deployment)) is not None:
+                        # The service finds it again. It cannot read files in this event loop.
+                        _imported = await in_thread(import_class, own, name, source)
+                    service = self._new_service(own, name, id, deployment)
+                self._services = {**self._services, id: service}  # other threads read it
+                await service.run(Process(self._server.citizen_id, os.getpid()))
+            except InvalidClass as refused:
+                error = str(refused)
+            except asyncio.CancelledError:
+                pass
+            finally:
+                disconnect(own)
+                self._services = {key: each for key, each in self._services.items() if key != id}
+                for done in [done for done, host in self._unanswered.items() if host == id]:
+                    self._respond(done, None, ProcessEnded("the host has ended"))
+            await ask_island(client, change_of(name, Store.remove, id, error))
+            if error is None:
+                self._changed.set()
+
+
+def _is_changing(group: Summary) -> bool:
+    """Whether hosts are starting or leaving, and the first of them has not failed."""
+    is_stuck = group.get("held") or (group["error"] and not any(h.node for h in hosts_in(group)))
+    return "departed" in group or not (group["settled"] or is_stuck)

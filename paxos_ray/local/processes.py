@@ -1,0 +1,91 @@
+"""The processes of detached steps on an island in this process. Each is a thread with a client of
+its own."""
+
+from __future__ import annotations
+
+import asyncio
+import os
+import threading
+from collections.abc import Callable, Mapping
+from typing import TYPE_CHECKING, Any
+
+from paxos_ray.client.client import Client
+from paxos_ray.durable.runtime.step_processes import StepJob
+from paxos_ray.durable.workflows.processes import Process
+from paxos_ray.process_changes import Hold
+from paxos_ray.wire.errors import IslandShutDown
+
+if TYPE_CHECKING:
+    from paxos_ray.durable.runtime.detached import AttemptProcess
+
+
+class LocalProcesses:
+    """The `StepProcesses` of an island in this process, whose node is called `node`. `new_client`
+    makes a client of it. Hosts and steps look for news every `poll_s` seconds."""
+
+    def __init__(self, node: str, new_client: Callable[[], Client], poll_s: float) -> None:
+        self.new_client = new_client
+        self.poll_s = poll_s
+        self.clients: dict[str, Client] = {}
+        """The clients of the living processes, by their names."""
+        self.attempts: dict[str, AttemptProcess] = {}
+        """The attempts of the living processes, by the names of these."""
+        self._node = node
+
+    def named(self, name: str) -> LocalStepProcess:
+        """See `StepProcesses.named`."""
+        return LocalStepProcess(self, name)
+
+    async def names(self) -> list[str]:
+        """See `StepProcesses.names`."""
+        return list(self.clients)
+
+    def start(self, name: str, job: StepJob) -> None:
+        """Begin an attempt in a new thread."""
+
+        def run() -> None:
+            with Hold():  # its thread can outlast the island
+                process.run()
+
+        client = self.clients[name] = self.new_client()
+        place = Process(self._node, os.getpid())
+        process = self._attempt_class()(client, place, job, lambda _: self.end(name), self.poll_s)
+        self.attempts[name] = process
+        threading.Thread(target=run, name=job.step, daemon=True).start()
+
+    def end(self, name: str) -> None:
+        """Cut a process off. Its thread cannot be stopped, but its step is cancelled."""
+        self.attempts.pop(name, None)
+        if (client := self.clients.pop(name, None)) is not None:
+            client.close(IslandShutDown("this attempt of a detached step has ended"))
+
+    def _attempt_class(self) -> type[AttemptProcess]:
+        from paxos_ray.durable.runtime.detached import AttemptProcess
+
+        return AttemptProcess
+
+
+class LocalStepProcess:
+    """The `StepProcess` of this `name`."""
+
+    def __init__(self, processes: LocalProcesses, name: str) -> None:
+        self._processes = processes
+        self._name = name
+
+    async def start(self, options: Mapping[str, Any], job: StepJob) -> None:
+        """See `StepProcess.start`. Ray's options have no effect here."""
+        if self._name not in self._processes.clients:
+            self._processes.start(self._name, job)
+
+    async def exists(self) -> bool:
+        """See `StepProcess.exists`."""
+        return self._name in self._processes.clients
+
+    async def wait(self) -> str:
+        """See `StepProcess.wait`."""
+        await asyncio.sleep(self._processes.poll_s)
+        return "" if await self.exists() else "its process has ended"
+
+    async def kill(self) -> None:
+        """See `StepProcess.kill`."""
+        self._processes.end(self._name)

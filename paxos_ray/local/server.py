@@ -1,0 +1,113 @@
+"""The server of an island in this process, as its clients and its hosts see it."""
+
+from __future__ import annotations
+
+import asyncio
+import os
+from abc import ABC, abstractmethod
+from collections.abc import Callable
+from concurrent.futures import Future
+from contextlib import ExitStack
+from typing import Any
+
+from typing_extensions import override
+
+from paxos_ray.client.client import Client
+from paxos_ray.client.event_loop import in_thread
+from paxos_ray.client.interfaces import NoAnswer, RemoteCall, ValueStores
+from paxos_ray.process_changes import Hold
+from paxos_ray.retry import spawn
+from paxos_ray.wire.signing import NO_SECRET, Credentials
+
+Done = Callable[[Any, Exception | None], None]
+"""Gets the result of a call, or else its error."""
+
+
+class LocalCall(RemoteCall):
+    """A call whose result arrives in `future`."""
+
+    def __init__(self, future: Future[Any]) -> None:
+        self._future = future
+
+    @override
+    def future(self) -> Future[Any]:
+        return self._future
+
+    @override
+    def wait(self, timeout_s: float | None = None) -> Any:
+        try:
+            self._future.exception(timeout_s)
+        except TimeoutError:
+            raise NoAnswer from None
+        return self._future.result()
+
+
+class CompletedCall(LocalCall):
+    """A call that already has its result, or its error."""
+
+    def __init__(self, result: Any, error: Exception | None = None) -> None:
+        super().__init__(Future())
+        settle(self._future, result, error)
+
+
+def settle(future: Future[Any], result: Any, error: Exception | None) -> None:
+    """Give a future its result, or else its error, unless it was cancelled."""
+    if future.set_running_or_notify_cancel():
+        if error is None:
+            future.set_result(result)
+        else:
+            future.set_exception(error)
+
+
+def outcome_of(call: Callable[..., Any], *arguments: Any) -> tuple[Any, Exception | None]:
+    """The result of a call, or its error."""
+    try:
+        return call(*arguments), None
+    except Exception as error:  # noqa: BLE001 - the caller gets it
+        return None, error
+
+
+class IslandServer(ABC):
+    """Is both the coordinator and the only citizen of its island. Its subclass has the methods
+    that clients call on those, under the same names."""
+
+    blocking_methods = frozenset({"watch", "holders", "look"})
+    """The methods that get a thread when they are called from the event loop."""
+
+    credentials: Credentials = NO_SECRET
+    value_stores: ValueStores
+
+    def __init__(self, citizen_id: str) -> None:
+        self.citizen_id = citizen_id
+        self.id = os.urandom(8).hex()
+        self.running = True
+        self.hold = Hold()
+        self.lifetime = ExitStack()
+        """The changes of the process that are undone when the island is shut down."""
+        self.clients: list[Client] = []
+        """The program's own client is the first."""
+
+    @property
+    @abstractmethod
+    def now_ms(self) -> int:
+        """The island's wall clock."""
+
+    @abstractmethod
+    def end(self, island: str) -> Exception | None:
+        """The error for the calls of this island, once it has ended."""
+
+    def ask(self, method: str, arguments: tuple[Any, ...], done: Done) -> None:
+        """Call a method from the event loop, in which `done` is called, too."""
+        call = getattr(self, method)
+
+        async def wait() -> None:
+            done(*await in_thread(outcome_of, call, *arguments))
+
+        if method in self.blocking_methods:
+            spawn(wait())
+        else:
+            asyncio.get_running_loop().call_soon(done, *outcome_of(call, *arguments))
+
+    def call(self, method: str, arguments: tuple[Any, ...]) -> RemoteCall:
+        """Call a method from any thread."""
+        return CompletedCall(*outcome_of(getattr(self, method), *arguments))
