@@ -70,7 +70,10 @@ class _StateWrite:
         self.error: Exception | None = None
         self._work = work
         self._thread = threading.Thread(target=self._run, name="archived state", daemon=True)
-        self._thread.start()
+        try:
+            self._thread.start()
+        except RuntimeError:  # as at the end of a program that has embedded the island
+            self._run()
 
     def _run(self) -> None:
         try:
@@ -80,7 +83,7 @@ class _StateWrite:
 
     def ended(self, wait: bool) -> bool:
         """Whether the thread has ended. With `wait`, waits for that."""
-        if wait:
+        if wait and self._thread.is_alive():
             self._thread.join()
         return not self._thread.is_alive()
 
@@ -105,6 +108,7 @@ class Archiver:
         self._writer, self._keep, self._lock = writer, keep, lock
         self._applied_log, self._is_on_duty, self._values = applied_log, is_on_duty, values
         self._write_lock = threading.Lock()
+        self._stopped = threading.Event()
         self._top: Position | None = None  # the end of the archived log; None: to be found out
         self._pending: list[Entry] = []  # the entries after `_top` that wait for the next write
         self._failures: list[FailedCalls | None] = []  # the failed calls of each
@@ -145,6 +149,7 @@ class Archiver:
         """Write all entries that this citizen has applied, even if it is not on duty. Returns the
         position. Raises `StorageError`."""
         with self._write_lock:
+            self._check_not_stopped()
             with self._lock:
                 if not self._is_on_duty():
                     self._top = None
@@ -164,15 +169,42 @@ class Archiver:
                     return self._top
             raise StorageError("the archive", self._problems.get("state", "it has no state"))
 
+    def finish_or_warn(self) -> None:
+        """`finish`, for a citizen that ends whatever happens. Does nothing after `give_up`."""
+        if self._stopped.is_set():
+            return
+        try:
+            self.finish()
+        except Exception as error:  # noqa: BLE001 - the citizen's file has the entries
+            why = redact_text(str(error), self._writer.url)
+            log.warning("the archive lacks the last writes until the next start: %s", why)
+
+    def give_up(self) -> None:
+        """Begin no further write."""
+        self._stopped.set()
+
+    def close(self) -> None:
+        """Write nothing more, and wait until no thread of this object uses the citizen. The caller
+        must not hold the lock."""
+        self.give_up()
+        with self._write_lock:
+            if self._state_write is not None:
+                self._state_write.ended(wait=True)
+
+    def _check_not_stopped(self) -> None:
+        if self._stopped.is_set():
+            raise StorageError("the archive", "the island has stopped")
+
     # -- the thread --------------------------------------------------------------------------
 
     def _run(self) -> None:
         wait_s, backoff = INTERVAL_S, Backoff(_FIRST_RETRY_DELAY_S, _MAX_RETRY_DELAY_S)
-        while True:
-            time.sleep(wait_s)
+        while not self._stopped.wait(wait_s):
             with self._lock:
                 on_duty = self._is_on_duty()
             with self._write_lock:
+                if self._stopped.is_set():
+                    return
                 try:
                     if on_duty or self._top is not None:
                         self._step(last=not on_duty, close=not on_duty)
@@ -332,7 +364,7 @@ class Archiver:
 
         def fill(draft: Any) -> None:
             nonlocal until
-            file = _YieldingWriter(draft)
+            file = _YieldingWriter(draft, self._check_not_stopped)
             if not copies:
                 until = _write_rows(RowSource(self._lock, current, self._state_file), file, copies)
             seal_into(file, copies.pop())
@@ -407,12 +439,15 @@ def _is_idle(entry: Entry) -> bool:
 
 
 class _YieldingWriter:
-    """Writes to a file object, with pauses in which other threads run."""
+    """Writes to a file object, with pauses in which other threads run. `check` can end that by
+    raising an error."""
 
-    def __init__(self, file: Any) -> None:
+    def __init__(self, file: Any, check: Callable[[], object] = bool) -> None:
         self._file, self._pause = file, Pacer()
+        self._check = check
 
     def write(self, part: Any) -> int:
+        self._check()
         size: int = self._file.write(part)
         self._pause()
         return size

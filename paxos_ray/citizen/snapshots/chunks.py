@@ -14,12 +14,12 @@ import io
 import os
 import pickle
 import struct
-from collections.abc import Callable, Iterator, Sequence
+from collections.abc import Callable, Iterable, Iterator, Sequence
 from itertools import chain
-from typing import Any
+from typing import Any, NamedTuple
 
 from paxos_ray.citizen import on_ray
-from paxos_ray.citizen.snapshots.stream import StreamAddress, read_stream
+from paxos_ray.citizen.snapshots.stream import Fetch, StreamAddress, read_stream
 from paxos_ray.core import Entry
 from paxos_ray.machines import Replica
 from paxos_ray.machines.values.paged_snapshot import consuming_pages
@@ -51,15 +51,20 @@ _LABEL = struct.Struct("<16sQ")
 class SnapshotWriter:
     """A file object into which a state is pickled, with pauses after parts of about 64 kB. Unless
     the snapshot is `in_pieces`, it is one object in Ray's store, as citizens of old releases need
-    it.
+    it. Without `uses_store`, all pieces stay bytes.
 
     `write` is a Python function, so other threads can run at each call. Pickling into a buffer
     would block the whole process until it is done."""
 
     def __init__(
-        self, credentials: Credentials, in_pieces: bool = True, pause_share: float = 1.0
+        self,
+        credentials: Credentials,
+        in_pieces: bool = True,
+        pause_share: float = 1.0,
+        uses_store: bool = True,
     ) -> None:
         self.in_pieces = in_pieces
+        self._uses_store = uses_store
         self.written = 0
         """The number of bytes so far."""
         self._credentials = credentials
@@ -113,7 +118,8 @@ class SnapshotWriter:
             return on_ray.put(self._credentials.sign(SNAPSHOT, *parts))  # type: ignore[arg-type]
         label = _LABEL.pack(self._snapshot_id, number)
         piece = self._credentials.sign(PIECE, label, *parts)  # type: ignore[arg-type]
-        return piece if max(self.written, len(piece)) <= SMALL_BYTES else on_ray.put(piece)
+        is_small = max(self.written, len(piece)) <= SMALL_BYTES
+        return piece if is_small or not self._uses_store else on_ray.put(piece)
 
 
 def in_store(pieces: Sequence[Any]) -> list[Any]:
@@ -181,18 +187,26 @@ class PieceReader:
             yield self.next()
 
 
+class LocalContent(NamedTuple):
+    """The checked `parts` of a snapshot, in place of its pieces, for a reader in this process."""
+
+    parts: Iterable[bytes]
+
+
 class SnapshotReader(PieceReader):
     """Reads a snapshot of any form from Ray's store, or from the stream whose address or queue is
-    the only reference. `copy` is called with each piece. Reading raises `NotAdmitted`,
-    `InvalidArgument`, `TimedOut` and errors of Ray."""
+    the only reference. `copy` is called with each piece. `fetch` is for `read_stream`. Reading
+    raises `NotAdmitted`, `InvalidArgument`, `TimedOut` and errors of Ray."""
 
     def __init__(
         self,
         references: Sequence[Any],
         credentials: Credentials,
         copy: Callable[[memoryview], object] | None = None,
+        fetch: Fetch | None = None,
     ) -> None:
         self._references = list(references)
+        self._fetch = fetch
         self._copy = copy
         self.pieces = self._verified_pieces(credentials)
         """The contents of the pieces, for a caller that does not unpickle them."""
@@ -202,8 +216,11 @@ class SnapshotReader(PieceReader):
         references: Iterator[Any] = (self._references.pop(0) for _ in range(len(self._references)))
         if len(self._references) == 1:
             only = next(references)
+            if type(only) is LocalContent:
+                yield from map(memoryview, only.parts)
+                return
             if type(only) is tuple:
-                references = read_stream(StreamAddress(*only), credentials)
+                references = read_stream(StreamAddress(*only), credentials, self._fetch)
             elif type(only) is not bytes and on_ray.is_queue(only):
                 references = chain.from_iterable(iter(only.get, []))
             else:

@@ -55,7 +55,7 @@ class _Request:
 
 class SnapshotSender:
     """The snapshots that are requested of a citizen. They are in Ray's store until they are
-    fetched.
+    fetched, or without `uses_store` in this process.
 
     Requests that come soon after each other share a snapshot. The later ones also get the entries
     that were applied after it. `entries_since` returns the entries after a position; None if they
@@ -65,7 +65,9 @@ class SnapshotSender:
         self,
         credentials: Credentials = NO_SECRET,
         entries_since: Callable[[Position], Sequence[Entry] | None] = lambda _: None,
+        uses_store: bool = True,
     ) -> None:
+        self._uses_store = uses_store
         self._credentials = credentials
         self._entries_since = entries_since
         self._requests: dict[int, _Request] = {}  # by number
@@ -96,7 +98,7 @@ class SnapshotSender:
         """Make a snapshot of `copy`, a copy of the state at the position `applied`, in a new
         thread. Returns the number to `fetch` it by. With `in_pieces`, later requests can share
         it, if it `is_shared`. With an `address`, it is streamed if it is large."""
-        writer = SnapshotWriter(self._credentials, in_pieces)
+        writer = SnapshotWriter(self._credentials, in_pieces, uses_store=self._uses_store)
         snapshot = _Snapshot(applied, writer, time.monotonic(), address=address)
         if in_pieces and is_shared:
             self._shared = snapshot
@@ -124,7 +126,7 @@ class SnapshotSender:
             writer = request.snapshot.writer
             return writer.written if writer.in_pieces else None
         del self._requests[number]
-        return in_store(request.references)
+        return in_store(request.references) if self._uses_store else request.references
 
     def fetch_small(self, number: int) -> list[bytes] | int | None:
         """The pieces of a snapshot, instead of the references that `fetch` returns. None if the

@@ -8,7 +8,7 @@ from __future__ import annotations
 
 import threading
 import time
-from collections.abc import Iterator
+from collections.abc import Callable, Iterator
 from typing import Any, NamedTuple
 
 from paxos_ray.citizen import on_ray
@@ -21,6 +21,9 @@ WINDOW = 12
 
 IDLE_TIMEOUT_S = 60.0
 """How long each side waits for a call or an answer of the other."""
+
+Fetch = Callable[[int, int], list[Any] | None]
+"""Calls `PieceStream.fetch` of a donor, given the stream's key and the number of a piece."""
 
 _PIECES_PER_FETCH = 4
 _POLL_INTERVAL_S = 0.02
@@ -71,21 +74,27 @@ class PieceStream:
         return None if was_complete and not pieces else pieces
 
 
-def read_stream(address: StreamAddress, credentials: Credentials) -> Iterator[Any]:
-    """References to the pieces of a stream. Raises `TimedOut`, and errors of Ray."""
+def read_stream(
+    address: StreamAddress, credentials: Credentials, fetch: Fetch | None = None
+) -> Iterator[Any]:
+    """The pieces of a stream, or references to them. By default they are fetched through Ray.
+    Raises `TimedOut`, and errors of Ray."""
+    fetch = fetch or _fetch_through_ray(address, credentials)
+    count = 0
+    while (pieces := fetch(address.key, count)) is not None:
+        count += len(pieces)
+        yield from pieces
+        if not pieces:
+            time.sleep(_POLL_INTERVAL_S)
+
+
+def _fetch_through_ray(address: StreamAddress, credentials: Credentials) -> Fetch:
     from paxos_ray.transport.ray_calls import find_named
     from paxos_ray.transport.rpc import pack
 
     donor = find_named(CITIZEN + address.donor, address.island)
     if donor is None:
         raise TimedOut(f"{address.donor} has ended before it sent its state")
-    count = 0
-    while True:
-        signed = pack(credentials, "fetch", (address.key, count))
-        pieces = on_ray.get(donor.fetch.remote(signed), timeout=IDLE_TIMEOUT_S)
-        if pieces is None:
-            return
-        count += len(pieces)
-        yield from pieces
-        if not pieces:
-            time.sleep(_POLL_INTERVAL_S)
+    return lambda key, first: on_ray.get(
+        donor.fetch.remote(pack(credentials, "fetch", (key, first))), timeout=IDLE_TIMEOUT_S
+    )

@@ -37,7 +37,8 @@ class SnapshotTransfer:
         self._state = state
         self._persistence = persistence
         self._adopt = adopt
-        self.sender = SnapshotSender(state.credentials, self._applied_since)
+        uses_store = not state.surroundings.is_guest
+        self.sender = SnapshotSender(state.credentials, self._applied_since, uses_store)
         self.installer = SnapshotInstaller(
             state.lock,
             state.credentials,
@@ -49,6 +50,23 @@ class SnapshotTransfer:
             self._release_state_file,
             self._release_log,
         )
+
+    def freeze(
+        self,
+        in_pieces: bool = False,
+        with_references: bool = False,
+        streamed: bool = False,
+        copied: tuple[bytes, int, int] | None = None,
+    ) -> int | tuple[Any, ...]:
+        """The remote method for `begin_snapshot`, and with `copied` for `next_part`."""
+        if copied is not None:
+            return self.next_part(CopyPosition(*copied), with_references, streamed)
+        return self.begin_snapshot(in_pieces, with_references, streamed)
+
+    def fetch(self, number: int, first: int | None = None) -> list[Any] | int | None:
+        """The remote method for `SnapshotSender.fetch`, and with `first` for `fetch_streamed`."""
+        sender = self.sender
+        return sender.fetch(number) if first is None else sender.fetch_streamed(number, first)
 
     def begin_snapshot(
         self, in_pieces: bool, with_references: bool, streamed: bool
