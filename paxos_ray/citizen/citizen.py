@@ -478,6 +478,8 @@ class Citizen:
     def close(self) -> None:
         """End the threads of a citizen whose process lives on, and close its files. The caller
         must not hold the lock, and must make no further call."""
+        if self.archiver is not None:
+            self.archiver.close()
         self._clock.stop()
         self._leader_reads.close()
         if self.persistence is not None:

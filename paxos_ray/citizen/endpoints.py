@@ -21,7 +21,6 @@ from paxos_ray.core import Entry, Position
 from paxos_ray.serving.applied_log import end_own_process
 from paxos_ray.serving.event_feed import WATCH_GROUP, WATCH_THREADS
 from paxos_ray.serving.queries import QUERY_GROUP, QUERY_THREADS
-from paxos_ray.storage.state_copy import CopyPosition
 from paxos_ray.transport.ray_internals import is_ray_worker, own_address
 from paxos_ray.transport.worker_process import was_restarted
 from paxos_ray.wire.errors import StorageError
@@ -160,15 +159,11 @@ class CitizenEndpoints:
         copied: tuple[bytes, int, int] | None = None,
     ) -> int | tuple[Any, ...]:
         """With `copied`, this is `SnapshotTransfer.next_part`, for the reason in `portray`."""
-        if copied is not None:
-            position = CopyPosition(*copied)
-            return self.citizen.snapshots.next_part(position, with_references, streamed)
-        return self.citizen.snapshots.begin_snapshot(in_pieces, with_references, streamed)
+        return self.citizen.snapshots.freeze(in_pieces, with_references, streamed, copied)
 
     def fetch(self, number: int, first: int | None = None) -> list[Any] | int | None:
         """With `first`, this is `SnapshotSender.fetch_streamed`, for the reason in `portray`."""
-        sender = self.citizen.snapshots.sender
-        return sender.fetch(number) if first is None else sender.fetch_streamed(number, first)
+        return self.citizen.snapshots.fetch(number, first)
 
     def restore(self, owner: str, known: int, pieces: list[Any]) -> bytes:
         return seal_turn(self.citizen.install_snapshot(owner, known, pieces))

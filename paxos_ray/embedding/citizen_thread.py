@@ -113,6 +113,8 @@ class CitizenThread:
                 self._wake.wait(self._turn(citizen))
             if self._saves and citizen.persistence is not None:
                 citizen.persistence.save()
+            if self._saves and citizen.archiver is not None:
+                citizen.archiver.finish_or_warn()
         except BaseException as error:
             if self.error is None:
                 log.critical("the embedded island in %s stops", self._directory, exc_info=True)

@@ -3,10 +3,12 @@
 from __future__ import annotations
 
 import time
+from collections.abc import Callable
 from contextlib import suppress
 from functools import partial
 from pathlib import Path
 
+from paxos_ray.citizen.citizen import Citizen
 from paxos_ray.client.client import Client
 from paxos_ray.client.interfaces import CallFailed
 from paxos_ray.embedding.citizen_thread import CitizenThread
@@ -30,7 +32,13 @@ class RunningIsland:
     """Takes the directory of these `settings`, for which it waits until the `deadline`, and starts
     the island in it. Raises `StorageError`, `NotAdmitted`."""
 
-    def __init__(self, settings: Settings, credentials: Credentials, deadline: Deadline) -> None:
+    def __init__(
+        self,
+        settings: Settings,
+        credentials: Credentials,
+        deadline: Deadline,
+        start_citizen: Callable[..., Citizen] = start_citizen,
+    ) -> None:
         assert settings.storage is not None
         self.name = settings.island
         self.ownership = Ownership(Path(settings.storage), deadline)
