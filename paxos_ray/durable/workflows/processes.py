@@ -7,6 +7,9 @@ from typing import NamedTuple, Self
 from paxos_ray.durable.workflows.journal import PackedProcess
 from paxos_ray.machines.actors.schema.step_rows import AttemptRecord
 
+EMBEDDED_NODE = "embedded"
+"""The id and the address of the node of an embedded island."""
+
 
 class Process(NamedTuple):
     """The process `pid` on the node with this `address`. `worker` is the beginning of Ray's id for
