@@ -4,6 +4,8 @@ The status, the metrics and the events all use these definitions."""
 
 from __future__ import annotations
 
+import os
+import re
 import shlex
 from collections.abc import Iterable, Iterator, Sequence
 from typing import Literal
@@ -53,6 +55,8 @@ def health_of(island: str, report: IslandReport) -> tuple[Health, str]:
         return "down", why
     if why := _why_degraded(island, report, government, reports):
         return "degraded", why
+    if report.is_embedded:
+        return "healthy", f"It is embedded in process {report.pid}, with one copy of its data."
     if len(government.citizens) == 1:
         return "healthy", "Its only replica answers, but no other could take its place."
     return (
@@ -97,6 +101,8 @@ def _why_degraded(
         return f"It has lost {counted(report.lost_values, 'large value')}."
     if len(ready) < wanted:
         return f"It has {len(ready)} of the {wanted} replicas that it should have."
+    if report.is_embedded:  # its hosts start when they are needed, or cause an alarm
+        return None
     for name, summary in report.groups.items():
         if (group := status_of(name, summary)).running_hosts < group.wanted_hosts:
             wanted_hosts = counted(group.wanted_hosts, "host")
@@ -121,14 +127,16 @@ def alarms_in(island: str, report: IslandReport) -> dict[str, str]:
     order = () if government is None else (*government.parliament, *government.constituents)
     reports = {citizen.id: citizen for citizen in report.citizen_reports}
     citizens = [reports[id] for id in order if id in reports]
+    may_lack_hosts = report.groups if report.is_embedded else report.starting_groups
     alarms = (
         *_stuck_alarms(citizens),
         *_slow_alarms(report),
         *_divergence_alarms(report),
         *_quota_alarms(island, report),
-        *_disk_alarms(citizens),
+        *_disk_alarms(citizens, report.is_embedded),
         *_file_alarms(report),
-        *_node_memory_alarms(citizens),
+        # An embedded citizen's memory is that of the whole program.
+        *(() if report.is_embedded else _node_memory_alarms(citizens)),
         *_memory_alarms(citizens, report),
         *_archive_alarms(citizens),
         *_hold_alarms(island, report),
@@ -138,7 +146,7 @@ def alarms_in(island: str, report: IslandReport) -> dict[str, str]:
         *(
             each
             for name, store in report.stores.items()
-            for each in alarms_of(island, name, store, limits.alarm, name in report.starting_groups)
+            for each in alarms_of(island, name, store, limits.alarm, name in may_lack_hosts)
         ),
         *(
             (f"the lost environment of the actors {name!r}", describe_lost_environment(name, lost))
@@ -146,7 +154,19 @@ def alarms_in(island: str, report: IslandReport) -> dict[str, str]:
             if lost
         ),
     )
+    if report.is_embedded and (directory := report.progress.settings.storage):
+        return {name: _with_address(line, os.path.dirname(directory)) for name, line in alarms}
     return dict(alarms)
+
+
+def _with_address(line: str, folder: str) -> str:
+    """An alarm whose commands find the island in this folder."""
+
+    def complete(command: re.Match[str]) -> str:
+        options, separator, rest = command[1].partition(" -- ")
+        return f"`{options} --address {shlex.quote(folder)}{separator}{rest}`"
+
+    return re.sub("`(paxos-ray [^`]+)`", complete, line)
 
 
 def _stuck_alarms(citizens: Iterable[CitizenReport]) -> Iterator[Alarm]:
@@ -288,7 +308,7 @@ def _quota_alarms(island: str, report: IslandReport) -> Iterator[Alarm]:
         yield "the nearly full island", f"{line}. {advice}"
 
 
-def _disk_alarms(citizens: Sequence[CitizenReport]) -> Iterator[Alarm]:
+def _disk_alarms(citizens: Sequence[CitizenReport], is_embedded: bool) -> Iterator[Alarm]:
     """An alarm for each node whose disk is nearly full."""
     for citizen in citizens:
         total, free = citizen.disk_bytes, citizen.free_disk_bytes
@@ -296,13 +316,14 @@ def _disk_alarms(citizens: Sequence[CitizenReport]) -> Iterator[Alarm]:
             continue
         files = sum(each.storage_bytes or 0 for each in citizens if each.node == citizen.node)
         if free < min(DISK_ALARM * total, files + DISK_MARGIN * total):
+            disk = "the disk" if is_embedded else f"the disk of the node at {citizen.address}"
             line = (
-                f"the disk of the node at {citizen.address} is nearly full: only {byte_size(free)} "
+                f"{disk} is nearly full: only {byte_size(free)} "
                 f"of {byte_size(total)} are free, and the island's files take {byte_size(files)}. "
                 "Enlarge it, or free some space. If you delete data, the files reuse its room, "
                 "but do not shrink"
             )
-            yield f"the disk of the node at {citizen.address}", line
+            yield disk, line
 
 
 def _node_memory_alarms(citizens: Sequence[CitizenReport]) -> Iterator[Alarm]:

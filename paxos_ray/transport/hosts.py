@@ -2,26 +2,23 @@
 
 from __future__ import annotations
 
-import asyncio
 import contextlib
 import time
 from collections.abc import Callable, Mapping
 from typing import Any
 
 import ray
-from ray.exceptions import TaskPlacementGroupRemoved
 
 from paxos_ray.client.event_loop import in_thread, shared_loop
 from paxos_ray.client.interfaces import ProcessEnded, ProcessLost
 from paxos_ray.retry import spawn
-from paxos_ray.transport import placement_groups
 from paxos_ray.transport.citizens import CitizenPeer
 from paxos_ray.transport.environments import RayEnvironments
 from paxos_ray.transport.line_rpc import Done
 from paxos_ray.transport.peer import Peer
 from paxos_ray.transport.ray_calls import call_ray, named
-from paxos_ray.transport.ray_internals import is_detached_actor, is_known_actor, task_options
 from paxos_ray.transport.starter import Connect
+from paxos_ray.transport.tasks import RayTasks
 from paxos_ray.wire.errors import InvalidArgument
 from paxos_ray.wire.settings import HOST
 
@@ -43,7 +40,7 @@ class HostPeer(CitizenPeer):
     repeats_calls = False
 
 
-class RayHosts:
+class RayHosts(RayTasks):
     """The `Hosts` of an island of Ray actors."""
 
     unheard_errors = None
@@ -77,42 +74,9 @@ class RayHosts:
         survey = "survey", (False, _SURVEY_TIMEOUT_S), lambda *_: None
         shared_loop().call_soon_threadsafe(self._coordinator().ask, *survey)
 
-    def knows_actor(self, handle: Any) -> bool:
-        """See `Hosts.knows_actor`."""
-        return is_known_actor(handle)
-
-    def is_detached(self, handle: Any) -> bool:
-        """See `Hosts.is_detached`."""
-        with contextlib.suppress(Exception):  # Ray's control service is away
-            return is_detached_actor(handle)
-        return False
-
-    def is_task(self, awaitable: Any) -> bool:
-        """See `Hosts.is_task`."""
-        return isinstance(awaitable, ray.ObjectRef)
-
     def begin_task(self, function: Callable[..., Any], *args: Any) -> Any:
         """See `Hosts.begin_task`."""
         return call_ray(_move_value.remote, function, *args)
-
-    def cancel_task(self, reference: Any, force: bool) -> None:
-        """See `Hosts.cancel_task`."""
-        # It may be of `ray.put` or of another process, and Ray refuses force for an actor's method.
-        with contextlib.suppress(Exception):
-            ray.cancel(reference, force=force)
-
-    def watch_task(self, function: Any, reference: Any) -> asyncio.Task[Exception] | None:
-        """See `Hosts.watch_task`."""
-        group = placement_groups.group_in(task_options(function))
-        if group is None:
-            return None
-
-        async def cancel_at_removal() -> Exception:
-            await placement_groups.await_removal(group)
-            self.cancel_task(reference, force=True)
-            return TaskPlacementGroupRemoved()  # as Ray raises it for a task that was queued
-
-        return asyncio.create_task(cancel_at_removal())
 
     def now_ms(self) -> int:
         """See `Hosts.now_ms`."""

@@ -297,6 +297,7 @@ class IslandReport:
     blocked_steps: dict[str, str] = field(default_factory=dict)  # what one needs, by the group
     slow_citizens: tuple[tuple[Any, ...], ...] = ()  # see `SlowCitizen`
     unusable_files: dict[str, str] = field(default_factory=dict)  # where and why, by the citizen
+    is_embedded: bool = False
 
     @property
     def stores(self) -> dict[str, BacklogCounts]:

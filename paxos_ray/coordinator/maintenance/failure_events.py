@@ -8,7 +8,7 @@ from dataclasses import dataclass
 from math import inf
 from typing import Final
 
-from paxos_ray.coordinator.relaying.event_log import EventLog
+from paxos_ray.coordinator.relaying.event_recorder import EventRecorder
 from paxos_ray.durable.status import describe_latest_failure
 from paxos_ray.machines.actors.schema.answers import Summary
 from paxos_ray.wire.events import counted
@@ -33,7 +33,7 @@ class _Recorded:
 class FailureEvents:
     """Records in `events` the failures that the summaries of the groups of `island` count."""
 
-    def __init__(self, island: str, events: EventLog) -> None:
+    def __init__(self, island: str, events: EventRecorder) -> None:
         self._island = island
         self._events = events
         self._groups: dict[str, _Recorded] | None = None

@@ -1,39 +1,26 @@
-"""Records the events of durable actors: their deployments, and the changes of their hosts."""
+"""Records the events of the hosts of durable actors: their losses, and their starts."""
 
 from __future__ import annotations
 
 from collections import defaultdict
 
+from typing_extensions import override
+
+from paxos_ray.coordinator.maintenance.group_events import GroupEvents
 from paxos_ray.coordinator.membership.nodes import Nodes
 from paxos_ray.coordinator.relaying.router import Router
-from paxos_ray.durable.status import ActorsStatus, status_of
-from paxos_ray.machines.actors.schema.answers import Summary
+from paxos_ray.durable.status import ActorsStatus
 from paxos_ray.wire.events import counted
 
 
-class HostEvents:
-    """Compares the summaries of the groups of an island with those before."""
+class HostEvents(GroupEvents):
+    """The `GroupEvents` of an island on Ray, with those of each host."""
 
     def __init__(self, router: Router, nodes: Nodes) -> None:
+        super().__init__(router.events)
         self._router, self._nodes = router, nodes
-        self._record = router.events.record
-        self._groups: dict[str, ActorsStatus] | None = None
         self._lost: dict[str, dict[str, None]] = defaultdict(dict)  # hosts without a successor
         self._changing: set[str] = set()  # the groups whose return to calm is to be recorded
-
-    def on_summaries(self, summaries: dict[str, Summary]) -> None:
-        """Record the changes since the last call. The first call records nothing."""
-        groups = {name: status_of(name, summary) for name, summary in summaries.items()}
-        earlier, self._groups = self._groups, groups
-        if earlier is None:
-            return
-        for name in [name for name in earlier if name not in groups]:
-            self._lost.pop(name, None)
-            self._record(
-                "actors_removed", "info", f"The actors {name!r} were deleted.", subject=name
-            )
-        for name, group in groups.items():
-            self._compare(earlier.get(name), group)
 
     def on_lost(self, name: str, id: str, how: str, was_watched: bool = False) -> None:
         """Record that a host of the group `name` is given up, and `how` its loss was noticed.
@@ -62,25 +49,18 @@ class HostEvents:
             nothing_lost=was_watched and self._router.events.rules_out_loss(voters),
         )
 
+    @override
+    def _on_removed(self, name: str) -> None:
+        self._lost.pop(name, None)
+        super()._on_removed(name)
+
+    @override
     def _compare(self, before: ActorsStatus | None, group: ActorsStatus) -> None:
+        super()._compare(before, group)
         name, hosts = group.name, counted(group.wanted_hosts, "host")
         actors = f"actors {name!r}"
-        if before is None:
-            text = f"The {actors} ({group.class_name}) were deployed, for {hosts}."
-            self._record_change("actors_deployed", text, name)
-        elif group.version > before.version:
-            text = (
-                f"New code of the {actors} was deployed as version {group.version}. Their hosts "
-                "are replaced one at a time."
-            )
-            self._record_change("actors_deployed", text, name)
-        elif group.version < before.version:
-            text = f"The new code of the {actors} cannot start, so version {group.version} stays."
-            self._record("actors_deployed", "warning", text, subject=name)
         if before is not None and before.wanted_hosts != group.wanted_hosts:
             self._lost.pop(name, None)
-            text = f"The {actors} are being scaled from {before.wanted_hosts} to {hosts}."
-            self._record_change("actors_scaled", text, name)
         running = {host.id for host in before.hosts if host.pid} if before else set()
         for host in group.hosts:
             if host.pid and host.id not in running:
@@ -99,9 +79,10 @@ class HostEvents:
             )
             self._record("actors_settled", "info", text, subject=name)
 
+    @override
     def _record_change(self, kind: str, text: str, name: str) -> None:
         self._changing.add(name)
-        self._record(kind, "info", text, subject=name)
+        super()._record_change(kind, text, name)
 
     def _address(self, node_id: str | None) -> str | None:
         return next((node.address for node in self._nodes.all if node.id == node_id), None)

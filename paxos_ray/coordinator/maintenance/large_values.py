@@ -11,17 +11,23 @@ from __future__ import annotations
 import asyncio
 import logging
 import time
-from collections.abc import Iterable, Sequence
+from collections.abc import Iterable
 from itertools import chain, zip_longest
 
 from ray.exceptions import RayTaskError
 
+from paxos_ray.coordinator.maintenance.lost_values import (
+    MAX_NAMED,
+    Lacking,
+    describe_lost,
+    record_lost,
+)
 from paxos_ray.coordinator.relaying.members import Member
 from paxos_ray.coordinator.relaying.router import Router
 from paxos_ray.machines.level import Feature
 from paxos_ray.transport.peer import PendingCall
 from paxos_ray.wire.errors import StorageError
-from paxos_ray.wire.large_values import Content, format_keys
+from paxos_ray.wire.large_values import Content
 
 log = logging.getLogger("paxos_ray")
 
@@ -38,13 +44,8 @@ seconds: a restore sends its values only when the island has its size."""
 PARALLEL_PIECES = 4
 """How many pieces of a value are copied at the same time."""
 
-_MAX_NAMED = 100  # values that a citizen names in one answer, besides the lost ones
-_KEYS_IN_STATUS = 10
 _PIECE_TIMEOUT_S = 60.0
 _ANSWER_TIMEOUT_S = 10.0
-
-Lacking = dict[Content, Sequence[str]]
-"""Values, each with its keys in `REFERENCES_MAP`. Citizens of earlier releases name no keys."""
 
 
 class LargeValueRepair:
@@ -79,7 +80,7 @@ class LargeValueRepair:
         """Lines for the status of the island."""
         lines = [f"{id} gets {count:,} large values" for id, count in self.copying.items()]
         lines += [f"{id} cannot take a large value: {why}" for id, why in self._full.items()]
-        return [*lines, _format_lost(self._reported, _KEYS_IN_STATUS)] if self._reported else lines
+        return [*lines, describe_lost(self._reported)] if self._reported else lines
 
     async def run(self) -> None:
         """Run for ever: compare the citizens' values after each change, and regularly."""
@@ -103,7 +104,7 @@ class LargeValueRepair:
             return False
         level = Feature.LARGE_VALUES
         members = [m for m in members if m.introduction and m.introduction.level >= level]
-        limit = _MAX_NAMED + len(self._lost)
+        limit = MAX_NAMED + len(self._lost)
         answers = await asyncio.gather(*(self._lacking(member, limit) for member in members))
         reports = {m: answer for m, answer in zip(members, answers, strict=True) if answer}
         voters = [member for member in reports if member.id in government.parliament]
@@ -153,8 +154,7 @@ class LargeValueRepair:
     def _report_lost(self) -> None:
         new = {value: keys for value, keys in self._lost.items() if value not in self._reported}
         if new and time.monotonic() >= self._report_at:
-            title, text = "Large values are lost.", _format_lost(new, _MAX_NAMED) + "."
-            self._router.events.record("values_lost", "error", text, title=title, detail=text)
+            record_lost(self._router.events, new)
             new = {}
         self._reported = {value: keys for value, keys in self._lost.items() if value not in new}
 
@@ -222,11 +222,3 @@ class LargeValueRepair:
         if refusals and not copied:
             raise refusals[0]
         return copied
-
-
-def _format_lost(lost: Lacking, limit: int) -> str:
-    """The report that these values are lost, with at most `limit` of their keys."""
-    count = "1 large value is" if len(lost) == 1 else f"{len(lost):,} large values are"
-    keys = format_keys(chain(*lost.values()), limit)
-    text = f"{count} lost: no citizen that answers has an intact copy"
-    return f"{text}. Put again, or delete: {keys}" if keys else text

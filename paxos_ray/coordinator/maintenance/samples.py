@@ -10,9 +10,8 @@ from __future__ import annotations
 from collections import deque
 from collections.abc import Sequence
 from statistics import median_low
-from typing import NamedTuple
+from typing import NamedTuple, Protocol
 
-from paxos_ray.coordinator.relaying.leader_queue import LeaderQueue
 from paxos_ray.core.position import Position
 from paxos_ray.wire.messages import READ, WRITE
 from paxos_ray.wire.reports import CitizenReport, IslandReport, Sample
@@ -35,10 +34,20 @@ class Second(NamedTuple):
     latency_max_s: float | None
 
 
+class MeasuredQueue(Protocol):
+    """Counts and times the calls of clients. `LeaderQueue` documents the members."""
+
+    answered: dict[str, int]
+    write_s: deque[float]
+
+    def take_waiting_since(self) -> float | None:
+        """When the oldest write arrived that still waits."""
+
+
 class QueueMeter:
     """Measures the calls in a queue, from the monotonic time `now` on."""
 
-    def __init__(self, queue: LeaderQueue, now: float) -> None:
+    def __init__(self, queue: MeasuredQueue, now: float) -> None:
         self.write_s: deque[float] = deque(maxlen=QUANTILE_WRITES)
         """How long the latest writes took, in seconds. The metrics empty it."""
         self._queue = queue
@@ -50,8 +59,8 @@ class QueueMeter:
         """The measurements since the previous call. `has_majority` says whether enough voters
         answer for a write."""
         queue = self._queue
-        durations_s = list(queue.write_s)
-        queue.write_s.clear()
+        # On an embedded island, another thread adds to them.
+        durations_s = [queue.write_s.popleft() for _ in range(len(queue.write_s))]
         latest_s = durations_s[-QUANTILE_WRITES:]
         self.write_s.extend(latest_s)
         since = queue.take_waiting_since()

@@ -4,32 +4,26 @@ from __future__ import annotations
 
 import asyncio
 import contextlib
-import logging
 from collections.abc import Iterable, Mapping
-from dataclasses import dataclass, replace
-from typing import Any
+from dataclasses import dataclass
 
 from ray.exceptions import RayError
+from typing_extensions import override
 
+from paxos_ray.coordinator.relaying.event_recorder import EventRecorder
 from paxos_ray.coordinator.relaying.members import Member
 from paxos_ray.coordinator.relaying.scheduling import ChangeCounter
-from paxos_ray.machines.values.reprs import escaped
 from paxos_ray.retry import spawn
 from paxos_ray.wire.errors import PaxosError
 from paxos_ray.wire.events import (
     MAX_EVENTS,
     START,
-    EventList,
     IslandEvent,
     Mark,
-    Severity,
-    event_now,
     from_rows,
     to_rows,
 )
 from paxos_ray.wire.settings import Settings
-
-log = logging.getLogger("paxos_ray")
 
 SHARE_DELAY_S = 0.2
 """New events are sent to the citizens after this time, when a failover is usually over."""
@@ -39,10 +33,6 @@ PULL_INTERVAL_S = 2.0
 
 SHARE_TIMEOUT_S = 1.0
 """How long `EventLog.share` waits for the citizens."""
-
-MAX_TEXT_LENGTH = 1_000
-
-_LEVELS = {"info": logging.INFO, "warning": logging.WARNING, "error": logging.ERROR}
 
 
 @dataclass(slots=True)
@@ -54,28 +44,19 @@ class _Contact:
     exchange: asyncio.Task[None] | None = None  # one at a time, so that none pile up
 
 
-class EventLog:
+class EventLog(EventRecorder):
     """A relay's copy of the events of `island`, whose citizens are `members`."""
 
     def __init__(self, island: str, settings: Settings, members: Mapping[str, Member]) -> None:
-        self.known = EventList()
+        super().__init__(island)
         self.changed = ChangeCounter()
         self.is_deputy = False
         """The deputy only sends events: it must not spend time on old ones during a failover."""
-        self._island = island
         self._settings = settings
         self._members = members
         self._contacts: dict[Member, _Contact] = {}
         self._postponed: list[IslandEvent] | None = None
         self._closed = False
-
-    def record(self, kind: str, severity: Severity, text: str, **fields: Any) -> None:
-        """Log an event, and add it to the list. `fields` are those of `IslandEvent`."""
-        event = event_now(kind, severity, text, **fields)
-        if self._postponed is None:
-            self._publish(event)
-        elif len(self._postponed) < MAX_EVENTS:
-            self._postponed.append(event)
 
     def hold(self) -> None:
         """Keep further events back, until `release`."""
@@ -85,20 +66,22 @@ class EventLog:
         """Record the events that were kept back."""
         postponed, self._postponed = self._postponed or [], None
         for event in postponed:
-            self._publish(event)
+            self.publish(event)
 
-    def _publish(self, event: IslandEvent) -> None:
-        log.log(_LEVELS[event.severity], "island %s: %s", self._island, escaped(event.text))
-        text, title, detail = map(_shortened, (event.text, event.title, event.detail))
-        self.merge([replace(event, text=text, title=title, detail=detail)])
+    @override
+    def publish(self, event: IslandEvent) -> None:
+        if self._postponed is None:
+            super().publish(event)
+        elif len(self._postponed) < MAX_EVENTS:
+            self._postponed.append(event)
 
+    @override
     def merge(self, events: Iterable[IslandEvent]) -> None:
-        """Add events that another process has recorded."""
         if self.known.merge(events):
             self.changed.notify()
 
+    @override
     def rules_out_loss(self, voters: int) -> bool:
-        """Whether it is guaranteed that a failure among this many voters has lost nothing."""
         introductions = filter(None, (member.introduction for member in self._members.values()))
         has_damage = self.known.has_damage or any(each.has_damage for each in introductions)
         # A voter that restarts from a file that was not synced may have forgotten its votes.
@@ -155,7 +138,3 @@ class EventLog:
         has_restarted = contact.received != START and contact.received[0] != received[0]
         contact.sent, contact.received = START if has_restarted else mark, received
         self.merge(from_rows(news))
-
-
-def _shortened(text: str) -> str:
-    return text if len(text) <= MAX_TEXT_LENGTH else text[:MAX_TEXT_LENGTH] + "…"

@@ -1,0 +1,125 @@
+"""Records the alarms, changes of health and failed runs that the reports on an island show."""
+
+from __future__ import annotations
+
+import time
+from collections.abc import Callable
+
+from paxos_ray.coordinator.health import Health, degrading_alarms_in, health_of
+from paxos_ray.coordinator.maintenance.failure_events import RUNS_FAILED, FailureEvents
+from paxos_ray.coordinator.relaying.event_recorder import EventRecorder
+from paxos_ray.wire.events import IslandEvent, Severity, sentence
+from paxos_ray.wire.reports import IslandReport
+
+ALARM_AFTER_S = 5.0
+"""A shorter alarm is no event: slots have no host for a moment whenever hosts change."""
+
+ALARM_OVER_AFTER_S = 10.0
+"""An alarm that returns within this time has not ended."""
+
+UNHEALTHY_AFTER_S = 10.0
+"""A shorter time without health is no event: its cause has one."""
+
+PLANNED_CHANGE_S = 60.0
+"""The value that replaces `UNHEALTHY_AFTER_S` for an island that is being launched or scaled, and
+has had no failure."""
+
+CALM_S = 2.0
+"""A survey may have begun this long ago, so it does not show the effects of later failures."""
+
+_SEVERITIES: dict[str, Severity] = {"healthy": "info", "degraded": "warning", "down": "error"}
+_CHANGES = frozenset({"launched", "resumed", "scaling", "renewal", "joined", "left"})
+"""These events, and all warnings and errors, are followed by `healthy` when all is well."""
+
+
+class HealthEvents:
+    """Records in `events` what the reports on `island` show. `hurry` asks for the next report."""
+
+    def __init__(
+        self,
+        island: str,
+        events: EventRecorder,
+        hurry: Callable[[], None],
+        clock: Callable[[], float] = time.monotonic,
+    ) -> None:
+        self._island = island
+        self._events = events
+        self._hurry = hurry
+        self._clock = clock
+        self._alarms: dict[str, float] = {}  # those that were recorded: when each was last seen
+        self._new_alarms: dict[str, float] = {}  # the others: when each was first seen
+        self._health: tuple[Health, float] = "healthy", clock()  # and since when
+        self._failures = FailureEvents(island, events)
+
+    def resume(self) -> None:
+        """Take over the alarms that have not ended according to the events."""
+        kinds = {event.subject: event.kind for event in self._events.known.events}
+        self._alarms = {name: self._clock() for name, kind in kinds.items() if kind == "alarm"}
+
+    def on_report(self, report: IslandReport) -> None:
+        """Record the changes since the previous report."""
+        self._check_alarms(report)
+        self._check_health(report)
+        if report.citizen_reports:  # else the groups are not known
+            self._failures.on_summaries(report.groups, self._clock())
+
+    def _check_alarms(self, report: IslandReport) -> None:
+        now, alarms = self._clock(), degrading_alarms_in(self._island, report)
+        self._new_alarms = {
+            name: self._new_alarms.get(name, now) for name in alarms if name not in self._alarms
+        }
+        for name, line in alarms.items():
+            if name in self._alarms:
+                self._alarms[name] = now
+            elif now - self._new_alarms[name] >= ALARM_AFTER_S:
+                self._alarms[name] = now
+                fields = {
+                    "subject": name,
+                    "title": f"Alarm about {name}.",
+                    "detail": sentence(line),
+                }
+                self._events.record("alarm", "warning", sentence(f"Alarm: {line}"), **fields)
+            else:
+                self._hurry()
+        for name, seen_at in list(self._alarms.items()):
+            if not report.citizen_reports:  # so nothing is known
+                self._alarms[name] = now
+            elif now - seen_at >= ALARM_OVER_AFTER_S:
+                del self._alarms[name]
+                text = f"The alarm about {name} has ended."
+                self._events.record("alarm_ended", "info", text, subject=name)
+
+    def _check_health(self, report: IslandReport) -> None:
+        now, (health, reason) = self._clock(), health_of(self._island, report)
+        if health != self._health[0]:
+            self._health = health, now
+        wall_time = time.time()  # another node's clock may be ahead
+        recorded, later = _last_health(
+            [e for e in self._events.known.events if e.time <= wall_time and e.kind != RUNS_FAILED]
+        )
+        causes = [event for event in later if event.severity != "info" or event.kind in _CHANGES]
+        if health == "healthy":
+            if (recorded == health and not causes) or self._alarms:
+                return
+            is_due = report.progress.shaped and all(
+                e.severity == "info" or wall_time - e.time > CALM_S for e in causes
+            )
+        elif recorded == health or (health == "degraded" and report.starting_groups):
+            return
+        else:
+            is_planned = {event.severity for event in causes} == {"info"}
+            is_due = now - self._health[1] >= (
+                PLANNED_CHANGE_S if is_planned else UNHEALTHY_AFTER_S
+            )
+        if is_due:
+            self._events.record(health, _SEVERITIES[health], f"The island is {health}. {reason}")
+        elif health == "healthy" or now - self._health[1] < UNHEALTHY_AFTER_S:
+            self._hurry()
+
+
+def _last_health(recorded: list[IslandEvent]) -> tuple[str | None, list[IslandEvent]]:
+    """The health that was recorded last, and the events after that."""
+    for index in reversed(range(len(recorded))):
+        if recorded[index].kind in _SEVERITIES:
+            return recorded[index].kind, recorded[index + 1 :]
+    return None, recorded

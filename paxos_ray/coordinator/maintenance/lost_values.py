@@ -1,0 +1,31 @@
+"""Reports the large values of which no citizen has a copy."""
+
+from __future__ import annotations
+
+from collections.abc import Sequence
+from itertools import chain
+
+from paxos_ray.coordinator.relaying.event_recorder import EventRecorder
+from paxos_ray.wire.large_values import Content, format_keys
+
+MAX_NAMED = 100
+"""The number of values that a citizen names in one answer, besides the lost ones."""
+
+_KEYS_IN_STATUS = 10
+
+Lacking = dict[Content, Sequence[str]]
+"""Values, each with its keys in `REFERENCES_MAP`. Citizens of earlier releases name no keys."""
+
+
+def record_lost(events: EventRecorder, lost: Lacking) -> None:
+    """Record that these values are lost."""
+    title, text = "Large values are lost.", describe_lost(lost, MAX_NAMED) + "."
+    events.record("values_lost", "error", text, title=title, detail=text)
+
+
+def describe_lost(lost: Lacking, limit: int = _KEYS_IN_STATUS) -> str:
+    """The report that these values are lost, with at most `limit` of their keys."""
+    count = "1 large value is" if len(lost) == 1 else f"{len(lost):,} large values are"
+    keys = format_keys(chain(*lost.values()), limit)
+    text = f"{count} lost: no citizen that answers has an intact copy"
+    return f"{text}. Put again, or delete: {keys}" if keys else text
