@@ -1,30 +1,93 @@
-"""The status and the events of an embedded island, in the form that a coordinator gives them."""
+"""The status, events and samples of an embedded island, in the form that a coordinator gives them.
+
+A thread does the coordinator's regular work. It begins a second after the island, and imports its
+code only then, so that it delays no program's first result."""
 
 from __future__ import annotations
 
+import logging
 import os
+import threading
 import time
+from concurrent.futures import Future, wait
 from dataclasses import replace
+from functools import partial
+from typing import TYPE_CHECKING, Any, NamedTuple
 
 from paxos_ray.citizen.citizen import Citizen
+from paxos_ray.client.event_loop import shared_loop
+from paxos_ray.client.interfaces import Hosts
+from paxos_ray.embedding.call_meter import CallMeter
 from paxos_ray.embedding.citizen_thread import CitizenThread
 from paxos_ray.embedding.opening import NODE
-from paxos_ray.wire.events import START, IslandEvent, Rows, to_rows
+from paxos_ray.local.server import settle
+from paxos_ray.machines.actors.schema.answers import Summary, hosts_in
+from paxos_ray.machines.operations import REGISTRY
+from paxos_ray.wire.events import IslandEvent, Rows, event_now, from_rows, to_rows
 from paxos_ray.wire.reports import IslandReport, Node, Progress
+from paxos_ray.wire.version import __version__
+
+if TYPE_CHECKING:
+    from paxos_ray.embedding.maintenance import Maintenance
+
+log = logging.getLogger("paxos_ray")
+
+TICK_S = 1.0
+"""The interval of the regular work, and the length of a sample."""
 
 _EVENTS_IN_STATUS = 8
+_PING_TIMEOUT_S = 1.0
+_STOP_TIMEOUT_S = 0.2
+
+
+class _Ping(NamedTuple):
+    sent_at: float
+    activity: Future[Any]
 
 
 class Reporter:
-    """Reports on a `citizen` that runs in this `thread`."""
+    """Reports on a `citizen` that runs in this `thread`. Until `begin`, it only answers."""
 
     def __init__(self, thread: CitizenThread, citizen: Citizen) -> None:
+        self.meter = CallMeter()
         self._thread = thread
         self._citizen = citizen
+        self._hosts: Hosts | None = None
+        self._pings: dict[str, _Ping] = {}  # the latest one of each host
+        self._start_event: IslandEvent | None = None
+        self._groups_at_start: dict[str, Summary] | None = None
+        self._made: Maintenance | None = None
+        self._lock = threading.RLock()  # for the maintenance
+        self._has_ended = threading.Event()
+
+    def begin(self, hosts: Hosts, was_orderly: bool) -> None:
+        """Record the start of the island, and begin the regular work. `was_orderly` says whether
+        its previous process has stopped on request."""
+        self._hosts = hosts
+        self._groups_at_start = self._groups()
+        self._start_event = _start_event(self._citizen.state.identity.returns, was_orderly)
+        threading.Thread(target=self._run, name="paxos_ray maintenance", daemon=True).start()
+
+    def end(self) -> None:
+        """Record the stop of the island, and end the regular work. Call this before the citizen
+        is closed."""
+        if self._has_ended.is_set() or self._start_event is None:
+            return
+        self._has_ended.set()
+        if not self._lock.acquire(timeout=_STOP_TIMEOUT_S):
+            return
+        try:
+            if self._thread.error is None:  # else another process may have the files by now
+                if self._citizen.state.lock.wait_until_free(_STOP_TIMEOUT_S):
+                    self._maintenance.check_groups(self._groups())
+                self._maintenance.events.record("shutdown", "info", "The island was stopped.")
+        finally:
+            self._lock.release()
 
     def record(self, event: IslandEvent) -> None:
         """Add an event to those of the island."""
-        self._exchange(to_rows([event]))
+        with self._lock:
+            self._maintenance.events.merge([event])
 
     def progress(
         self,
@@ -35,7 +98,7 @@ class Reporter:
     ) -> Progress:
         """See `Coordinator.progress`. The shape of this island never changes."""
         if news == 0:
-            time.sleep(limit_s)
+            self._has_ended.wait(limit_s)
         state = self._citizen.state
         progress = Progress(
             republic=state.identity.republic,
@@ -47,13 +110,24 @@ class Reporter:
             underway=(),
             news=0,
         )
-        return progress if events is None else replace(progress, events=self._exchange(events))
+        if events is not None:
+            can_read = state.lock.wait_until_free(_PING_TIMEOUT_S)  # else a method does not return
+            with self._lock:
+                if can_read:
+                    self._maintenance.check_groups(self._groups())
+                self._maintenance.events.merge(from_rows(events))
+                progress = replace(progress, events=to_rows(self._maintenance.events.known.events))
+        if samples_since is not None:
+            with self._lock:
+                samples = self._maintenance.samples(samples_since)
+            progress = replace(progress, samples=tuple(map(tuple, samples)))
+        return progress
 
     def survey(self, digest: bool, limit_s: float) -> IslandReport:
         """See `Coordinator.survey`."""
         progress = self.progress()
         government = progress.government
-        return IslandReport(
+        report = IslandReport(
             pid=os.getpid(),
             node=NODE,
             progress=progress,
@@ -63,11 +137,111 @@ class Reporter:
             refused=0,
             citizen_reports=(self._citizen.status.report_status(digest),),
             nodes=(Node(NODE, NODE, "", os.cpu_count() or 1),),
-            events=self._exchange(())[-_EVENTS_IN_STATUS:],
+            writes_held=self._why_writes_wait(),
+            stalled_s=self.meter.stalled_s,
+            is_embedded=True,
         )
+        report = self._with_hosts(report, min(limit_s, _PING_TIMEOUT_S))
+        with self._lock:
+            maintenance = self._maintenance
+            maintenance.check_groups(report.groups)
+            underway = (*_describe_unstarted(report), *maintenance.describe())
+            return replace(
+                report,
+                progress=replace(progress, underway=underway),
+                events=to_rows(maintenance.events.known.events[-_EVENTS_IN_STATUS:]),
+                lost_values=len(maintenance.lost_values),
+            )
 
-    def _exchange(self, new: Rows) -> Rows:
-        """All events, with the `new` ones added."""
-        copy = self._citizen.status.event_copy
-        copy.exchange(new, START)
-        return to_rows(copy.known.events)
+    @property
+    def _maintenance(self) -> Maintenance:
+        """The caller holds the lock."""
+        if self._made is None:
+            from paxos_ray.embedding.maintenance import Maintenance
+
+            self._made = Maintenance(self._citizen, self.meter)
+        if self._groups_at_start is not None and self._start_event is not None:
+            self._made.begin(self._start_event, self._groups_at_start)
+            self._groups_at_start = None
+        return self._made
+
+    def _groups(self) -> dict[str, Summary]:
+        state = self._citizen.state
+        with state.lock:
+            groups: dict[str, Summary] = state.applied_log.replica.query(REGISTRY, "actors")
+        return groups
+
+    def _why_writes_wait(self) -> str:
+        persistence = self._citizen.persistence
+        if persistence is None or not persistence.disk.full:
+            return ""
+        return f"writes wait until there is more room for {self._citizen.state.settings.storage}"
+
+    def _with_hosts(self, report: IslandReport, limit_s: float) -> IslandReport:
+        """The report, with the activity of the hosts that answer within this time."""
+        from paxos_ray.durable.activity import STALL_S
+
+        if self._hosts is None:
+            return report
+        ids = [host.id for group in report.groups.values() for host in hosts_in(group) if host.node]
+        pings = self._pings = {id: self._ping(self._hosts, id) for id in ids}
+        wait([ping.activity for ping in pings.values()], limit_s)
+        now = time.monotonic()
+        activity = {}
+        silent = {}
+        for id, ping in pings.items():
+            if not ping.activity.done():
+                if now - ping.sent_at >= STALL_S:
+                    silent[id] = now - ping.sent_at
+            elif ping.activity.exception() is None:
+                activity[id] = ping.activity.result()
+        return replace(report, host_activity=activity, silent_hosts=silent)
+
+    def _ping(self, hosts: Hosts, id: str) -> _Ping:
+        ping = self._pings.get(id)
+        if ping is None or ping.activity.done():
+            ping = _Ping(time.monotonic(), Future())
+            done = partial(settle, ping.activity)
+            shared_loop().call_soon_threadsafe(hosts.ask, id, "ping", (0.0,), done)
+        return ping
+
+    def _run(self) -> None:
+        while not self._has_ended.wait(TICK_S) and self._thread.error is None:
+            try:
+                self._tick()
+            except Exception:
+                if not self._has_ended.is_set() and self._thread.error is None:
+                    island = self._citizen.state.settings.island
+                    log.exception("island %s: its regular checks have failed", island)
+
+    def _tick(self) -> None:
+        with self._lock:
+            maintenance = self._maintenance
+            maintenance.check_disk(self._why_writes_wait())
+            maintenance.end_second()
+        if not maintenance.is_survey_due:
+            return
+        report = self.survey(False, _PING_TIMEOUT_S)
+        is_stuck = report.citizen_reports[0].stuck_s is not None  # the lock would never be free
+        lacking = maintenance.sweep_values() if not is_stuck else None
+        with self._lock:
+            if not self._has_ended.is_set():
+                maintenance.on_report(report, lacking)
+
+
+def _start_event(has_run_before: bool, was_orderly: bool) -> IslandEvent:
+    process = f"in process {os.getpid()}, with paxos_ray {__version__}"
+    if not has_run_before:
+        return event_now("launched", "info", f"The island was embedded {process}.", id="launched")
+    text = f"The island was started again from its files, {process}."
+    if was_orderly:
+        return event_now("resumed", "info", text)
+    return event_now("resumed", "warning", f"{text} Its previous process had not stopped it.")
+
+
+def _describe_unstarted(report: IslandReport) -> list[str]:
+    return [
+        f"the actors {name!r} have no hosts yet: these start when the program uses them"
+        for name, group in report.groups.items()
+        if not (group["error"] or group.get("held") or any(host.node for host in hosts_in(group)))
+    ]

@@ -98,6 +98,7 @@ def _runtime_env_for(submission: Submission) -> RuntimeEnv:
     if not isinstance(version, UnpackedVersion):
         variables |= {SETUP_HOOK_VARIABLE: hook, VERSION_VARIABLE: ""}
         return {**given, "env_vars": variables} if is_inherited else given
+    ray.get_runtime_context()  # if Ray would connect by itself for this call, it has to now
     upload = _upload_once(version)
     variables[SETUP_HOOK_VARIABLE] = f"{__name__}.{set_up_worker.__name__}"
     variables[USER_HOOK_VARIABLE] = hook

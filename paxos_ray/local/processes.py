@@ -10,7 +10,7 @@ from collections.abc import Callable, Mapping
 from typing import TYPE_CHECKING, Any
 
 from paxos_ray.client.client import Client
-from paxos_ray.durable.runtime.step_processes import StepJob
+from paxos_ray.durable.runtime.step_processes import StepJob, StepProcess
 from paxos_ray.durable.workflows.processes import Process
 from paxos_ray.process_changes import Hold
 from paxos_ray.wire.errors import IslandShutDown
@@ -32,7 +32,7 @@ class LocalProcesses:
         """The attempts of the living processes, by the names of these."""
         self._node = node
 
-    def named(self, name: str) -> LocalStepProcess:
+    def named(self, name: str) -> StepProcess:
         """See `StepProcesses.named`."""
         return LocalStepProcess(self, name)
 
@@ -41,23 +41,33 @@ class LocalProcesses:
         return list(self.clients)
 
     def start(self, name: str, job: StepJob) -> None:
-        """Begin an attempt in a new thread."""
+        """Begin an attempt in a new thread. Raises `RuntimeError` if the system has none left."""
 
         def run() -> None:
-            with Hold():  # its thread can outlast the island
-                process.run()
+            try:
+                with Hold():  # its thread can outlast the island
+                    process.run()
+            finally:
+                self._on_thread_end(name, job, client)
 
         client = self.clients[name] = self.new_client()
         place = Process(self._node, os.getpid())
         process = self._attempt_class()(client, place, job, lambda _: self.end(name), self.poll_s)
         self.attempts[name] = process
-        threading.Thread(target=run, name=job.step, daemon=True).start()
+        try:
+            threading.Thread(target=run, name=job.step, daemon=True).start()
+        except RuntimeError:
+            self.end(name)
+            raise
 
     def end(self, name: str) -> None:
         """Cut a process off. Its thread cannot be stopped, but its step is cancelled."""
         self.attempts.pop(name, None)
         if (client := self.clients.pop(name, None)) is not None:
             client.close(IslandShutDown("this attempt of a detached step has ended"))
+
+    def _on_thread_end(self, name: str, job: StepJob, client: Client) -> None:
+        """The last call in the thread of a process."""
 
     def _attempt_class(self) -> type[AttemptProcess]:
         from paxos_ray.durable.runtime.detached import AttemptProcess

@@ -1,0 +1,50 @@
+"""Counts and times the calls of an embedded island, for its status and its samples."""
+
+from __future__ import annotations
+
+import time
+from collections import deque
+from itertools import count
+from math import inf
+from typing import Any
+
+from paxos_ray.local.server import Done
+from paxos_ray.wire.messages import READ, WRITE
+
+_MAX_DURATIONS = 50_000  # more than there are writes in a second
+
+
+class CallMeter:
+    """The `MeasuredQueue` of an embedded island. For any thread."""
+
+    def __init__(self) -> None:
+        self.answered = {WRITE: 0, READ: 0}
+        self.write_s: deque[float] = deque(maxlen=_MAX_DURATIONS)
+        self._numbers = count()
+        self._open_writes: dict[int, float] = {}  # when each has arrived
+        self._written_at = -inf
+
+    def timed(self, kind: str, done: Done) -> Done:
+        """Note a call of this kind. Returns the function to call in place of its `done`."""
+        number = next(self._numbers)
+        if kind == WRITE:
+            self._open_writes[number] = time.monotonic()
+
+        def on_answer(result: Any, error: Exception | None) -> None:
+            self.answered[kind] += 1
+            if kind == WRITE:
+                self._written_at = time.monotonic()
+                self.write_s.append(self._written_at - self._open_writes.pop(number))
+            done(result, error)
+
+        return on_answer
+
+    def take_waiting_since(self) -> float | None:
+        """When the oldest write arrived that still waits; None if there is none."""
+        return min(self._open_writes.copy().values(), default=None)
+
+    @property
+    def stalled_s(self) -> float:
+        """For how long writes have waited while none was answered."""
+        since = self.take_waiting_since()
+        return 0.0 if since is None else time.monotonic() - max(since, self._written_at)

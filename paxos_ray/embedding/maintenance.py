@@ -1,0 +1,115 @@
+"""The regular work of a coordinator, as far as an island of one citizen needs it."""
+
+from __future__ import annotations
+
+import time
+
+from paxos_ray.citizen.citizen import Citizen
+from paxos_ray.coordinator.maintenance.group_events import GroupEvents
+from paxos_ray.coordinator.maintenance.health_events import HealthEvents
+from paxos_ray.coordinator.maintenance.lost_values import (
+    MAX_NAMED,
+    Lacking,
+    describe_lost,
+    record_lost,
+)
+from paxos_ray.coordinator.maintenance.samples import QueueMeter, SampleHistory, Second
+from paxos_ray.embedding.call_meter import CallMeter
+from paxos_ray.embedding.event_history import EventHistory
+from paxos_ray.machines.actors.schema.answers import Summary
+from paxos_ray.wire.events import IslandEvent, sentence
+from paxos_ray.wire.large_values import Content
+from paxos_ray.wire.reports import IslandReport, Sample
+
+SAMPLES_PER_SURVEY = 5
+"""While nobody asks for samples, the island is surveyed once for this many."""
+
+MAX_SWEEP_SHARE = 0.002
+"""A sweep reads all references to large values. Sweeps take at most this share of a core."""
+
+
+class Maintenance:
+    """Keeps the events and the samples of the island of this `citizen`, whose calls pass `meter`.
+    It is for one thread at a time."""
+
+    def __init__(self, citizen: Citizen, meter: CallMeter) -> None:
+        assert citizen.persistence is not None
+        island = citizen.state.settings.island
+        file = citizen.persistence.disk.file.path
+        self.events = EventHistory(island, citizen.status.event_copy, file)
+        self.lost_values: Lacking = {}
+        self._values = citizen.large_values
+        self._sweep_at = 0.0
+        self._group_events: GroupEvents | None = None
+        self._health_events = HealthEvents(island, self.events, self._hurry)
+        self._meter = QueueMeter(meter, time.monotonic())
+        self._seconds: list[Second] = []
+        self._history = SampleHistory()
+        self._is_hurried = True
+        self._why_writes_wait = ""
+
+    def begin(self, start: IslandEvent, groups: dict[str, Summary]) -> None:
+        """Record the `start` of the island, at which it had these groups."""
+        self.events.publish(start)
+        self._health_events.resume()
+        self._group_events = GroupEvents(self.events)
+        self.check_groups(groups)
+
+    @property
+    def is_survey_due(self) -> bool:
+        """Whether `on_report` should be called now."""
+        return self._is_hurried or len(self._seconds) >= SAMPLES_PER_SURVEY
+
+    def describe(self) -> list[str]:
+        """Lines for the status of the island."""
+        return [describe_lost(self.lost_values)] if self.lost_values else []
+
+    def samples(self, since: float) -> tuple[Sample, ...]:
+        """The samples after the wall time `since`. A caller that asks again soon finds new ones."""
+        self._hurry()
+        return self._history.since(since)
+
+    def end_second(self) -> None:
+        """Measure the calls since the previous call of this method."""
+        self._seconds.append(self._meter.take(time.monotonic(), time.time()))
+
+    def check_groups(self, groups: dict[str, Summary]) -> None:
+        """Record how the groups have changed."""
+        if self._group_events is not None:
+            self._group_events.on_summaries(groups)
+
+    def check_disk(self, why: str) -> None:
+        """Record that the disk has become full, if there is a reason `why` writes wait; or that it
+        has room again."""
+        if why and not self._why_writes_wait:
+            fields = {"title": "The disk is full.", "detail": sentence(why)}
+            self.events.record("disk", "error", f"The disk is full: {why}.", **fields)
+        elif self._why_writes_wait and not why:
+            self.events.record("disk", "info", "Writes no longer wait for disk space.")
+        self._why_writes_wait = why
+
+    def sweep_values(self) -> Lacking | None:
+        """Delete unused large values, and return the lost ones; None if that is not due. Other
+        threads may use this object meanwhile."""
+        if time.monotonic() < self._sweep_at:
+            return None
+        began = time.thread_time()
+        _, contents, keys = self._values.report_lacking(MAX_NAMED + len(self.lost_values))
+        self._sweep_at = time.monotonic() + (time.thread_time() - began) / MAX_SWEEP_SHARE
+        return {Content(*content): each for content, each in zip(contents, keys, strict=True)}
+
+    def on_report(self, report: IslandReport, lost: Lacking | None) -> None:
+        """Add the samples since the previous report, and record the changes. `lost` is the result
+        of `sweep_values`."""
+        self._is_hurried = False
+        self._history.add(self._seconds, report)
+        self._seconds = []
+        self._health_events.on_report(report)
+        if lost is not None:
+            new = {value: keys for value, keys in lost.items() if value not in self.lost_values}
+            if new:
+                record_lost(self.events, new)
+            self.lost_values = lost
+
+    def _hurry(self) -> None:
+        self._is_hurried = True

@@ -1,0 +1,153 @@
+"""The detached steps of an embedded island. Each attempt is a thread of the program.
+
+On Ray, the process of an attempt is killed before the next attempt begins. A thread cannot be
+killed, so here the next attempt waits for it."""
+
+from __future__ import annotations
+
+import asyncio
+import logging
+from collections.abc import Callable, Mapping
+from contextlib import suppress
+from typing import Any
+
+from typing_extensions import override
+
+from paxos_ray.client.client import Client
+from paxos_ray.client.event_loop import shared_loop
+from paxos_ray.durable.runtime.step_processes import StepJob
+from paxos_ray.durable.workflows.journal import name_in
+from paxos_ray.embedding.opening import NODE
+from paxos_ray.local.processes import LocalProcesses, LocalStepProcess
+from paxos_ray.retry import Deadline
+from paxos_ray.wire.errors import InvalidArgument
+
+log = logging.getLogger("paxos_ray")
+
+POLL_INTERVAL_S = 0.5
+"""How often a step and its host read the record of their attempt, while there are few steps."""
+
+_STEPS_PER_INTERVAL = 25  # with more, the interval grows in proportion
+
+EARLIER_THREAD_TIMEOUT_S = 60.0
+"""An attempt fails if the thread of an earlier one has not returned within this time."""
+
+_START_RETRY_DELAY_S = 0.05
+
+_running_tags: set[str] = set()
+"""The steps that have a thread. That can outlast its island, which may then be embedded again."""
+
+
+class StepThreads(LocalProcesses):
+    """The `StepProcesses` of an embedded island. `new_client` makes a client of it."""
+
+    def __init__(self, new_client: Callable[[], Client]) -> None:
+        super().__init__(NODE, new_client, POLL_INTERVAL_S)
+        self.ends: dict[str, asyncio.Event] = {}
+        """The event of each living process is set at its end."""
+        self._steps_with_options: set[str] = set()
+
+    @override
+    def named(self, name: str) -> _StepThread:
+        return _StepThread(self, name)
+
+    @override
+    def start(self, name: str, job: StepJob) -> None:
+        self._adapt_interval()
+        self.ends[name] = asyncio.Event()
+        _running_tags.add(job.name.tag)
+        try:
+            super().start(name, job)
+        except BaseException:
+            _running_tags.discard(job.name.tag)
+            self.end(name)
+            raise
+
+    @override
+    def end(self, name: str) -> None:
+        super().end(name)
+        self._adapt_interval()
+        if (end := self.ends.pop(name, None)) is not None:
+            shared_loop().call_soon_threadsafe(end.set)
+
+    def note_options(self, job: StepJob) -> None:
+        """Log, once for each step, that its `ray_options` are ignored."""
+        step = name_in(job.step)
+        if step not in self._steps_with_options:
+            self._steps_with_options.add(step)
+            log.warning(
+                "the ray_options of the step %s have no effect on an embedded island, where it is "
+                "a thread. To bound how many run at once, give it a limit",
+                step,
+            )
+
+    @override
+    def _on_thread_end(self, name: str, job: StepJob, client: Client) -> None:
+        """A thread that was cut off keeps its locks until now, unless its session has expired."""
+        self.end(name)
+        try:
+            client.release(POLL_INTERVAL_S)
+        finally:
+            _running_tags.discard(job.name.tag)
+
+    def _adapt_interval(self) -> None:
+        self.poll_s = POLL_INTERVAL_S * max(1.0, len(self.clients) / _STEPS_PER_INTERVAL)
+
+
+class _StepThread(LocalStepProcess):
+    """Until it has a thread, it is like a process that waits for its resources."""
+
+    _processes: StepThreads
+
+    def __init__(self, processes: StepThreads, name: str) -> None:
+        super().__init__(processes, name)
+        self._waiting_job: StepJob | None = None
+        self._deadline = Deadline(EARLIER_THREAD_TIMEOUT_S)
+
+    @override
+    async def start(self, options: Mapping[str, Any], job: StepJob) -> None:
+        if options:
+            self._processes.note_options(job)
+        self._waiting_job = job
+        self._deadline = Deadline(EARLIER_THREAD_TIMEOUT_S)
+        self._try_start()
+
+    @override
+    async def exists(self) -> bool:
+        return self._waiting_job is not None or await super().exists()
+
+    @override
+    async def wait(self) -> str:
+        if self._waiting_job is not None:
+            has_earlier_thread = self._waiting_job.name.tag in _running_tags
+            await asyncio.sleep(
+                _START_RETRY_DELAY_S if has_earlier_thread else self._processes.poll_s
+            )
+            self._try_start()
+            return ""
+        if (end := self._processes.ends.get(self._name)) is not None:
+            with suppress(TimeoutError):
+                async with asyncio.timeout(self._processes.poll_s):
+                    await end.wait()
+        return "" if await self.exists() else "its thread has ended"
+
+    @override
+    async def kill(self) -> None:
+        self._waiting_job = None
+        await super().kill()
+
+    def _try_start(self) -> None:
+        job = self._waiting_job
+        if job is None or self._name in self._processes.clients:
+            self._waiting_job = None
+        elif job.name.tag not in _running_tags:
+            with suppress(RuntimeError):  # the system has no more threads now
+                self._processes.start(self._name, job)
+                self._waiting_job = None
+        elif self._deadline.expired:
+            self._waiting_job = None
+            raise InvalidArgument(
+                f"an earlier attempt at the step {name_in(job.step)} was stopped, but has not "
+                "returned, and an embedded island cannot kill its thread. Let the step check "
+                "context().is_cancelled, and give its calls a timeout"
+            )
