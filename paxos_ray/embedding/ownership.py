@@ -1,57 +1,70 @@
-"""Makes one process the owner of an island's directory, and says who that is.
+"""Makes one process the owner of an island's directory.
 
 The owner has two locks. That on `OWNER` keeps other programs out, and the file describes the owner.
 That on the directory's `LOCK` keeps out the citizens of a Ray cluster, of any release.
+
+A program that waits has a shared lock on the directory itself. Commands then leave the directory,
+and do not take it, so they cannot starve the program.
 """
 
 from __future__ import annotations
 
+import asyncio
 import fcntl
-import json
 import os
-import shlex
-import sys
+import threading
 import time
 from collections.abc import Callable
 from contextlib import suppress
 from pathlib import Path
-from typing import NamedTuple
+from typing import Any
 
+from paxos_ray.client.event_loop import shared_loop
+from paxos_ray.embedding import owner_socket
+from paxos_ray.embedding.owner_record import OWNER, Owner, read_owner, this_process, write_owner
+from paxos_ray.embedding.reloaders import imports_main_again
 from paxos_ray.retry import Deadline
 from paxos_ray.storage.directory import LOCK
 from paxos_ray.storage.locations import make_directory
 from paxos_ray.wire.errors import StorageError
 
-OWNER = ".owner"
-FORMAT = 1
+MAKE_WAY = "make_way"
+"""Asks an owner to stop if it is the parent of a reloader. The answer is None if it will not. All
+versions of the protocol have this call."""
 
 _RETRY_DELAY_S = 0.02
-_MAX_COMMAND_LENGTH = 200
-_RECORD_BYTES = 4_096
+_ASK_INTERVAL_S = 0.25
+_ANSWER_TIMEOUT_S = 1.0
+_LEAVING_TIMEOUT_S = 30.0  # for a process that makes way: it may first have to read a long log
 
 
-class Owner(NamedTuple):
-    """The process that has a directory, or had it last. It `is_ending` once it has begun an orderly
-    stop, or was asked to by a signal. Its end is then no death of its hosts and steps."""
-
-    pid: int = 0
-    command: str = ""
-    is_ending: bool = False
+class Busy(StorageError):
+    """Another process has the directory, or a program is waiting for it."""
 
 
 class Ownership:
-    """The locks on `directory`, for which it waits until the `deadline`. Raises `StorageError`."""
+    """The locks on `directory`. A program creates that, and waits for it until the `deadline`. A
+    visitor, which has none, does neither. Raises `StorageError`."""
 
-    def __init__(self, directory: Path, deadline: Deadline) -> None:
+    def __init__(self, directory: Path, deadline: Deadline | None) -> None:
         self.directory = directory
+        self._pid = os.getpid()
         self._files: list[int] = []
+        self._writing = threading.RLock()  # a signal handler may write, too
         try:
-            make_directory(directory)
-            self._lock(deadline)
-            self.predecessor = _parse(os.pread(self._files[0], _RECORD_BYTES, 0))
-            command = shlex.join([Path(sys.executable).name, *sys.argv])[:_MAX_COMMAND_LENGTH]
-            self._owner = Owner(os.getpid(), command)
-            self._write()
+            if deadline is None:
+                self._lock_as_visitor()
+            else:
+                self._lock_as_program(deadline)
+            before = self.predecessor = read_owner(self._files[0])
+            self.owner = this_process()._replace(
+                is_visitor=deadline is None,
+                is_ending=deadline is None and before.is_ending,
+                sessions=before.sessions,
+            )
+            with suppress(OSError):  # a copy may have lost it, and some filesystems have none
+                os.fchmod(self._files[0], 0o600)
+            write_owner(self._files[0], self.owner)
         except BaseException as error:
             self.release()
             if isinstance(error, OSError) and not isinstance(error, StorageError):
@@ -60,59 +73,173 @@ class Ownership:
 
     def note_ending(self) -> None:
         """Record that this process is ending on request."""
-        self._owner = self._owner._replace(is_ending=True)
-        with suppress(OSError, IndexError):
-            self._write()
+        self.note(is_ending=True)
+
+    def note(self, **fields: Any) -> None:
+        """Change these fields of the `owner`, and of its file until the `release`."""
+        with self._writing:
+            self.owner = self.owner._replace(**fields)
+            with suppress(OSError, IndexError):
+                write_owner(self._files[0], self.owner)
+
+    def address(self, token: str) -> owner_socket.Address:
+        """The address that commands will derive from this token."""
+        return owner_socket.address_of(Owner(token=token), self._files[0])
 
     def release(self) -> None:
         """Give up the directory. In a forked child, this leaves the parent its locks."""
-        while self._files:
-            os.close(self._files.pop())
+        if self._pid != os.getpid():
+            self._writing = threading.RLock()  # another thread may have held it at the fork
+        with self._writing:
+            while self._files:
+                os.close(self._files.pop())
 
-    def _lock(self, deadline: Deadline) -> None:
-        self._files.append(owner := _open(self.directory / OWNER))
-        while not _tries(fcntl.flock, owner):
+    def _lock_as_visitor(self) -> None:
+        if is_wanted(self.directory):
+            raise Busy(self.directory, "a program is waiting for this island")
+        if not self._take(OWNER, fcntl.flock):
+            raise Busy(self.directory, f"{present_owner(self.directory)[0]} has this island")
+        if not self._take_lock_of_citizens():
+            raise _used_by_cluster(self.directory)
+
+    def _lock_as_program(self, deadline: Deadline) -> None:
+        while True:  # each attempt opens the files anew, since they may have been deleted
+            make_directory(self.directory)
+            if not self._take(OWNER, fcntl.flock):
+                self._wait_for_owner(deadline)
+            if self._take_lock_of_citizens():
+                return
+            self.release()
             if deadline.expired:
-                raise _in_use(self.directory, _parse(os.pread(owner, _RECORD_BYTES, 0)))
-            time.sleep(_RETRY_DELAY_S)
-        self._files.append(lock := _open(self.directory / LOCK))
-        while not _tries(fcntl.lockf, lock, 0, 1):  # all bytes but the first: see `claim_directory`
-            if deadline.expired:
-                raise StorageError(
-                    self.directory,
-                    "the island runs on a Ray cluster: attach to it, or shut it down",
-                )
+                raise _used_by_cluster(self.directory)
             time.sleep(_RETRY_DELAY_S)
 
-    def _write(self) -> None:
-        record = json.dumps({"format": FORMAT, **self._owner._asdict()})
-        os.pwrite(self._files[0], record.ljust(_RECORD_BYTES - 1).encode() + b"\n", 0)
+    def _wait_for_owner(self, deadline: Deadline) -> None:
+        patience = Deadline(_LEAVING_TIMEOUT_S)
+        next_request = Deadline(0.0)
+        leaving_pid = None
+        claim = None
+        try:
+            while True:
+                claim = _renew_claim(self.directory, claim)
+                if self._take(OWNER, fcntl.flock):
+                    return
+                owner, address = present_owner(self.directory)
+                if owner.is_visitor:
+                    leaving_pid = owner.pid
+                elif owner.group == os.getpgrp() and next_request.expired:
+                    if _makes_way(address):
+                        leaving_pid = owner.pid
+                    next_request = Deadline(_ASK_INTERVAL_S)
+                if deadline.expired and (owner.pid != leaving_pid or patience.expired):
+                    raise _in_use(self.directory, owner)
+                time.sleep(_RETRY_DELAY_S)
+        finally:
+            if claim is not None:
+                os.close(claim)
 
+    def _take_lock_of_citizens(self) -> bool:
+        return self._take(LOCK, fcntl.lockf, 0, 1)  # all bytes but the first: see `claim_directory`
 
-def _open(path: Path) -> int:
-    return os.open(path, os.O_RDWR | os.O_CREAT, 0o600)
-
-
-def _tries(lock: Callable[..., object], file: int, *span: int) -> bool:
-    """Whether an exclusive lock could be taken."""
-    try:
-        lock(file, fcntl.LOCK_EX | fcntl.LOCK_NB, *span)
-    except (BlockingIOError, PermissionError):
+    def _take(self, name: str, lock: Callable[..., object], *span: int) -> bool:
+        """Try to lock the file that has this name now."""
+        path = self.directory / name
+        try:
+            self._files.append(file := os.open(path, os.O_RDWR | os.O_CREAT, 0o600))
+        except FileNotFoundError:  # the directory was deleted meanwhile
+            return False
+        with suppress(BlockingIOError, PermissionError):
+            lock(file, fcntl.LOCK_EX | fcntl.LOCK_NB, *span)
+            if _is_at(file, path):
+                return True
+        os.close(self._files.pop())
         return False
-    return True
 
 
-def _parse(record: bytes) -> Owner:
+def present_owner(directory: Path) -> tuple[Owner, owner_socket.Address | None]:
+    """The process that has the directory, or had it last, and its address if it has listened.
+    Raises `OSError`."""
     try:
-        fields = json.loads(record)
-        return Owner(int(fields["pid"]), str(fields["command"]), fields["is_ending"] is True)
-    except (ValueError, KeyError, TypeError):
-        return Owner()
+        with (directory / OWNER).open("rb") as file:
+            owner = read_owner(file.fileno())
+            return owner, owner_socket.address_of(owner, file.fileno()) if owner.token else None
+    except FileNotFoundError:
+        return Owner(), None
+
+
+def is_wanted(directory: Path) -> bool:
+    """Whether a program is waiting for the directory. Rarely, it is only another command that is
+    asking the same."""
+    with suppress(OSError):
+        file = os.open(directory, os.O_RDONLY)
+        try:
+            fcntl.flock(file, fcntl.LOCK_EX | fcntl.LOCK_NB)
+        except BlockingIOError:
+            return True
+        finally:
+            os.close(file)
+    return False
+
+
+def _renew_claim(directory: Path, claim: int | None) -> int:
+    """Make `is_wanted` true until the result is closed. `claim` is the last result."""
+    if claim is None or not _is_at(claim, directory):
+        make_directory(directory)
+        outdated, claim = claim, os.open(directory, os.O_RDONLY)
+        if outdated is not None:
+            os.close(outdated)
+    with suppress(OSError):  # a command is looking at it
+        fcntl.flock(claim, fcntl.LOCK_SH | fcntl.LOCK_NB)
+    return claim
+
+
+def _is_at(file: int, path: Path) -> bool:
+    try:
+        return os.path.samestat(os.fstat(file), path.stat())
+    except FileNotFoundError:
+        return False
+
+
+def _makes_way(address: owner_socket.Address | None) -> bool:
+    """Ask an owner to stop if it is the parent of a reloader. Returns whether it will."""
+    if address is None:
+        return False
+
+    async def ask() -> bool:
+        line = await owner_socket.open_line(address, _ANSWER_TIMEOUT_S)
+        if line is None:
+            return False
+        answer: asyncio.Future[bool] = asyncio.get_running_loop().create_future()
+        line.call(MAKE_WAY, b"", lambda reply, _: answer.set_result(reply is not None))
+        await asyncio.wait([answer], timeout=_ANSWER_TIMEOUT_S)
+        line.close()
+        return await answer
+
+    with suppress(TimeoutError):
+        return asyncio.run_coroutine_threadsafe(ask(), shared_loop()).result(3 * _ANSWER_TIMEOUT_S)
+    return False
 
 
 def _in_use(directory: Path, owner: Owner) -> StorageError:
+    if owner.is_visitor:
+        return StorageError(
+            directory, f"the command in {owner} has opened this island, and does not leave: end it"
+        )
+    advice = "End it, or use another folder"
+    if imports_main_again():
+        advice = (
+            "This process is a worker of multiprocessing, which imports the script again: call "
+            'embed under `if __name__ == "__main__":`, and use the island only in that process'
+        )
     return StorageError(
         directory,
-        f"process {owner.pid} ({owner.command}) has embedded this island, and only one can. "
-        "End it, or use another folder. For several processes, launch the island on Ray",
+        f"{owner} has embedded this island, and only one process can. {advice}. A server must run "
+        "with one worker. For several processes, replace embed by launch, which runs the island "
+        "on Ray",
+    )
+
+
+def _used_by_cluster(directory: Path) -> StorageError:
+    return StorageError(
+        directory, "the island runs on a Ray cluster: attach to it there, or shut it down"
     )

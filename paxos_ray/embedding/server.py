@@ -34,7 +34,7 @@ class EmbeddedServer(IslandServer):
 
     blocking_methods = frozenset(
         {"watch", "holders", "look", "extract", "progress", "survey"}
-        | {"keep_piece", "has_value", "read_piece"}
+        | {"keep_piece", "has_value", "read_piece", "freeze", "fetch"}
     )
 
     def __init__(self, thread: CitizenThread, citizen: Citizen) -> None:
@@ -50,6 +50,10 @@ class EmbeddedServer(IslandServer):
         self.look = citizen.replica_queries.answer
         self.watch = citizen.await_events
         self.extract = citizen.read_log
+        self.command_sessions: frozenset[Position] = frozenset()
+        """The sessions of commands in other processes, which outlive this owner."""
+        self.freeze = citizen.snapshots.freeze
+        self.fetch = citizen.snapshots.fetch
         self._loop = shared_loop()
 
     @property

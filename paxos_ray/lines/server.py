@@ -43,13 +43,13 @@ LineMethod = Callable[[bytes, Respond], None]
 
 
 class LineServer:
-    """Serves `methods` to all callers that have its key."""
+    """Serves `methods` to all callers that have its `key`, by default a new one."""
 
-    def __init__(self, methods: Mapping[str, LineMethod]) -> None:
+    def __init__(self, methods: Mapping[str, LineMethod], key: bytes | None = None) -> None:
         self.methods = {name.encode(): method for name, method in methods.items()}
-        self.key = new_key()
-        self.lines: set[_ServedLine] = set()
-        self.strangers: deque[_ServedLine] = deque()
+        self.key = key or new_key()
+        self.lines: set[ServedLine] = set()
+        self.strangers: deque[ServedLine] = deque()
         self._servers: list[asyncio.Server] = []
 
     async def listen(self, ip: str, ports: tuple[int, int] | None = None) -> LineAddress:
@@ -59,7 +59,7 @@ class LineServer:
         raise_file_limit()  # each caller takes a descriptor
         reuse_large_buffers()
         accept = (
-            partial(_ServedLine, self) if context is None else partial(_BeforeTls, self, context)
+            partial(ServedLine, self) if context is None else partial(_BeforeTls, self, context)
         )
         # With a full backlog the system would be silent, as if this node were cut off.
         create = partial(loop.create_server, backlog=socket.SOMAXCONN)
@@ -91,7 +91,7 @@ class LineServer:
 
 
 class _BeforeTls(asyncio.Protocol):
-    """Hands a new connection to `_ServedLine` before TLS begins. A server with TLS would show it
+    """Hands a new connection to `ServedLine` before TLS begins. A server with TLS would show it
     only afterwards, so that silent strangers could be neither counted nor closed."""
 
     def __init__(self, server: LineServer, context: ssl.SSLContext) -> None:
@@ -101,11 +101,11 @@ class _BeforeTls(asyncio.Protocol):
     def connection_made(self, transport: asyncio.BaseTransport) -> None:
         with contextlib.suppress(OSError):  # too many open files
             accepted = transport.get_extra_info("socket").dup()
-            _ServedLine(self._server).start_tls(accepted, self._context)
+            ServedLine(self._server).start_tls(accepted, self._context)
         cast(asyncio.Transport, transport).abort()  # it has read nothing
 
 
-class _ServedLine(LineEnd):
+class ServedLine(LineEnd):
     """The called end of one line."""
 
     def __init__(self, server: LineServer) -> None:
@@ -138,12 +138,14 @@ class _ServedLine(LineEnd):
     # -- called by the event loop -------------------------------------------------------------
 
     def connection_made(self, transport: asyncio.BaseTransport) -> None:
+        """The connection is open: wait for the handshake."""
         super().connection_made(transport)
         if self._tls_socket is None:
             self._await_handshake()
         self._tls_socket = None
 
     def data_received(self, data: bytes) -> None:
+        """Continue the handshake, or make the calls that are complete."""
         if self._handshake is not None:
             self._received += data
             if not self._continue_handshake(self._handshake):
@@ -156,7 +158,8 @@ class _ServedLine(LineEnd):
                 name, _, argument = body.partition(b"\0")
                 self._call(number, name, argument)
 
-    def connection_lost(self, _: Exception | None) -> None:
+    def connection_lost(self, _: Exception | None, /) -> None:
+        """The line is closed."""
         self._timer.cancel()
         self._server.lines.discard(self)
         if self in self._server.strangers:

@@ -1,0 +1,79 @@
+"""The parent of a reloader leaves the island to its child, and no other program does."""
+
+from __future__ import annotations
+
+import pytest
+
+from tests.embedding.owners import Programs
+from tests.support.soon import SOON_S, attempts
+
+pytestmark = pytest.mark.slow
+
+APPLICATION = """
+    island = paxos_ray.embed("shop", storage="state")
+    note(f"EDIT {island.counter('starts').increment()}")
+"""
+UVICORN = """
+    async def app(scope, receive, send): ...
+
+    if __name__ == "__main__":
+        import uvicorn
+        uvicorn.run("__main__:app", port=0, reload=True, lifespan="off")
+"""
+FLASK = """
+    import flask
+    flask.Flask("shop").run(port=0, debug=True, reloader_type="stat")
+"""
+DJANGO = """
+    from django.conf import settings
+    from django.core.management import execute_from_command_line
+    settings.configure(DEBUG=True, SECRET_KEY="k", ROOT_URLCONF="__main__")
+    urlpatterns = []
+    execute_from_command_line(["app.py", "runserver", "127.0.0.1:0"])
+"""
+WATCHFILES = """
+    def serve():
+        time.sleep(600)
+
+    if __name__ == "__main__":
+        import watchfiles
+        watchfiles.run_process(".", target=serve, watch_filter=watchfiles.PythonFilter())
+"""
+SERVERS = {"uvicorn": UVICORN, "flask": FLASK, "django": DJANGO, "watchfiles": WATCHFILES}
+
+
+@pytest.mark.parametrize("server", SERVERS)
+def test_each_child_of_a_reloader_gets_the_island(tmp_path, server):
+    pytest.importorskip(server)
+    with Programs(tmp_path) as programs:
+        programs.write("app.py", APPLICATION.replace("EDIT", "first") + SERVERS[server])
+        programs.start("app.py")
+        programs.await_note("first 2")
+        for attempt in attempts(lambda: programs.output):
+            if any(note.startswith("second") for note in programs.notes):
+                break
+            if attempt % 40 == 0:  # repeated, since the reloader may not be watching yet
+                programs.write("app.py", APPLICATION.replace("EDIT", "second") + SERVERS[server])
+        assert "StorageError" not in programs.output
+
+
+def test_a_worker_of_multiprocessing_does_not_take_the_island(tmp_path):
+    with Programs(tmp_path) as programs:
+        programs.write(
+            "app.py",
+            """
+            import multiprocessing
+            island = paxos_ray.embed("shop", storage="state", timeout_s=0.5)
+
+            if __name__ == "__main__":
+                worker = multiprocessing.get_context("spawn").Process(target=print)
+                worker.start()
+                worker.join()
+                note(f"{worker.exitcode} {island.counter('sold').increment()}")
+            """,
+        )
+        owner = programs.start("app.py")
+        owner.wait(SOON_S)
+        assert programs.notes == ["1 1"]
+        assert f"process {owner.pid} (app.py) has embedded" in programs.output
+        assert 'under `if __name__ == "__main__":`' in programs.output
