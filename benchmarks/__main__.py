@@ -107,6 +107,25 @@ def workflows(json: Json = None, trials: int = 3, waiting: int = 100_000) -> Non
 
 
 @app.command()
+def embedded(
+    json: Json = None,
+    trials: int = 9,
+    idle_s: float = 30.0,
+    runs: int = 1_000_000,
+    filled: Path | None = None,
+) -> None:
+    """An embedded island beside DBOS on SQLite, on the disk of the working directory: its start,
+    memory and runs. Also its idle time, and its start with many ended `--runs`.
+
+    `--filled FOLDER` keeps the island with those runs for the next time. `--runs 0` and
+    `--idle-s 0` leave out their parts. Needs `pip install dbos`."""
+    from benchmarks.embedded.compare import measure
+
+    console = Console(file=sys.stdout)
+    _finish(measure(console, trials, idle_s, runs, filled), console, json)
+
+
+@app.command()
 def instructions(json: Json = None, runs: int = 50) -> None:
     """The processor's instructions for a step in the host and in the store, compared with release
     0.12.0. Each of the `--runs` has ten steps.

@@ -82,3 +82,19 @@ def test_the_disk_benchmark_checks_the_free_disk_first() -> None:
     ran = subprocess.run(command, cwd=ROOT, capture_output=True, text=True, timeout=120)
     assert (ran.returncode, ran.stdout) == (1, "")
     assert "GB in the working directory, but only" in ran.stderr
+
+
+def test_the_embedded_benchmark_fills_a_folder_and_restarts_it(tmp_path: Path) -> None:
+    figures = tmp_path / "embedded.json"
+    command = [sys.executable, "-m", "benchmarks", "embedded", "--trials", "1", "--idle-s", "0"]
+    ran = subprocess.run(
+        [*command, "--runs", "1500", "--json", figures],
+        cwd=ROOT,
+        capture_output=True,
+        text=True,
+        timeout=240,
+    )
+    assert ran.returncode == 0, ran.stderr
+    written = json.loads(figures.read_text())
+    assert written["embedded.ended_runs"]["many"] >= 1_500 > written["embedded.ended_runs"]["few"]
+    assert written["embedded.start_after_kill_many_over_few"] > 0

@@ -1,0 +1,1 @@
+"""An embedded island beside DBOS on SQLite, each in a small program of its own."""

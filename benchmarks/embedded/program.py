@@ -1,0 +1,60 @@
+"""Starts one of the two programs, and calls its functions."""
+
+from __future__ import annotations
+
+import os
+import sys
+from pathlib import Path
+from subprocess import PIPE, Popen
+from time import perf_counter
+from typing import Self
+
+ISLAND = "island"
+DBOS = "dbos"
+
+_ROOT = Path(__file__).parents[2]
+
+
+class Program:
+    """A new interpreter that runs the program of this `system` on a `folder`. The program imports
+    nothing of the benchmarks, so that its start is that of a user's script.
+
+    It prints a line when it has the result of a run of one step. Then it reads calls of its
+    functions, one in each line, and prints a number for each. It ends with its input."""
+
+    def __init__(self, system: str, folder: Path) -> None:
+        script = Path(__file__).with_name(f"with_{system}.py")
+        variables = {**os.environ, "PYTHONPATH": str(_ROOT)}
+        variables.pop("PYTHONDONTWRITEBYTECODE", None)
+        began = perf_counter()
+        self._process = Popen(
+            [sys.executable, script, folder], stdin=PIPE, stdout=PIPE, text=True, env=variables
+        )
+        self._read()
+        self.start_s = perf_counter() - began
+
+    def __enter__(self) -> Self:
+        return self
+
+    def __exit__(self, *_: object) -> None:
+        self._process.communicate()
+
+    def call(self, function: str, *arguments: int) -> float:
+        """Call a function of the program."""
+        print(function, *arguments, file=self._process.stdin, flush=True)
+        return self._read()
+
+    def peak_mb(self) -> float:
+        """The most memory that the process has had."""
+        status = Path(f"/proc/{self._process.pid}/status").read_text()
+        return int(status.partition("VmHWM:")[2].split()[0]) * 1024 / 1e6
+
+    def kill(self) -> None:
+        """End the process with SIGKILL."""
+        self._process.kill()
+
+    def _read(self) -> float:
+        assert self._process.stdout is not None
+        if not (line := self._process.stdout.readline()):
+            raise RuntimeError(f"the program has ended with code {self._process.wait()}")
+        return float(line)
