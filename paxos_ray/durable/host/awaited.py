@@ -44,6 +44,11 @@ class AwaitedActors:
             for attempt in actor.run.attempts:
                 turns.runs.steps.threads.hurry(attempt, depth)
 
+    @property
+    def needs_ticks(self) -> bool:
+        """Whether any actor is hurried."""
+        return bool(self._expiries)
+
     def tick(self) -> None:
         """Stop hurrying the actors whose hints have expired."""
         for actor in [each for each, due in self._expiries.items() if due <= self._turns.now]:

@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 from collections import OrderedDict
+from math import inf
 from typing import Any, Final
 
 from paxos_ray.durable.data.deployment_fields import HostSettings
@@ -26,6 +27,13 @@ class ActorCache:
     def is_full(self) -> bool:
         """Whether the actors take more than they should."""
         return self._bytes > self._settings.cache_bytes
+
+    def next_eviction(self) -> float:
+        """The time from which `evict` has something to do."""
+        if self.is_full:
+            return -inf
+        oldest = next(iter(self._actors), None)
+        return inf if oldest is None else oldest.used_at + self._settings.idle_s
 
     def get(self, slot: Slot, key: str, now: float) -> Actor:
         """The actor with this key, which is about to get a turn."""

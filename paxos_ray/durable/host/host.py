@@ -115,7 +115,7 @@ SUSPICIOUS_AFTER: Final = 2
 
 class Host:
     """The host `id` of the actors called `name`. After each event call `flush`, and run the turns
-    of `turns`. Call `tick` several times a second."""
+    of `turns`. Call `tick` several times a second, except before `rests_until`."""
 
     def __init__(
         self,
@@ -170,6 +170,20 @@ class Host:
     def asked_at(self) -> float:
         """See `StoreClient.asked_at`."""
         return self._store.asked_at
+
+    def rests_until(self) -> float:
+        """The time before which `tick` has nothing to do. Each event can make it earlier."""
+        is_active = (
+            self.ended is not None
+            or self.turns.needs_ticks
+            or self.awaited.needs_ticks
+            or self._store.is_writing
+            or self._confirmed
+            or any(caller.respond is not None for caller in self._callers.values())
+        )
+        if is_active:
+            return float("-inf")
+        return min(self._viewed_at + VIEW_INTERVAL_S, self.turns.cache.next_eviction())
 
     def receive(self, request: Request, respond: Callable[[HostResponse], None]) -> None:
         """Take a caller's request. `respond` is called once, now or later."""

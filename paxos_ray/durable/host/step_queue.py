@@ -90,6 +90,12 @@ class StepQueue:
         threads_for_brief = 1 if self._brief else 0
         return threads_for_brief + self.threads.startable
 
+    @property
+    def needs_ticks(self) -> bool:
+        """Whether `tick` has, or may soon have, something to do."""
+        is_waiting = self.startable or self.postponed or self.collecting or self.stopped.deadlines
+        return bool(self.running or is_waiting)
+
     def add(self, attempts: Iterable[Attempt]) -> None:
         """The activation that has asked for these attempts is committed."""
         for attempt in attempts:

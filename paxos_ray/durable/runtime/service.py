@@ -16,7 +16,7 @@ from math import inf
 from typing import Any, Final, NamedTuple
 
 from paxos_ray.client.client import Client
-from paxos_ray.client.event_loop import Waker, shared_loop
+from paxos_ray.client.event_loop import Waker, set_outcome, shared_loop
 from paxos_ray.client.flow_control import in_event_loop
 from paxos_ray.client.tracing import active_api
 from paxos_ray.durable.calling.large_values import RunName
@@ -62,7 +62,7 @@ from paxos_ray.retry import spawn
 from paxos_ray.wire.errors import EventsGone, PaxosError
 
 TICK_S: Final = 0.05
-"""The interval of a host's periodic work."""
+"""The interval of a host's periodic work, unless it rests: see `Host.rests_until`."""
 
 MAX_ABANDONED: Final = 5_000
 """A host ends if more threads of cancelled turns than this never return. Nothing else ends them."""
@@ -73,6 +73,7 @@ _ABANDONED_WARNING: Final = (
 )
 
 _RETRY_DELAY_S: Final = 0.1
+_TIMER_SLACK_S: Final = 0.002  # uvloop rounds to milliseconds, so its timers can be early
 _MAX_CIRCLE_INTERVAL_S: Final = 2.0
 
 
@@ -130,6 +131,8 @@ class HostService:
         self._own_limits = OwnLimits(client, name, self._running_steps)
         self._admitting: asyncio.Task[None] | None = None
         self._has_joined = False
+        self._rest: asyncio.Future[None] | None = None
+        self._rests_until = 0.0
 
     async def run(self, process: Process) -> None:
         """Join the hosts of the actors, and serve until the island gives this one up, or ends."""
@@ -153,9 +156,13 @@ class HostService:
                     if len(turns.abandoned) + len(turns.runs.steps.abandoned) > MAX_ABANDONED:
                         self._runner.warn(_ABANDONED_WARNING)
                         return
+                    due = self.host.rests_until()
                 hints.tick()
                 self._look_for_awaited_runs()
-                await asyncio.sleep(TICK_S)
+                if due - time.monotonic() > TICK_S:
+                    await self._rest_until(due)
+                else:
+                    await asyncio.sleep(TICK_S)
         finally:
             self._has_joined = False
             hints.close()
@@ -347,6 +354,23 @@ class HostService:
                 self.host.turns.runs.level = self._client.level
                 self.host.flush(time.monotonic())
                 self._workers.wake()
+                if self._rest is not None and self.host.rests_until() < self._rests_until:
+                    self._end_rest()
+
+    async def _rest_until(self, due: float) -> None:
+        """Leave out the ticks until this time, or until there is work."""
+        self._rests_until = due
+        self._rest = self._loop.create_future()
+        timer = self._loop.call_later(due - time.monotonic() + _TIMER_SLACK_S, self._end_rest)
+        try:
+            await self._rest
+        finally:
+            self._rest = None
+            timer.cancel()
+
+    def _end_rest(self) -> None:
+        if self._rest is not None:
+            set_outcome(self._rest, None, None)
 
     async def _follow_events(self) -> None:
         keys = frozenset((self.host.id, None))
@@ -354,9 +378,11 @@ class HostService:
             watch = Watch(self._client, self._name, keys, self._client.seen, None)
             with self._lock:
                 self.host.refresh()
+            self._end_rest()
             try:
                 while (change := await watch.anext()) is not None:
                     with self._lock:
+                        self.host.turns.now = time.monotonic()
                         self.host.on_event(change.event)
                     self._wake()
             except EventsGone:
@@ -365,6 +391,7 @@ class HostService:
                 await asyncio.sleep(_RETRY_DELAY_S)
             finally:
                 watch.close()
+                self._end_rest()  # the client may be closed
 
     def _on_failed_migration(self, digest: str, error: str) -> None:
         if digest not in self._failed_migrations and not turn_imports.failure:

@@ -1,0 +1,81 @@
+"""An idle host leaves out its ticks, and takes them up again for whatever needs them."""
+
+import threading
+
+import pytest
+
+import paxos_ray
+from paxos_ray.durable.host import host
+from paxos_ray.durable.runtime.service import HostService
+from tests.support.soon import SOON_S, until
+
+released = threading.Event()
+
+
+def hang():
+    from tests.durable.host import test_resting  # a deployment has copies of the variables
+
+    test_resting.released.wait()
+
+
+class Job:
+    def nothing(self):
+        pass
+
+    def hang(self):
+        hang()
+
+    @paxos_ray.workflow
+    async def hang_in_step(self):
+        with pytest.raises(paxos_ray.TimedOut):
+            await paxos_ray.step.options(timeout_s=0.01)(hang)
+        return "timed out"
+
+
+@pytest.fixture
+def resting(tmp_path, monkeypatch):
+    """Deploys a group, and returns an actor and its host when that rests. Its view of the slots
+    does not end the rest. The island is embedded, since a test island times steps by itself."""
+    services = []
+    rest_until = HostService._rest_until
+
+    async def note_rest(service, due):
+        services.append(service)
+        await rest_until(service, due)
+
+    def deploy(**options):
+        actor = island.actors("jobs", Job, **{"hosts": 1, "idle_s": 3_600, **options})["a"]
+        actor.nothing()
+        until(lambda: services and services[-1]._rest is not None)
+        return actor, services[-1]
+
+    monkeypatch.setattr(HostService, "_rest_until", note_rest)
+    monkeypatch.setattr(host, "VIEW_INTERVAL_S", 3_600)
+    released.clear()
+    island = paxos_ray.embed("resting", storage=tmp_path)
+    yield deploy
+    released.set()
+    island.shutdown()
+
+
+def test_a_turn_times_out(resting):
+    actor, _ = resting(turn_timeout_s=1)
+    with pytest.raises(paxos_ray.TurnCancelled, match="turn_timeout_s"):
+        actor.hang.remote().result(SOON_S)
+
+
+def test_a_step_times_out(resting):
+    actor, _ = resting()
+    assert actor.hang_in_step.start().result(SOON_S) == "timed out"
+
+
+def test_an_idle_actor_is_evicted(resting):
+    actor, service = resting(idle_s=0.2)
+    actor.nothing()
+    until(lambda: not any(slot.actors for slot in list(service.host.slots.values())))
+
+
+def test_a_host_ends_with_its_client(resting):
+    _, service = resting()
+    service._client.close(paxos_ray.IslandShutDown("it has ended"))
+    until(lambda: not service._has_joined)
