@@ -152,6 +152,8 @@ class Host:
         self._changing = False  # whether a claim or a release is in progress
         self._viewed_at = float("-inf")
         self._viewing = False
+        self.is_stopping = False
+        """Whether it hands over all its slots, though no other host is to get them."""
 
     @property
     def idle(self) -> bool:
@@ -552,7 +554,7 @@ class Host:
         self._to_release = []
         for seen in view.slots:
             slot = self.slots.get(seen.slot)
-            is_assigned = seen.assigned == self.id
+            is_assigned = seen.assigned == self.id and not self.is_stopping
             if slot is None:
                 # It may own a slot that it has forgotten. A new claim fences its old commits.
                 if is_assigned and seen.owner in ("", self.id):

@@ -44,7 +44,7 @@ from paxos_ray.durable.runtime.step_changes import WatchedActivations
 from paxos_ray.durable.runtime.step_processes import StepProcesses
 from paxos_ray.durable.runtime.step_runner import StepRunner
 from paxos_ray.durable.runtime.workers import Lane, Workers
-from paxos_ray.durable.workflows.journal import Entry
+from paxos_ray.durable.workflows.journal import ERROR, FAILED_ATTEMPT, Entry
 from paxos_ray.durable.workflows.processes import Process
 from paxos_ray.durable.workflows.steps import Attempt
 from paxos_ray.handles.watch import Watch
@@ -72,6 +72,7 @@ _ABANDONED_WARNING: Final = (
     "time limit"
 )
 
+_FAILURES: Final = ERROR, FAILED_ATTEMPT
 _RETRY_DELAY_S: Final = 0.1
 _TIMER_SLACK_S: Final = 0.002  # uvloop rounds to milliseconds, so its timers can be early
 _MAX_CIRCLE_INTERVAL_S: Final = 2.0
@@ -175,6 +176,14 @@ class HostService:
             self._steps.close()
             self._runner.close()
             self._earlier.close()
+
+    def stop(self) -> None:
+        """Hand over all slots: the island is about to stop. A step that fails from now on may have
+        done so because its program ends, so that is not recorded, and it runs again."""
+        with self._lock:
+            self.host.is_stopping = True
+            self.host.refresh()
+        self._flush()
 
     def full(self) -> dict[str, int]:
         """`Host.full`, for turns."""
@@ -308,7 +317,8 @@ class HostService:
         if attempt.is_detached:
             self._detached.follow(attempt)
             return None
-        return self._steps.run(attempt)
+        entry = self._steps.run(attempt)
+        return None if self.host.is_stopping and entry and entry.kind in _FAILURES else entry
 
     def _add(self, attempt: Attempt) -> None:
         with self._lock:
@@ -341,6 +351,8 @@ class HostService:
         raise TurnCancelled(f"{turn.method} has ended or was cancelled, and cannot read items")
 
     def _report(self, attempt: Attempt, entry: Entry) -> None:
+        if self.host.is_stopping and entry.kind in _FAILURES:
+            return
         steps = self.host.turns.runs.steps
         with self._lock:
             steps.report(attempt, entry)
