@@ -1,7 +1,5 @@
 """An idle host leaves out its ticks, and takes them up again for whatever needs them."""
 
-import threading
-
 import pytest
 
 import paxos_ray
@@ -9,26 +7,22 @@ from paxos_ray.durable.host import host
 from paxos_ray.durable.runtime.service import HostService
 from tests.support.soon import SOON_S, until
 
-released = threading.Event()
 
-
-def hang():
-    from tests.durable.host import test_resting  # a deployment has copies of the variables
-
-    test_resting.released.wait()
+def hang(path):
+    until(path.exists)
 
 
 class Job:
     def nothing(self):
         pass
 
-    def hang(self):
-        hang()
+    def hang(self, path):
+        hang(path)
 
     @paxos_ray.workflow
-    async def hang_in_step(self):
+    async def hang_in_step(self, path):
         with pytest.raises(paxos_ray.TimedOut):
-            await paxos_ray.step.options(timeout_s=0.01)(hang)
+            await paxos_ray.step.options(timeout_s=0.01)(hang, path)
         return "timed out"
 
 
@@ -51,22 +45,21 @@ def resting(tmp_path, monkeypatch):
 
     monkeypatch.setattr(HostService, "_rest_until", note_rest)
     monkeypatch.setattr(host, "VIEW_INTERVAL_S", 3_600)
-    released.clear()
-    island = paxos_ray.embed("resting", storage=tmp_path)
+    island = paxos_ray.embed("resting", storage=tmp_path / "state")
     yield deploy
-    released.set()
+    (tmp_path / "end").touch()
     island.shutdown()
 
 
-def test_a_turn_times_out(resting):
+def test_a_turn_times_out(resting, tmp_path):
     actor, _ = resting(turn_timeout_s=1)
     with pytest.raises(paxos_ray.TurnCancelled, match="turn_timeout_s"):
-        actor.hang.remote().result(SOON_S)
+        actor.hang.remote(tmp_path / "end").result(SOON_S)
 
 
-def test_a_step_times_out(resting):
+def test_a_step_times_out(resting, tmp_path):
     actor, _ = resting()
-    assert actor.hang_in_step.start().result(SOON_S) == "timed out"
+    assert actor.hang_in_step.start(tmp_path / "end").result(SOON_S) == "timed out"
 
 
 def test_an_idle_actor_is_evicted(resting):
