@@ -4,23 +4,36 @@
 
 from __future__ import annotations
 
-import os
 import threading
+import warnings
+from datetime import datetime, timedelta
+from functools import partial
+from pathlib import Path
+from typing import TYPE_CHECKING
 
+from paxos_ray.citizen.citizen import Citizen
 from paxos_ray.client.live_iterator import seconds_of
+from paxos_ray.core.position import Position
+from paxos_ray.embedding import folder, opening
 from paxos_ray.embedding.island import EmbeddedIsland
 from paxos_ray.embedding.program import stop_with_program
 from paxos_ray.embedding.running import RunningIsland
+from paxos_ray.embedding.slow_start import shown_if_slow
 from paxos_ray.handles.island_objects import check_quota_bytes
+from paxos_ray.island.archive import archive_of, parse_restore_options, parse_retention
 from paxos_ray.island.island import Island, embedded_islands
 from paxos_ray.island.names import check_name, directory_of
 from paxos_ray.machines.pickling.applications import refuse_in_import
-from paxos_ray.machines.values.checks import Duration, milliseconds
+from paxos_ray.machines.values.checks import Duration, flag, milliseconds
 from paxos_ray.retry import Deadline
-from paxos_ray.storage.paths import PathName
-from paxos_ray.wire.errors import InvalidArgument, NameTaken
-from paxos_ray.wire.settings import SESSION_LEAST_MS, SESSION_MS, Limits, Settings
-from paxos_ray.wire.signing import credentials_of
+from paxos_ray.storage.locations import source_of
+from paxos_ray.storage.paths import PathName, is_same
+from paxos_ray.wire.errors import InvalidArgument, NameTaken, TimersPending
+from paxos_ray.wire.settings import KEEP_S, SESSION_LEAST_MS, SESSION_MS, Limits, Settings
+from paxos_ray.wire.signing import Credentials, credentials_of
+
+if TYPE_CHECKING:
+    from paxos_ray.embedding.restoring import Restore
 
 _islands: dict[str, EmbeddedIsland] = {}
 _lock = threading.RLock()
@@ -35,44 +48,168 @@ def embed(
     session_ms: Duration = SESSION_MS,
     secret: str | bytes | None = None,
     storage_sync: bool = True,
+    archive: PathName | None = None,
+    keep: timedelta | float = KEEP_S,
+    from_backup: PathName | None = None,
+    at: datetime | Position | str | None = None,
+    hold: bool | None = None,
+    accept_loss: bool = False,
     timeout_s: Duration = 5.0,
+    progress: bool | None = None,
 ) -> Island:
-    """Run the island `name` in this process, without a Ray cluster. Its files are in the folder
-    `storage`, and it goes on from those that are there.
+    """Run the island `name` in this process, without a Ray cluster. It has one citizen, whose files
+    are in the folder `storage`, and it goes on from those that are there.
 
-    - `limits`, `quota_bytes`, `session_ms`, `secret`, `storage_sync`: as for `launch`.
-    - `timeout_s`: how long to wait for another process that has the island, in seconds.
+    ```python
+    island = paxos_ray.embed("diary", storage="~/state")
+    print(island.counter("starts").increment())  # 1
+    island.shutdown()
+    ```
 
-    Raises `StorageError`, `NameTaken`, `NotAdmitted`, `InvalidArgument`."""
+    The island works while the program runs, and never keeps it alive: see `Island.serve_forever`.
+    Open runs go on at the next start. Later, `launch` with the same name and `storage` takes the
+    island onto Ray. Once it has other citizens there, `embed` refuses the folder. It cannot know
+    whether a copy of the folder runs elsewhere.
+
+    - `storage`: a folder on a local disk. The island's files are in `<storage>/<name>`.
+    - `limits`, `quota_bytes`, `session_ms`, `secret`, `storage_sync`, `archive`, `keep`: as for
+      `launch`. Only the quota carries over to the next start, so pass the others each time.
+    - `from_backup`, `at`, `accept_loss`: begin with the state in a backup or an archive, also one
+      of a cluster. See `restore`. The folder must have no other island. If its island was restored
+      from the same backup, or the same archive with the same `at`, that goes on with all that it
+      has done since. To begin again, delete the folder.
+    - `hold`: whether the restored island runs no hosts, timers and messages until
+      `Island.release`. By default it is held, since it would repeat the payments and mails of the
+      original. A later start with False releases it, too.
+    - `timeout_s`: how long to wait for another process that has the island, in seconds. Reading the
+      files has no time limit.
+    - `progress`: whether to show progress on stderr if the start takes more than a second, by
+      default if that is a terminal.
+
+    While the island runs, another call with the same arguments returns it, and so does `attach`.
+
+    Raises `NameTaken` if this process has embedded the island with another folder or other options.
+    Raises `StorageError` if another process or a Ray cluster has the island, if it may have other
+    citizens, or if its files, the backup or the archive cannot be used; `NotAdmitted`,
+    `InvalidArgument`.
+
+    Warns with `NotStored` if the island had an archive and now has none, or if a folder outside the
+    temporary directory is in memory or in a container's own filesystem; with `SharedDisk` if it is
+    on a file server; with `TimersPending` if `hold` is True, but the island was released; and with
+    `ValuesMissing` as `restore` does."""
     refuse_in_import("embed")
     name = check_name(name)
     if (directory := directory_of(storage, name, "storage")) is None:
         raise InvalidArgument("storage must be a folder: for tests, use paxos_ray.testing.island")
     credentials = credentials_of(name, secret)
     quota_bytes = check_quota_bytes(quota_bytes)
-    deadline = Deadline(seconds_of(timeout_s))
+    timeout_s = seconds_of(timeout_s)
+    progress = None if progress is None else flag("progress", progress)
     settings = Settings(
         limits=Limits() if limits is None else limits,
         session_ms=milliseconds("session_ms", session_ms, SESSION_LEAST_MS),
         storage=directory,
         storage_sync=storage_sync,
+        archive=archive_of(archive),
+        keep_s=parse_retention(keep, has_archive=archive is not None),
         island=name,
     )
+    moment, accept_loss, hold = parse_restore_options(from_backup, at, accept_loss, hold)
+    restore = None
+    if from_backup is not None:
+        from paxos_ray.embedding.restoring import Restore
+
+        restore = Restore(source_of(from_backup), moment, hold is not False, accept_loss, secret)
     with _lock:
-        if (present := _islands.get(name)) is not None:
-            running = present._running
-            if running.server.running and running.thread.error is None:
-                if os.path.realpath(directory) != os.path.realpath(running.ownership.directory):
-                    raise NameTaken(
-                        f"this process has embedded another island named {name!r}, in "
-                        f"{running.ownership.directory}: shut that down first"
-                    )
-                return present._admit(secret)
-            running.stop(deadline.left_s())
-        running = RunningIsland(settings, credentials, deadline)
-        stop_with_program(running)
-        island = _islands[name] = EmbeddedIsland(running, os.fsdecode(storage))
-        embedded_islands[name] = island._admit
+        if (island := _still_running(name, timeout_s)) is not None:
+            _check_same_options(island._running.server.settings, settings)
+            island._admit(secret)
+        else:
+            folder.warn_of_filesystem(directory, settings.storage_sync)
+            running = _start(settings, credentials, restore, Deadline(timeout_s), progress)
+            stop_with_program(running)
+            island = _islands[name] = EmbeddedIsland(running, storage)
+            embedded_islands[name] = island._admit
+    if restore is not None:
+        _apply_hold(island, restore, hold)
     if quota_bytes is not None:
         island.set_quota(quota_bytes)
     return island
+
+
+def _still_running(name: str, limit_s: float) -> EmbeddedIsland | None:
+    """The island of this name in this process. One that has failed is stopped instead."""
+    if (island := _islands.get(name)) is None:
+        return None
+    if island._running.server.running and island._running.thread.error is None:
+        return island
+    island._running.stop(limit_s)
+    del _islands[name]
+    embedded_islands.pop(name, None)
+    return None
+
+
+def _check_same_options(running: Settings, wanted: Settings) -> None:
+    """Raise `NameTaken` unless the running island is the one that a repeated call asks for."""
+    name, directory = running.island, str(running.storage)
+    if not is_same(directory, str(wanted.storage)):
+        raise NameTaken(
+            f"this process has embedded another island named {name!r}, in {directory}: shut that "
+            "down first, or get it with attach"
+        )
+    archives = running.archive, wanted.archive
+    is_equal = {
+        "limits": running.limits == wanted.limits,
+        "session_ms": running.session_ms == wanted.session_ms,
+        "storage_sync": running.storage_sync == wanted.storage_sync,
+        "archive": is_same(*map(str, archives)) if all(archives) else not any(archives),
+        "keep": running.keep_s == wanted.keep_s,
+    }
+    if changed := [option for option, equal in is_equal.items() if not equal]:
+        raise NameTaken(
+            f"this process has embedded island {name!r} with other values of {', '.join(changed)}. "
+            f"To change them, first call paxos_ray.attach({name!r}).shutdown(). To use the island "
+            "as it is, get it with attach"
+        )
+
+
+def _start(
+    settings: Settings,
+    credentials: Credentials,
+    restore: Restore | None,
+    deadline: Deadline,
+    progress: bool | None,
+) -> RunningIsland:
+    """Start the island. If its folder is refused, no lock files are added to that."""
+    directory = Path(str(settings.storage))
+    folder.check_before_locking(directory)
+    new_locks = folder.missing_locks(directory)
+    with shown_if_slow(f"start of island {settings.island!r}", progress) as report:
+        start = opening.start_citizen if restore is None else partial(restore.start_citizen, report)
+
+        def start_citizen(
+            settings: Settings, credentials: Credentials, end: opening.End
+        ) -> Citizen:
+            try:
+                return start(settings, credentials, end)
+            except BaseException:
+                folder.delete_locks(new_locks)
+                raise
+
+        return RunningIsland(settings, credentials, deadline, start_citizen)
+
+
+def _apply_hold(island: EmbeddedIsland, restore: Restore, hold: bool | None) -> None:
+    """Compare `hold` with an island that an earlier call may have restored."""
+    state = island._running.server.citizen.state
+    origin = restore.check_origin(Path(str(state.settings.storage)), state.identity.republic)
+    is_held = state.applied_log.replica.is_held
+    if hold is False and origin.hold and is_held:
+        island.release()
+    elif hold and not is_held:
+        warnings.warn(
+            f"island {island.name!r} was restored earlier and is not held, so its timers and runs "
+            f"go on. To restore it again with hold=True, delete {state.settings.storage}",
+            TimersPending,
+            stacklevel=3,
+        )

@@ -2,7 +2,11 @@
 
 from __future__ import annotations
 
+import os
+import threading
 import time
+from collections.abc import Mapping, Sequence
+from concurrent.futures import Future
 from typing import Any, NoReturn
 
 from typing_extensions import override
@@ -11,20 +15,28 @@ from paxos_ray.client.live_iterator import seconds_of
 from paxos_ray.durable.island_actors import HostIsland
 from paxos_ray.embedding.running import RunningIsland
 from paxos_ray.island.island import Island, embedded_islands
+from paxos_ray.local.server import outcome_of, settle
 from paxos_ray.machines.values.checks import Duration, flag
-from paxos_ray.wire.errors import ClusterTooSmall, IslandShutDown, TimedOut
+from paxos_ray.storage.paths import PathName
+from paxos_ray.wire.errors import ClusterTooSmall, IslandShutDown, StorageError, TimedOut
+from paxos_ray.wire.settings import Autoscale
 from paxos_ray.wire.signing import credentials_of
 
 _SERVE_POLL_INTERVAL_S = 0.5
+
+_ARCHIVE_ADVICE = (
+    "The island was not ended: shut it down again when that is mended, or with archive=False, "
+    "which leaves these writes to its next start"
+)
 
 
 class EmbeddedIsland(Island):
     """An `Island` in this process. `storage` is its folder, as the program has named it."""
 
-    def __init__(self, running: RunningIsland, storage: str) -> None:
+    def __init__(self, running: RunningIsland, storage: PathName) -> None:
         super().__init__(running.name, running.client)
         self._running = running
-        self._storage = storage
+        self._storage = os.fsdecode(storage)
 
     @override
     def __reduce__(self) -> tuple[Any, ...]:
@@ -44,23 +56,47 @@ class EmbeddedIsland(Island):
         )
 
     @override
-    def scale(self, *_: Any, **__: Any) -> NoReturn:
+    def scale(
+        self,
+        citizens: int,
+        *,
+        leaving: Sequence[str] = (),
+        timeout_s: Duration = 120.0,
+        progress: bool | None = None,
+    ) -> NoReturn:
         self._needs_cluster("scale")
 
     @override
-    def autoscale(self, *_: Any, **__: Any) -> NoReturn:
-        self._needs_cluster("autoscale")
+    def autoscale(self, autoscale: Autoscale | None, *, timeout_s: Duration = 30.0) -> None:
+        if autoscale is not None:
+            self._needs_cluster("autoscale")
 
     @override
-    def renew(self, **_: Any) -> NoReturn:
+    def renew(self, *, timeout_s: Duration = 600.0, progress: bool | None = None) -> NoReturn:
         self._needs_cluster("renew")
 
     @override
-    def recover(self, **_: Any) -> NoReturn:
+    def recover(
+        self,
+        *,
+        accept_loss: bool = False,
+        abandon_silent: bool = False,
+        label_selector: Mapping[str, str] | None = None,
+        timeout_s: Duration = 120.0,
+        progress: bool | None = None,
+    ) -> NoReturn:
         self._needs_cluster("recover")
 
     @override
-    def singleton(self, *_: Any, **__: Any) -> NoReturn:
+    def singleton(
+        self,
+        name: str,
+        cls: type,
+        /,
+        *args: Any,
+        ray_options: Mapping[str, Any] | None = None,
+        **kwargs: Any,
+    ) -> NoReturn:
         self._needs_cluster("singleton")
 
     @override
@@ -76,8 +112,33 @@ class EmbeddedIsland(Island):
         self, timeout_s: Duration = 30.0, *, archive: bool = True, progress: bool | None = None
     ) -> None:
         limit_s = seconds_of(timeout_s)
-        flag("archive", archive)
+        self._end_archive(flag("archive", archive), limit_s)
         if embedded_islands.get(self.name) == self._admit:
             del embedded_islands[self.name]
         if not self._running.stop(limit_s):
             raise TimedOut(f"island {self.name!r} has not closed its files in {limit_s:g} s")
+
+    def _end_archive(self, is_wanted: bool, limit_s: float) -> None:
+        """Archive the log while the island still runs, so that it can go on after an error. Its
+        stop adds the last entries. Raises `StorageError`, `TimedOut`."""
+        server = self._running.server
+        archiver = server.citizen.archiver
+        if archiver is None or not server.running or server.end(self.name) is not None:
+            return
+        if not is_wanted:
+            archiver.give_up()
+            return
+        done: Future[object] = Future()
+        threading.Thread(
+            target=lambda: settle(done, *outcome_of(archiver.finish)), name="archive", daemon=True
+        ).start()
+        try:
+            error = done.exception(limit_s)
+        except TimeoutError:
+            why = f"the archive was not written within {limit_s:g} s"
+            raise TimedOut(f"island {self.name!r}: {why}. {_ARCHIVE_ADVICE}") from None
+        if isinstance(error, StorageError):
+            why = f"{error.why}. So the archive may lack the last writes. {_ARCHIVE_ADVICE}"
+            raise StorageError(error.path, why)
+        if error is not None:
+            raise error

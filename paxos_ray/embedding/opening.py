@@ -4,53 +4,113 @@ from __future__ import annotations
 
 import uuid
 from collections.abc import Callable
+from dataclasses import replace
 from pathlib import Path
 
 from paxos_ray.citizen.citizen import Citizen
 from paxos_ray.citizen.surroundings import Surroundings
-from paxos_ray.island.stored_launch import check_secret, for_next_launch
-from paxos_ray.storage.inventory import RestartPlan, inspect_directory, plan_restart
-from paxos_ray.wire.errors import StorageError
-from paxos_ray.wire.reports import Identity
+from paxos_ray.embedding import folder
+from paxos_ray.island.stored_launch import (
+    EMBEDDED_NODE,
+    check_secret,
+    for_next_launch,
+    latest_options,
+    warn_of_dropped_archive,
+)
+from paxos_ray.machines.classes.deployed_class import PYTHON
+from paxos_ray.storage.directory import mark_restore
+from paxos_ray.storage.inventory import RestartPlan
+from paxos_ray.wire.errors import UnknownIsland
+from paxos_ray.wire.reports import Identity, InitialState
 from paxos_ray.wire.settings import Settings, TargetSize
 from paxos_ray.wire.signing import Credentials
 
-NODE = "embedded"
+NODE = EMBEDDED_NODE
 """The id and the address of the node of an embedded island."""
+
+End = Callable[[str], None]
+"""See `Surroundings.end`."""
 
 _FOUNDER = "founder"
 
 
-def start_citizen(
-    settings: Settings, credentials: Credentials, end: Callable[[str], None]
-) -> Citizen:
-    """Start the citizen, in a directory that this process owns. `end` is for its `Surroundings`.
-    Raises `StorageError`, `NotAdmitted`."""
-    assert settings.storage is not None
-    plan = plan_restart(settings.island, inspect_directory(settings.storage, create=True).citizens)
-    if plan is None:
+def start_citizen(settings: Settings, credentials: Credentials, end: End) -> Citizen:
+    """Start the citizen, in a directory that this process owns. Raises `StorageError`,
+    `NotAdmitted`."""
+    directory = Path(str(settings.storage))
+    with folder.as_folder_error(directory):
+        plan = folder.plan_alone(settings.island, directory, folder.own_files(directory))
+        if plan is not None:
+            return resume(plan, settings, credentials, end)
+        _check_archive(settings, None)
         republic = uuid.uuid4().hex
         identity = Identity(_FOUNDER, republic, republic, founder=True)
-    else:
-        _check_alone(Path(settings.storage), plan)
-        check_secret(plan, credentials)
-        (file,) = plan.returning
-        identity = Identity(file.id, file.republic, file.cookie, founder=False, returns=True)
-    return Citizen(
-        identity,
-        for_next_launch(settings, plan),
-        TargetSize(1, 1),
-        credentials=credentials.under(identity.republic),
-        surroundings=Surroundings(NODE, NODE, None, was_restarted=False, is_guest=True, end=end),
+        folder.mark_founding(directory)
+        return stored(new_citizen(identity, for_next_launch(settings, None), credentials, end))
+
+
+def start_for_visit(settings: Settings, credentials: Credentials, end: End) -> Citizen:
+    """`start_citizen` for a command. The island keeps the settings of its last start, and leaves
+    its archive to the next one. Also raises `UnknownIsland`."""
+    name, directory = settings.island, Path(str(settings.storage))
+    with folder.as_folder_error(directory):
+        plan = folder.plan_alone(name, directory, folder.own_files(directory))
+    if plan is None or (options := latest_options(plan)) is None:
+        raise UnknownIsland(f"no island {name!r} is stored in {directory.parent}")
+    check_secret(plan, credentials)
+    # With the same launch id, the file does not store these changes.
+    settings = replace(
+        options[0], storage=str(directory), island=name, python=PYTHON, archive=None, record=None
     )
+    return new_citizen(_returning(plan), settings, credentials, end)
 
 
-def _check_alone(directory: Path, plan: RestartPlan) -> None:
-    """Raise `StorageError` if the island has other citizens: it could then run twice."""
-    governments = (each for file in plan.returning for each in file.governments)
-    if len(plan.returning) != 1 or any(len(each.citizens) > 1 for each in governments):
-        raise StorageError(
-            directory,
-            "this island has several citizens, so it can only run on Ray. To work on a copy, "
-            "launch it there, take a backup, and embed that in another folder",
-        )
+def resume(plan: RestartPlan, settings: Settings, credentials: Credentials, end: End) -> Citizen:
+    """Start the citizen from its file, with new settings."""
+    check_secret(plan, credentials)
+    _check_archive(settings, plan)
+    warn_of_dropped_archive(settings, plan)
+    settings = for_next_launch(settings, plan)
+    return stored(new_citizen(_returning(plan), settings, credentials, end))
+
+
+def new_citizen(
+    identity: Identity,
+    settings: Settings,
+    credentials: Credentials,
+    end: End,
+    initial: InitialState | None = None,
+) -> Citizen:
+    """The only citizen of an island in this process."""
+    surroundings = Surroundings(NODE, NODE, None, was_restarted=False, is_guest=True, end=end)
+    own = credentials.under(identity.republic)
+    return Citizen(identity, settings, TargetSize(1, 1), initial, own, surroundings=surroundings)
+
+
+def stored(citizen: Citizen) -> Citizen:
+    """Record in its directory that this citizen has an island there. An error closes it."""
+    settings = citizen.state.settings
+    assert settings.storage is not None
+    assert citizen.persistence is not None
+    try:
+        citizen.persistence.disk.flush()
+        folder.mark_stored(Path(settings.storage), settings.storage_sync)
+        mark_restore(settings.storage, unfinished=False)
+    except BaseException:
+        citizen.close()
+        raise
+    return citizen
+
+
+def _returning(plan: RestartPlan) -> Identity:
+    (file,) = plan.returning
+    return Identity(file.id, file.republic, file.cookie, founder=False, returns=True)
+
+
+def _check_archive(settings: Settings, plan: RestartPlan | None) -> None:
+    if settings.archive is not None:
+        from paxos_ray.island.archive import check_archive, check_not_behind
+
+        check_archive(settings, "" if plan is None else plan.republic, on_nodes=False)
+        if plan is not None:
+            check_not_behind(settings.archive, plan)

@@ -1,5 +1,5 @@
 """An island's archive from a client's side: lists it, parses its options, and checks it before a
-launch."""
+launch. Only the check of the nodes needs Ray."""
 
 from __future__ import annotations
 
@@ -10,15 +10,16 @@ from datetime import UTC, datetime, timedelta
 
 from paxos_ray.client.times import read_time
 from paxos_ray.core.position import Position
-from paxos_ray.island.checks import failing_nodes
-from paxos_ray.machines.values.checks import native, seconds
+from paxos_ray.machines.values.checks import flag, native, seconds
 from paxos_ray.storage import archive
 from paxos_ray.storage.archive import ArchivedSpan
+from paxos_ray.storage.filesystems import CONTAINER, IN_CONTAINER, filesystem_of
+from paxos_ray.storage.inventory import RestartPlan
 from paxos_ray.storage.locations import check_atomic_writes, delete, read_bytes, url_of, write_bytes
-from paxos_ray.storage.paths import PathName, is_same
-from paxos_ray.wire.errors import InvalidArgument, ShortRetention, StorageError
+from paxos_ray.storage.paths import PathName, check_lasting, is_same, is_url
+from paxos_ray.wire.errors import InvalidArgument, NotStored, ShortRetention, StorageError
 from paxos_ray.wire.settings import Settings
-from paxos_ray.wire.signing import root_of
+from paxos_ray.wire.signing import recovery_count, root_of
 from paxos_ray.wire.urls import redact_url
 
 _DAY_S = 86_400
@@ -42,6 +43,18 @@ def archived(url: PathName) -> tuple[ArchivedSpan, ...]:
 
     Raises `StorageError` if it cannot be read, `InvalidArgument`."""
     return tuple(archive.spans(url_of(url, "an archive")))
+
+
+def archive_of(archive: PathName | None) -> str | None:
+    """The URL or the absolute path of the archive to write. Raises `InvalidArgument`. Warns if it
+    would be deleted with a container."""
+    if archive is None:
+        return None
+    url = url_of(archive, "archive").rstrip("/")
+    check_lasting(url, "archive")
+    if not is_url(url) and filesystem_of(url)[0] in CONTAINER:
+        warnings.warn(f"{IN_CONTAINER}: {url}. Use a volume or a URL", NotStored, stacklevel=3)
+    return url
 
 
 def parse_retention(keep: object, has_archive: bool) -> float:
@@ -89,10 +102,42 @@ def parse_moment(at: object) -> datetime | Position | None:
     )
 
 
-def check_archive(settings: Settings, republic: str = "", source: PathName | None = None) -> None:
-    """Raise `StorageError` if the nodes cannot use the archive, or if it belongs to another island
-    than the one with the cluster id `republic`. An island whose `source` is this archive may
-    continue it."""
+def parse_restore_options(
+    from_backup: object, at: object, accept_loss: object, hold: object
+) -> tuple[datetime | Position | None, bool, bool | None]:
+    """The checked arguments `at`, `accept_loss` and `hold`. Raises `InvalidArgument`."""
+    moment = parse_moment(at)
+    if moment is not None and from_backup is None:
+        raise InvalidArgument("at needs from_backup, the archive that has the moment")
+    accepts_loss = flag("accept_loss", accept_loss)
+    if accepts_loss and from_backup is None:
+        raise InvalidArgument("accept_loss needs from_backup: for a stored island, use recover")
+    holds = None if hold is None else flag("hold", hold)
+    if holds and from_backup is None:
+        raise InvalidArgument("hold needs from_backup: only a restored island can be held")
+    return moment, accepts_loss, holds
+
+
+def check_not_behind(url: str, plan: RestartPlan) -> None:
+    """Raise `StorageError` if the island's archive has writes that the files of this plan lack."""
+    for last in archive.folders(url)[-1:]:
+        reach = max(file.reach for file in plan.returning)
+        is_recovered = recovery_count(last.republic) > recovery_count(plan.republic)
+        if is_recovered or any(span.last > reach for span in archive.spans_in(last)):
+            raise StorageError(
+                url,
+                "it has writes that the island's folder lacks, so the folder is an old copy, or "
+                "the island has gone on elsewhere. To go on from the archive, pass it as "
+                "from_backup, with another folder. To go on from the folder, use another archive",
+            )
+
+
+def check_archive(
+    settings: Settings, republic: str = "", source: PathName | None = None, on_nodes: bool = True
+) -> None:
+    """Raise `StorageError` if this process cannot use the archive, or with `on_nodes` a node; or if
+    it belongs to another island than the one with the cluster id `republic`. An island whose
+    `source` is this archive may continue it."""
     url = settings.archive
     if url is None:
         return
@@ -100,17 +145,21 @@ def check_archive(settings: Settings, republic: str = "", source: PathName | Non
     if folders and root_of(folders[-1].republic) != root_of(republic):
         if source is None or not is_same(url_of(source), url):
             shown = redact_url(url)
+            call = "restore(…, " if on_nodes else "embed(…, from_backup="
             raise StorageError(
                 url,
                 f"it contains the archive of another island, {folders[-1].island!r}: continue that "
-                f"with paxos_ray.restore(…, {shown!r}, archive={shown!r}), or use another place",
+                f"with paxos_ray.{call}{shown!r}, archive={shown!r}), or use another place",
             )
     check_atomic_writes(url)
     test_file = f"{url}/.test-{uuid.uuid4().hex}"
     write_bytes(test_file, b"test")
     try:
-        for address, reason in failing_nodes(_try_on_node, test_file, settings):
-            raise StorageError(url, f"the node at {address} cannot use it: {reason}")
+        if on_nodes:
+            from paxos_ray.island.checks import failing_nodes
+
+            for address, reason in failing_nodes(_try_on_node, test_file, settings):
+                raise StorageError(url, f"the node at {address} cannot use it: {reason}")
     finally:
         delete([test_file])
 

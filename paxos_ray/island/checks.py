@@ -19,10 +19,9 @@ from paxos_ray.island.ray_cluster import TaskFailed, start
 from paxos_ray.machines.values.checks import native
 from paxos_ray.retry import Deadline
 from paxos_ray.storage.file import SUFFIX
-from paxos_ray.storage.filesystems import CONTAINER, MEMORY, filesystem_of, is_shared
+from paxos_ray.storage.filesystems import CONTAINER, IN_CONTAINER, MEMORY, is_shared
 from paxos_ray.storage.inventory import NodeDirectory
 from paxos_ray.storage.locations import make_directory
-from paxos_ray.storage.paths import PathName, check_lasting, is_url, url_of
 from paxos_ray.wire.errors import (
     CannotRecord,
     FewCitizens,
@@ -40,8 +39,6 @@ from paxos_ray.wire.settings import Autoscale, Settings, TargetSize
 
 _SURVEY_S = 1.0  # for the citizens to say the size of their files
 _TEST_TIMEOUT_S = 60.0  # for each node
-
-_IN_CONTAINER = "the files will be deleted with their container"
 
 
 def check_cluster(settings: Settings, target: TargetSize) -> None:
@@ -189,20 +186,8 @@ def check_storage_directories(
         {node.address for node, directory in usable.items() if directory.kind in CONTAINER}
     )
     if in_containers:
-        text = f"{_IN_CONTAINER}: {storage} on {', '.join(in_containers)}. Use a volume"
+        text = f"{IN_CONTAINER}: {storage} on {', '.join(in_containers)}. Use a volume"
         warnings.warn(text, NotStored, stacklevel=5)
-
-
-def archive_of(archive: PathName | None) -> str | None:
-    """The URL or the absolute path of the archive to write. Raises `InvalidArgument`. Warns if it
-    would be deleted with a container."""
-    if archive is None:
-        return None
-    url = url_of(archive, "archive").rstrip("/")
-    check_lasting(url, "archive")
-    if not is_url(url) and filesystem_of(url)[0] in CONTAINER:
-        warnings.warn(f"{_IN_CONTAINER}: {url}. Use a volume or a URL", NotStored, stacklevel=3)
-    return url
 
 
 def _check_directory(directory: str, settings: Settings) -> None:

@@ -60,7 +60,8 @@ class Island(IslandActors):
     """A handle of an island. `launch`, `embed` and `attach` return it.
 
     An island on Ray continues when the driver that launched it ends, and you can pass its handle to
-    tasks and actors. An embedded island ends with its program.
+    tasks and actors. An embedded island ends with its program, and its handles work only there. It
+    raises `ClusterTooSmall` for `scale`, `autoscale`, `renew`, `recover` and `singleton`.
 
     The handle stays with the island that had the name when the handle was made, also after a
     recovery. After that island is shut down, all calls through the handle, and through the handles
@@ -303,8 +304,8 @@ class Island(IslandActors):
         progress: bool | None = None,
     ) -> Backup:
         """Write the whole state of the island to a file, while it runs. `paxos_ray.restore`
-        launches an island with it. The backup has everything that was acknowledged before this
-        call.
+        launches an island with it, and `embed` takes it as `from_backup`. The backup has everything
+        that was acknowledged before this call.
 
         `target` is a path on this machine, or a URL such as `s3://bucket/shop.backup`, which needs
         `pip install 'paxos-ray[archive]'` and the package that fsspec uses for it. An existing file
@@ -313,7 +314,8 @@ class Island(IslandActors):
 
         A backup for a URL is first written to `TMPDIR`. `target` cannot be a pipe or a device. A
         citizen other than the leader supplies the state, in pieces that pass through Ray's object
-        store, and needs extra memory for the values that change meanwhile.
+        store, and needs extra memory for the values that change meanwhile. An embedded island
+        needs no Ray for that.
 
         The values of large maps go into a folder beside the file, or beside the target of a
         symbolic link. Its name is that of the file with `.values` added. It has every value that
@@ -384,6 +386,9 @@ class Island(IslandActors):
         If none of its processes answers, only the process that has launched the island knows
         whether it has an archive. Any other one ends the island with only a warning in the log, and
         so does one that lacks the island's secret.
+
+        An embedded island stops, and gives up its folder: `embed` or `launch` starts it again. What
+        its archive lacks stays in its files, and is archived at the next start.
 
         A second call does nothing, even if a new island has the name by then. Raises `TimedOut`,
         `RayNotInitialised`, `InvalidArgument`."""
@@ -487,6 +492,11 @@ def attach(name: str, *, secret: str | bytes | None = None) -> Island:
     credentials = credentials_of(name, secret)
     if (embedded := embedded_islands.get(name)) is not None:
         return embedded(secret)
+    return attach_on_ray(name, credentials)
+
+
+def attach_on_ray(name: str, credentials: Credentials) -> Island:
+    """`attach` for an island on the connected Ray cluster."""
     from paxos_ray.transport.ray_calls import unknown
     from paxos_ray.transport.registry import client
 

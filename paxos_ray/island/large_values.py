@@ -10,6 +10,7 @@ import time
 import warnings
 from collections.abc import Callable, Collection, Iterable, Iterator, Mapping, Sequence
 from contextlib import contextmanager, suppress
+from typing import TYPE_CHECKING
 
 from paxos_ray.client.client import Client
 from paxos_ray.client.interfaces import CallFailed
@@ -22,7 +23,6 @@ from paxos_ray.client.large_values import (
     prolong,
     send,
 )
-from paxos_ray.coordinator.relaying.members import Member
 from paxos_ray.handles import large_map
 from paxos_ray.handles.large_map import referenced_values
 from paxos_ray.island.state_copy import ANSWER_TIMEOUT_S
@@ -32,6 +32,9 @@ from paxos_ray.storage.locations import delete, names_in, read_bytes, write_byte
 from paxos_ray.wire.errors import PaxosError, StorageError, TimedOut, ValuesMissing, error_line
 from paxos_ray.wire.large_values import Content, digest_of, format_keys, split_key
 from paxos_ray.wire.urls import redact_url
+
+if TYPE_CHECKING:
+    from paxos_ray.coordinator.relaying.members import Member
 
 FOLDER = ".values/"
 """Appended to the URL of a backup, this gives the URL of its folder."""

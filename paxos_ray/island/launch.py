@@ -9,8 +9,7 @@ from typing import TypedDict, Unpack
 from paxos_ray.client.live_iterator import seconds_of
 from paxos_ray.core.position import Position
 from paxos_ray.handles.island_objects import check_quota_bytes
-from paxos_ray.island import checks
-from paxos_ray.island.archive import parse_moment, parse_retention
+from paxos_ray.island.archive import archive_of, parse_restore_options, parse_retention
 from paxos_ray.island.island import Island
 from paxos_ray.island.launcher import Launcher
 from paxos_ray.island.names import check_name, directory_of
@@ -21,9 +20,6 @@ from paxos_ray.released_names import keep_names
 from paxos_ray.retry import Deadline
 from paxos_ray.storage.locations import source_of, url_of
 from paxos_ray.storage.paths import PathName
-from paxos_ray.wire.errors import (
-    InvalidArgument,
-)
 from paxos_ray.wire.labels import checked_selector
 from paxos_ray.wire.settings import (
     AUDIT_S,
@@ -106,7 +102,8 @@ def launch(
       the end of all its processes and of the cluster: an acknowledged write is on the disks of a
       majority. If an island of this name is stored there, it resumes from its files, with the size
       and the options given now. `citizens` must then be at least `parliament_floor`, or the number
-      of its voters if it had fewer.
+      of its voters if it had fewer. That includes an island of `embed`, once its program has ended,
+      if its folder is on a node. If it is only on this machine, this raises `StorageError`.
     - `storage_sync`: with False, a write is acknowledged before it is on the disks. It then
       survives the end of all processes, but perhaps not a loss of power. Only then can `storage` be
       in memory (tmpfs).
@@ -164,21 +161,13 @@ def launch(
         ports=ports,
         storage=directory_of(storage, name, "storage"),
         storage_sync=storage_sync,
-        archive=checks.archive_of(archive),
+        archive=archive_of(archive),
         keep_s=parse_retention(keep, has_archive=archive is not None),
         island=name,
         is_num_cpus_given=num_cpus is not None,
         label_selector=checked_selector(label_selector),
     )
-    moment = parse_moment(at)
-    if moment is not None and from_backup is None:
-        raise InvalidArgument("at needs from_backup, the archive that has the moment")
-    if flag("accept_loss", accept_loss) and from_backup is None:
-        raise InvalidArgument("accept_loss needs from_backup: for a stored island, use recover")
-    if hold is not None:
-        hold = flag("hold", hold)
-    if hold and from_backup is None:
-        raise InvalidArgument("hold needs from_backup: only a restored island can be held")
+    moment, accept_loss, hold = parse_restore_options(from_backup, at, accept_loss, hold)
     if settings.storage is not None:
         settings = for_next_launch(settings, None)
     launcher = Launcher(
@@ -191,7 +180,7 @@ def launch(
         deadline=Deadline(timeout_s),
         progress=progress,
         restore_from=None if from_backup is None else (source_of(from_backup), moment),
-        accept_loss=bool(accept_loss),
+        accept_loss=accept_loss,
         hold=hold,
         quota_bytes=check_quota_bytes(quota_bytes),
     )

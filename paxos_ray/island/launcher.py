@@ -4,6 +4,7 @@ backup, or creates a new one."""
 from __future__ import annotations
 
 import contextlib
+import os
 import time
 import uuid
 import warnings
@@ -11,6 +12,7 @@ from collections.abc import Callable
 from dataclasses import dataclass, replace
 from datetime import datetime
 from functools import partial
+from pathlib import Path
 from typing import Any
 
 import ray
@@ -26,8 +28,9 @@ from paxos_ray.island import checks, restoring
 from paxos_ray.island.archive import check_archive
 from paxos_ray.island.archive_flush import with_archive
 from paxos_ray.island.control import RETRY_DELAY_S, Control, with_grace
+from paxos_ray.island.conveyor import UNDERWAY_BYTES
 from paxos_ray.island.events import tell_citizens
-from paxos_ray.island.island import Island, attach
+from paxos_ray.island.island import Island, attach_on_ray, embedded_islands
 from paxos_ray.island.large_values import spread_values
 from paxos_ray.island.progress import summary
 from paxos_ray.island.recovery import first_identity, launch_first, marker
@@ -40,10 +43,12 @@ from paxos_ray.island.restart import (
     started,
     without_coordinator,
 )
+from paxos_ray.island.saved_state import restored_event, saved_state
 from paxos_ray.island.shutdown import kill_actors
-from paxos_ray.island.stored_launch import for_next_launch
+from paxos_ray.island.stored_launch import began_embedded, for_next_launch, warn_of_dropped_archive
 from paxos_ray.retry import Deadline
-from paxos_ray.storage.inventory import RestartPlan
+from paxos_ray.storage.inventory import RestartPlan, citizen_paths
+from paxos_ray.storage.owner import OWNER, owner_problem
 from paxos_ray.transport.ray_calls import names
 from paxos_ray.transport.ray_internals import actor_id
 from paxos_ray.transport.registry import client as get_client
@@ -59,7 +64,6 @@ from paxos_ray.wire.errors import (
     UnknownIsland,
     UpgradeNeeded,
 )
-from paxos_ray.wire.events import IslandEvent, event_now
 from paxos_ray.wire.reports import Identity, Progress
 from paxos_ray.wire.settings import (
     CITIZEN,
@@ -100,6 +104,9 @@ class Launcher:
         """Start the island, and return it when it has its target size. With `get_if_exists`, return
         a running one instead."""
         name = self.name
+        if name in embedded_islands and (directory := self.settings.storage) is not None:
+            if (owner := owner_problem(Path(directory))) is not None:  # waiting would not help
+                raise StorageError(directory, owner)
         with contextlib.suppress(RecoveryRefused):
             restoring.kill_interrupted(name, credentials_of(name, self.secret))
         while True:
@@ -175,9 +182,12 @@ class Launcher:
                     seats = len(stored.government.parliament)
                     checks.check_shrinking(name, self.target.citizens, seats, settings)
                     check_archive(settings, stored.republic)
+                    if began_embedded(stored):
+                        warn_of_dropped_archive(settings, stored, stacklevel=4)
                     client = self._restart(stored, credentials.under(stored.republic))
             if stored is not None:
                 return self._await_target(client)
+            _check_not_left_behind(name, Path(settings.storage))
         _check_no_citizens(name)
         check_archive(settings)
         republic = uuid.uuid4().hex
@@ -226,7 +236,7 @@ class Launcher:
                 with killed_on_error(name, [first]):
                     restoring.check_room_for_others(name, first, settings, self.target.citizens)
                     values = restoring.finish(name, first, folder, self.hold)
-                    tell_citizens([first], [_restored(source, moment)])
+                    tell_citizens([first], [restored_event(source, moment)])
             with killed_on_error(name, [first]):
                 self._create_coordinator(republic, credentials)
             client = connect(name, credentials)
@@ -244,8 +254,10 @@ class Launcher:
         began = time.monotonic()
         with (
             display(f"restore of island {name!r}", self.progress) as report,
-            restoring.saved_state(source, moment, self.secret, credentials, report) as saved,
+            saved_state(source, moment, self.secret, report, UNDERWAY_BYTES) as read,
         ):
+            saved = restoring.for_first_citizen(read, credentials)
+            del read  # it has the entries of an archive
             # The time limit is not meant for the copies of the state, however large it is.
             pieces = (1 + self.target.citizens) * len(saved.initial.snapshot)
             deadline.postpone(time.monotonic() - began + pieces * _PIECE_S)
@@ -295,12 +307,21 @@ class Launcher:
         return Island(self.name, client)
 
 
-def _restored(source: str, moment: datetime | Position | None) -> IslandEvent:
-    """The first event of a restored island."""
-    as_of = "" if moment is None else f", as of {moment}"
-    title = f"The island was restored from {redact_url(source)}{as_of}."
-    detail = "Any later writes are not in it."
-    return event_now("restored", "warning", f"{title} {detail}", title=title, detail=detail)
+def _check_not_left_behind(name: str, directory: Path) -> None:
+    """Raise `StorageError` if this machine has an embedded island in the directory. The caller has
+    found no files on the nodes, and would begin with an empty island."""
+    if os.path.exists(directory / OWNER) and citizen_paths(directory):
+        storage = str(directory.parent)
+        raise StorageError(
+            directory,
+            f"the embedded island {name!r} is stored there on this machine, but on no node of the "
+            "cluster, so it would start empty. Move it by a backup:\n"
+            f"    embedded = paxos_ray.embed({name!r}, storage={storage!r})\n"
+            f"    backup = embedded.backup({name + '.backup'!r})\n"
+            "    embedded.shutdown()\n"
+            f"    paxos_ray.restore({name!r}, backup.url, storage={storage!r}, hold=False)\n"
+            "Then delete this machine's folder, so that the island does not run twice",
+        )
 
 
 def _check_founder(progress: Progress) -> None:
@@ -353,7 +374,7 @@ def _attach_if_exists(
     while True:
         state = "is being recovered"
         try:
-            island = attach(name, secret=secret)
+            island = attach_on_ray(name, credentials_of(name, secret))
             progress: Progress = island.ask("progress", deadline.at)
             if _is_founded(progress):
                 return island, progress.settings

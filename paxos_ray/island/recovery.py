@@ -39,6 +39,7 @@ from paxos_ray.core import Entry
 from paxos_ray.core.retirement import EPOCH, inherited_entries, next_epoch
 from paxos_ray.island.control import Control
 from paxos_ray.island.conveyor import conveyor, send
+from paxos_ray.island.donors import copy_state
 from paxos_ray.island.events import tell_citizens
 from paxos_ray.island.large_values import pass_values
 from paxos_ray.island.names import directory_of
@@ -48,7 +49,7 @@ from paxos_ray.island.restart import (
     start_error,
     started,
 )
-from paxos_ray.island.state_copy import ANSWER_TIMEOUT_S, copy_state, with_rows
+from paxos_ray.island.state_copy import ANSWER_TIMEOUT_S, with_rows
 from paxos_ray.island.stored_launch import for_next_launch, latest_options
 from paxos_ray.machines.values.checks import Duration, native
 from paxos_ray.released_names import keep_names
@@ -56,7 +57,7 @@ from paxos_ray.retry import Deadline
 from paxos_ray.storage.copy_totals import WrongTotals
 from paxos_ray.storage.directory import delete_unfinished
 from paxos_ray.storage.file import file_name
-from paxos_ray.storage.inventory import plan_restart
+from paxos_ray.storage.inventory import check_not_embedded, plan_restart
 from paxos_ray.storage.paths import PathName
 from paxos_ray.storage.state_copy import CopyPosition
 from paxos_ray.transport.killed_actors import await_exit
@@ -178,7 +179,9 @@ def _started_from_files(
     if directory is None or names(name):
         yield
         return
-    plan = plan_restart(name, list_files(directory)[1])
+    _, files = list_files(directory)
+    check_not_embedded(files)
+    plan = plan_restart(name, files)
     if plan is None or not plan.returning:
         raise UnknownIsland(f"no node has files of island {name!r} in {directory}")
     options = latest_options(plan)

@@ -28,7 +28,7 @@ from paxos_ray.island.events import tell_citizens
 from paxos_ray.island.stored_launch import check_secret, latest_options
 from paxos_ray.retry import Deadline
 from paxos_ray.storage.file import USED, citizen_id_of
-from paxos_ray.storage.inventory import RestartPlan, StoredCitizen, plan_restart
+from paxos_ray.storage.inventory import RestartPlan, StoredCitizen, check_not_embedded, plan_restart
 from paxos_ray.storage.listing import fault
 from paxos_ray.transport.killed_actors import has_had_process
 from paxos_ray.transport.lookup import roots_of
@@ -51,9 +51,11 @@ log = logging.getLogger("paxos_ray")
 
 def list_unused_files(name: str, settings: Settings, shared: bool) -> list[StoredCitizen]:
     """The files in the directory of an island that is about to start. Raises `StorageError` if the
-    directory is unsuitable, and `NameTaken` if citizens on this cluster still use their files."""
+    directory is unsuitable or a program has embedded its island, and `NameTaken` if citizens on
+    this cluster still use their files."""
     assert settings.storage is not None
     directories, files = list_files(settings.storage, Needs.of_citizen(settings), create=True)
+    check_not_embedded(files)
     check_storage_directories(directories, settings, shared)
     if any(file.used for file in files) and actors_of(name, CITIZEN):
         raise without_coordinator(name)

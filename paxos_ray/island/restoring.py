@@ -1,4 +1,4 @@
-"""Restores an island: reads a backup or an archive, and starts the first citizen with its state.
+"""Restores an island: starts its first citizen with the state that `saved_state` reads.
 
 The island gets its coordinator, and so its clients, only when that citizen has the state and all
 large values, and has stored them. A restore that is interrupted before that leaves a mark on the
@@ -10,13 +10,7 @@ from __future__ import annotations
 import contextlib
 import sys
 import warnings
-from collections import deque
-from collections.abc import Callable, Iterable, Iterator
-from datetime import datetime
-from functools import partial
-from itertools import chain, takewhile
-from pathlib import Path
-from typing import Any, NamedTuple
+from collections.abc import Iterator
 
 import ray
 
@@ -29,154 +23,43 @@ from paxos_ray.coordinator.membership.stored_files import (
     run_on_nodes,
 )
 from paxos_ray.coordinator.relaying.members import Member, find
-from paxos_ray.core.log import ENTRY_HEFT, Entry, heft
-from paxos_ray.core.position import Position
-from paxos_ray.core.retirement import EPOCH, next_epoch
-from paxos_ray.island.conveyor import UNDERWAY_BYTES
 from paxos_ray.island.large_values import (
-    FOLDER,
     stored_values,
 )
 from paxos_ray.island.recovery import marker
 from paxos_ray.island.restart import await_names_released, list_unused_files
+from paxos_ray.island.saved_state import SavedState
 from paxos_ray.island.state_copy import ANSWER_TIMEOUT_S
-from paxos_ray.machines.classes.recorded_failures import FailedCalls
-from paxos_ray.storage.archive import LOG, folders
-from paxos_ray.storage.archive_search import collected, entries_after, find_restore_point
-from paxos_ray.storage.archive_values import values_in
-from paxos_ray.storage.backup import KIND, BackupFile
-from paxos_ray.storage.container import Container
 from paxos_ray.storage.directory import delete_lock, delete_unfinished, mark_restore
 from paxos_ray.storage.inventory import is_unfinished
-from paxos_ray.storage.locations import reading, url_of
-from paxos_ray.storage.paths import PathName
-from paxos_ray.storage.state_copy import CopyProgress
 from paxos_ray.transport.ray_calls import names
-from paxos_ray.wire.codec import seal
 from paxos_ray.wire.errors import (
     NotAdmitted,
-    SecretNeeded,
     StorageError,
     TimedOut,
     TimersPending,
     UpgradeNeeded,
-    WrongSecret,
     error_line,
 )
 from paxos_ray.wire.large_values import Content
-from paxos_ray.wire.reports import CitizenReport, Holdings, InitialState
+from paxos_ray.wire.reports import CitizenReport, Holdings
 from paxos_ray.wire.settings import CITIZEN, RECOVERY, Settings
-from paxos_ray.wire.signing import Credentials, credentials_of
+from paxos_ray.wire.signing import Credentials
 
-_BATCH_BYTES = 8 << 20  # of the log; the citizen writes its changed rows after each
 _MAX_NAMED = 5  # objects in a warning
 
 
-class SavedState(NamedTuple):
-    """The `initial` state of a first citizen, and the URL of the `folder` with its large values.
-    If it `has_rows`, its snapshot is empty, and it needs this `content` instead."""
-
-    initial: InitialState
-    folder: str
-    content: Iterable[bytes] = ()
-
-
-@contextlib.contextmanager
-def saved_state(
-    source: PathName,
-    at: datetime | Position | None,
-    secret: str | bytes | None,
-    credentials: Credentials,
-    report: Callable[[str], None],
-) -> Iterator[SavedState]:
-    """A context with the state in the backup `source`, or in an archive as of the moment `at`. It
-    is signed with the `credentials` of the new island. `secret` is that of both islands.
-
-    Raises `StorageError`, `NotAdmitted`, `InvalidArgument`."""
-    url = url_of(source)
-    is_archive = bool(folders(url))
-    if not is_archive and Path(url).is_dir():
-        raise StorageError(url, "there is no archive in this folder")
-    if not is_archive and at is not None:
-        raise StorageError(
-            url, "this is a backup, which has only one state, not an archive: leave `at` out"
-        )
-    point = find_restore_point(url, at) if is_archive else None
-    url, values_folder = (url, url + FOLDER) if point is None else (point.state.url, values_in(url))
-    with reading(url) as path, BackupFile(path, url) as file:
-        origin = credentials_of(file.backup.island, secret).under(file.republic)
-        _check_signature(origin, KIND.name, file)
-
-        def following() -> Iterator[tuple[Entry, FailedCalls | None]]:
-            check = partial(_check_signature, origin, LOG)
-            return iter(()) if point is None else entries_after(point, check)
-
-        def initial(snapshot: list[Any], top: Position) -> InitialState:
-            last = file.backup.position.government if point is None else point.number
-            number = next_epoch([last, top.government]) + EPOCH  # there may have been elections
-            return InitialState(snapshot, (), number, top, restoring=True, has_rows=file.has_rows)
-
-        top = file.backup.position
-        if file.has_rows:
-            # The citizen uses each part at once, so all must be known to be intact before.
-            deque(_reported(file, "checked", report), maxlen=0)
-            top = max((entry.position for entry, _ in following()), default=top)
-            batches = _in_batches(
-                takewhile(lambda each: each[0].position <= top, following()), report
-            )
-            content = chain(_reported(file, "copied", report, UNDERWAY_BYTES), batches)
-            yield SavedState(initial([], top), values_folder, content)
-            return
-        snapshot = SnapshotWriter(credentials)
-        for part in _reported(file, "read", report):
-            snapshot.write(part)
-        snapshot.finish()
-        entries, outcomes = collected(following())
-        pieces = in_store(snapshot.followed_by(tuple(entries)))
-        state = initial(pieces, entries[-1].position if entries else top)
-        del entries
-        yield SavedState(state._replace(outcomes=outcomes or None), values_folder)
-
-
-def _reported(
-    file: BackupFile, done: str, report: Callable[[str], None], underway_bytes: int = 0
-) -> Iterator[bytes]:
-    progress = CopyProgress()
-    passed_bytes = 0
-    for part in file.content():
-        yield part
-        passed_bytes += len(part)
-        arrived_bytes = max(0, passed_bytes - underway_bytes - progress.done_bytes)
-        report(f"{done} {progress.add_bytes(arrived_bytes, file.content_bytes)}")
-
-
-def _in_batches(
-    found: Iterator[tuple[Entry, FailedCalls | None]], report: Callable[[str], None]
-) -> Iterator[bytes]:
-    """Sealed pairs of some entries and their outcomes."""
-    batch = []
-    size = 0
-    for entry, failed in found:
-        batch.append((entry, failed))
-        size += heft(entry.body) + ENTRY_HEFT
-        if size >= _BATCH_BYTES:
-            yield seal(collected(batch))
-            report(f"replayed the log up to {entry.position}")
-            batch, size = [], 0
-    yield seal(collected(batch))
-    report("the first citizen stores the rest of the state")
-
-
-def _check_signature(origin: Credentials, purpose: str, file: Container) -> None:
-    """Raise `NotAdmitted` or `StorageError` unless the file is signed with the credentials
-    `origin`."""
-    signed = file.proof != file.text
-    if signed and not origin.secret:
-        raise SecretNeeded("the island that was backed up has a secret: pass it")
-    if origin.secret and not signed:
-        raise WrongSecret("the island that was backed up has no secret: pass none")
-    if origin.verify(purpose, file.proof) != file.text:
-        file.fail()
+def for_first_citizen(saved: SavedState, credentials: Credentials) -> SavedState:
+    """This state as `launch_first` takes it: one without rows is put into Ray's store, signed with
+    the `credentials` of the new island. Raises `StorageError`."""
+    if saved.initial.has_rows:
+        return saved
+    snapshot = SnapshotWriter(credentials)
+    for part in saved.content:
+        snapshot.write(part)
+    snapshot.finish()
+    pieces = in_store(snapshot.followed_by(saved.initial.entries))
+    return SavedState(saved.initial._replace(snapshot=pieces, entries=()), saved.folder)
 
 
 @contextlib.contextmanager

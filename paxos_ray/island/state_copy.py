@@ -1,51 +1,43 @@
-"""Gets a copy of an island's state from one of its citizens."""
+"""The copy of an island's state that one of its citizens sends, on Ray or embedded."""
 
 from __future__ import annotations
 
 import contextlib
 from collections.abc import Callable, Iterable, Iterator
-from typing import Any
+from typing import NamedTuple, Protocol
 
-from ray.exceptions import RayError, RayTaskError
-
-from paxos_ray.citizen.snapshots.rows import await_pieces
-from paxos_ray.client.interfaces import CallFailed
-from paxos_ray.coordinator.relaying.members import Member
+from paxos_ray.core.position import Position
 from paxos_ray.storage.copy_totals import PassingParts
 from paxos_ray.storage.state_copy import END_OF_PARTS, CopyPart, CopyProgress
-from paxos_ray.wire.errors import TimedOut
+from paxos_ray.wire.large_values import Content
 
 ANSWER_TIMEOUT_S = 10.0
 """A citizen that has not answered after this time counts as silent."""
 
 
-def copy_state(
-    donor: Member, in_pieces: bool, report_bytes: Callable[[int], object] = lambda _: None
-) -> list[Any]:
-    """References to the pieces of a snapshot of the state of `donor`, see
-    `citizen.snapshots.chunks`; or a `RowsAddress`.
+class Snapshot(NamedTuple):
+    """A snapshot that a donor has begun: a function that waits for its pieces, and the large values
+    that it refers to, each with its keys."""
 
-    There is no time limit while the donor answers. `report_bytes` is called with the number of
-    bytes that are ready. Raises `TimedOut`."""
-    try:
-        # The first attempt fails if the donor began a snapshot for a joining citizen and has since
-        # trimmed the entries that follow it. The second attempt makes a new snapshot.
-        with contextlib.suppress(RayTaskError, CallFailed):
-            return _copy_once(donor, in_pieces, report_bytes)
-        return _copy_once(donor, in_pieces, report_bytes)
-    except (RayError, CallFailed) as error:
-        raise TimedOut(f"{donor.id} does not send its state: {type(error).__name__}") from None
+    pieces: Callable[[], Iterator[memoryview]]
+    values: dict[Content, list[str]]
 
 
-def _copy_once(donor: Member, in_pieces: bool, report_bytes: Callable[[int], object]) -> list[Any]:
-    number = donor.citizen.freeze.remote(*((True,) if in_pieces else ())).get(ANSWER_TIMEOUT_S)
-    return fetch_state(donor, number, report_bytes)
+class Donor(Protocol):
+    """The citizen that gives its state to a backup. It has applied the log up to `applied`."""
 
+    id: str
+    republic: str
+    applied: Position
 
-def fetch_state(donor: Member, number: int, report_bytes: Callable[[int], object]) -> list[Any]:
-    """Wait for the snapshot with this number that `donor` is making, and return it as `copy_state`
-    does. Raises Ray's errors."""
-    return await_pieces(donor.citizen, number, report_bytes, ANSWER_TIMEOUT_S)
+    def parts(self) -> Iterator[CopyPart]:
+        """The parts of its state file; none if it has no such file."""
+
+    def snapshot(self, report_bytes: Callable[[int], None]) -> Snapshot:
+        """The snapshot that completes the `parts`."""
+
+    def rows_until(self) -> Position:
+        """The position of that snapshot, if there were parts."""
 
 
 def with_rows(

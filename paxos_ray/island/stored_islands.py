@@ -27,7 +27,13 @@ from paxos_ray.island.status import seat
 from paxos_ray.recording.files import safe_name
 from paxos_ray.retry import Deadline
 from paxos_ray.storage.file import citizen_id_of
-from paxos_ray.storage.inventory import RestartPlan, StoredCitizen, distinct_files, plan_restart
+from paxos_ray.storage.inventory import (
+    RestartPlan,
+    StoredCitizen,
+    check_not_embedded,
+    distinct_files,
+    plan_restart,
+)
 from paxos_ray.storage.listing import Findings, browse, delete, examine
 from paxos_ray.storage.paths import PathName
 from paxos_ray.transport.ray_calls import islands, names
@@ -65,8 +71,8 @@ class StoredFile:
 class StoredIsland:
     """The files of the island `name` on the nodes of the cluster.
 
-    - `running`: whether an island of this name runs on the cluster. Its files are not read then:
-      `Island.status` describes them.
+    - `running`: whether an island of this name runs on the cluster, or is embedded in a program.
+      Its files are not read then: `Island.status` describes them.
     - `files`: the files of its citizens.
     - `missing`: the ids of voters that have no file here, or none that can be used.
     - `problem`: why `launch` cannot restart the island without a loss; None if it can."""
@@ -105,11 +111,14 @@ def stored_islands(
     described = []
     with display("checking", progress if check else False) as report:
         for island, files in _find_files(directory, running, name).items():
-            if check and island not in running:
+            if check and island == name:
+                check_not_embedded(files)
+            is_running = island in running or any(file.is_embedded for file in files)
+            if check and not is_running:
                 with _reserved(island, directory):
                     described.append(_check_files(island, files, report))
             else:
-                described.append(_describe(island, files, island in running))
+                described.append(_describe(island, files, is_running))
     return described
 
 
@@ -127,6 +136,7 @@ def erase(name: str, storage: PathName) -> StoredIsland:
             known = ", ".join(_find_files(directory, islands())) or "none"
             raise UnknownIsland(f"no island {name!r} is stored in {directory}; known: {known}")
         files = found[name]
+        check_not_embedded(files)
         for file in files:
             if file.used:  # by an island on another cluster
                 raise StorageError(file.path, f"{file.problem}: shut its island down first")
@@ -152,7 +162,7 @@ def _find_files(
                 located = [file._replace(node=node.id) for file in listing.citizens]
                 files.setdefault(unquote(folder), []).extend(located)
         found = {island: distinct_files(files[island]) for island in sorted(files)}
-        used = any(file.used for island_files in found.values() for file in island_files)
+        used = any(file.used and not file.is_embedded for each in found.values() for file in each)
         if not used or deadline.expired:
             return found
         time.sleep(FILES_POLL_INTERVAL_S)
@@ -235,7 +245,7 @@ def _describe(name: str, files: Sequence[StoredCitizen], running: bool) -> Store
             _seat(file, plan),
             file.top if file.id else None,
             file.checkpoint,
-            file.problem,
+            None if file.is_embedded else file.problem,
         )
         for file in files
     )

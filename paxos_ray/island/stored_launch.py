@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import uuid
+import warnings
 from dataclasses import replace
 
 from paxos_ray.citizen.persistence import PROOF
@@ -10,9 +11,13 @@ from paxos_ray.machines.classes.deployed_class import PYTHON
 from paxos_ray.storage.archive_writer import folder_to_continue
 from paxos_ray.storage.file import decode_options
 from paxos_ray.storage.inventory import RestartPlan
-from paxos_ray.wire.errors import WrongSecret
+from paxos_ray.wire.errors import NotStored, WrongSecret
 from paxos_ray.wire.settings import Settings, TargetSize
 from paxos_ray.wire.signing import Credentials
+from paxos_ray.wire.urls import redact_url
+
+EMBEDDED_NODE = "embedded"
+"""The id of the node of an embedded island."""
 
 _LAUNCH_NUMBER_DIGITS = 8  # a launch's id begins with its number; the rest is random
 
@@ -40,6 +45,24 @@ def for_next_launch(settings: Settings, plan: RestartPlan | None) -> Settings:
             plan.republic,
         )
     return replace(settings, launch=launch, python=PYTHON, archive_folder=folder)
+
+
+def began_embedded(plan: RestartPlan) -> bool:
+    """Whether the island has a citizen that `embed` has founded or restored."""
+    citizens = plan.government.citizens.values()
+    return any(citizen.properties.get("node") == EMBEDDED_NODE for citizen in citizens)
+
+
+def warn_of_dropped_archive(settings: Settings, plan: RestartPlan, stacklevel: int = 1) -> None:
+    """Warn if the island had an archive at its last start, and these settings have none."""
+    options = latest_options(plan)
+    if settings.archive is None and options is not None and options[0].archive is not None:
+        warnings.warn(
+            f"island {settings.island!r} had the archive {redact_url(options[0].archive)}, which "
+            "gets none of its writes from now on: pass archive at each start to continue it",
+            NotStored,
+            stacklevel=stacklevel + 1,
+        )
 
 
 def check_secret(plan: RestartPlan | None, credentials: Credentials) -> None:

@@ -20,11 +20,19 @@ from paxos_ray.storage.file import SUFFIX, citizen_id_of, delete_files
 from paxos_ray.storage.inventory import RESTORE_MARK, describe_file
 from paxos_ray.storage.large_values import folders_in
 from paxos_ray.storage.locations import make_directory, write_bytes
+from paxos_ray.storage.owner import owner_problem
 from paxos_ray.wire.errors import StorageError
 from paxos_ray.wire.signing import recovery_count, root_of
 
 LOCK = ".lock"
 """The name of the file that running citizens lock."""
+
+STORED = ".stored"
+"""The name of an empty file in each directory that has had a citizen. It stays when that leaves, so
+that `embed` does not begin an empty island there."""
+
+RESTORED = ".restored"
+"""The name of the file that says from which backup `embed` has restored the island."""
 
 _LOCK_TIMEOUT_S = 2.0  # the citizens of an earlier island may still be ending
 _RETRY_DELAY_S = 0.05
@@ -40,12 +48,15 @@ def claim_directory(directory: Path, republic: str) -> None:
             make_directory(directory)
             file = os.open(directory / LOCK, os.O_RDWR | os.O_CREAT, 0o600)
             if _lock_alone(file, own_byte) and _is_at(file, directory / LOCK):
+                with contextlib.suppress(OSError):  # a citizen can start on a full disk
+                    (directory / STORED).touch(0o600)
                 return
             os.close(file)
             if deadline.expired:
                 raise StorageError(
                     directory,
-                    "another island of this name runs there, on another Ray cluster: shut it "
+                    owner_problem(directory)
+                    or "another island of this name runs there, on another Ray cluster: shut it "
                     "down, or use another directory",
                 )
             time.sleep(_RETRY_DELAY_S)
@@ -80,7 +91,8 @@ def _is_at(file: int, path: Path) -> bool:
 
 
 def delete_lock(directory: str) -> None:
-    """Delete the lock file, unless a citizen holds it: its island would be unprotected."""
+    """Delete the lock file and the mark `STORED`, unless a citizen holds the lock: its island would
+    be unprotected."""
     path, deadline = Path(directory, LOCK), Deadline(_LOCK_TIMEOUT_S)
     with contextlib.suppress(OSError), path.open("r+b") as file:
         while True:
@@ -91,6 +103,7 @@ def delete_lock(directory: str) -> None:
                 return
             time.sleep(_RETRY_DELAY_S)
         if _is_at(file.fileno(), path):
+            Path(directory, STORED).unlink(missing_ok=True)
             path.unlink()
 
 

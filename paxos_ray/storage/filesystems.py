@@ -13,6 +13,9 @@ MEMORY = ("tmpfs", "ramfs")
 CONTAINER = ("overlay", "aufs", "fuse.fuse-overlayfs", "fuse-overlayfs")
 """The types of a container's own filesystem, which is deleted with the container."""
 
+IN_CONTAINER = "the files will be deleted with their container"
+"""How a warning of such a filesystem begins."""
+
 _SHARED = (
     *("nfs", "cifs", "smb", "ceph", "gluster", "lustre", "gpfs", "9p", "afs"),
     *("beegfs", "wekafs", "panfs", "fuse"),

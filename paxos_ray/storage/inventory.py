@@ -16,6 +16,7 @@ from paxos_ray.released_names import keep_names
 from paxos_ray.storage.file import SUFFIX, USED, CitizenFile, FileSummary, size_on_disk
 from paxos_ray.storage.filesystems import filesystem_of
 from paxos_ray.storage.locations import make_directory
+from paxos_ray.storage.owner import owner_problem
 from paxos_ray.storage.pairing import check_pair, state_path
 from paxos_ray.wire.errors import StorageError
 from paxos_ray.wire.signing import recovery_count, root_of
@@ -56,6 +57,11 @@ class StoredCitizen(NamedTuple):
     used: bool = False
     unfinished: bool = False
 
+    @property
+    def is_embedded(self) -> bool:
+        """Whether a program runs its island. `problem` then names that."""
+        return self.used and self.problem != USED
+
 
 class NodeDirectory(NamedTuple):
     """A directory on a node: the filesystem's type and its source, and the citizens' files."""
@@ -80,6 +86,9 @@ def inspect_directory(directory: str, create: bool) -> NodeDirectory:
         needed = "written" if create else "read"
         raise StorageError(path, f"it cannot be {needed}: {error.strerror or error}") from None
     kind, source = filesystem_of(path)
+    if (owner := owner_problem(path)) is not None:  # it may be about to open them
+        used = (StoredCitizen(str(f), size_on_disk(f), problem=owner, used=True) for f in files)
+        return NodeDirectory(kind, source, tuple(used))
     return NodeDirectory(kind, source, tuple(map(describe_file, files)))
 
 
@@ -161,6 +170,13 @@ def is_unfinished(files: Sequence[StoredCitizen]) -> bool:
     return len(others) < len(files) and (not others or (marked and empty))
 
 
+def check_not_embedded(files: Iterable[StoredCitizen]) -> None:
+    """Raise `StorageError` if a program runs the island of one of these files."""
+    for file in files:
+        if file.is_embedded:
+            raise StorageError(Path(file.path).parent, str(file.problem))
+
+
 def plan_restart(island: str, files: Iterable[StoredCitizen]) -> RestartPlan | None:
     """Plan the restart of the island from these files; None if there are none. Raises
     `StorageError` if they belong to different islands, or none can be used."""
@@ -172,9 +188,10 @@ def plan_restart(island: str, files: Iterable[StoredCitizen]) -> RestartPlan | N
     if is_unfinished(files):
         raise StorageError(
             Path(files[0].path).parent,
-            "a restore or a recovery ended before the state was stored. Run `restore` again; or "
-            "`recover`, when the nodes with the earlier files are back. To begin with an empty "
-            "island instead, run `paxos-ray storage erase`",
+            "a restore or a recovery ended before the state was stored. Run `restore` again, or "
+            "`embed` with from_backup; or `recover`, when the nodes with the earlier files are "
+            "back. To begin with an empty island instead, run `paxos-ray storage erase`, or delete "
+            "the folder of an embedded one",
         )
     if broken and not usable:
         advice = "If they are damaged for good, restore a backup into another directory"

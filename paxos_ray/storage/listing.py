@@ -12,7 +12,7 @@ from itertools import pairwise
 from pathlib import Path
 from typing import NamedTuple
 
-from paxos_ray.storage.directory import delete_lock
+from paxos_ray.storage.directory import RESTORED, STORED, delete_lock
 from paxos_ray.storage.file import SUFFIX, CitizenFile, StoredLog, size_on_disk
 from paxos_ray.storage.inventory import (
     NodeDirectory,
@@ -21,6 +21,7 @@ from paxos_ray.storage.inventory import (
     inspect_directory,
 )
 from paxos_ray.storage.large_values import files_in, folder_of, folders_in, is_intact
+from paxos_ray.storage.owner import OWNER, without_owner
 from paxos_ray.storage.pairing import check_rows
 from paxos_ray.wire.errors import StorageError
 
@@ -102,16 +103,21 @@ def _gap(log: StoredLog) -> str | None:
 
 def delete(directory: str) -> None:
     """Delete the files of the citizens in this directory, and the directory if it is empty then.
-    Raises `StorageError`."""
+    Raises `StorageError`, also if a program has embedded their island."""
     path = Path(directory)
     try:
-        for file in list(path.glob(f"*{SUFFIX}*")):
-            file.unlink(missing_ok=True)  # another node may share the disk
-        delete_lock(directory)
-        for folder in folders_in(path):
-            with contextlib.suppress(FileNotFoundError):
-                shutil.rmtree(folder)
+        with without_owner(path):
+            for file in (*path.glob(f"*{SUFFIX}*"), path / RESTORED, path / STORED):
+                file.unlink(missing_ok=True)  # another node may share the disk
+            delete_lock(directory)
+            for folder in folders_in(path):
+                with contextlib.suppress(FileNotFoundError):
+                    shutil.rmtree(folder)
+            for file in sorted(path.glob(f"{OWNER}*"), reverse=True):  # the lock itself is last
+                file.unlink(missing_ok=True)
         with contextlib.suppress(OSError):
             path.rmdir()
+    except StorageError:
+        raise
     except OSError as error:
         raise StorageError(path, f"it cannot be deleted: {error.strerror or error}") from None

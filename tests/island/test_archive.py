@@ -17,7 +17,7 @@ import ray
 
 import paxos_ray
 from paxos_ray import InvalidArgument, StorageError, archived, launch, restore
-from paxos_ray.island import archive, shutdown
+from paxos_ray.island import archive, checks, shutdown
 from paxos_ray.storage.archive import archiving_citizen
 from paxos_ray.transport.killed_actors import await_exit
 from paxos_ray.transport.ray_calls import named, names
@@ -251,7 +251,7 @@ def test_a_node_that_can_only_read_the_archive_is_named(
 
     settings = Settings(archive=str(tmp_path / "archive"))
     archive.check_archive(settings)
-    monkeypatch.setattr(archive, "failing_nodes", on_a_node)
+    monkeypatch.setattr(checks, "failing_nodes", on_a_node)
     with pytest.raises(StorageError, match=r"10\.0\.0\.7 .* but not write \(Access Denied\)"):
         archive.check_archive(settings)
     assert not list(tmp_path.iterdir())

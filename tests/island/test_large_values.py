@@ -12,7 +12,7 @@ import pytest
 
 import paxos_ray
 from paxos_ray import Island, StorageError, ValueLost, ValuesMissing
-from paxos_ray.island import backup
+from paxos_ray.island import backup, donors
 from paxos_ray.wire.large_values import PackedValue
 from tests.support.damage import flip
 from tests.support.soon import SOON_S, await_status, until
@@ -30,8 +30,8 @@ def test_a_backup_has_the_values_of_keys_that_are_being_overwritten(
 ) -> None:
     models = island.large_map("models")
 
-    def overwrite_before(step: str) -> None:
-        original = getattr(backup, step)
+    def overwrite_before(step: str, module: Any = backup) -> None:
+        original = getattr(module, step)
 
         def overwrite(*arguments: Any) -> Any:
             models.put("v1", step)
@@ -41,10 +41,10 @@ def test_a_backup_has_the_values_of_keys_that_are_being_overwritten(
             )
             return original(*arguments)
 
-        monkeypatch.setattr(backup, step, overwrite)
+        monkeypatch.setattr(module, step, overwrite)
 
     models.put("v1", "first")
-    overwrite_before("_find_donor")
+    overwrite_before("find_donor", donors)
     overwrite_before("_write_files")
     overwrite_before("save")
     made = island.backup(tmp_path / "backup")

@@ -11,6 +11,7 @@ import pytest
 import paxos_ray
 from paxos_ray import InvalidArgument, NotStored, StorageError
 from paxos_ray.island import checks
+from paxos_ray.island.archive import archive_of
 from paxos_ray.island.names import directory_of
 from paxos_ray.storage.inventory import NodeDirectory
 from paxos_ray.storage.locations import new_backup_url
@@ -113,9 +114,9 @@ def test_files_that_end_with_a_container(
     mounts.parent.mkdir()
     mounts.write_text(f"overlay / {kind} rw 0 0\n/dev/sda /a\\040volume ext4 rw 0 0\n")
     monkeypatch.setattr("paxos_ray.system.PROC", tmp_path)
-    assert checks.archive_of("/a volume/archive/") == "/a volume/archive"
+    assert archive_of("/a volume/archive/") == "/a volume/archive"
     with pytest.warns(NotStored, match="container"):
-        checks.archive_of("/a volume of mine")
+        archive_of("/a volume of mine")
 
 
 def test_commands_read_paths_as_the_api_does(home: Path) -> None:

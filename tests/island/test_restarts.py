@@ -262,7 +262,7 @@ paxos_ray.restore(name, backup, 1, storage=storage)
 @pytest.mark.parametrize(
     "moment",
     [
-        ("paxos_ray.island.restoring", "BackupFile", "1"),
+        ("paxos_ray.island.saved_state", "BackupFile", "1"),
         ("paxos_ray.island.large_values", "read_bytes", "2"),
     ],
     ids=["state", "values"],

@@ -217,7 +217,7 @@ class SnapshotReader(PieceReader):
         if len(self._references) == 1:
             only = next(references)
             if type(only) is LocalContent:
-                yield from map(memoryview, only.parts)
+                yield from (memoryview(part) for part in only.parts)
                 return
             if type(only) is tuple:
                 references = read_stream(StreamAddress(*only), credentials, self._fetch)

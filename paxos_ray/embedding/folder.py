@@ -1,0 +1,163 @@
+"""Decides whether the files in a folder may run as an embedded island.
+
+An island must never run twice. Its citizen may run alone only if its file shows that there is no
+other, and that none was asked for. That file knows it: as the only voter, the citizen has stored
+each new target size and each new government before another citizen got the state. A folder whose
+citizen has left has no file, but still the mark `STORED`.
+
+A copy of a folder cannot be told from the original, unless the original has an archive."""
+
+from __future__ import annotations
+
+import os
+import tempfile
+import warnings
+from collections.abc import Iterator, Sequence
+from contextlib import contextmanager, suppress
+from pathlib import Path
+
+from paxos_ray.island.stored_launch import latest_options
+from paxos_ray.storage.directory import LOCK, STORED
+from paxos_ray.storage.file import delete_files
+from paxos_ray.storage.filesystems import CONTAINER, MEMORY, filesystem_of, is_shared
+from paxos_ray.storage.inventory import (
+    RestartPlan,
+    StoredCitizen,
+    citizen_paths,
+    describe_file,
+    plan_restart,
+)
+from paxos_ray.storage.owner import OWNER
+from paxos_ray.system import sync_to_disk
+from paxos_ray.wire.errors import NotStored, SharedDisk, StorageError
+
+FOUNDING = ".founding"
+"""The name of an empty file that becomes `STORED` when a new island has its first entry."""
+
+
+def check_before_locking(directory: Path) -> None:
+    """Raise `StorageError` if citizens on Ray have left this directory. Up to release 0.14, they
+    leave only their lock file behind, which looks like that of an owner afterwards."""
+    with as_folder_error(directory):
+        if (directory / LOCK).exists() and not (directory / OWNER).exists():
+            if not citizen_paths(directory):
+                raise _moved_away(directory)
+
+
+def own_files(directory: Path) -> list[StoredCitizen]:
+    """The citizens' files in a directory that this process owns. Deletes those of a first start
+    that was interrupted."""
+    files = [describe_file(path) for path in citizen_paths(directory)]
+    is_new = (directory / FOUNDING).exists() and not (directory / STORED).exists()
+    if not is_new or any(file.governments or file.unfinished for file in files):
+        return files
+    for file in files:
+        delete_files(Path(file.path))
+    return []
+
+
+def plan_alone(name: str, directory: Path, files: Sequence[StoredCitizen]) -> RestartPlan | None:
+    """The plan for starting the only citizen from these files; None if the directory is free for a
+    new island. Raises `StorageError` if the island could run elsewhere, too."""
+    plan = plan_restart(name, files)
+    if plan is None:
+        if (directory / STORED).exists():
+            raise _moved_away(directory)
+        return None
+    if (doubt := _doubt(plan)) is not None:
+        storage = str(directory.parent)
+        raise StorageError(
+            directory,
+            f"island {name!r} cannot be embedded, because it could then run twice: {doubt}. Start "
+            f"it on Ray with paxos_ray.launch({name!r}, storage={storage!r}). To bring it into one "
+            "process, take a backup there, and pass that to embed as from_backup, with another "
+            "folder",
+        )
+    return plan
+
+
+def _doubt(plan: RestartPlan) -> str | None:
+    """Why the island may have other citizens; None if it has only the one that returns."""
+    governments = [plan.government, *(each for f in plan.returning for each in f.governments)]
+    ids = {id for government in governments for id in government.citizens}
+    if len(ids) > 1:
+        return f"it has {len(ids)} citizens"
+    if len(plan.returning) != 1:
+        return "the file of its citizen is not in this folder"
+    for file in plan.unusable:
+        is_restore_mark = file.unfinished and not file.size
+        if not is_restore_mark:
+            return f"{Path(file.path).name} may belong to a later citizen, but {file.problem}"
+    if (options := latest_options(plan)) is None:
+        return "the record of its size is damaged"
+    target = options[1]
+    most = target.citizens if target.autoscale is None else target.autoscale.maximum
+    if most > 1:
+        return f"it was to grow to {most} citizens on Ray, and may have got them"
+    return None
+
+
+def _moved_away(directory: Path) -> StorageError:
+    return StorageError(
+        directory,
+        "an island was stored here, but its files are gone. If it was launched on Ray, its "
+        "citizens are on other nodes now: take a backup there, and pass that to embed as "
+        "from_backup, with another folder. To begin with an empty island, delete this folder",
+    )
+
+
+def mark_founding(directory: Path) -> None:
+    """Record that the files which follow are worthless until `mark_stored`."""
+    (directory / FOUNDING).touch(0o600)
+
+
+def mark_stored(directory: Path, sync: bool) -> None:
+    """Record that this directory has had an island."""
+    if not (directory / STORED).exists():
+        mark_founding(directory)
+        os.replace(directory / FOUNDING, directory / STORED)
+        if sync:
+            sync_to_disk(directory)
+
+
+def missing_locks(directory: Path) -> list[Path]:
+    """The lock files that an owner of this directory would add to it, in the order in which they
+    can be deleted again."""
+    return [directory / name for name in (LOCK, OWNER) if not os.path.exists(directory / name)]
+
+
+def delete_locks(paths: Sequence[Path]) -> None:
+    """Delete the `missing_locks` of an owner that has not started, and still holds them."""
+    with suppress(OSError):
+        for path in paths:
+            path.unlink(missing_ok=True)
+
+
+def warn_of_filesystem(directory: str, sync: bool) -> None:
+    """Warn the caller of `embed` if the files may be lost, or their lock may not work. Nobody
+    expects those in the temporary directory to last."""
+    kind, source = filesystem_of(directory)
+    if is_shared(kind):
+        warnings.warn(
+            f"{directory} is on a filesystem that machines can share ({kind}, {source}). Unless "
+            "that supports locks and keeps what was synced, the island can run twice or lose "
+            "writes: use a local disk",
+            SharedDisk,
+            stacklevel=3,
+        )
+    elif kind in CONTAINER or (sync and kind in MEMORY):
+        if not Path(directory).resolve().is_relative_to(Path(tempfile.gettempdir()).resolve()):
+            end = "with their container" if kind in CONTAINER else "when the machine restarts"
+            text = f"the files will be deleted {end}: {directory} ({kind}). Use a disk or a volume"
+            warnings.warn(text, NotStored, stacklevel=3)
+
+
+@contextmanager
+def as_folder_error(directory: Path) -> Iterator[None]:
+    """A context that turns the errors of the system into `StorageError`."""
+    try:
+        yield
+    except OSError as error:
+        if error.errno is None:  # one of this package
+            raise
+        raise StorageError(directory, f"it cannot be used: {error.strerror}") from None

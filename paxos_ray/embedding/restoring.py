@@ -1,0 +1,169 @@
+"""Starts an embedded island with the state in a backup or an archive.
+
+A program with `from_backup` is run many times. Only its first run restores: the folder records the
+source of its island, and later runs with the same source go on from the files."""
+
+from __future__ import annotations
+
+import json
+import os
+import uuid
+from collections.abc import Callable, Iterator, Sequence
+from contextlib import contextmanager, suppress
+from dataclasses import dataclass, field
+from datetime import datetime
+from pathlib import Path
+from typing import NamedTuple
+
+from paxos_ray.citizen.citizen import Citizen
+from paxos_ray.citizen.snapshots.chunks import LocalContent
+from paxos_ray.core.position import Position
+from paxos_ray.embedding import folder
+from paxos_ray.embedding.opening import End, new_citizen, resume, stored
+from paxos_ray.island.archive import check_archive
+from paxos_ray.island.large_values import stored_values
+from paxos_ray.island.saved_state import restored_event, saved_state
+from paxos_ray.island.stored_launch import for_next_launch
+from paxos_ray.storage.backup import BackupFile
+from paxos_ray.storage.directory import RESTORED, delete_unfinished, mark_restore
+from paxos_ray.storage.inventory import StoredCitizen, citizen_paths, is_unfinished
+from paxos_ray.storage.locations import write_bytes
+from paxos_ray.storage.paths import is_url
+from paxos_ray.wire.errors import StorageError
+from paxos_ray.wire.events import START, to_rows
+from paxos_ray.wire.reports import Identity
+from paxos_ray.wire.settings import Settings
+from paxos_ray.wire.signing import Credentials, root_of
+from paxos_ray.wire.urls import redact_url
+
+FORMAT = 1
+"""The version of the file `RESTORED`."""
+
+
+class Origin(NamedTuple):
+    """The content of `RESTORED`: how the island with the cluster id `republic` was restored.
+
+    `source` is a path or a URL, without credentials. `at` is the moment that was asked for. `state`
+    has the cluster id and the position of a backup at a path; for other sources it is empty."""
+
+    republic: str
+    source: str
+    at: str
+    state: str
+    hold: bool
+
+
+@dataclass(frozen=True, slots=True)
+class Restore:
+    """The checked arguments of `embed` for a restore."""
+
+    source: str
+    moment: datetime | Position | None
+    hold: bool
+    accept_loss: bool
+    secret: str | bytes | None = field(repr=False)
+
+    def start_citizen(
+        self, report: Callable[[str], None], settings: Settings, credentials: Credentials, end: End
+    ) -> Citizen:
+        """Start the citizen, in a directory that this process owns. Raises `StorageError`,
+        `NotAdmitted`."""
+        directory = Path(str(settings.storage))
+        with folder.as_folder_error(directory):
+            files = folder.own_files(directory)
+            if not is_unfinished(files):
+                plan = folder.plan_alone(settings.island, directory, files)
+                if plan is not None:
+                    self.check_origin(directory, plan.republic)
+                    return resume(plan, settings, credentials, end)
+            check_archive(settings, source=self.source, on_nodes=False)
+            with _marked_unfinished(directory, files):
+                citizen = self._restore(report, for_next_launch(settings, None), credentials, end)
+            return stored(citizen)
+
+    def check_origin(self, directory: Path, republic: str) -> Origin:
+        """The origin of the island in this directory. Raises `StorageError` unless it was restored
+        from the same state."""
+        known, wanted = _read_origin(directory), self._origin(republic)
+        if known is None or known.republic != root_of(republic):
+            problem = "an island is stored there already, and it was not restored from a backup"
+        elif _is_same(known, wanted):
+            return known
+        elif (known.source, known.at) == (wanted.source, wanted.at):
+            problem = f"its island was restored from an earlier file at {known.source}"
+        else:
+            as_of = f" as of {known.at}" if known.at else ""
+            problem = f"its island was restored from {known.source}{as_of}"
+        raise StorageError(
+            directory,
+            f"{problem}. To go on with that island, leave from_backup out. To restore "
+            f"{wanted.source}, use another folder, or delete this one",
+        )
+
+    def _origin(self, republic: str) -> Origin:
+        at = "" if self.moment is None else str(self.moment)
+        if is_url(self.source):
+            return Origin(republic, redact_url(self.source).rstrip("/"), at, "", self.hold)
+        state = ""
+        if os.path.isfile(self.source):
+            with BackupFile(Path(self.source), self.source) as file:
+                state = f"{file.republic} {file.backup.position}"
+        return Origin(republic, os.path.realpath(self.source), at, state, self.hold)
+
+    def _restore(
+        self, report: Callable[[str], None], settings: Settings, credentials: Credentials, end: End
+    ) -> Citizen:
+        republic = uuid.uuid4().hex
+        identity = Identity(
+            uuid.uuid4().hex[:8], republic, republic, founder=True, accepts_loss=self.accept_loss
+        )
+        with saved_state(self.source, self.moment, self.secret, report) as saved:
+            record = json.dumps({"format": FORMAT, **self._origin(republic)._asdict()})
+            write_bytes(f"{settings.storage}/{RESTORED}", record.encode())
+            initial = saved.initial._replace(snapshot=[LocalContent(saved.content)], hold=self.hold)
+            citizen = new_citizen(identity, settings, credentials, end, initial)
+        try:
+            values = citizen.large_values
+            for value in stored_values(settings.island, saved.folder, values.referenced()):
+                report(f"large value of {value.content.size / 1e6:,.0f} MB")
+                for number, piece in enumerate(value.pieces()):
+                    values.store.hold(value.content, number, piece)
+            report("storing the state")
+            citizen.recovery.finish_restore()
+            event = restored_event(self.source, self.moment)
+            citizen.status.event_copy.exchange(to_rows([event]), START)
+        except BaseException:
+            citizen.close()
+            raise
+        return citizen
+
+
+def _is_same(known: Origin, wanted: Origin) -> bool:
+    """Whether two restores ask for the same state. A backup may have been moved, or deleted."""
+    if known.state and wanted.state:
+        return known.state == wanted.state and known.at == wanted.at
+    return (known.source, known.at) == (wanted.source, wanted.at)
+
+
+def _read_origin(directory: Path) -> Origin | None:
+    try:
+        fields = json.loads((directory / RESTORED).read_bytes())
+        return Origin(*(fields[name] for name in Origin._fields))
+    except (FileNotFoundError, ValueError, KeyError, TypeError):
+        return None
+
+
+@contextmanager
+def _marked_unfinished(directory: Path, leftovers: Sequence[StoredCitizen]) -> Iterator[None]:
+    """A context for a restore, which replaces the `leftovers` of an interrupted one. An error
+    deletes what it has written. Otherwise the mark stays until `opening.stored`."""
+    mark_restore(str(directory), unfinished=True)
+    delete_unfinished([file.path for file in leftovers])
+    try:
+        yield
+    except BaseException:
+        with suppress(OSError):  # then the mark stays
+            delete_unfinished([str(path) for path in citizen_paths(directory)])
+            (directory / RESTORED).unlink(missing_ok=True)
+            mark_restore(str(directory), unfinished=bool(leftovers))
+        raise

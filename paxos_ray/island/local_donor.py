@@ -1,0 +1,79 @@
+"""Gets a copy of the state of an embedded island, by calls of its server. The pieces are bytes,
+and those of a large snapshot are fetched while it is being written."""
+
+from __future__ import annotations
+
+import time
+from collections.abc import Callable, Iterator
+from functools import partial
+from typing import Any
+
+from paxos_ray.citizen.snapshots.chunks import SnapshotReader
+from paxos_ray.citizen.snapshots.rows import Frozen
+from paxos_ray.client.client import Client
+from paxos_ray.core.position import Position
+from paxos_ray.island.control import Control
+from paxos_ray.island.state_copy import Snapshot
+from paxos_ray.retry import Deadline
+from paxos_ray.storage.state_copy import CopyPart, CopyPosition, part_of
+from paxos_ray.wire.errors import StorageError, TimedOut
+from paxos_ray.wire.large_values import by_content
+
+_POLL_INTERVAL_S = 0.005
+
+
+class LocalDonor:
+    """The `Donor` of an embedded island."""
+
+    _frozen: Frozen
+
+    def __init__(self, client: Client, id: str, republic: str, applied: Position) -> None:
+        self.id = id
+        self.republic = republic
+        self.applied = applied
+        self._client = client
+
+    def parts(self) -> Iterator[CopyPart]:
+        """See `Donor.parts`."""
+        position = CopyPosition()
+        freeze = partial(self._call, "freeze", True, True, True)
+        while len(answer := freeze(tuple(position))) != len(Frozen._fields):
+            part = part_of(answer)
+            position = part.after
+            yield part
+        self._frozen = Frozen(*answer)
+
+    def snapshot(self, report_bytes: Callable[[int], None]) -> Snapshot:
+        """See `Donor.snapshot`."""
+        fetch = partial(self._call, "fetch")
+
+        def pieces() -> Iterator[memoryview]:
+            while not isinstance(answer := fetch(self._frozen.number), list):
+                report_bytes(answer or 0)
+                time.sleep(_POLL_INTERVAL_S)
+            credentials = self._client.credentials.under(self.republic)
+            return SnapshotReader(answer, credentials, fetch=fetch).pieces
+
+        return Snapshot(pieces, by_content(self._frozen.references))
+
+    def rows_until(self) -> Position:
+        """See `Donor.rows_until`."""
+        return Position(*self._frozen.position)
+
+    def _call(self, method: str, *arguments: Any) -> Any:
+        self._client.check()
+        try:
+            return getattr(self._client.coordinator, method).remote(*arguments).wait()
+        except LookupError:
+            raise TimedOut("its snapshot has failed or expired") from None
+
+
+def only_donor(
+    client: Client, min_position: Position, deadline: Deadline, damaged: dict[str, str]
+) -> LocalDonor:
+    """The citizen of an embedded island, which has applied all that its clients have seen. Raises
+    `StorageError` if it is described as `damaged`."""
+    if damaged:
+        raise StorageError(f"island {client.island!r}", "; ".join(damaged.values()))
+    progress = Control(client).progress(deadline)
+    return LocalDonor(client, progress.living[0], progress.republic, min_position)

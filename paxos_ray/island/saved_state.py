@@ -1,0 +1,155 @@
+"""Reads the state in a backup or an archive, for the first citizen of a restored island."""
+
+from __future__ import annotations
+
+import contextlib
+from collections import deque
+from collections.abc import Callable, Iterable, Iterator
+from datetime import datetime
+from functools import partial
+from itertools import chain, takewhile
+from pathlib import Path
+from typing import NamedTuple
+
+from paxos_ray.core.log import ENTRY_HEFT, Entry, heft
+from paxos_ray.core.position import Position
+from paxos_ray.core.retirement import EPOCH, next_epoch
+from paxos_ray.island.large_values import (
+    FOLDER,
+)
+from paxos_ray.machines.classes.recorded_failures import FailedCalls
+from paxos_ray.storage.archive import LOG, folders
+from paxos_ray.storage.archive_search import collected, entries_after, find_restore_point
+from paxos_ray.storage.archive_values import values_in
+from paxos_ray.storage.backup import KIND, BackupFile
+from paxos_ray.storage.container import Container
+from paxos_ray.storage.locations import reading, url_of
+from paxos_ray.storage.paths import PathName
+from paxos_ray.storage.state_copy import CopyProgress
+from paxos_ray.wire.codec import seal
+from paxos_ray.wire.errors import (
+    SecretNeeded,
+    StorageError,
+    WrongSecret,
+)
+from paxos_ray.wire.events import IslandEvent, event_now
+from paxos_ray.wire.reports import InitialState
+from paxos_ray.wire.signing import Credentials, credentials_of
+from paxos_ray.wire.urls import redact_url
+
+_BATCH_BYTES = 8 << 20  # of the log; the citizen writes its changed rows after each
+
+
+class SavedState(NamedTuple):
+    """The `initial` state of a first citizen, and the URL of the `folder` with its large values.
+    While its snapshot is empty, it needs this `content` instead."""
+
+    initial: InitialState
+    folder: str
+    content: Iterable[bytes] = ()
+
+
+@contextlib.contextmanager
+def saved_state(
+    source: PathName,
+    at: datetime | Position | None,
+    secret: str | bytes | None,
+    report: Callable[[str], None],
+    underway_bytes: int | None = None,
+) -> Iterator[SavedState]:
+    """A context with the state in the backup `source`, or in an archive as of the moment `at`. The
+    `secret` is that of both islands. Up to `underway_bytes` of the content are on their way to a
+    citizen on Ray; with None, the citizen is in this process.
+
+    Raises `StorageError`, `NotAdmitted`, `InvalidArgument`."""
+    url = url_of(source)
+    is_archive = bool(folders(url))
+    if not is_archive and Path(url).is_dir():
+        raise StorageError(url, "there is no archive in this folder")
+    if not is_archive and at is not None:
+        raise StorageError(
+            url, "this is a backup, which has only one state, not an archive: leave `at` out"
+        )
+    point = find_restore_point(url, at) if is_archive else None
+    url, values_folder = (url, url + FOLDER) if point is None else (point.state.url, values_in(url))
+    with reading(url) as path, BackupFile(path, url) as file:
+        origin = credentials_of(file.backup.island, secret).under(file.republic)
+        _check_signature(origin, KIND.name, file)
+
+        def following() -> Iterator[tuple[Entry, FailedCalls | None]]:
+            check = partial(_check_signature, origin, LOG)
+            return iter(()) if point is None else entries_after(point, check)
+
+        def initial(top: Position) -> InitialState:
+            last = file.backup.position.government if point is None else point.number
+            number = next_epoch([last, top.government]) + EPOCH  # there may have been elections
+            return InitialState([], (), number, top, restoring=True, has_rows=file.has_rows)
+
+        top = file.backup.position
+        if file.has_rows or underway_bytes is None:
+            # The citizen uses each part at once, so all must be known to be intact before.
+            deque(_reported(file, "checked", report), maxlen=0)
+        if file.has_rows:
+            top = max((entry.position for entry, _ in following()), default=top)
+            batches = _in_batches(
+                takewhile(lambda each: each[0].position <= top, following()), report
+            )
+            content = chain(_reported(file, "copied", report, underway_bytes or 0), batches)
+            yield SavedState(initial(top), values_folder, content)
+            return
+
+        def with_entries() -> InitialState:
+            entries, outcomes = collected(following())
+            state = initial(entries[-1].position if entries else top)
+            return state._replace(entries=tuple(entries), outcomes=outcomes or None)
+
+        yield SavedState(with_entries(), values_folder, _reported(file, "read", report))
+
+
+def restored_event(source: str, moment: datetime | Position | None) -> IslandEvent:
+    """The first event of a restored island."""
+    as_of = "" if moment is None else f", as of {moment}"
+    title = f"The island was restored from {redact_url(source)}{as_of}."
+    detail = "Any later writes are not in it."
+    return event_now("restored", "warning", f"{title} {detail}", title=title, detail=detail)
+
+
+def _reported(
+    file: BackupFile, done: str, report: Callable[[str], None], underway_bytes: int = 0
+) -> Iterator[bytes]:
+    progress = CopyProgress()
+    passed_bytes = 0
+    for part in file.content():
+        yield part
+        passed_bytes += len(part)
+        arrived_bytes = max(0, passed_bytes - underway_bytes - progress.done_bytes)
+        report(f"{done} {progress.add_bytes(arrived_bytes, file.content_bytes)}")
+
+
+def _in_batches(
+    found: Iterator[tuple[Entry, FailedCalls | None]], report: Callable[[str], None]
+) -> Iterator[bytes]:
+    """Sealed pairs of some entries and their outcomes."""
+    batch = []
+    size = 0
+    for entry, failed in found:
+        batch.append((entry, failed))
+        size += heft(entry.body) + ENTRY_HEFT
+        if size >= _BATCH_BYTES:
+            yield seal(collected(batch))
+            report(f"replayed the log up to {entry.position}")
+            batch, size = [], 0
+    yield seal(collected(batch))
+    report("the first citizen stores the rest of the state")
+
+
+def _check_signature(origin: Credentials, purpose: str, file: Container) -> None:
+    """Raise `NotAdmitted` or `StorageError` unless the file is signed with the credentials
+    `origin`."""
+    signed = file.proof != file.text
+    if signed and not origin.secret:
+        raise SecretNeeded("the island that was backed up has a secret: pass it")
+    if origin.secret and not signed:
+        raise WrongSecret("the island that was backed up has no secret: pass none")
+    if origin.verify(purpose, file.proof) != file.text:
+        file.fail()
