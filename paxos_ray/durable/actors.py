@@ -18,6 +18,7 @@ from paxos_ray.client.live_iterator import limit_of
 from paxos_ray.client.progress import display
 from paxos_ray.durable.activity import HostActivity, RunningTurn
 from paxos_ray.durable.calling.descriptions import about
+from paxos_ray.durable.calling.lazy_hosts import note_use
 from paxos_ray.durable.calling.waiters import Blocking, Waiter, awaiting, finish
 from paxos_ray.durable.collections.stored_items import read_items
 from paxos_ray.durable.data.deployment_fields import Layouts
@@ -47,7 +48,7 @@ from paxos_ray.machines.actors.schema.search_rows import RunFilter
 from paxos_ray.machines.errors import InvalidClass, WrongRunState, island_held
 from paxos_ray.machines.level import Feature
 from paxos_ray.machines.values.checks import Duration, flag, integer, native, seconds, text
-from paxos_ray.retry import Deadline
+from paxos_ray.retry import Backoff, Deadline
 from paxos_ray.wire.errors import InvalidArgument, Superseded, TimedOut
 
 T = TypeVar("T")
@@ -60,6 +61,7 @@ HOSTS_TIMEOUT_S = 120.0
 """How long new hosts have to start, by default."""
 
 _HOST_ANSWER_S = 2.0
+_FIRST_POLL_INTERVAL_S = 0.002
 _POLL_INTERVAL_S = 0.02
 _REMINDER_INTERVAL_S = 2.0
 _WARN_AFTER_S = 10.0
@@ -441,6 +443,9 @@ class Actors(Messages, Generic[T]):
         """For this package: wait until the store's summary `is_done`, and return it. If it
         `awaits_turns`, the deadline is put off while hosts do. Raises `TimedOut`, `IslandHeld`, and
         `InvalidClass` if a host of `version`, by default the current one, cannot start."""
+        if version is None:
+            note_use(self._client.island, self.name)
+        delays = Backoff(_FIRST_POLL_INTERVAL_S, _POLL_INTERVAL_S)
         next_reminder = Deadline(0)
         next_check = Deadline(1)
         turns = steps = 0  # those that leaving hosts wait for
@@ -475,7 +480,7 @@ class Actors(Messages, Generic[T]):
                     show(state)
                 if is_late and deadline.expired:
                     raise self._hosts_timed_out(state, running, hint)
-                time.sleep(_POLL_INTERVAL_S)
+                time.sleep(delays.next_s())
 
     def _count_awaited_work(self, summary: Summary) -> tuple[int, int]:
         """The numbers of turns and of steps that run in hosts which have slots to hand over."""

@@ -24,6 +24,7 @@ from paxos_ray.durable.calling.large_values import (
     placeholder,
     refusal,
 )
+from paxos_ray.durable.calling.lazy_hosts import lazy_hosts, note_use
 from paxos_ray.durable.calling.parked_calls import Gate
 from paxos_ray.durable.calling.pending_calls import Call
 from paxos_ray.durable.calling.waiters import Blocking, awaiting, finish
@@ -420,6 +421,8 @@ class ActorMethod(ObjectMethod):
         return finish(ask_recipient(Blocking(self._client), self._object, limit_s))
 
     def _message(self, operation: Operation, size: int) -> Message:
+        if lazy_hosts:
+            note_use(self._client.island, self._object)
         delivery = self._for_store(Store.deliver, operation, size)
         return Message(self._client.island, self._object, delivery, 0, size)
 

@@ -2,25 +2,100 @@
 
 from __future__ import annotations
 
-from collections.abc import Callable
+from collections.abc import Callable, Iterator, Mapping
+from contextlib import contextmanager
+from typing import TYPE_CHECKING
+
+from typing_extensions import override
 
 from paxos_ray.client.client import Client
+from paxos_ray.client.event_loop import in_thread
+from paxos_ray.client.steps import is_in_step
+from paxos_ray.durable.calling.lazy_hosts import lazy_hosts
+from paxos_ray.durable.code.program_hosts import ProgramHosts
+from paxos_ray.embedding.group_starts import GroupStarts
 from paxos_ray.embedding.opening import NODE
 from paxos_ray.embedding.server import EmbeddedServer
 from paxos_ray.local.hosts import LocalHosts
 from paxos_ray.local.processes import LocalProcesses
+from paxos_ray.machines.actors.schema.answers import Summary, hosts_in
+from paxos_ray.machines.context import current_context
+from paxos_ray.process_changes import Hold
+
+if TYPE_CHECKING:
+    from paxos_ray.durable.data.deployment_fields import Deployed
+    from paxos_ray.durable.runtime.service import HostService
 
 _STEP_POLL_INTERVAL_S = 0.1
 
 
-class EmbeddedHosts(LocalHosts):
-    """The `Hosts` of an embedded island."""
+class EmbeddedHosts(LocalHosts, ProgramHosts):
+    """The `Hosts` of an embedded island. `group_starts` explains when a group gets them. The public
+    methods are for any thread, and do not wait."""
+
+    restart_delays_s = 0.5, 30.0
 
     def __init__(self, server: EmbeddedServer, new_client: Callable[[], Client]) -> None:
         super().__init__(
             server, new_client, LocalProcesses(NODE, new_client, _STEP_POLL_INTERVAL_S)
         )
+        self._starts = GroupStarts()
+        lazy_hosts[server.settings.island] = self._note_use
+        server.lifetime.callback(self._forget_uses, server.settings.island)
+
+    def start(self, group: str) -> None:
+        """Start the hosts of a group, with its stored code unless its class is being passed."""
+        if group not in self._starts.started and self._starts.note_use(group, is_by_actor=False):
+            self.supervise()
 
     def start_all(self) -> None:
         """Start the hosts of all groups."""
+        self._starts.want_all()
         self.supervise()
+
+    def is_dormant(self, group: str) -> bool:
+        """Whether a group lacks hosts only because the program has neither passed nor used it."""
+        return self._starts.is_dormant(group)
+
+    @override
+    @contextmanager
+    def deploying(self, group: str) -> Iterator[None]:
+        try:
+            with self._starts.deploying(group):
+                yield
+        finally:
+            self.supervise()
+
+    @override
+    def start_version(self, group: str, version: int) -> None:
+        self._starts.note_written(group, version)
+        self.supervise()
+
+    def _note_use(self, group: str) -> None:
+        if group not in self._starts.started:
+            is_by_actor = current_context.get() is not None or is_in_step()
+            if self._starts.note_use(group, is_by_actor):
+                self.supervise()
+
+    def _forget_uses(self, island: str) -> None:
+        if lazy_hosts.get(island) == self._note_use:
+            del lazy_hosts[island]
+
+    @override
+    def _wanted_hosts(self, groups: Mapping[str, Summary]) -> dict[str, str]:
+        for name in groups:
+            self._starts.start_if_used(name)
+        return {
+            host.id: name
+            for name, group in groups.items()
+            for host in hosts_in(group)
+            if self._starts.allows(name, host.version)
+        }
+
+    @override
+    async def _load_service(
+        self, client: Client, name: str, id: str, deployment: Deployed
+    ) -> HostService:
+        # Loading runs the user's code, which must not hold up the calls of the whole program.
+        with Hold():  # the island may be shut down meanwhile
+            return await in_thread(self._new_service, client, name, id, deployment)

@@ -3,11 +3,13 @@
 from __future__ import annotations
 
 import asyncio
+import logging
 import os
+import time
 from collections.abc import Callable, Mapping
 from contextlib import suppress
 from functools import partial
-from typing import TYPE_CHECKING, Any
+from typing import TYPE_CHECKING, Any, NamedTuple
 
 from paxos_ray.client.client import Client
 from paxos_ray.client.event_loop import in_thread, shared_loop
@@ -18,17 +20,29 @@ from paxos_ray.local.processes import LocalProcesses
 from paxos_ray.local.server import Done, IslandServer
 from paxos_ray.machines.actors.calls import ALL_SUMMARIES, Store, change_of
 from paxos_ray.machines.actors.schema.answers import Summary, hosts_in
-from paxos_ray.machines.errors import InvalidClass
+from paxos_ray.machines.errors import InvalidClass, format_error
 from paxos_ray.process_changes import Hold, set_variables
-from paxos_ray.retry import spawn
+from paxos_ray.retry import Backoff, spawn
 from paxos_ray.wire.errors import IslandShutDown, PaxosError
 
 if TYPE_CHECKING:
     from paxos_ray.durable.data.deployment_fields import Deployed
     from paxos_ray.durable.runtime.service import HostService
 
+log = logging.getLogger("paxos_ray")
+
 UNSETTLED_POLL_INTERVAL_S = 0.01
-"""How often the stores are read while hosts change."""
+"""How often the stores are read when hosts have begun to change."""
+
+_MAX_UNSETTLED_INTERVAL_S = 0.1  # a host that leaves may wait minutes for its steps
+
+
+class _Failures(NamedTuple):
+    """Hosts with this `version` of a group have failed, so the next one waits until `retry_at`."""
+
+    version: int
+    delays: Backoff
+    retry_at: float
 
 
 def disconnect(client: Client) -> None:
@@ -47,6 +61,9 @@ class LocalHosts:
     poll_interval_s = 1.0
     """How often the stores are read while no host changes."""
 
+    restart_delays_s = 0.0, 0.0
+    """The first and the longest delay before a host that has failed is replaced."""
+
     def __init__(
         self, server: IslandServer, new_client: Callable[[], Client], processes: LocalProcesses
     ) -> None:
@@ -57,6 +74,8 @@ class LocalHosts:
         self._changed = asyncio.Event()
         self._tasks: dict[str, asyncio.Task[None]] = {}
         self._services: Mapping[str, HostService] = {}
+        self._loaded: set[str] = set()  # the hosts of tasks that have loaded their code
+        self._failures: dict[str, _Failures] = {}  # by group
         self._unanswered: dict[Done, str] = {}  # the host of each request that has no response yet
 
     def ask(self, host: str, method: str, arguments: tuple[Any, ...], done: Done) -> None:
@@ -117,13 +136,30 @@ class LocalHosts:
     # -- for subclasses -----------------------------------------------------------------------
 
     async def _read_groups(self, client: Client) -> dict[str, Summary]:
-        """The summaries of the groups that are to have hosts."""
+        """The summaries of all groups."""
         from paxos_ray.durable.calling.port import ask_island
 
         return await ask_island(client, ALL_SUMMARIES)
 
-    def _new_service(self, client: Client, name: str, id: str, deployment: Deployed) -> HostService:
+    def _wanted_hosts(self, groups: Mapping[str, Summary]) -> dict[str, str]:
+        """The group of each host that is to run, by the host's id."""
+        return {host.id: name for name, group in groups.items() for host in hosts_in(group)}
+
+    async def _load_service(
+        self, client: Client, name: str, id: str, deployment: Deployed
+    ) -> HostService:
         """Make a host, in the task that runs it. Raises `InvalidClass`."""
+        from paxos_ray.durable.data.deployment_fields import source_of
+        from paxos_ray.durable.source.loading import import_class
+
+        with Hold():  # the island may be shut down meanwhile
+            if (source := source_of(deployment)) is not None:
+                # The service finds it again. It cannot read files in this event loop.
+                _imported = await in_thread(import_class, client, name, source)
+            return self._new_service(client, name, id, deployment)
+
+    def _new_service(self, client: Client, name: str, id: str, deployment: Deployed) -> HostService:
+        """Make a host with its code. Raises `InvalidClass`."""
         from paxos_ray.durable.runtime.service import HostService
 
         return HostService(client, name, id, deployment, self.processes)
@@ -145,66 +181,118 @@ class LocalHosts:
 
         sweeper = ProcessSweeper(self.processes, partial(ask_island, client))
         sweeping: asyncio.Task[None] | None = None
+        delays = Backoff(UNSETTLED_POLL_INTERVAL_S, _MAX_UNSETTLED_INTERVAL_S)
         while self._server.running and not client.closed:
             self._changed.clear()
             is_changing = False
-            with suppress(PaxosError):  # the actors were retired, or the island has ended
+            try:
                 groups = await self._read_groups(client)
                 if sweeper.is_due(groups, self.now_ms()) and (sweeping is None or sweeping.done()):
                     sweeping = spawn(self._sweep(sweeper, groups))
-                await self._follow(client, groups)
-                is_changing = any(map(_is_changing, groups.values()))
-            interval_s = UNSETTLED_POLL_INTERVAL_S if is_changing else self.poll_interval_s
-            timer = shared_loop().call_later(interval_s, self._changed.set)
-            await self._changed.wait()
-            timer.cancel()
+                is_changing = await self._follow(client, groups)
+            except PaxosError:
+                pass  # the actors were retired, or the island has ended
+            except Exception:  # without this loop, no host would start again
+                log.exception("the hosts of island %r cannot be checked", client.island)
+            interval_s = self.poll_interval_s
+            if is_changing:
+                interval_s = min(interval_s, delays.next_s())
+            is_woken = await self._wait_for_change(interval_s)
+            if is_woken or not is_changing:
+                delays.reset()
 
-    async def _follow(self, client: Client, groups: Mapping[str, Summary]) -> None:
-        """Have one task for each host of these groups, and end the other hosts."""
+    async def _wait_for_change(self, limit_s: float) -> bool:
+        with suppress(TimeoutError):
+            async with asyncio.timeout(limit_s):
+                await self._changed.wait()
+        return self._changed.is_set()
+
+    async def _follow(self, client: Client, groups: Mapping[str, Summary]) -> bool:
+        """Have one task for each wanted host of these groups, and end the other hosts. Returns
+        whether hosts are starting or leaving."""
         from paxos_ray.durable.calling.port import ask_island
 
-        wanted = {host.id: name for name, group in groups.items() for host in hosts_in(group)}
+        wanted = self._wanted_hosts(groups)
         for id in [id for id in self._tasks if id not in wanted]:
             self._tasks.pop(id).cancel()
+        for id in [id for id in wanted if id not in self._tasks]:
+            self._tasks[id] = spawn(self._keep_host(client, wanted[id], id))
+        for name in self._failures.keys() - groups.keys():
+            del self._failures[name]
         for name, group in groups.items():
             for id in set(group.get("departed", ())).difference(self._services):
                 await ask_island(client, change_of(name, Store.free_permits, id))
-        for id in [id for id in wanted if id not in self._tasks]:
-            self._tasks[id] = spawn(self._serve(client, wanted[id], id))
+        return any(_is_changing(groups[name]) for name in wanted.values())
 
     async def _sweep(self, sweeper: ProcessSweeper, groups: Mapping[str, Summary]) -> None:
         with suppress(PaxosError):  # the actors were retired, or the island was shut down
             await sweeper.sweep(groups, self.now_ms())
 
-    async def _serve(self, client: Client, name: str, id: str) -> None:
-        from paxos_ray.durable.calling.port import ask_island, read_deployment
-        from paxos_ray.durable.data.deployment_fields import source_of
-        from paxos_ray.durable.source.loading import import_class
+    async def _keep_host(self, client: Client, name: str, id: str) -> None:
+        """Run a host, and have the store give it up when it has ended for any reason."""
+        from paxos_ray.durable.calling.port import ask_island
 
-        error = None
-        own = self._new_client()
-        with suppress(PaxosError):  # the actors were retired, or the island was shut down
+        refusal = None
+        try:
+            await self._serve(client, name, id)
+        except InvalidClass as error:
+            refusal = str(error)
+        except (PaxosError, asyncio.CancelledError):
+            pass  # the actors were retired, the island was shut down, or the host is not wanted
+        except Exception as error:
+            if self._server.running:
+                log.exception("a host of the actors %r has failed, and is replaced", name)
+            if id not in self._loaded:
+                refusal = format_error(error)
+        finally:
+            self._loaded.discard(id)
+        while self._server.running and not client.closed:
             try:
-                deployment = await read_deployment(client, name)
-                with Hold():  # the island may be shut down meanwhile
-                    if (source := source_of(deployment)) is not None:
-                        # The service finds it again. It cannot read files in this event loop.
-                        _imported = await in_thread(import_class, own, name, source)
-                    service = self._new_service(own, name, id, deployment)
-                self._services = {**self._services, id: service}  # other threads read it
-                await service.run(Process(self._server.citizen_id, os.getpid()))
-            except InvalidClass as refused:
-                error = str(refused)
-            except asyncio.CancelledError:
-                pass
-            finally:
-                disconnect(own)
-                self._services = {key: each for key, each in self._services.items() if key != id}
-                for done in [done for done, host in self._unanswered.items() if host == id]:
-                    self._respond(done, None, ProcessEnded("the host has ended"))
-            await ask_island(client, change_of(name, Store.remove, id, error))
-            if error is None:
-                self._changed.set()
+                await ask_island(client, change_of(name, Store.remove, id, refusal))
+                break
+            except PaxosError:
+                if id not in self._tasks:
+                    break
+                await asyncio.sleep(self.poll_interval_s)
+        if refusal is None:
+            self._changed.set()
+
+    async def _serve(self, client: Client, name: str, id: str) -> None:
+        from paxos_ray.durable.calling.port import read_deployment
+
+        deployment = await read_deployment(client, name)
+        version = deployment["version"]
+        if delay_s := self._restart_delay_s(name, version):
+            await asyncio.sleep(delay_s)
+        own = self._new_client()
+        began = time.monotonic()
+        try:
+            service = await self._load_service(own, name, id, deployment)
+            self._loaded.add(id)
+            self._services = {**self._services, id: service}  # other threads read it
+            await service.run(Process(self._server.citizen_id, os.getpid()))
+        except Exception:
+            self._note_failure(name, version, time.monotonic() - began)
+            raise
+        finally:
+            disconnect(own)
+            self._services = {key: each for key, each in self._services.items() if key != id}
+            for done in [done for done, host in self._unanswered.items() if host == id]:
+                self._respond(done, None, ProcessEnded("the host has ended"))
+
+    def _restart_delay_s(self, name: str, version: int) -> float:
+        failures = self._failures.get(name)
+        if failures is None or failures.version != version:
+            return 0.0
+        return max(failures.retry_at - time.monotonic(), 0.0)
+
+    def _note_failure(self, name: str, version: int, lifetime_s: float) -> None:
+        first_s, max_s = self.restart_delays_s
+        earlier = self._failures.get(name)
+        delays = Backoff(first_s, max_s)
+        if earlier is not None and earlier.version == version and lifetime_s < max_s:
+            delays = earlier.delays
+        self._failures[name] = _Failures(version, delays, time.monotonic() + delays.next_s())
 
 
 def _is_changing(group: Summary) -> bool:

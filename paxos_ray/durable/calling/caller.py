@@ -20,6 +20,7 @@ from paxos_ray.client.response import Response
 from paxos_ray.client.session import deliver, value_for
 from paxos_ray.client.steps import current_step, task_of_step, waiting_writes
 from paxos_ray.durable.calling.large_values import RunName, content_of, expand
+from paxos_ray.durable.calling.lazy_hosts import lazy_hosts, note_use
 from paxos_ray.durable.calling.parked_calls import ParkedCalls
 from paxos_ray.durable.calling.pending_calls import Call, PendingCalls
 from paxos_ray.durable.calling.port import ClientPort
@@ -126,6 +127,8 @@ class ActorCaller:
 
     def add(self, call: Call) -> None:
         """Make a call that flow control has admitted. For any thread."""
+        if lazy_hosts:
+            note_use(self._client.island, self._name)
         error = self._client.closed_by
         if error is not None:
             call.response.set_error(error)

@@ -5,7 +5,7 @@ from __future__ import annotations
 import logging
 import secrets
 from collections.abc import Collection, Mapping, Sequence
-from contextlib import suppress
+from contextlib import nullcontext, suppress
 from typing import Any, NamedTuple, cast
 
 from paxos_ray.client import feature_level
@@ -17,6 +17,7 @@ from paxos_ray.durable.calling.port import call_store
 from paxos_ray.durable.code import deployment
 from paxos_ray.durable.code.code_reader import unwrap
 from paxos_ray.durable.code.migrations import Given
+from paxos_ray.durable.code.program_hosts import ProgramHosts
 from paxos_ray.durable.data.deployment_fields import Code, Deployed, Deployment, source_of
 from paxos_ray.durable.data.values import MESSAGE_BYTES
 from paxos_ray.durable.deploy.class_warnings import (
@@ -153,9 +154,23 @@ def deploy(
     """Make the class and the settings the current deployment, unless they are. With a `plan` for
     them, its files and migrations are deployed, whatever has become of those on disk."""
     refuse_in_import("island.actors with a class")
-    cls, class_options = unwrap(wanted.cls)
+    cls, _ = unwrap(wanted.cls)
     if cls.__module__.startswith(VERSION_PACKAGE):
         return _without_deploying(client, name, cls)
+    hosts = client.link.hosts
+    with hosts.deploying(name) if isinstance(hosts, ProgramHosts) else nullcontext():
+        return _deploy(client, name, wanted, limit_s, progress, plan)
+
+
+def _deploy(
+    client: Client,
+    name: str,
+    wanted: Wanted,
+    limit_s: float | None,
+    progress: bool | None,
+    plan: Plan | None,
+) -> Actors[Any]:
+    cls, class_options = unwrap(wanted.cls)
     ray_options = _with_class_options(wanted.settings["ray_options"], class_options)
     ray_options = portable_options(client, ray_options)
     settings = checked_settings({**wanted.settings, "ray_options": ray_options})
@@ -183,6 +198,8 @@ def deploy(
         with suppress(AlreadyDeployed, OutcomeUnknown):
             version, has_changed = _update(client, name, wanted, code, files, plan, deadline)
             break
+    if isinstance(client.link.hosts, ProgramHosts):
+        client.link.hosts.start_version(name, version)
 
     def is_done(summary: Summary) -> bool:
         # A program that has changed nothing need not wait for hosts that are missing or replaced.

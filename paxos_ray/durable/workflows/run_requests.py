@@ -17,6 +17,7 @@ from paxos_ray.client.response import Response
 from paxos_ray.client.steps import is_in_step, task_origin
 from paxos_ray.durable.calling.caller import ActorCaller
 from paxos_ray.durable.calling.large_values import RunName, placeholder
+from paxos_ray.durable.calling.lazy_hosts import lazy_hosts, note_use
 from paxos_ray.durable.calling.pending_calls import Call
 from paxos_ray.durable.calling.waiters import Waiter
 from paxos_ray.durable.data.protocol import RESTART_STEP
@@ -464,6 +465,8 @@ class RunRequests:
         **kwargs: P.kwargs,
     ) -> Change[T]:
         group, actor, id = self._name
+        if lazy_hosts:
+            note_use(self._client.island, group)
         return change_of(group, method, actor, id, *args, **kwargs)
 
     async def _write(self, operation: Change[T]) -> T:

@@ -25,6 +25,7 @@ from paxos_ray.durable.calling.large_values import (
     ending_on_error,
     placeholder,
 )
+from paxos_ray.durable.calling.lazy_hosts import lazy_hosts, note_use
 from paxos_ray.durable.calling.pending_calls import Call
 from paxos_ray.durable.calling.waiters import Arguments, Blocking, Waiter, finish
 from paxos_ray.durable.data.protocol import ActorName
@@ -174,6 +175,8 @@ class RunStarter(NamedTuple):
                 call=with_run_id((self.handle, args, kwargs), id),
             )
             send_with_turn(client, message)
+            if lazy_hosts:
+                note_use(client.island, self.group)
             response.set_result(run)
             return response
         await self._post(waiter, start, response, loan)
