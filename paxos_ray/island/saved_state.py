@@ -2,9 +2,9 @@
 
 from __future__ import annotations
 
-import contextlib
 from collections import deque
-from collections.abc import Callable, Iterable, Iterator
+from collections.abc import Callable, Generator, Iterable, Iterator
+from contextlib import closing, contextmanager
 from datetime import datetime
 from functools import partial
 from itertools import chain, takewhile
@@ -49,7 +49,7 @@ class SavedState(NamedTuple):
     content: Iterable[bytes] = ()
 
 
-@contextlib.contextmanager
+@contextmanager
 def saved_state(
     source: PathName,
     at: datetime | Position | None,
@@ -94,8 +94,8 @@ def saved_state(
             batches = _in_batches(
                 takewhile(lambda each: each[0].position <= top, following()), report
             )
-            content = chain(_reported(file, "copied", report, underway_bytes or 0), batches)
-            yield SavedState(initial(top), values_folder, content)
+            with closing(_reported(file, "copied", report, underway_bytes or 0)) as parts:
+                yield SavedState(initial(top), values_folder, chain(parts, batches))
             return
 
         def with_entries() -> InitialState:
@@ -103,7 +103,8 @@ def saved_state(
             state = initial(entries[-1].position if entries else top)
             return state._replace(entries=tuple(entries), outcomes=outcomes or None)
 
-        yield SavedState(with_entries(), values_folder, _reported(file, "read", report))
+        with closing(_reported(file, "read", report)) as parts:
+            yield SavedState(with_entries(), values_folder, parts)
 
 
 def restored_event(source: str, moment: datetime | Position | None) -> IslandEvent:
@@ -116,7 +117,7 @@ def restored_event(source: str, moment: datetime | Position | None) -> IslandEve
 
 def _reported(
     file: BackupFile, done: str, report: Callable[[str], None], underway_bytes: int = 0
-) -> Iterator[bytes]:
+) -> Generator[bytes]:
     progress = CopyProgress()
     passed_bytes = 0
     for part in file.content():

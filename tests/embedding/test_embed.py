@@ -1,5 +1,7 @@
+import asyncio
 import subprocess
 import sys
+from concurrent.futures import ThreadPoolExecutor, wait
 
 import pytest
 
@@ -51,3 +53,64 @@ print(island.actors("tallies", Tally)["a"].double(2), island.status().health, "r
         [sys.executable, "-c", program], capture_output=True, text=True, check=True
     )
     assert ended.stdout == "4 healthy False\n"
+
+
+def test_a_repeated_call_does_not_ignore_other_options(embed, tmp_path):
+    island = embed(session_ms=5_000)
+    with pytest.raises(paxos_ray.NameTaken, match=r"other values of session_ms, archive\."):
+        embed(archive=tmp_path / "archive")
+    with pytest.raises(paxos_ray.NotAdmitted):
+        embed(session_ms=5_000, secret="a secret that it has not")
+    assert embed(session_ms=5_000, quota_bytes=1 << 30) is island
+    assert island.status().quota_bytes == 1 << 30
+
+
+@pytest.mark.parametrize(
+    "options",
+    [
+        {"storage": None},
+        {"storage": "s3://bucket/state"},
+        {"hold": True},
+        {"at": "5/17"},
+        {"accept_loss": True},
+        {"keep": 5},
+        {"limits": 5},
+        {"progress": "yes"},
+        {"timeout_s": -1},
+    ],
+    ids=str,
+)
+def test_a_bad_argument_changes_nothing(embed, tmp_path, options):
+    with pytest.raises(paxos_ray.InvalidArgument):
+        embed(**options)
+    assert not list(tmp_path.iterdir())
+
+
+def test_a_change_of_the_working_directory_is_harmless(embed, tmp_path, monkeypatch):
+    monkeypatch.chdir(tmp_path)
+    island = embed(storage="state", archive="archive")
+    (elsewhere := tmp_path / "elsewhere").mkdir()
+    monkeypatch.chdir(elsewhere)
+    island.large_map("files").put("logo", b"pixels")
+    island.shutdown()
+    assert not list(elsewhere.iterdir())
+    assert embed(archive=tmp_path / "archive").large_map("files").get("logo") == b"pixels"
+
+
+def test_any_thread_can_embed_also_in_an_event_loop(embed):
+    async def start():
+        return embed(quota_bytes=1 << 30)
+
+    with ThreadPoolExecutor(3) as pool:
+        islands = {*pool.map(lambda _: asyncio.run(start()), range(3))}
+    (island,) = islands
+    assert island.counter("visits").increment() == 1
+
+
+def test_serving_ends_with_a_shutdown(embed):
+    island = embed()
+    with ThreadPoolExecutor(1) as pool:
+        serving = pool.submit(island.serve_forever)
+        assert not wait([serving], 0.1).done
+        island.shutdown()
+        assert serving.result(30) is None

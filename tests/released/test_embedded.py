@@ -1,0 +1,64 @@
+"""`embed` opens the islands of one citizen, the backups and the archives of each release."""
+
+from __future__ import annotations
+
+import shutil
+from collections.abc import Iterator
+from contextlib import contextmanager, nullcontext
+from pathlib import Path
+from typing import Any
+
+import pytest
+
+import paxos_ray
+from paxos_ray.machines.classes.deployed_class import PYTHON
+from tests.released.shop import HERE, LARGE_VALUES, SUMMARY
+from tests.released.state_files import NAME
+
+STORED = [path for path in sorted(HERE.glob("*.*.*/stored/*")) if path.is_dir()]
+FORMATS = [*sorted(HERE.glob("backup-*/*.backup")), *sorted(HERE.glob("state-file-*/archive"))]
+FORMATS += [path for path in sorted(HERE.glob("archive-*/*")) if path.is_dir()]
+
+pytestmark = [
+    pytest.mark.slow,
+    pytest.mark.skipif(PYTHON != "3.11", reason="the stored code is for Python 3.11"),
+]
+
+
+@contextmanager
+def embedded(storage: Path, **options: Any) -> Iterator[paxos_ray.Island]:
+    island = paxos_ray.embed("shop", storage=storage, **options)
+    try:
+        yield island
+    finally:
+        island.shutdown()
+
+
+@pytest.mark.parametrize("stored", STORED, ids=lambda path: f"{path.name}-{path.parts[-3]}")
+@pytest.mark.filterwarnings("ignore:island 'shop' had the archive")
+@pytest.mark.may_log("large (value is|values are) lost")
+def test_the_shop_goes_on(stored: Path, tmp_path: Path) -> None:
+    has_values = (stored.parts[-3], stored.name) != ("0.3.0", "archive")
+    source = {"backup": stored / "shop.backup", "archive": stored}.get(stored.name)
+    if source is None:
+        shutil.copytree(stored / "shop", tmp_path / "shop")
+    with (
+        nullcontext() if has_values else pytest.warns(paxos_ray.ValuesMissing),
+        embedded(tmp_path, from_backup=source) as island,
+    ):
+        assert island.release() == (source is not None)
+        assert island.get("orders").summary() == SUMMARY
+        assert island.counter("sold").value() == 6
+        if has_values:
+            assert {key: island.large_map("files").get(key) for key in LARGE_VALUES} == LARGE_VALUES
+
+
+@pytest.mark.parametrize("source", FORMATS, ids=lambda path: "-".join(path.parts[-2:]))
+def test_each_format_is_restored(source: Path, tmp_path: Path) -> None:
+    with embedded(tmp_path, from_backup=source) as island:
+        restored = island.objects()
+        assert restored and island.status().held
+        has_rows = source.stem == NAME or source.name == "archive"
+        assert bool(island.status().citizens[0].state_file_bytes) == has_rows
+    with embedded(tmp_path) as island:
+        assert island.objects() == restored
