@@ -6,6 +6,7 @@ import os
 import threading
 import time
 import weakref
+from collections.abc import Callable
 from contextlib import AbstractContextManager
 
 from paxos_ray.core import Legislator
@@ -36,6 +37,8 @@ class TimeoutClock:
         self._latest = self._read_at = self._excluded_until = _ms()
         self._excluded_ms = 0
         self._is_started = False
+        self.stands_still: Callable[[], bool] | None = None
+        """If this returns True, no time passes, and so no log time."""
 
     def start(self) -> None:
         """Start the thread that detects long pieces of work."""
@@ -57,6 +60,8 @@ class TimeoutClock:
         """The time since an arbitrary moment. The caller must hold the citizen's lock."""
         with self._lock:
             self._read_at = ms = self._exclude_own_work()
+            if self.stands_still is not None and self.stands_still():
+                return self._latest
             if ms - self._excluded_ms > self._latest:
                 self._latest = ms - self._excluded_ms
             return self._latest
