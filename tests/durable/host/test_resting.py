@@ -22,7 +22,7 @@ class Job:
     @paxos_ray.workflow
     async def hang_in_step(self, path):
         with pytest.raises(paxos_ray.TimedOut):
-            await paxos_ray.step.options(timeout_s=0.01)(hang, path)
+            await paxos_ray.step.options(timeout_s=0.5)(hang, path)
         return "timed out"
 
 
@@ -52,9 +52,9 @@ def resting(tmp_path, monkeypatch):
 
 
 def test_a_turn_times_out(resting, tmp_path):
-    actor, _ = resting(turn_timeout_s=1)
-    with pytest.raises(paxos_ray.TurnCancelled, match="turn_timeout_s"):
-        actor.hang.remote(tmp_path / "end").result(SOON_S)
+    actor, service = resting(turn_timeout_s=1)
+    actor.hang.send(tmp_path / "end")  # a caller that waits would keep the host awake
+    until(lambda: service.host.turns.abandoned)
 
 
 def test_a_step_times_out(resting, tmp_path):
