@@ -14,10 +14,9 @@ from paxos_ray.client.steps import is_in_step
 from paxos_ray.durable.calling.lazy_hosts import lazy_hosts
 from paxos_ray.durable.code.program_hosts import ProgramHosts
 from paxos_ray.embedding.group_starts import GroupStarts
-from paxos_ray.embedding.opening import NODE
+from paxos_ray.embedding.ray_use import HostsWithRay
 from paxos_ray.embedding.server import EmbeddedServer
-from paxos_ray.local.hosts import LocalHosts
-from paxos_ray.local.processes import LocalProcesses
+from paxos_ray.embedding.step_threads import StepThreads
 from paxos_ray.machines.actors.schema.answers import Summary, hosts_in
 from paxos_ray.machines.context import current_context
 from paxos_ray.process_changes import Hold
@@ -26,26 +25,22 @@ if TYPE_CHECKING:
     from paxos_ray.durable.data.deployment_fields import Deployed
     from paxos_ray.durable.runtime.service import HostService
 
-_STEP_POLL_INTERVAL_S = 0.1
 
-
-class EmbeddedHosts(LocalHosts, ProgramHosts):
+class EmbeddedHosts(HostsWithRay, ProgramHosts):
     """The `Hosts` of an embedded island. `group_starts` explains when a group gets them. The public
     methods are for any thread, and do not wait."""
 
     restart_delays_s = 0.5, 30.0
 
     def __init__(self, server: EmbeddedServer, new_client: Callable[[], Client]) -> None:
-        super().__init__(
-            server, new_client, LocalProcesses(NODE, new_client, _STEP_POLL_INTERVAL_S)
-        )
+        super().__init__(server, new_client, StepThreads(new_client))
         self._starts = GroupStarts()
         lazy_hosts[server.settings.island] = self._note_use
         server.lifetime.callback(self._forget_uses, server.settings.island)
 
     def start(self, group: str) -> None:
-        """Start the hosts of a group, with its stored code unless its class is being passed."""
-        if group not in self._starts.started and self._starts.note_use(group, is_by_actor=False):
+        """Another process uses a group. That counts like a use by an actor."""
+        if group not in self._starts.started and self._starts.note_use(group, is_by_actor=True):
             self.supervise()
 
     def start_all(self) -> None:

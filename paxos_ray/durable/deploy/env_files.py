@@ -15,9 +15,6 @@ from dataclasses import dataclass, field
 from io import StringIO
 from typing import Final, NamedTuple
 
-from dotenv.parser import parse_stream
-from dotenv.variables import Variable, parse_variables
-
 from paxos_ray.machines.pickling.applications import without_inputs
 from paxos_ray.process_changes import set_variables
 from paxos_ray.wire.environments import without_values
@@ -97,6 +94,8 @@ def read_variables(paths: Sequence[str], overrides: Mapping[str, str]) -> Variab
 
 def names_in(path: str) -> set[str]:
     """The names that have a value in the valid lines of a file. Raises `InvalidArgument`."""
+    from dotenv.parser import parse_stream  # here, as most programs have no such file
+
     bindings = parse_stream(_stream(path, _read(path)))
     # The last line of a key in Base64 looks like a name with the value "=".
     return {each.key for each in bindings if each.key and (each.value or "").strip("=")}
@@ -127,6 +126,8 @@ def _stream(path: str, content: bytes) -> StringIO:
 
 
 def _lines(path: str, content: bytes) -> Iterator[_Line]:
+    from dotenv.parser import parse_stream
+
     number = 1
     for binding in parse_stream(_stream(path, content)):
         text = binding.original.string
@@ -145,6 +146,8 @@ def _lines(path: str, content: bytes) -> Iterator[_Line]:
 
 def _value_of(line: _Line, known: Mapping[str, str]) -> str | None:
     """The value that the application would see here, if it loaded the file itself."""
+    from dotenv.variables import Variable, parse_variables
+
     if line.value is None:
         if line.name not in known:
             log.warning("%s is left out: it has no value, and none is set here", line.place)

@@ -12,6 +12,7 @@ from typing import Final
 
 from paxos_ray.durable.runtime.step_processes import Ask, StepJob, StepProcess, StepProcesses
 from paxos_ray.durable.workflows.journal import CANCEL, FAILED_ATTEMPT, Entry
+from paxos_ray.durable.workflows.processes import EMBEDDED_NODE
 from paxos_ray.durable.workflows.steps import Attempt, error_entry
 from paxos_ray.machines.actors.calls import Store, change_of, query_of
 from paxos_ray.machines.actors.schema.step_rows import (
@@ -96,8 +97,10 @@ class AttemptWatch:
             await self._ask(change_of(self._group, Store.forget_attempt, tuple(self._name)))
         if view.record.state != FINISHED:
             attempt.has_noticed = True
-            losses = 0 if view.record.shortage == DRAINED else view.losses
-            return self._lost(view.record.outcome.decode(), losses)
+            is_drained = view.record.shortage == DRAINED
+            if is_drained and view.record.node == EMBEDDED_NODE:
+                return self._lost("its island was stopped", losses=0)
+            return self._lost(view.record.outcome.decode(), 0 if is_drained else view.losses)
         fields, keys, is_new, attempt.has_noticed, *rest = pickle.loads(view.record.outcome)
         if rest and not attempt.is_adopted:  # a replay has counted what was there
             attempt.output_bytes = rest[0]

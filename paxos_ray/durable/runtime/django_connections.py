@@ -9,9 +9,11 @@ from __future__ import annotations
 
 import sys
 from collections.abc import Callable
-from concurrent.futures import Future, ThreadPoolExecutor
+from concurrent.futures import Future
 from contextlib import suppress
 from typing import Any, Final
+
+from paxos_ray.client.daemon_threads import DaemonThreads
 
 DJANGO: Final = "django.db"
 
@@ -43,7 +45,7 @@ class _AsyncConnections:
 async_connections: Final = _AsyncConnections()
 
 
-class LoopThreads(ThreadPoolExecutor):
+class LoopThreads(DaemonThreads):
     """The threads of `asyncio.to_thread`, in which each call counts as a request."""
 
     def submit(self, function: Any, /, *args: Any, **kwargs: Any) -> Future[Any]:

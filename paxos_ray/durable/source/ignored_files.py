@@ -13,11 +13,12 @@ from collections.abc import Mapping
 from contextlib import suppress
 from functools import lru_cache
 from pathlib import Path
-from typing import Final, NamedTuple
-
-from pathspec import GitIgnoreSpec
+from typing import TYPE_CHECKING, Final, NamedTuple
 
 from paxos_ray.machines.pickling.user_modules import is_installed
+
+if TYPE_CHECKING:
+    from pathspec import GitIgnoreSpec
 
 _PRIVATE_KEY: Final = re.compile(
     rb"-----BEGIN [A-Z0-9 ]*PRIVATE KEY( BLOCK)?-----"
@@ -108,6 +109,8 @@ def _matches(rules: list[_Rules], path: Path) -> bool:
 
 @lru_cache(maxsize=64)
 def _compile(content: bytes) -> GitIgnoreSpec:
+    from pathspec import GitIgnoreSpec  # here, as it is slow to import
+
     lines = []
     for line in os.fsdecode(content).removeprefix("\ufeff").splitlines():
         with suppress(ValueError, re.error):  # git skips an invalid pattern, too
