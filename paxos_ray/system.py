@@ -15,6 +15,7 @@ import re
 import select
 import signal
 import socket
+import struct
 import sys
 import threading
 import time
@@ -81,6 +82,19 @@ def anonymous_file() -> int:
 
     with tempfile.TemporaryFile() as temporary:
         return os.dup(temporary.fileno())
+
+
+def lock_from(file: int, start: int, size: int = 0) -> None:
+    """Take an exclusive POSIX lock on `size` bytes of a file, by default on all from `start` on.
+    Raises `BlockingIOError` or `PermissionError` if another process has one.
+
+    A process loses such locks when it closes any descriptor of the file, as a copy of it does. On
+    Linux, this one lasts until `file` itself is closed, also in all forks."""
+    if LINUX and hasattr(fcntl, "F_OFD_SETLK"):
+        request = struct.pack("hhqqi0q", fcntl.F_WRLCK, os.SEEK_SET, start, size, 0)
+        fcntl.fcntl(file, fcntl.F_OFD_SETLK, request)
+    else:
+        fcntl.lockf(file, fcntl.LOCK_EX | fcntl.LOCK_NB, size, start)
 
 
 def wait_readable(*files: int, timeout_s: float | None = None) -> bool:

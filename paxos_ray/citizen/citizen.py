@@ -17,6 +17,7 @@ from collections.abc import Callable, Sequence
 from typing import Any
 
 from paxos_ray.citizen.archive_duty import start_archiver
+from paxos_ray.citizen.archiver import Archiver
 from paxos_ray.citizen.catch_up import CATCHING_UP, CatchUp
 from paxos_ray.citizen.clock import WallClock
 from paxos_ray.citizen.pace import PaceMeter
@@ -79,6 +80,8 @@ class Citizen:
         self._now = self._clock.now()  # the time of the present call
         self._ticked_at = self._now - _TICK_INTERVAL_MS
         self._paused_until = 0.0  # see `pause_writes`
+        self.is_passive = False
+        """Whether it adds only the entries of calls to the log. Its clock may stand still."""
         self._applied_top: Position | None = None  # the top of the log, if all of it is applied
         self._pulses = PendingPulses(lambda: state.legislator.timeout_ms)
         self._calls = PendingCalls()
@@ -86,22 +89,31 @@ class Citizen:
         access = ReplicaAccess(
             self._lock,
             lambda: state.applied_log.replica,
-            lambda: state.legislator.stateful,
+            lambda: state.legislator.stateful and not state.has_ended,
             settings.limits.answer_bytes,
         )
         self._leader_reads = LeaderReads(access, self._calls.results)
         self.replica_queries = ReplicaQueries(access, lambda: state.legislator.government)
+        self.persistence: Persistence | None = None
+        self.archiver: Archiver | None = None
+        try:
+            self._open(initial)
+        except BaseException:
+            if surroundings.is_guest:  # its program may try again
+                self.close()
+            raise
+
+    def _open(self, initial: InitialState | None) -> None:
+        """Open the files, and make the other parts."""
+        state = self.state
         method_watchdog = watchdog()  # before the stored log is replayed
+        if state.surroundings.is_guest and state.state_file is not None:
+            state.state_file.start()  # for the last checkpoint: Python starts no thread at its exit
         with self._lock:
-            storage = settings.storage
+            storage = state.settings.storage
             self.persistence = None if storage is None else Persistence(state, storage)
             self._disk = None if self.persistence is None else self.persistence.disk
-            try:
-                self._start(initial)
-            except BaseException:
-                if self.persistence is not None and surroundings.is_guest:
-                    self.persistence.close()  # the program may try again
-                raise
+            self._start(initial)
         self.snapshots = SnapshotTransfer(state, self.persistence, self._adopt)
         self.catch_up = (
             None if self._disk is None else CatchUp(state, self._disk.kept_log, self.receive)
@@ -113,6 +125,8 @@ class Citizen:
         self.flush()
         self._clock.start()
         self.archiver = start_archiver(state, self.large_values)
+        if self.archiver is not None:
+            state.on_failure.append(self.archiver.give_up)
         self.pace = PaceMeter(
             self._lock,
             MeanTime() if self._disk is None else self._disk.syncs,
@@ -262,7 +276,8 @@ class Citizen:
     def _input(self, owner: str, calls: bytes | None) -> None:
         """Check the timeouts, and give these sealed calls to the Legislator."""
         legislator = self._legislator
-        if self._now - self._ticked_at >= (1 if calls is None else _TICK_INTERVAL_MS):
+        interval_ms = 1 if calls is None else _TICK_INTERVAL_MS
+        if self._now - self._ticked_at >= interval_ms or self.is_passive:
             self._ticked_at = self._now
             self._tick()
         self._watch_quota()
@@ -297,9 +312,9 @@ class Citizen:
             self.persistence.report_stored(self._now)
             self.persistence.checkpoint_if_due()
         replica = state.applied_log.replica
-        if not self._paused and replica.needs_clock() and self._wall_clock.correct(self._now):
+        if not self._rests and replica.needs_clock() and self._wall_clock.correct(self._now):
             self._apply()
-        writes = self._leads and not self._paused
+        writes = self._leads and not self._rests
         if writes and state.maintenance.is_due(replica, self._now):
             # An entry that only lets log time pass, so that timers fire and leases expire.
             legislator.enqueue(self._now, state.identity.republic, encode_pass())
@@ -309,7 +324,7 @@ class Citizen:
         """If this citizen leads, measure the state, and write to the log when it is full or has
         room again."""
         state, watch = self.state, self.state.maintenance.quota_watch
-        if not self._leads or self._paused:
+        if not self._leads or self._rests:
             watch.stop()
         elif (verdict := watch.poll(state.applied_log.replica)) is not None:
             self._legislator.enqueue(self._now, state.identity.republic, verdict)
@@ -421,7 +436,7 @@ class Citizen:
         if wakeup is not None and wakeup <= self._now:  # after each write: to announce the commit
             return 0
         state, now = self.state, self._clock.now()
-        writes = self._leads and not self._paused
+        writes = self._leads and not self._rests
         expiry_ms = state.maintenance.waits_ms(state.applied_log.replica, now) if writes else None
         measure_ms = state.maintenance.quota_watch.waits_ms()
         waits_for_rows = self.persistence is not None and self.persistence.waits_for_rows
@@ -438,6 +453,11 @@ class Citizen:
     @property
     def _paused(self) -> bool:
         return self._paused_until > 0 and time.monotonic() < self._paused_until
+
+    @property
+    def _rests(self) -> bool:
+        """Whether it must add no entry of its own accord."""
+        return self.is_passive or self._paused
 
     def _handed_over(self, before: core.Government | None) -> bool:
         own_id = self.state.identity.id
@@ -482,8 +502,11 @@ class Citizen:
             self.archiver.close()
         self._clock.stop()
         self._leader_reads.close()
+        self.state.applied_log.event_feed.close()
         if self.persistence is not None:
             self.persistence.close()
+        elif self.state.state_file is not None:
+            self.state.state_file.stop()
 
     def install_snapshot(self, owner: str, known: int, pieces: list[Any]) -> TurnResult:
         """Begin to install another citizen's snapshot, from its pieces or references to them. No

@@ -7,7 +7,7 @@ import logging
 import threading
 import time
 from collections.abc import Callable, Iterator, Sequence
-from contextlib import suppress
+from contextlib import ExitStack, suppress
 from functools import partial
 from itertools import chain
 from pathlib import Path
@@ -71,20 +71,26 @@ class Persistence:
         """Whether the citizen has run before, and must `resume`."""
         if self.is_restart:
             file = CitizenFile(path, sync=sync, wait_s=_FILE_LOCK_TIMEOUT_S)
-            finish_checkpoint(file)  # before `Disk` deletes its pieces
-            check_if_suspect(file)
         else:
             proof = state.credentials.under(identity.republic).sign(PROOF, b"")
             options = seal((state.settings, state.target), version=VERSION)
             owner = FileOwner(*identity[:3], unquote(path.parent.name), proof, options)
             file = CitizenFile(path, owner, sync)
             state.legislator.stored(state.clock.now(), NOTHING)
+        try:
+            if self.is_restart:
+                finish_checkpoint(file)  # before `Disk` deletes its pieces
+                check_if_suspect(file)
+            self.record = AppliedRecord(path, sync)
+        except BaseException:
+            file.close(is_orderly=False)
+            raise
         assert state.state_file is not None
         self._state_file = state.state_file
         self._removal = state.state_file.removal
-        on_failure = partial(_end_citizen, self._removal, state.surroundings.end)
+        on_failure = partial(_end_citizen, self._removal, state.end)
         self.disk = Disk(file, on_failure, state.absence_bytes, self.is_restart)
-        self.record = AppliedRecord(path, sync)
+        state.on_failure.append(self.disk.halt)
         self._changed_rows = ChangedRows(self.disk, state.settings.limits.cache_bytes)
         self.altered = ""
         """How the replay of the log differed from its first run, see `Holdings`."""
@@ -263,7 +269,8 @@ class Persistence:
             try:
                 thread.start()
             except RuntimeError as error:  # too many threads: the next tick tries again
-                log.warning("the checkpoint is postponed: %s", error)
+                if threading.main_thread().is_alive():  # Python starts none at the program's end
+                    log.warning("the checkpoint is postponed: %s", error)
                 self._is_checkpointing = False
 
     def rows_if_due(self, applied_s: float = 0.0) -> None:
@@ -306,8 +313,11 @@ class Persistence:
             return None
         except Outdated:
             return None
-        except (OSError, StorageError):
-            self._removal.await_kill()
+        except Exception as error:
+            if self._state.has_ended:
+                return None
+            if isinstance(error, OSError):
+                self._removal.await_kill()
             raise
 
     def _checkpoint(self, portable: bool = False) -> Position | None:
@@ -316,10 +326,8 @@ class Persistence:
         state, disk = self._state, self.disk
         try:
             with disk.checkpoint_lock:
-                if disk.is_stopped:
-                    return None
                 with state.lock:
-                    if not state.legislator.stateful:
+                    if disk.is_stopped or not state.legislator.stateful:
                         return None
                     replica = state.applied_log.replica
                     if portable:
@@ -404,13 +412,23 @@ class Persistence:
             if not head.is_outdated():
                 self._state_file.maintain(tables)
 
+    def check_ownership(self) -> None:
+        """End the citizen if its file was deleted, or if another process has opened it."""
+        try:
+            self.disk.file.check_ownership()
+        except StorageError as error:
+            _end_citizen(self._removal, self._state.end, error)
+
     def close(self) -> None:
-        """End the threads that use the files, and close these."""
+        """End the threads that use the files, and close these. The caller must not hold the
+        lock."""
         self.disk.stop()
         with self.disk.checkpoint_lock:
-            self._state_file.close()
-            self.disk.close()
-            self.record.close()
+            self._state_file.stop()
+            with self._state.lock, ExitStack() as files:
+                self._state.has_ended = True
+                for file in (self.record, self.disk, self._state_file):
+                    files.callback(file.close)
 
     def delete(self) -> None:
         """Delete the file: this citizen has left the island. It can write nothing after that."""

@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import os
+from collections.abc import Callable
 from pathlib import Path
 
 from paxos_ray.citizen.clock import TimeoutClock
@@ -48,6 +49,10 @@ class CitizenState:
         self.line_address: LineAddress | None = None
         self.has_coordinator = False
         """Whether a coordinator has called yet."""
+        self.has_ended = False
+        """Whether the citizen has failed or was closed, in a process that lives on."""
+        self.on_failure: list[Callable[[], None]] = []
+        """The functions that keep its parts from writing after a failure. They must not wait."""
         self.lock = RecordingLock()
         self.clock = TimeoutClock(self.lock)
         limits = settings.limits
@@ -55,12 +60,13 @@ class CitizenState:
         if settings.storage is not None:
             path = Path(settings.storage) / file_name(identity.id, identity.cookie)
             self.state_file = OwnStateFile(
-                path, settings.storage_sync, limits.cache_bytes, surroundings.end
+                path, settings.storage_sync, limits.cache_bytes, self.end
             )
+            self.on_failure.append(self.state_file.halt)
         self.maintenance = Maintenance(self.lock, self.state_file, not surroundings.is_guest)
         tail, event_feed = LogTail(limits.stream_bytes), EventFeed(limits.event_bytes)
         replica = new_replica(self.state_file)
-        self.applied_log = AppliedLog(replica, tail, event_feed, self.lock.flush, surroundings.end)
+        self.applied_log = AppliedLog(replica, tail, event_feed, self.lock.flush, self.end)
         """Holds the replica. Installing a snapshot replaces it, so parts must not keep it."""
         self.maintenance.adopt(self.applied_log.replica)
         self.absence_bytes = absence_bytes(limits)
@@ -84,3 +90,12 @@ class CitizenState:
             newcomer_timeout=1 if settings.storage is None else _NEWCOMER_TIMEOUT_MS,
             seed=int.from_bytes(os.urandom(6), "big"),
         )
+
+    def end(self, why: str) -> None:
+        """End the citizen after a failure. If its process lives on, this returns, and the citizen
+        answers and writes nothing more. For any thread, with or without the lock."""
+        if self.surroundings.is_guest:
+            self.has_ended = self.applied_log.is_halted = True
+            for halt in self.on_failure:
+                halt()
+        self.surroundings.end(why)

@@ -36,6 +36,10 @@ def end_own_process(why: str) -> None:
     end_process()
 
 
+class Halted(Exception):
+    """A citizen has ended while it was applying an entry."""
+
+
 class AppliedLog:
     """Applies entries to `replica`. It stores them in `tail`, for log streams, and their events in
     `event_feed`, for watches. After an error, it calls `flush`, and then `end` with the reason."""
@@ -47,6 +51,7 @@ class AppliedLog:
         "_known_after",
         "_operations",
         "event_feed",
+        "is_halted",
         "replica",
         "tail",
     )
@@ -62,6 +67,8 @@ class AppliedLog:
         self.replica = replica
         self.tail = tail
         self.event_feed = event_feed
+        self.is_halted = False
+        """Whether the citizen has ended, so that no further entry may have an outcome."""
         self._flush = flush
         self._end = end
         self._failed: dict[Position, FailedCalls] = {}  # of the entries in the tail that have any
@@ -96,12 +103,16 @@ class AppliedLog:
         try:
             applied = self.replica.apply(entry)
         except BaseException as error:
+            if self.is_halted:
+                raise
             log.critical("applying %s failed: this citizen ends", entry.position, exc_info=True)
             try:
                 self._flush()  # the record must have the entry that caused this
             finally:
                 self._end(f"applying {entry.position} failed: {error!r}")
             raise
+        if self.is_halted:  # a method may have caught the error of a file
+            raise Halted
         if failed := self.replica.failures.now:
             self._store_failed(entry.position, failed)
         return self.store(entry, applied), applied is not None and applied.audit

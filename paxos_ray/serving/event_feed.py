@@ -78,6 +78,14 @@ class EventFeed:
         self._search_lock = threading.Lock()
         self._waiters: dict[str, _Waiter] = {}
         self._subscriptions: dict[str, list[tuple[Keys | None, _Waiter]]] = {}  # by object
+        self._is_closed = False
+
+    def close(self) -> None:
+        """Let no call wait any more."""
+        with self._lock:
+            self._is_closed = True
+            for waiter in self._waiters.values():
+                waiter.wake(self.ring.top)
 
     def restart(self, earliest: Position) -> None:
         """Drop all events, and wake all waiting calls. The next entry follows the position
@@ -133,7 +141,7 @@ class EventFeed:
                     for request, f in zip(requests, found, strict=True)
                 ]
                 found = self._search(requests, waiter)
-                if not _is_idle(found) or waiter.superseded or deadline.expired:
+                if not _is_idle(found) or waiter.superseded or deadline.expired or self._is_closed:
                     return found
                 waiter.woken.wait(deadline.left_s())
 

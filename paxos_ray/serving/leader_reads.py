@@ -106,10 +106,16 @@ class LeaderReads:
                 return self._result(job)
         except Exception as error:  # noqa: BLE001 - an invalid read must not harm others
             return self._refusal(call.number, error)
-        self._jobs.put(job)
         if self._thread is None:
-            self._thread = threading.Thread(target=self._run_jobs, name="answers", daemon=True)
-            self._thread.start()
+            thread = threading.Thread(target=self._run_jobs, name="answers", daemon=True)
+            try:
+                thread.start()
+            except RuntimeError:  # there are too many threads, or the program ends
+                while not job.advance(self._state.replica()):
+                    pass
+                return self._result(job)
+            self._thread = thread
+        self._jobs.put(job)
         return CallResult(call.number, messages.WAITS, messages.ANSWER_PENDING)
 
     def close(self) -> None:

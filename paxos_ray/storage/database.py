@@ -7,9 +7,11 @@ each other's locks, and a write without the extension spoils the checksums of th
 from __future__ import annotations
 
 import threading
+from contextlib import suppress
 from functools import cache
 from pathlib import Path
 from typing import Any, Final
+from weakref import WeakKeyDictionary
 
 import apsw
 import apsw.sqlite_extra
@@ -19,6 +21,8 @@ from paxos_ray.wire.errors import StorageError
 _VFS: Final = "cksmvfs"
 _FLAGS: Final = apsw.SQLITE_OPEN_READWRITE | apsw.SQLITE_OPEN_URI
 _defaults_lock = threading.RLock()  # for APSW's defaults, which the whole process shares
+_paths: Final = WeakKeyDictionary[apsw.Connection, Path]()
+_inherited: Final[dict[apsw.Connection, Path]] = {}  # the connections of a fork's parent
 
 
 def connect(path: Path | None = None, wait_s: float = 5.0) -> apsw.Connection:
@@ -33,7 +37,38 @@ def connect(path: Path | None = None, wait_s: float = 5.0) -> apsw.Connection:
         raise StorageError(path or "SQLite", why) from None
     db = _open_without_hooks(":memory:" if path is None else path.absolute().as_uri(), _VFS)
     db.set_busy_timeout(int(wait_s * 1000))
+    if path is not None:
+        _paths[db] = path
     return db
+
+
+def close(db: apsw.Connection, is_orderly: bool = True) -> None:
+    """Close a connection. Unless that `is_orderly`, its files stay as a crash would leave them."""
+    if not is_orderly:
+        db.config(apsw.SQLITE_DBCONFIG_NO_CKPT_ON_CLOSE, 1)
+    db.close()
+
+
+def keep_inherited() -> None:
+    """In a forked child, keep the parent's connections from being closed, also at its exit. That
+    would move their journals into the files, and delete them, while the parent writes on."""
+    import ctypes
+
+    global _defaults_lock
+    _defaults_lock = threading.RLock()  # the thread that held it is gone
+    _inherited.update(_paths)
+    for db in _inherited:
+        ctypes.pythonapi.Py_IncRef(ctypes.py_object(db))
+
+
+def drop_inherited(directory: Path) -> None:
+    """Prepare a forked child to open files that its parent has left. Otherwise SQLite would take
+    them for locked by the inherited connections. It writes nothing."""
+    for db, path in list(_inherited.items()):
+        with suppress(apsw.Error, OSError):  # it is closed, or was in use at the fork
+            if path.parent.samefile(directory) and not db.in_transaction:
+                close(db, is_orderly=False)
+                del _inherited[db]
 
 
 def value_of(db: apsw.Connection, query: str, values: tuple[Any, ...] = ()) -> Any:

@@ -28,6 +28,9 @@ from paxos_ray.wire.settings import Settings, TargetSize
 FLUSH_INTERVAL_S = 0.05
 """The longest delay of a change that no thread waits for."""
 
+REST_S = 0.5
+"""The interval at which the free space is checked while the log is not written."""
+
 _DELETE_PAUSE_S = 0.002
 """The minimum pause between two deletions, so that waiting threads get the file."""
 
@@ -104,11 +107,14 @@ class Disk:
         """Whether only the reserve is left, see `disk_space.RESERVE_BYTES`."""
         self.is_stopped = False
         """Whether the file is about to be closed."""
+        self.is_halted = False
+        """Whether its citizen has ended, so that nothing more may be written."""
         self._on_failure = on_failure
         self._changes: deque[DiskChange] = deque()
         self._flushed = 0  # the number of the last change on the disk
         self._file_lock = threading.Lock()
         self._wake = threading.Event()
+        self._is_resting = False  # whether the background thread needs waking for a change
         self._log_weight = 0  # weight of the log since the last checkpoint
         self._due_weight = 0  # the weight of the log that justifies another checkpoint
         self._paused_until = 0.0
@@ -139,6 +145,8 @@ class Disk:
         change = self.journal.follow(legislator)
         if change is not None:
             self._changes.append(change)
+            if self._is_resting:
+                self._wake.set()
 
     @property
     def may_apply(self) -> bool:
@@ -163,6 +171,8 @@ class Disk:
     def flush(self) -> None:
         """Write all changes, and wait until they are on the disk. Raises `StorageError`."""
         with self._file_lock:
+            if self.is_halted:  # the failed write may have had the caller's changes
+                raise self._halted()
             changes = []
             while self._changes:
                 changes.append(self._changes.popleft())
@@ -201,7 +211,13 @@ class Disk:
         """Move SQLite's journal into the file itself. If that fails, the changes stay in the
         journal."""
         with self._file_lock, suppress(StorageError):
-            self.file.truncate_wal()
+            if not self.is_halted:
+                self.file.truncate_wal()
+
+    def halt(self) -> None:
+        """Let all further writes raise `StorageError`. It never waits."""
+        self.is_halted = self.is_stopped = True
+        self._wake.set()
 
     def stop(self) -> None:
         """End the background thread, and wait for that."""
@@ -214,20 +230,36 @@ class Disk:
         """Close the files, after `stop`."""
         with self._file_lock:
             self.kept_log.close()
-            self.file.close()
+            self.file.close(is_orderly=not self.is_halted)
+            self.is_halted = True
 
     def _guarded(self, write: Callable[..., Any], *arguments: Any, size: int = 0) -> Any:
+        if self.is_halted:
+            raise self._halted()
         try:
             return on_disk(write, *arguments, size=size)
         except StorageError as error:
             self._on_failure(error)
             raise
 
+    def _halted(self) -> StorageError:
+        return StorageError(self.file.path, "its citizen has ended")
+
     def _run_background(self) -> None:
+        try:
+            self._maintain()
+        except StorageError:
+            if not self.is_halted:
+                raise
+
+    def _maintain(self) -> None:
         pause_s = FLUSH_INTERVAL_S
         while not self.is_stopped:
             self._wake.wait(pause_s)
+            self._is_resting = False
             self._wake.clear()
+            if self.is_halted:
+                return
             if self._changes:
                 self.flush()
             self._has_space = self._can_write(self._expected_bytes)
@@ -242,11 +274,12 @@ class Disk:
                     before = min((draft.checkpoint for draft in self._drafts), default=1 << 62)
                     had_piece = self._guarded(self.file.drop_piece, before)
                     self._has_garbage = self._guarded(self.file.drop_entries) or had_piece
-            pause_s = (
-                _DELETE_PAUSE_S + time.monotonic() - began
-                if self._has_garbage
-                else FLUSH_INTERVAL_S
-            )
+            if self._has_garbage:
+                pause_s = _DELETE_PAUSE_S + time.monotonic() - began
+            else:
+                # This comes before the look at the changes, so that `follow` misses none.
+                self._is_resting = self._has_space and began - self.written_at > _RECENT_WRITE_S
+                pause_s = REST_S if self._is_resting and not self._changes else FLUSH_INTERVAL_S
 
     def _can_write(self, size: int) -> bool:
         """Whether `size` bytes can be written without using the reserve."""

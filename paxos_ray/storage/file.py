@@ -5,6 +5,7 @@
 
 from __future__ import annotations
 
+import fcntl
 import os
 from collections.abc import Iterator, Sequence
 from contextlib import suppress
@@ -22,7 +23,7 @@ from paxos_ray.core.message_checks import is_ballot, is_position
 from paxos_ray.core.messages import Register
 from paxos_ray.core.position import NO_BALLOT, Ballot, Position
 from paxos_ray.storage.applied import describe_lost_end
-from paxos_ray.storage.database import connect, rows_of, value_of
+from paxos_ray.storage.database import close, connect, rows_of, value_of
 from paxos_ray.storage.journal import DiskChange
 from paxos_ray.storage.large_values import delete_values
 from paxos_ray.storage.locations import make_directory
@@ -73,6 +74,9 @@ _DELETE_BATCH_BYTES = 1 << 20
 
 LABEL = -1
 """The number of the piece that a checkpoint has if it needs a state file: see `pairing`."""
+
+_LOCKED_BYTES = 512, 1 << 30
+"""The size and the offset of the part of a file that SQLite locks."""
 
 _OVERSIZED_ENTRIES = 3
 """A leader's log, its queue and the batch between them can each exceed their limit by an entry."""
@@ -174,6 +178,7 @@ class CitizenFile:
         self.path = path
         self._name = bytes(path)
         self._wal = WalGuard(path)
+        self._descriptor: int | None = None  # see `check_ownership`
         self._edits = LogEdits(Vote())
         self._last_checkpoint = 0  # the number of the latest checkpoint, whole or not
         self._first_needed = (
@@ -267,10 +272,31 @@ class CitizenFile:
             if add_sums(self._db, self.path, WITH_PAGE_SUMS, self.check_structure):
                 self._format = WITH_PAGE_SUMS
 
-    def close(self) -> None:
-        """Close the file."""
+    def check_ownership(self) -> None:
+        """Raise `StorageError` if the file has lost its name, and renew SQLite's lock. A process
+        loses that when other code in it reads the file. For any thread."""
+        with as_storage_error(self.path):
+            self._check_name()
+            if self._descriptor is None:
+                self._descriptor = os.open(self._name, os.O_RDWR)
+            try:
+                fcntl.lockf(self._descriptor, fcntl.LOCK_EX | fcntl.LOCK_NB, *_LOCKED_BYTES)
+            except (BlockingIOError, PermissionError):
+                raise StorageError(self.path, USED) from None
+
+    def _check_name(self) -> None:
+        if os.stat(self._name).st_ino != self._inode:
+            raise StorageError(self.path, "it was replaced while it was in use")
+
+    def close(self, is_orderly: bool = True) -> None:
+        """Close the file: see `database.close`."""
         self._wal.end()
-        self._db.close()
+        try:
+            close(self._db, is_orderly)
+        finally:
+            if self._descriptor is not None:
+                os.close(self._descriptor)
+                self._descriptor = None
 
     def delete(self) -> None:
         """Close the file, and delete it."""
@@ -282,8 +308,7 @@ class CitizenFile:
     def write(self, changes: Sequence[DiskChange]) -> None:
         """Write one or more changes in one transaction."""
         with as_storage_error(self.path):
-            if os.stat(self._name).st_ino != self._inode:
-                raise StorageError(self.path, "it was replaced while it was in use")
+            self._check_name()
             if self._format < WITH_CHECKSUMS:
                 self._convert()
             for statement, values in self._edits.transaction(changes):

@@ -106,7 +106,7 @@ def test_a_checkpoint_replaces_only_the_log_from_before_it(voter):
     assert (own.due_weight, own.checkpoint_bytes, own.kept_log.limit) == (100_001, 100_013, 10_000)
     assert own.log_weight == heft(bytes(1_000)) + ENTRY_HEFT
     assert own.log_outweighs(1_000) and not own.log_outweighs(own.log_weight - 1)
-    assert voter.run_thread(9) == disk.FLUSH_INTERVAL_S
+    assert voter.run_thread(9) >= disk.FLUSH_INTERVAL_S
     assert own.file.read().entries[0].position == top
     own.truncate_wal()
     assert size_on_disk(own.file.path) == own.file.path.stat().st_size
@@ -198,3 +198,12 @@ def test_the_thread_of_a_disk_does_not_keep_its_process_alive(voter):
     ):
         Disk(voter.disk.file, pytest.fail)
     assert threads.get().daemon
+
+
+def test_the_thread_rests_until_the_log_changes(voter):
+    own = voter.disk
+    voter.run_thread(2)
+    own.written_at -= 60
+    assert voter.run_thread() == disk.REST_S
+    voter.commit()
+    assert own._wake.is_set()
