@@ -108,6 +108,8 @@ class Client:
         self._retries = Retries(self, self._calls, self._loop.time)
         self._queries: deque[tuple[Operation, Response[Any]]] = deque()  # from other threads
         self._closed: Exception | None = None
+        self.is_frozen = False
+        """See `freeze`."""
         self._next_epoch = 0  # the first government after the next recovery
         self._level_asked_for: ClientSession | None = None  # see `can_end_session`
         self._collected_for: ClientSession | None = None  # see `_end_with_task`
@@ -365,9 +367,14 @@ class Client:
             with suppress(Exception):
                 ending.result(limit_s)
 
+    def freeze(self) -> None:
+        """Send nothing more, and let the calls wait for ever: the program ends. So its users do not
+        react to that, as they would not if it were killed."""
+        self.is_frozen = True
+
     def close(self, error: Exception) -> None:
-        """Fail all present and future calls with this error."""
-        if self._closed is None:
+        """Fail all present and future calls with this error, unless the client is frozen."""
+        if self._closed is None and not self.is_frozen:
             self._closed = error
             self.link.known.set()
             self.flow_control.close()
@@ -419,6 +426,8 @@ class Client:
         """Make all calls that can be made now."""
         if self._closed is not None:
             self._end(self._closed)
+            return
+        if self.is_frozen:
             return
         calls, queries = self._calls, self._queries
         while queries:

@@ -86,7 +86,12 @@ async def in_thread(work: Callable[..., T], *arguments: Any) -> T:
             loop.call_soon_threadsafe(set_outcome, future, *outcome)
         del outcome, future  # the traceback of an error leads to this frame, which would be a cycle
 
-    threading.Thread(target=run, args=[future], name="paxos_ray request", daemon=True).start()
+    try:
+        threading.Thread(target=run, args=[future], name="paxos_ray request", daemon=True).start()
+    except RuntimeError:
+        # Python 3.12 starts no thread at the program's end, which the clients then just wait for.
+        if threading.main_thread().is_alive() or loop not in _shared:
+            raise
     try:
         return await future
     finally:

@@ -8,30 +8,38 @@ import time
 from collections import deque
 from collections.abc import Callable
 from concurrent.futures import Future
+from contextlib import ExitStack, closing
 from itertools import count
-from typing import NamedTuple
+from typing import Any, NamedTuple, TypeVar
 
 from paxos_ray.citizen.citizen import Citizen
 from paxos_ray.core.government import Government
-from paxos_ray.local.server import Done
+from paxos_ray.local.server import Done, outcome_of, settle
+from paxos_ray.machines import Replica
 from paxos_ray.machines.errors import Malformed
+from paxos_ray.procession.wakeup import Wakeup
 from paxos_ray.wire import messages
 from paxos_ray.wire.codec import VERSION, seal
-from paxos_ray.wire.errors import StorageError
+from paxos_ray.wire.errors import Overloaded, StorageError
 from paxos_ray.wire.messages import CallResult, RelayedCall, TurnResult
 
 log = logging.getLogger("paxos_ray")
+
+T = TypeVar("T")
 
 _RELAY = "embedded"  # in place of the id of a coordinator
 _MIN_PAUSE_S = 0.002  # between two turns without calls
 _MAX_PAUSE_S = 1.0
 _OPEN_CALL_POLL_INTERVAL_S = 0.005
 _RETRY_DELAY_S = 0.03  # after the citizen has had no room for a call, or did not lead yet
+_FILE_CHECK_INTERVAL_S = 0.5
+_FULL_DISK_WAIT_S = 10.0  # then the writes go back to their clients, which repeat them
 
 
 class _Call(NamedTuple):
     relayed: RelayedCall
     done: Done
+    uses_reserve: bool
 
 
 class CitizenThread:
@@ -39,7 +47,8 @@ class CitizenThread:
     thread of the program, where Ctrl-C could interrupt it. Calls that arrive during a write of the
     disk share the next one.
 
-    `start` makes the citizen, given the function that ends it. `on_end` is called in this thread
+    `start` makes the citizen, given the function that ends it. `on_failure` gets the error of a
+    citizen that has failed, in any thread, and must not wait. `on_end` is called in this thread
     when the files are closed. `directory` is for errors."""
 
     def __init__(
@@ -47,21 +56,32 @@ class CitizenThread:
         directory: str,
         start: Callable[[Callable[[str], None]], Citizen],
         on_end: Callable[[], None],
+        on_failure: Callable[[Exception], object] = bool,
     ) -> None:
         self.started: Future[Citizen] = Future()
         self.error: Exception | None = None
         """The error of all calls, once the citizen has failed or was stopped."""
         self.government: Government | None = None
+        self.is_disk_full = False
+        """Whether writes wait, because the disk has only its reserve left."""
+        self.before_close = ExitStack()
+        """Is closed in this thread, after the last call, and before the files."""
         self._directory = directory
         self._start = start
+        self._on_failure = on_failure
         self._on_end = on_end
         self._numbers = count(1)
         self._new: deque[_Call] = deque()
         self._open: dict[int, _Call] = {}
         self._refused: list[_Call] = []  # they are repeated at `_retry_at`
         self._retry_at = 0.0
+        self._without_room: list[_Call] = []  # they wait for the disk until `_give_back_at`
+        self._give_back_at = 0.0
+        self._inspections: deque[tuple[Callable[[Replica], Any], Future[Any]]] = deque()
+        self._check_file_at = 0.0
         self._saves = False
-        self._wake = threading.Event()
+        self._has_failed = False
+        self._wake = Wakeup()  # it takes no lock that a signal handler could wait for
         self._thread = threading.Thread(target=self._run, name="paxos_ray citizen", daemon=True)
 
     def begin(self) -> None:
@@ -71,14 +91,25 @@ class CitizenThread:
     @property
     def open_calls(self) -> int:
         """The number of calls that have no answer yet."""
-        return len(self._new) + len(self._open) + len(self._refused)
+        return len(self._new) + len(self._open) + len(self._refused) + len(self._without_room)
 
-    def submit(self, kind: str, payload: bytes, done: Done) -> None:
-        """Give the citizen a write or a read. `done` may be called in any thread."""
-        self._new.append(_Call(RelayedCall(next(self._numbers), kind, payload, VERSION), done))
+    def submit(self, kind: str, payload: bytes, done: Done, uses_reserve: bool = False) -> None:
+        """Give the citizen a write or a read. `done` may be called in any thread. A write that
+        `uses_reserve` does not wait while the disk is full."""
+        relayed = RelayedCall(next(self._numbers), kind, payload, VERSION)
+        self._new.append(_Call(relayed, done, uses_reserve))
         self._wake.set()
         if self.error is not None:
             self._fail_new_calls()
+
+    def inspect(self, read: Callable[[Replica], T]) -> Future[T]:
+        """Have `read` called between two turns, with the citizen's lock. It must change nothing."""
+        future: Future[T] = Future()
+        self._inspections.append((read, future))
+        self._wake.set()
+        if self.error is not None:
+            self._fail_new_calls()
+        return future
 
     def stop(self, error: Exception, saves: bool) -> None:
         """End the citizen after its present turn. Calls then raise `error`. If it `saves`, it
@@ -86,63 +117,110 @@ class CitizenThread:
         if self.error is None:
             self._saves = saves
             self.error = error
+        if self.started.cancel():  # the thread has not begun, and now will do nothing
+            self._on_end()
         self._wake.set()
+
+    def orphan(self, error: Exception) -> None:
+        """In a forked child, which lacks the thread, let all calls raise `error`."""
+        self.error = error
+        self._new = deque()
+        self._inspections = deque()
 
     def join(self, limit_s: float | None) -> bool:
         """Wait until the files are closed. Returns whether they are."""
-        self._thread.join(limit_s)
+        if self._thread.is_alive() and self._thread is not threading.current_thread():
+            self._thread.join(limit_s)
         return not self._thread.is_alive()
 
     def _fail(self, why: str) -> None:
-        advice = "The island has stopped. Mend the cause, and call embed again"
-        self.stop(StorageError(self._directory, f"{why}. {advice}"), saves=False)
-        self._saves = False
+        if self._has_failed:
+            return
+        self._has_failed = True
+        advice = "Mend the cause, and call embed again"
+        error = StorageError(self._directory, f"the island has stopped, because {why}. {advice}")
+        self.error = self.error or error
+        self._on_failure(self.error)
+        self._wake.set()
 
     def _run(self) -> None:
+        if not self.started.set_running_or_notify_cancel():
+            return
         try:
             citizen = self._start(self._fail)
         except BaseException as error:  # noqa: BLE001 - `embed` raises it
+            failure = self.error if self._has_failed else None
             self._fail(f"it cannot start: {error}")
-            self._on_end()
-            self.started.set_exception(error)
+            try:
+                self._on_end()
+            finally:
+                self.started.set_exception(failure or error)
             return
         self.started.set_result(citizen)
         try:
-            while self.error is None:
-                self._wake.clear()
-                self._wake.wait(self._turn(citizen))
-            if self._saves and citizen.persistence is not None:
-                citizen.persistence.save()
-            if self._saves and citizen.archiver is not None:
-                citizen.archiver.finish_or_warn()
+            self._serve(citizen)
         except BaseException as error:
-            if self.error is None:
+            if not self._has_failed:
                 log.critical("the embedded island in %s stops", self._directory, exc_info=True)
-            self._fail(f"its citizen has failed: {error!r}")
+                citizen.state.end(f"its citizen has failed: {error!r}")
+        self._fail_calls()
+        try:
+            with closing(citizen):
+                self.before_close.close()
+        except Exception as error:  # noqa: BLE001 - all that was answered is on the disk
+            log.warning("the files in %s were not closed in good order: %s", self._directory, error)
         finally:
-            for call in (*self._open.values(), *self._refused):
-                call.done(None, self.error)
-            self._fail_new_calls()
-            try:
-                citizen.close()
-            finally:
-                self._on_end()
+            self._on_end()
+
+    def _serve(self, citizen: Citizen) -> None:
+        while True:
+            self._wake = wake = Wakeup()
+            if self.error is not None:
+                break
+            pause_s = self._turn(citizen)
+            while self._inspections and self.error is None:
+                self._inspect(citizen)
+            wake.wait(pause_s)
+        self._fail_calls()
+        if self._saves and not self._has_failed and citizen.persistence is not None:
+            citizen.persistence.save()
+        if self._saves and not self._has_failed and citizen.archiver is not None:
+            citizen.archiver.finish_or_warn()
+
+    def _inspect(self, citizen: Citizen) -> None:
+        try:
+            read, future = self._inspections.popleft()
+        except IndexError:  # the island has just stopped
+            return
+        with citizen.state.lock:
+            result, error = outcome_of(read, citizen.state.applied_log.replica)
+        settle(future, result, self.error or error)
+
+    def _fail_calls(self) -> None:
+        calls = [*self._open.values(), *self._refused, *self._without_room]
+        self._open = {}
+        self._refused = []
+        self._without_room = []
+        for call in calls:
+            call.done(None, self.error)
+        self._fail_new_calls()
 
     def _fail_new_calls(self) -> None:
-        while True:
-            try:
-                call = self._new.popleft()
-            except IndexError:  # another thread may be doing the same
-                return
+        while call := _take(self._new):
             call.done(None, self.error)
+        while inspection := _take(self._inspections):
+            settle(inspection[1], None, self.error)
 
     def _turn(self, citizen: Citizen) -> float:
         """Give the citizen one turn. Returns the time until the next, unless a call comes."""
+        if citizen.persistence is not None and time.monotonic() >= self._check_file_at:
+            self._check_file_at = time.monotonic() + _FILE_CHECK_INTERVAL_S
+            citizen.persistence.check_ownership()
         calls = self._take_calls()
         self._open.update((call.relayed.number, call) for call in calls)
         sealed = seal([call.relayed for call in calls], False, VERSION) if calls else None
         turn = self._process(citizen.take_calls(_RELAY, self._known, sealed, True, VERSION))
-        while turn.bundle is not None and self.error is None:
+        while turn.bundle is not None and not self._has_failed:
             own_id = citizen.state.identity.id
             replies = {
                 to: citizen.receive(request) if to == own_id else None
@@ -164,19 +242,35 @@ class CitizenThread:
         calls: list[_Call] = []
         if self._refused and time.monotonic() >= self._retry_at:
             calls, self._refused = self._refused, []
-        while self._new and self.error is None:
-            call = self._new.popleft()
-            # A write must not pass an earlier one of its session.
-            must_wait = self._refused and call.relayed.kind == messages.WRITE
-            (self._refused if must_wait else calls).append(call)
+        while self._new and (call := _take(self._new)):
+            if call.relayed.kind != messages.WRITE:
+                calls.append(call)
+            elif self.is_disk_full and not call.uses_reserve:
+                self._without_room.append(call)
+            else:  # a write must not pass an earlier one of its session
+                (self._refused if self._refused else calls).append(call)
+        if self._without_room and time.monotonic() >= self._give_back_at:
+            self._give_back_at = time.monotonic() + _FULL_DISK_WAIT_S
+            while self._without_room:
+                self._without_room.pop().done(None, Overloaded("the disk is full"))
         return calls
 
     def _process(self, turn: TurnResult) -> TurnResult:
         self.government = turn.government or self.government
-        if self.error is None or self._saves:  # a failed citizen may have wrong results
+        if turn.disk_full != self.is_disk_full:
+            self._note_room(turn.disk_full)
+        if not self._has_failed:  # a failed citizen may have wrong results
             for result in turn.results:
                 self._answer(CallResult._make(result))
         return turn
+
+    def _note_room(self, is_full: bool) -> None:
+        self.is_disk_full = is_full
+        if is_full:
+            self._give_back_at = time.monotonic() + _FULL_DISK_WAIT_S
+        else:
+            self._refused += self._without_room
+            self._without_room = []
 
     def _answer(self, result: CallResult) -> None:
         if result.status == messages.WAITS:
@@ -192,3 +286,11 @@ class CitizenThread:
         else:
             refusal = Malformed if call.relayed.kind == messages.READ else ValueError
             call.done(None, refusal(result.value))
+
+
+def _take(items: deque[T]) -> T | None:
+    """Remove the first item, if there is one. Another thread may be doing the same."""
+    try:
+        return items.popleft()
+    except IndexError:
+        return None

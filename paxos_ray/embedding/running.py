@@ -2,30 +2,43 @@
 
 from __future__ import annotations
 
+import threading
 import time
 from collections.abc import Callable
 from contextlib import suppress
 from functools import partial
+from itertools import count
 from pathlib import Path
 
 from paxos_ray.citizen.citizen import Citizen
 from paxos_ray.client.client import Client
-from paxos_ray.client.interfaces import CallFailed
+from paxos_ray.client.event_loop import shared_loop
+from paxos_ray.embedding import signals
 from paxos_ray.embedding.citizen_thread import CitizenThread
+from paxos_ray.embedding.command_server import CommandServer
 from paxos_ray.embedding.hosts import EmbeddedHosts
 from paxos_ray.embedding.opening import start_citizen
 from paxos_ray.embedding.ownership import Ownership
+from paxos_ray.embedding.ray_use import LinkWithRay
 from paxos_ray.embedding.server import EmbeddedServer
-from paxos_ray.embedding.succession import end_owner
-from paxos_ray.local.link import LocalLink
+from paxos_ray.embedding.succession import end_owner, joined_hosts, write
 from paxos_ray.machines import LEVEL, encode_raise
+from paxos_ray.machines.classes.running_method import refuse_nested_call
 from paxos_ray.retry import Deadline
-from paxos_ray.wire.errors import IslandShutDown, PaxosError
+from paxos_ray.storage.database import drop_inherited
+from paxos_ray.wire.errors import IslandShutDown, PaxosError, ProcessForked
 from paxos_ray.wire.settings import Settings
 from paxos_ray.wire.signing import Credentials
 
-_POLL_INTERVAL_S = 0.002
-_START_TIMEOUT_S = 3_600.0  # for the first writes, which wait only for the disk
+WRITES_TIMEOUT_S = 0.5
+STEPS_TIMEOUT_S = 1.0
+"""Until when a stop waits for the program's unanswered calls, and for running turns and steps."""
+
+_POLL_INTERVAL_S = 0.004
+_LOOP_TIMEOUT_S = 0.2
+
+live_islands: list[RunningIsland] = []
+"""The islands whose directories this process has, also those that are starting or stopping."""
 
 
 class RunningIsland:
@@ -41,50 +54,173 @@ class RunningIsland:
     ) -> None:
         assert settings.storage is not None
         self.name = settings.island
+        self._clients: list[Client] = []
+        self._clients_lock = threading.RLock()
+        self._closed_by: Exception | None = None  # the error for clients
+        self._has_taken_over = False
+        self.has_started = False
+        self._stops = count()
+        self._start_citizen = partial(start_citizen, settings, credentials)
+        self.thread = CitizenThread(settings.storage, self._start, self._release, self._on_failure)
         self.ownership = Ownership(Path(settings.storage), deadline)
-        start = partial(start_citizen, settings, credentials)
-        self.thread = CitizenThread(settings.storage, start, self.ownership.release)
         try:
+            live_islands.append(self)
             self.thread.begin()
             self.server = EmbeddedServer(self.thread, self.thread.started.result())
+            self.thread.before_close.callback(self._close_server)
+            commands = CommandServer(self.ownership, self.server, self.stop)
             self._take_over()
-        except BaseException:
+            self.hosts = EmbeddedHosts(self.server, self.new_client)
+            self.client = self.new_client()
+            self.server.reporter.begin(self.hosts, self.ownership.predecessor.is_ending)
+            self.has_started = True
+            commands.listen(self.hosts)
+        except BaseException as error:
+            self._close_clients(self._stopped_error())
             self.thread.stop(self._stopped_error(), saves=False)
+            if isinstance(error, Exception):  # Ctrl-C does not wait for the end of a replay
+                self.thread.join(None)
+            if hasattr(self, "server"):
+                self._close_server()
             raise
-        self.hosts = EmbeddedHosts(self.server, self.new_client)
-        self.client = self.new_client()
+
+    @property
+    def error(self) -> Exception | None:
+        """The error of all calls, once the island has stopped or failed."""
+        error = self._closed_by or self.thread.error
+        return error and error.with_traceback(None)
+
+    def check(self) -> bool:
+        """Whether the island runs, and is not being stopped. If its folder has just been deleted,
+        it fails now."""
+        citizen = self.server.citizen
+        assert citizen.persistence is not None
+        if self.error is None and not citizen.persistence.disk.file.path.exists():
+            citizen.state.end("its folder was deleted")
+        return self.error is None and self.server.running
 
     def new_client(self) -> Client:
         """Another client, with a session of its own."""
-        client = Client(LocalLink(self.name, self.server, self.hosts))
-        self.server.clients = [*(each for each in self.server.clients if not each.closed), client]
+        client = Client(LinkWithRay(self.name, self.server, self.hosts))
+        with self._clients_lock:
+            others = [each for each in self._clients[1:] if not each.closed]
+            self.server.clients = self._clients = [*self._clients[:1], *others, client]
+        if self._closed_by is not None:
+            client.close(self._closed_by)
         return client
 
-    def stop(self, limit_s: float) -> bool:
+    def note_ending(self, is_ending: bool = True) -> None:
+        """Record whether the end of this process would be orderly. Until the island has taken over,
+        the record is that of its predecessor."""
+        if self._has_taken_over:
+            self.ownership.note(is_ending=is_ending)
+
+    def stop(self, limit_s: float, is_exit: bool = False) -> bool:
         """Stop in good order, within this time. Open runs go on at the next start. Returns whether
-        the files are closed by then."""
-        server, deadline = self.server, Deadline(limit_s)
-        if server.running:
-            self.ownership.note_ending()
-            drain = Deadline(min(limit_s / 4, 1.0))
-            while self.client.writing and not drain.expired:
-                time.sleep(_POLL_INTERVAL_S)
-            server.running = False
-            error = self.thread.error or self._stopped_error()
-            for client in server.clients:
-                client.close(error)
-            with suppress(CallFailed, PaxosError):  # the next owner does it
-                end_owner(server, is_orderly=True, deadline=deadline)
-            self.thread.stop(error, saves=True)
-            server.hold.release()
-            server.lifetime.close()
-        return self.thread.join(deadline.left_s())
+        the files are closed by then. If it `is_exit` of the program, the steps that still run are
+        not cancelled."""
+        if not is_exit:
+            refuse_nested_call(self.name)
+        deadline = Deadline(limit_s)
+        if next(self._stops) == 0 and self.error is None:
+            try:
+                self.note_ending()
+                # The next owner does what is left.
+                with suppress(TimeoutError, PaxosError):
+                    self._finish_work(limit_s)
+                self._cut_off(is_exit)
+                with suppress(TimeoutError, PaxosError):
+                    end_owner(self.server, is_orderly=True, deadline=deadline)
+                self.server.reporter.end()
+            finally:
+                self._close_clients(self._stopped_error())
+                self.thread.stop(self._stopped_error(), saves=True)
+        is_closed = self.thread.join(deadline.timeout_s())
+        if all(each.error is not None for each in live_islands):
+            signals.restore()
+        return is_closed
+
+    def orphan(self) -> None:
+        """In a forked child: leave the directory to the parent, and let all calls fail."""
+        error = self._closed_by = ProcessForked(
+            f"this process was forked from one that has embedded the island {self.name!r}, and "
+            "only that one can use it. Call embed after the fork, and in one process: run gunicorn "
+            "with one worker and without --preload. For several processes, launch the island on Ray"
+        )
+        self.ownership.release()
+        self.thread.orphan(error)
+        self._clients_lock = threading.RLock()
+        if hasattr(self, "server"):
+            self.server.running = False
+        for client in self._clients:
+            client.orphan(error)
+
+    # -- starting -----------------------------------------------------------------------------
+
+    def _start(self, end: Callable[[str], None]) -> Citizen:
+        drop_inherited(self.ownership.directory)
+        return self._start_citizen(end)
 
     def _take_over(self) -> None:
-        server, deadline = self.server, Deadline(_START_TIMEOUT_S)
+        server = self.server
         if server.citizen.state.applied_log.replica.level < LEVEL:
-            server.call("write", (encode_raise(LEVEL, (server.citizen_id,)),)).wait()
-        end_owner(server, self.ownership.predecessor.is_ending, deadline)
+            write(self.thread, encode_raise(LEVEL, (server.citizen_id,))).result()
+        end_owner(server, self.ownership.predecessor.is_ending, Deadline(None))
+        self._has_taken_over = True
+        self.note_ending(False)
+
+    # -- stopping -----------------------------------------------------------------------------
+
+    def _finish_work(self, limit_s: float) -> None:
+        """Give the program's calls a moment, and then let the hosts hand over their slots. So they
+        begin nothing new, and commit the turns and steps that end in time."""
+        writes = Deadline(min(limit_s / 4, WRITES_TIMEOUT_S))
+        steps = Deadline(min(limit_s / 2, STEPS_TIMEOUT_S))
+        while self.client.writing and not (writes.expired or self.thread.is_disk_full):
+            time.sleep(_POLL_INTERVAL_S)
+        self.server.running = False
+        asked: set[str] = set()
+        while not (steps.expired or self.thread.is_disk_full):
+            hosts = self.thread.inspect(joined_hosts).result(steps.left_s())
+            owners = {host.id for host in hosts if host.slots}
+            if not owners:
+                return
+            for id in owners - asked:
+                shared_loop().call_soon_threadsafe(self.hosts.ask, id, "stop", (), lambda *_: None)
+            asked |= owners
+            time.sleep(_POLL_INTERVAL_S)
+
+    def _cut_off(self, is_exit: bool) -> None:
+        """Let no client write any more."""
+        self.server.running = False
+        for client in self._clients[1:] if is_exit else ():
+            client.freeze()
+        self._close_clients(self._stopped_error())
+        # The event loop may be about to send something.
+        passed = threading.Event()
+        shared_loop().call_soon_threadsafe(passed.set)
+        passed.wait(_LOOP_TIMEOUT_S)
+
+    def _close_clients(self, error: Exception) -> None:
+        self._closed_by = self._closed_by or error
+        # In this order: the supervisor must not see a host end, nor a host a detached step.
+        for client in self._clients:
+            client.close(self._closed_by)
+
+    def _on_failure(self, error: Exception) -> None:
+        self._close_clients(error)
+        self.note_ending()  # no step or message is to blame
+
+    def _close_server(self) -> None:
+        self.server.running = False
+        self.server.reporter.end()
+        self.server.hold.release()
+        self.server.lifetime.close()
+
+    def _release(self) -> None:
+        self.ownership.release()
+        with suppress(ValueError):
+            live_islands.remove(self)
 
     def _stopped_error(self) -> IslandShutDown:
         return IslandShutDown(f"the embedded island {self.name!r} has stopped: call embed again")

@@ -2,65 +2,114 @@
 
 On Ray they have to expire, because their process may only seem dead. Here the lock of the
 directory proves that it has gone. An owner does this for its predecessor when it starts, and for
-itself when it stops. It needs no client and no new thread, which Python refuses at its exit."""
+itself when it stops. It needs no client and no new thread, which Python refuses at its exit. It can
+be interrupted anywhere, and repeated."""
 
 from __future__ import annotations
 
 from collections.abc import Iterator
-from typing import Any, TypeVar
+from concurrent.futures import Future
+from functools import partial
+from typing import Any
 
+from paxos_ray.embedding.citizen_thread import CitizenThread
 from paxos_ray.embedding.server import EmbeddedServer
-from paxos_ray.machines import OK, Operation, decode_replies, encode_batch, encode_close
-from paxos_ray.machines.actors.calls import ALL_SUMMARIES, Query, Store, change_of, query_of
-from paxos_ray.machines.actors.schema.answers import Summary, hosts_in
+from paxos_ray.local.server import settle
+from paxos_ray.machines import Operation, Replica, encode_batch, encode_close, encode_open
+from paxos_ray.machines.actors.calls import ALL_SUMMARIES, Store, change_of
+from paxos_ray.machines.actors.schema.answers import HostSummary, Summary, hosts_in
 from paxos_ray.machines.actors.schema.keys import SLOTS
+from paxos_ray.machines.actors.schema.rows import Commit
+from paxos_ray.machines.actors.schema.run_rows import NOTE, RunPage, RunRow
 from paxos_ray.machines.actors.schema.step_rows import CLAIMED, DRAINED, AttemptRecord
+from paxos_ray.machines.actors.store import ActorStore
 from paxos_ray.retry import Deadline
+from paxos_ray.wire import messages
 from paxos_ray.wire.codec import seal, unseal
+from paxos_ray.wire.settings import SESSION_MS
 
-T = TypeVar("T")
+_BATCH = 200  # operations in one entry
 
 
 def end_owner(server: EmbeddedServer, is_orderly: bool, deadline: Deadline) -> None:
-    """End all sessions and hosts. If that `is_orderly`, it counts as no death for any message or
-    step. Raises `NoAnswer` after the `deadline`, and the island's error if it has stopped."""
-    groups = _read(server, ALL_SUMMARIES, deadline) or {}
-    operations = [
-        operation
-        for name, group in groups.items()
-        for operation in _ending_hosts(server, name, group, is_orderly, deadline)
-    ]
+    """End all hosts, and all sessions but those of commands. If that `is_orderly`, it counts as no
+    death for any message or step. Raises `TimeoutError` after the `deadline`, and the island's
+    error if it has stopped."""
+    thread = server.thread
+    # After a read, all earlier writes are applied, also those that a crash has left uncommitted.
+    server.call("read", (seal([]),)).future().result(deadline.timeout_s())
+    operations = thread.inspect(partial(_ending_groups, is_orderly)).result(deadline.timeout_s())
     if operations:
-        session = unseal(server.call("open", ()).wait(deadline.left_s())).position
-        server.call("write", (encode_batch(session, 1, 0, operations),)).wait(deadline.left_s())
-    state = server.citizen.state
-    with state.lock:
-        sessions = state.applied_log.replica.session_names()
-    for closing in [server.call("write", (encode_close(name),)) for name in sessions]:
-        closing.wait(deadline.left_s())
+        session = unseal(
+            write(thread, encode_open(SESSION_MS)).result(deadline.timeout_s())
+        ).position
+        for first in range(0, len(operations), _BATCH):
+            batch = encode_batch(session, first + 1, first, operations[first : first + _BATCH])
+            write(thread, batch).result(deadline.timeout_s())
+    sessions = thread.inspect(Replica.session_names).result(deadline.timeout_s())
+    ending = [name for name in sessions if name not in server.command_sessions]
+    for closing in [write(thread, encode_close(name)) for name in ending]:
+        closing.result(deadline.timeout_s())
 
 
-def _ending_hosts(
-    server: EmbeddedServer, name: str, group: Summary, is_orderly: bool, deadline: Deadline
-) -> Iterator[Operation]:
-    joined = [host.id for host in hosts_in(group) if host.node]
-    if is_orderly:
-        for id in joined:  # a host without slots makes no message suspicious
-            yield change_of(name, Store.release, id, list(range(SLOTS)))
-        attempts = _read(server, query_of(name, Store.attempts, []), deadline)
-        for attempt, fields in attempts or ():
-            record = AttemptRecord._make(fields)
-            if record.state == CLAIMED and record.shortage != DRAINED:
-                yield change_of(name, Store.note_drain, attempt, record.claimant)
-    for id in joined:
-        yield change_of(name, Store.remove, id, None)
-    for id in (*joined, *group.get("departed", ())):
-        yield change_of(name, Store.free_permits, id)
+def write(thread: CitizenThread, entry: bytes) -> Future[Any]:
+    """Add an entry to the log, even if the disk has only its reserve left."""
+    future: Future[Any] = Future()
+    thread.submit(messages.WRITE, entry, partial(settle, future), uses_reserve=True)
+    return future
 
 
-def _read(server: EmbeddedServer, query: Query[T], deadline: Deadline) -> T | None:
-    """The answer to a query; None if the island's feature level lacks it."""
-    answer: Any = unseal(server.call("read", (seal([tuple(query)]),)).wait(deadline.left_s()))
-    (reply,) = decode_replies(answer.replies)
-    value: T = reply.value
-    return value if reply.status is OK else None
+def joined_hosts(replica: Replica) -> list[HostSummary]:
+    """The hosts of all groups that have joined."""
+    return [host for group in _groups(replica).values() for host in hosts_in(group) if host.node]
+
+
+def _groups(replica: Replica) -> dict[str, Summary]:
+    groups: dict[str, Summary] = replica.query(*ALL_SUMMARIES)
+    return groups
+
+
+def _ending_groups(is_orderly: bool, replica: Replica) -> list[Operation]:
+    operations: list[Operation] = []
+    for name, group in _groups(replica).items():
+        joined = [host.id for host in hosts_in(group) if host.node]
+        if is_orderly:
+            store = replica.standard(name, ActorStore)
+            assert store is not None
+            operations += _excusing_steps(name, store)
+            # A host without slots makes no message suspicious.
+            operations += [change_of(name, Store.release, id, list(range(SLOTS))) for id in joined]
+        operations += [change_of(name, Store.remove, id, None) for id in joined]
+        gone = (*joined, *group.get("departed", ()))
+        operations += [change_of(name, Store.free_permits, id) for id in gone]
+    return operations
+
+
+def _excusing_steps(name: str, store: ActorStore) -> Iterator[Operation]:
+    """The changes by which the steps that are under way are not to blame for their loss. On Ray,
+    the process of a detached step and a host that leaves make them themselves."""
+    for attempt, fields in store.attempts([]):
+        record = AttemptRecord._make(fields)
+        if record.state == CLAIMED and record.shortage != DRAINED:
+            yield change_of(name, Store.note_drain, attempt, record.claimant)
+    for host, commit, runs in store.running_runs():
+        rows = [
+            RunRow(commit.slot, key, id, "", NOTE, entries=notes).plain()
+            for key, id in runs
+            if (notes := _leaving_notes(store, key, id))
+        ]
+        if rows:
+            empty = Commit(host, [commit], [], [], [], [], [], [], []).plain()
+            yield change_of(name, Store.commit_with_items, empty, [], rows)
+
+
+def _leaving_notes(store: ActorStore, key: str, id: str) -> tuple[bytes, ...]:
+    # Most starts find no such run, and need not import workflows.
+    from paxos_ray.durable.workflows.history import History
+    from paxos_ray.durable.workflows.journal import LEFT, Entry
+
+    entries: list[bytes] = []
+    while rows := RunPage.parse(store.run_page(key, id, False, len(entries))).rows:
+        entries += rows
+    blamed = History(entries).blamed_attempts()
+    return tuple(Entry(LEFT, step, number=number).pack() for step, number in blamed)

@@ -46,6 +46,10 @@ class EventSource(Protocol):
     link: Link
 
     @property
+    def is_frozen(self) -> bool:
+        """See `Client.freeze`."""
+
+    @property
     def closed_by(self) -> Exception | None:
         """See `Client.closed_by`."""
 
@@ -127,7 +131,7 @@ class EventReader:
         if self._timer is not None:
             self._timer.cancel()
         self._buffers = [buffer for buffer in self._buffers if not buffer.over]
-        if not self._buffers:
+        if not self._buffers or self._client.is_frozen:
             return
         closed_by = self._client.closed_by
         if closed_by is not None:

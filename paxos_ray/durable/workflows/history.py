@@ -66,6 +66,7 @@ class History:
         self._void: dict[str, int] = {}  # by step, the last attempt whose result is not to be used
         self._last_errors: set[str] = set()  # the steps after whose failure nothing new was done
         self._after_loss: set[str] = set()  # the steps whose last attempt has followed a lost one
+        self._noted: dict[tuple[str, int], str] = {}  # by attempt, its last `STARTED` or `LEFT`
         self._version: int = Version.FIRST
         for entry in map(Entry.unpack, packed):
             if entry.kind in journal.NOTES:
@@ -86,6 +87,19 @@ class History:
         keys.update(f"{to}:{n + 1}" for to, count in self.sent.items() for n in range(count))
         return keys
 
+    def blamed_attempts(self) -> list[tuple[str, int]]:
+        """The steps whose last attempts count as deaths if their host ends, each with the number of
+        that attempt. The note `LEFT` takes that back."""
+        blamed = []
+        for key, unfinished in self.unfinished.items():
+            attempt = key, self.attempts[key]
+            note = self._noted.get(attempt)
+            needs_note = key in self._after_loss and self._version >= Version.NOTED_STARTS
+            counts = note == journal.STARTED or (note is None and not needs_note)
+            if counts and not unfinished.is_detached:
+                blamed.append(attempt)
+        return blamed
+
     def _add_note(self, note: Entry) -> None:
         key = note.name
         if note.kind == journal.LATE and not note.error:
@@ -96,8 +110,10 @@ class History:
             deaths, time_ms, is_detached = self.unfinished[key]
             if note.kind == journal.STARTED:
                 self.unfinished[key] = Unfinished(deaths + 1, time_ms, is_detached)
+                self._noted[key, note.number] = note.kind
             elif note.kind == journal.LEFT:
                 self.unfinished[key] = Unfinished(deaths - 1, time_ms, is_detached)
+                self._noted[key, note.number] = note.kind
 
     def _add(self, entry: Entry) -> None:
         if entry.kind in (RESULT, ERROR, FAILED_ATTEMPT):

@@ -2,7 +2,7 @@
 
 from __future__ import annotations
 
-from collections.abc import Sequence
+from collections.abc import Iterator, Sequence
 from itertools import chain
 from typing import Any, Final
 
@@ -22,7 +22,7 @@ from paxos_ray.machines.actors.schema.holders import (
     tag_of,
 )
 from paxos_ray.machines.actors.schema.item_rows import are_pairs
-from paxos_ray.machines.actors.schema.rows import NO_TIMER, Delivery, ResultRow
+from paxos_ray.machines.actors.schema.rows import NO_TIMER, Delivery, ResultRow, SlotCommit
 from paxos_ray.machines.actors.schema.run_rows import (
     CANCEL_RUN,
     CONTINUED,
@@ -44,6 +44,7 @@ from paxos_ray.machines.operations import is_same_call
 from paxos_ray.machines.standard.base import first
 from paxos_ray.machines.standard.method_spec import change, query, since
 from paxos_ray.machines.standard.page_limit import PAGE_BYTES, PAGE_ENTRIES
+from paxos_ray.machines.standard.table import span
 from paxos_ray.machines.values.argument_kinds import (
     BYTES,
     FLAG,
@@ -249,6 +250,14 @@ class RunMethods(StoreBase):
                 "upgrade paxos_ray in this process"
             )
         return self._runs.journals.page(run, is_output, start, PAGE_BYTES)[:PAGE_FIELDS]
+
+    def running_runs(self) -> Iterator[tuple[str, SlotCommit, list[tuple[str, str]]]]:
+        """For the process of an embedded island: the owner of each slot that has one, its next
+        commit, and the keys and ids of the slot's runs that may have steps under way."""
+        for index, slot in enumerate(self._hosts.slots):
+            if slot.host:
+                runs = [name for _, name in self._tables.runs_to_resume.items(*span(index))]
+                yield slot.host, SlotCommit(index, slot.epoch, slot.commits + 1), runs
 
     @since(Feature.NEW_KEYS)
     @query(key=TEXT, id=TEXT, tags=list_of(TEXT))

@@ -1,0 +1,218 @@
+"""An embedded island is a guest: its program ends, gets signals and forks as it would without."""
+
+import fcntl
+import shutil
+import signal
+import subprocess
+import sys
+import threading
+
+import pytest
+
+import paxos_ray
+from tests.embedding.owners import Programs
+from tests.support.soon import SOON_S, until
+
+BUSY = """
+    import asyncio, signal, threading
+    from paxos_ray import step
+
+    def hang(name):
+        note(name)
+        try:
+            while True:
+                time.sleep(0.01)
+                if name == "detached" and paxos_ray.context().is_cancelled:
+                    note("cancelled")
+        finally:
+            note("unwound")
+
+    async def hang_in_thread():
+        await asyncio.to_thread(hang, "thread")
+
+    class Work:
+        def turn(self):
+            hang("turn")
+
+        def count(self):
+            return "counted"
+
+        @paxos_ray.workflow
+        async def run(self):
+            await asyncio.gather(
+                step(hang, "step"),
+                step(hang_in_thread),
+                step.options(detached=True)(hang, "detached"),
+            )
+
+    def reraise(number, _):  # as uvicorn does
+        signal.signal(number, signal.SIG_DFL)
+        signal.raise_signal(number)
+
+    signal.signal(signal.SIGINT, signal.default_int_handler)
+    signal.signal(signal.SIGHUP, signal.SIG_DFL)
+    if sys.argv[1] == "reraise":
+        signal.signal(signal.SIGTERM, reraise)
+    island = paxos_ray.embed("shop", storage="state")
+    work = island.actors("work", Work)
+    work["a"].turn.send()
+    work["b"].run.start()
+    while not os.path.exists("notes") or len(open("notes").readlines()) < 4:
+        time.sleep(0.01)
+    if sys.argv[1] == "return":
+        def late():
+            threading.main_thread().join()
+            note(work["c"].count())
+            island.counter("sold").increment.remote()
+        threading.Thread(target=late).start()
+    else:
+        note("ready")
+        try:
+            island.serve_forever()
+        except KeyboardInterrupt:
+            sys.exit(3)
+"""
+
+
+@pytest.fixture
+def programs(tmp_path):
+    with Programs(tmp_path) as programs:
+        yield programs
+
+
+@pytest.mark.slow
+@pytest.mark.parametrize(
+    ("how", "number", "code"),
+    [
+        ("return", None, 0),
+        ("wait", signal.SIGINT, 3),
+        ("wait", signal.SIGTERM, -signal.SIGTERM),
+        ("wait", signal.SIGHUP, -signal.SIGHUP),
+        ("reraise", signal.SIGTERM, -signal.SIGTERM),
+    ],
+)
+def test_a_program_ends_silently_while_all_its_work_hangs(programs, embed, how, number, code):
+    programs.write("app.py", BUSY)
+    program = programs.start("app.py", how)
+    if number is not None:
+        programs.await_note("ready")
+        program.send_signal(number)
+    assert (program.wait(SOON_S), programs.output) == (code, "")
+    assert programs.notes[4:] == ["ready" if number else "counted"]
+    island = embed()
+    assert island._running.ownership.predecessor.is_ending
+    assert island.counter("sold").value() == (0 if number else 1)
+
+
+def test_the_handlers_of_signals_are_put_back(embed):
+    before = signal.signal(signal.SIGHUP, signal.SIG_IGN), signal.getsignal(signal.SIGTERM)
+    try:
+        island = embed()
+        assert signal.getsignal(signal.SIGHUP) is signal.SIG_IGN
+        assert signal.getsignal(signal.SIGTERM) is not before[1]
+        island.shutdown()
+        assert signal.getsignal(signal.SIGTERM) is before[1]
+    finally:
+        signal.signal(signal.SIGHUP, before[0])
+
+
+@paxos_ray.replicated
+class Probe:
+    def thread(self):
+        import threading
+
+        return threading.current_thread().name
+
+    def hang(self, folder):
+        import pathlib
+        import time
+
+        pathlib.Path(folder, "begun").touch()
+        while not pathlib.Path(folder, "done").exists():
+            time.sleep(0.005)
+
+
+@pytest.mark.filterwarnings("ignore::UserWarning")
+def test_a_stuck_replicated_method_does_not_block_the_shutdown(embed, tmp_path):
+    island = embed()
+    probe = island.deploy("probe", Probe)
+    assert probe.thread() != threading.main_thread().name
+    response = probe.hang.remote(str(tmp_path))
+    until((tmp_path / "begun").exists)
+    with pytest.raises(paxos_ray.TimedOut, match="has not closed its files"):
+        island.shutdown(0.1)
+    with pytest.raises(paxos_ray.IslandShutDown):
+        response.result(SOON_S)
+    (tmp_path / "done").touch()
+    assert embed(timeout_s=SOON_S).counter("sold").increment() == 1
+
+
+FORKING = """
+    import multiprocessing, pathlib, signal
+
+    def files():
+        return {each.name: each.stat().st_ino for each in pathlib.Path("state/shop").iterdir()}
+
+    limits = paxos_ray.Limits(cache_bytes=20_000)
+    island = paxos_ray.embed("shop", storage="state", limits=limits)
+    paxos_ray.gather(*[island.map("prices").put.remote(str(key), "x" * 200) for key in range(500)]).result()
+    island.shutdown()
+    island = paxos_ray.embed("shop", storage="state", limits=limits)
+    island.map("prices").put("250", "tea")
+    before = files()
+
+    if os.fork() == 0:
+        assert signal.getsignal(signal.SIGTERM) is signal.SIG_DFL
+        for call in (island.counter("sold").increment, island.status, island.serve_forever):
+            try:
+                call()
+            except paxos_ray.ProcessForked as error:
+                note(type(error).__name__)
+        island.shutdown()
+        try:
+            paxos_ray.embed("shop", storage="state", timeout_s=0)
+        except paxos_ray.StorageError as error:
+            note(f"process {os.getppid()}" in str(error))
+        del island
+        sys.exit()
+    assert os.wait()[1] == 0
+    note(before.items() <= files().items())
+
+    for _ in range(10):
+        worker = multiprocessing.get_context("fork").Process(target=time.sleep, args=[3600])
+        worker.start()
+        worker.terminate()
+        worker.join()
+
+    island.counter("sold").increment()
+    if os.fork() == 0:
+        island = paxos_ray.embed("shop", storage="state", limits=limits, timeout_s=90)
+        note((island.counter("sold").increment(), island.map("prices").get("250")))
+        island.shutdown()
+        note("done")
+    os._exit(0)
+"""
+
+
+@pytest.mark.slow
+def test_a_fork_leaves_the_files_to_its_parent_until_that_has_ended(programs):
+    programs.write("app.py", FORKING)
+    assert programs.start("-W", "ignore::DeprecationWarning", "app.py").wait(SOON_S) == 0
+    programs.await_note("done")
+    assert programs.notes == [*["ProcessForked"] * 3, "True", "True", "(2, 'tea')", "done"]
+    assert programs.output == ""
+
+
+@pytest.mark.skipif(not hasattr(fcntl, "F_OFD_SETLK"), reason="needs Linux")
+def test_a_copy_of_the_folder_in_the_same_process_leaves_it_locked(embed, tmp_path):
+    embed().counter("sold").increment()
+    shutil.copytree(tmp_path / "state", tmp_path / "copy")
+    folder = tmp_path / "state" / "shop"
+
+    def is_locked(path, start):
+        probe = "import fcntl, sys; fcntl.lockf(open(sys.argv[1], 'r+'), 6, 1, int(sys.argv[2]))"
+        command = [sys.executable, "-Sc", probe, path, str(start)]
+        return b"BlockingIOError" in subprocess.run(command, capture_output=True).stderr
+
+    assert is_locked(folder / ".lock", 2)
+    until(lambda: is_locked(next(folder.glob("*.citizen")), 1 << 30))
