@@ -4,7 +4,8 @@ from __future__ import annotations
 
 import pytest
 
-from tests.cluster import work
+from paxos_ray import StorageError
+from tests.cluster import greeters, work
 from tests.cluster.nodes import DISK, HEAD, Cluster
 
 pytestmark = pytest.mark.slow
@@ -33,3 +34,18 @@ def test_the_files_on_all_nodes_are_listed_and_deleted(nodes: Cluster) -> None:
     assert (island.problem, len({file.address for file in island.files})) == (None, 3)
     assert len(user.call(work.erase, name, DISK).files) == 3
     assert user.call(work.stored, name, DISK) == []
+
+
+def test_an_embedded_island_grows_onto_three_nodes_and_comes_back(nodes: Cluster) -> None:
+    name = "greetings"
+    user, backup = nodes.client(1), f"{DISK}/{name}.backup"
+    user.call(greeters.begin_embedded, name, DISK)
+    status = user.call(work.launch_stored, name, 3, DISK)
+    assert len({citizen.node_id for citizen in status.citizens}) == 3
+    assert user.call(greeters.finish, name, "Ann") == "Hello, Ann"
+    user.call(greeters.back_up, name, backup)
+    assert user.call(greeters.finish_embedded, name, f"{DISK}/copy", backup, "Bob") == "Hello, Bob"
+    # All processes are gone, but the other nodes have enough files to go on without this one.
+    user.call(work.shutdown, name)
+    with pytest.raises(StorageError, match="could then run twice: it has 3 citizens"):
+        user.call(greeters.finish_embedded, name, DISK, None, "Bob")

@@ -1,0 +1,161 @@
+"""A folder goes from a process onto Ray, and back while its island has one citizen."""
+
+from __future__ import annotations
+
+import os
+from concurrent.futures import ThreadPoolExecutor, wait
+from pathlib import Path
+
+import pytest
+import ray
+
+import paxos_ray
+from paxos_ray import NotStored, StorageError, attach, launch
+from paxos_ray.island import launcher
+from paxos_ray.storage.file import SUFFIX
+from tests.island.stored_files import is_free
+from tests.support.soon import SOON_S, until
+
+pytestmark = [
+    pytest.mark.slow,
+    pytest.mark.filterwarnings("ignore::paxos_ray.SharedDisk", "ignore::paxos_ray.FewCitizens"),
+]
+
+SECRET = "the secret of this test"
+
+
+def wait_for_ray(home, begun):
+    context = paxos_ray.context()
+    if os.getpid() == home:
+        context.checkpoint("begun")
+        Path(begun).touch()
+        until(Path(begun).with_name("stopped").exists)
+        return None
+    return context.last_checkpoint, context.attempt
+
+
+class Till:
+    def keep(self, counter, other):
+        self.counter, self.other = counter, other
+
+    def sell(self):
+        return self.counter.increment(), self.other.variables()
+
+    def variables(self):
+        return os.environ.get("TILL_FILE"), os.environ.get("TILL_OPTION")
+
+    def pid(self):
+        return os.getpid()
+
+    @paxos_ray.workflow
+    async def close(self, home, begun):
+        return await paxos_ray.step.options(detached=True, attempts=1)(wait_for_ray, home, begun)
+
+
+def deploy(island, tmp_path):
+    options = {"runtime_env": {"env_vars": {"TILL_OPTION": "option"}}}
+    return island.actors("tills", Till, hosts=1, env_file=tmp_path / "env", ray_options=options)
+
+
+def shut_down(island, storage: Path) -> None:
+    island.shutdown()
+    until(lambda: all(map(is_free, storage.glob(f"*/*{SUFFIX}"))))
+
+
+def test_actors_runs_and_the_archive_go_on(embed, name, tmp_path):
+    (tmp_path / "env").write_text("TILL_FILE=file\n")
+    options = {"storage": tmp_path / "state", "secret": SECRET, "archive": tmp_path / "archive"}
+    island = embed(name, **options)
+    tills = deploy(island, tmp_path)
+    tills["a"].keep(island.counter("sold"), tills["b"])
+    assert tills["a"].sell()[0] == 1
+    tills["c"].close.options(run_id="1").start(os.getpid(), str(tmp_path / "begun"))
+    until((tmp_path / "begun").exists)
+    island.shutdown()
+    (tmp_path / "stopped").touch()
+
+    with pytest.raises(paxos_ray.NotAdmitted):
+        launch(name, storage=options["storage"])
+    island = launch(name, 3, **options)
+    try:
+        tills = deploy(island, tmp_path)
+        assert tills["a"].sell() == (2, ("file", "option"))
+        assert tills.run("c", "1").result(SOON_S) == ("begun", 1)
+        status = island.status()
+        nodes = {each.node_id for each in (*status.citizens, *tills.status().hosts)}
+        assert nodes == {ray.get_runtime_context().get_node_id()}
+        assert [event for event in island.events() if event.severity != "info"] == []
+        with pytest.raises(StorageError, match="runs on a Ray cluster"):
+            embed(name, timeout_s=0.1, **options)
+        island.renew()
+        assert tills["a"].sell() == (3, ("file", "option"))
+    finally:
+        shut_down(island, options["storage"])
+    assert len(paxos_ray.archived(tmp_path / "archive")) == 1
+    with pytest.raises(StorageError, match="it has 3 citizens"):
+        embed(name, **options)
+    copy = embed(name, storage=tmp_path / "copy", secret=SECRET, from_backup=tmp_path / "archive")
+    assert copy.counter("sold").value() == 3
+
+
+def test_one_citizen_goes_there_and_back_until_it_is_scaled(embed, name, tmp_path):
+    storage = tmp_path / "state"
+    island = embed(name, archive=tmp_path / "archive")
+    assert island.actors("tills", Till, hosts=1)["a"].pid() == os.getpid()
+    island.shutdown()
+    with pytest.warns(NotStored, match="had the archive") as warned:
+        island = launch(name, 1, storage=storage)
+    assert [each.filename for each in warned if each.category is NotStored] == [__file__]
+    assert island.actors("tills")["a"].pid() != os.getpid()
+    with ThreadPoolExecutor(1) as pool:
+        serving = pool.submit(island.serve_forever)
+        assert not wait([serving], 0.1).done
+        shut_down(attach(name), storage)
+        assert serving.result(SOON_S) is None
+
+    island = embed(name)
+    assert island.actors("tills", Till, hosts=1)["a"].pid() == os.getpid()
+    island.shutdown()
+    island = launch(name, 1, storage=storage)
+    island.scale(2)
+    shut_down(island, storage)
+    for path in storage.glob("*/*"):
+        if path.is_file() and not path.name.startswith("founder"):  # as if on another node
+            path.unlink()
+    with pytest.raises(StorageError, match="it has 2 citizens"):
+        embed(name)
+
+
+def test_ray_leaves_the_folder_to_its_owner(embed, name, tmp_path, monkeypatch):
+    monkeypatch.setattr("paxos_ray.coordinator.membership.stored_files.ENDING_S", 0.0)
+    storage, owner = tmp_path / "state", f"process {os.getpid()} .* has embedded"
+    island = embed(name)
+    backup = island.backup(tmp_path).url
+    calls = [
+        lambda: launch(name, storage=storage),
+        lambda: launch(name, storage=storage, get_if_exists=True),
+        lambda: paxos_ray.restore(name, backup, storage=storage),
+        lambda: paxos_ray.recover(name, storage=storage),
+        lambda: paxos_ray.erase(name, storage),
+        lambda: paxos_ray.stored_islands(storage, name, check=True),
+    ]
+    for known in (launcher.embedded_islands, {}):  # as if the owner were another process
+        monkeypatch.setattr(launcher, "embedded_islands", known)
+        for call in calls:
+            with pytest.raises(StorageError, match=owner):
+                call()
+            until(lambda: not launcher.names(name))
+    (listed,) = paxos_ray.stored_islands(storage, check=True)
+    assert (listed.running, listed.problem, listed.files[0].problem) == (True, None, None)
+    assert name not in paxos_ray.islands()
+    assert attach(name).counter("sold").increment() == 1
+
+    island.shutdown()
+    (listed,) = paxos_ray.stored_islands(storage, check=True)
+    assert (listed.running, listed.problem) == (False, None)
+    monkeypatch.setattr(launcher, "await_files", lambda *_: None)  # as if this were no node
+    with pytest.raises(StorageError, match=r"(?s)on no node.*backup.*restore"):
+        launch(name, storage=storage)
+    until(lambda: not launcher.names(name))
+    paxos_ray.erase(name, storage)
+    assert list(storage.iterdir()) == []
