@@ -70,4 +70,9 @@ def check_secret(plan: RestartPlan | None, credentials: Credentials) -> None:
     for file in () if plan is None else plan.returning:
         if credentials.secret and not file.proof:
             raise WrongSecret("the island was stored without a secret: pass none")
+        if file.proof and not credentials.secret:
+            raise WrongSecret(
+                "this island has a secret: pass it as secret=, or set PAXOS_RAY_SECRET; on the "
+                "command line, `paxos-ray --secret-file FILE …`"
+            )
         credentials.under(file.republic).verify(PROOF, file.proof)
