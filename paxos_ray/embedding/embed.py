@@ -4,6 +4,7 @@
 
 from __future__ import annotations
 
+import os
 import threading
 import warnings
 from datetime import datetime, timedelta
@@ -137,11 +138,20 @@ def embed(
     return island
 
 
+def _renew_lock() -> None:
+    """A forked child lacks the thread that may hold the lock."""
+    global _lock
+    _lock = threading.RLock()
+
+
+os.register_at_fork(after_in_child=_renew_lock)
+
+
 def _still_running(name: str, limit_s: float) -> EmbeddedIsland | None:
     """The island of this name in this process. One that has failed is stopped instead."""
     if (island := _islands.get(name)) is None:
         return None
-    if island._running.server.running and island._running.thread.error is None:
+    if island._running.check():
         return island
     island._running.stop(limit_s)
     del _islands[name]

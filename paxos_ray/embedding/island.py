@@ -43,7 +43,10 @@ class EmbeddedIsland(Island):
         return HostIsland, (self._client,)  # for durable actors that use it
 
     def _admit(self, secret: str | bytes | None) -> Island:
-        """This handle, for a caller with this secret. Raises `NotAdmitted`."""
+        """This handle, for a caller with this secret. Raises `NotAdmitted`, and the error of an
+        island that has failed or belongs to the parent of this fork."""
+        if (error := self._running.error) is not None:
+            raise error
         own = self._running.server.credentials
         credentials_of(self.name, secret).under(own.root).verify("attach", own.sign("attach", b""))
         return self
