@@ -29,7 +29,7 @@ from paxos_ray.machines.values.checks import Duration, flag, milliseconds
 from paxos_ray.retry import Deadline
 from paxos_ray.storage.locations import source_of
 from paxos_ray.storage.paths import PathName, is_same
-from paxos_ray.wire.errors import InvalidArgument, NameTaken, TimersPending
+from paxos_ray.wire.errors import InvalidArgument, NameTaken, StorageError, TimersPending
 from paxos_ray.wire.settings import KEEP_S, SESSION_LEAST_MS, SESSION_MS, Limits, Settings
 from paxos_ray.wire.signing import Credentials, credentials_of
 
@@ -206,7 +206,11 @@ def _start(
                 folder.delete_locks(new_locks)
                 raise
 
-        return RunningIsland(settings, credentials, deadline, start_citizen)
+        try:
+            return RunningIsland(settings, credentials, deadline, start_citizen)
+        except StorageError:
+            folder.delete_unused_owner_file(directory)
+            raise
 
 
 def _apply_hold(island: EmbeddedIsland, restore: Restore, hold: bool | None) -> None:

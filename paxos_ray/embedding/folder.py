@@ -17,7 +17,7 @@ from contextlib import contextmanager, suppress
 from pathlib import Path
 
 from paxos_ray.island.stored_launch import latest_options
-from paxos_ray.storage.directory import LOCK, STORED
+from paxos_ray.storage.directory import FOUNDING, LOCK, STORED
 from paxos_ray.storage.file import delete_files
 from paxos_ray.storage.filesystems import CONTAINER, MEMORY, filesystem_of, is_shared
 from paxos_ray.storage.inventory import (
@@ -27,12 +27,9 @@ from paxos_ray.storage.inventory import (
     describe_file,
     plan_restart,
 )
-from paxos_ray.storage.owner import OWNER
+from paxos_ray.storage.owner import OWNER, without_owner
 from paxos_ray.system import sync_to_disk
 from paxos_ray.wire.errors import NotStored, SharedDisk, StorageError
-
-FOUNDING = ".founding"
-"""The name of an empty file that becomes `STORED` when a new island has its first entry."""
 
 
 def check_before_locking(directory: Path) -> None:
@@ -93,7 +90,10 @@ def _doubt(plan: RestartPlan) -> str | None:
     target = options[1]
     most = target.citizens if target.autoscale is None else target.autoscale.maximum
     if most > 1:
-        return f"it was to grow to {most} citizens on Ray, and may have got them"
+        return (
+            f"it was to grow to {most} citizens on Ray, and may have got them (if not, a launch "
+            "with citizens=1 and a shutdown clear this)"
+        )
     return None
 
 
@@ -131,6 +131,13 @@ def delete_locks(paths: Sequence[Path]) -> None:
     with suppress(OSError):
         for path in paths:
             path.unlink(missing_ok=True)
+
+
+def delete_unused_owner_file(directory: Path) -> None:
+    """Delete the file of an owner that has not got the directory from the citizens on Ray."""
+    with suppress(OSError), without_owner(directory):
+        if not (directory / OWNER).stat().st_size:
+            (directory / OWNER).unlink()
 
 
 def warn_of_filesystem(directory: str, sync: bool) -> None:

@@ -10,6 +10,7 @@ from pathlib import Path
 from paxos_ray.citizen.citizen import Citizen
 from paxos_ray.citizen.surroundings import Surroundings
 from paxos_ray.embedding import folder
+from paxos_ray.island.archive import check_archive, check_not_behind
 from paxos_ray.island.stored_launch import (
     EMBEDDED_NODE,
     check_secret,
@@ -42,7 +43,7 @@ def start_citizen(settings: Settings, credentials: Credentials, end: End) -> Cit
         plan = folder.plan_alone(settings.island, directory, folder.own_files(directory))
         if plan is not None:
             return resume(plan, settings, credentials, end)
-        _check_archive(settings, None)
+        check_archive(settings, on_nodes=False)
         republic = uuid.uuid4().hex
         identity = Identity(_FOUNDER, republic, republic, founder=True)
         folder.mark_founding(directory)
@@ -65,10 +66,19 @@ def start_for_visit(settings: Settings, credentials: Credentials, end: End) -> C
     return new_citizen(_returning(plan), settings, credentials, end)
 
 
-def resume(plan: RestartPlan, settings: Settings, credentials: Credentials, end: End) -> Citizen:
-    """Start the citizen from its file, with new settings."""
+def resume(
+    plan: RestartPlan,
+    settings: Settings,
+    credentials: Credentials,
+    end: End,
+    source: str | None = None,
+) -> Citizen:
+    """Start the citizen from its file, with new settings. If it was restored from a `source`, it
+    may not have taken that archive over yet."""
     check_secret(plan, credentials)
-    _check_archive(settings, plan)
+    check_archive(settings, plan.republic, source, on_nodes=False)
+    if settings.archive is not None:
+        check_not_behind(settings.archive, plan)
     warn_of_dropped_archive(settings, plan)
     settings = for_next_launch(settings, plan)
     return stored(new_citizen(_returning(plan), settings, credentials, end))
@@ -105,12 +115,3 @@ def stored(citizen: Citizen) -> Citizen:
 def _returning(plan: RestartPlan) -> Identity:
     (file,) = plan.returning
     return Identity(file.id, file.republic, file.cookie, founder=False, returns=True)
-
-
-def _check_archive(settings: Settings, plan: RestartPlan | None) -> None:
-    if settings.archive is not None:
-        from paxos_ray.island.archive import check_archive, check_not_behind
-
-        check_archive(settings, "" if plan is None else plan.republic, on_nodes=False)
-        if plan is not None:
-            check_not_behind(settings.archive, plan)

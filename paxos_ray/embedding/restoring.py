@@ -75,7 +75,7 @@ class Restore:
                 plan = folder.plan_alone(settings.island, directory, files)
                 if plan is not None:
                     self.check_origin(directory, plan.republic)
-                    return resume(plan, settings, credentials, end)
+                    return resume(plan, settings, credentials, end, self.source)
             check_archive(settings, source=self.source, on_nodes=False)
             with _marked_unfinished(directory, files):
                 citizen = self._restore(report, for_next_launch(settings, None), credentials, end)

@@ -120,10 +120,16 @@ def parse_restore_options(
 
 def check_not_behind(url: str, plan: RestartPlan) -> None:
     """Raise `StorageError` if the island's archive has writes that the files of this plan lack."""
-    for last in archive.folders(url)[-1:]:
+    own = [
+        each for each in archive.folders(url) if root_of(each.republic) == root_of(plan.republic)
+    ]
+    for last in own[-1:]:
         reach = max(file.reach for file in plan.returning)
         is_recovered = recovery_count(last.republic) > recovery_count(plan.republic)
-        if is_recovered or any(span.last > reach for span in archive.spans_in(last)):
+        is_ahead = last.republic == plan.republic and any(
+            span.last > reach for span in archive.spans_in(last)
+        )
+        if is_recovered or is_ahead:
             raise StorageError(
                 url,
                 "it has writes that the island's folder lacks, so the folder is an old copy, or "

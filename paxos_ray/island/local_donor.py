@@ -5,15 +5,18 @@ from __future__ import annotations
 
 import time
 from collections.abc import Callable, Iterator
+from concurrent.futures import Future
 from functools import partial
 from typing import Any
 
 from paxos_ray.citizen.snapshots.chunks import SnapshotReader
 from paxos_ray.citizen.snapshots.rows import Frozen
 from paxos_ray.client.client import Client
+from paxos_ray.client.event_loop import shared_loop
 from paxos_ray.core.position import Position
 from paxos_ray.island.control import Control
 from paxos_ray.island.state_copy import Snapshot
+from paxos_ray.local.server import settle
 from paxos_ray.retry import Deadline
 from paxos_ray.storage.state_copy import CopyPart, CopyPosition, part_of
 from paxos_ray.wire.errors import StorageError, TimedOut
@@ -62,8 +65,12 @@ class LocalDonor:
 
     def _call(self, method: str, *arguments: Any) -> Any:
         self._client.check()
+        # Not in this thread, where Ctrl-C could interrupt the copying of the state.
+        answer: Future[Any] = Future()
+        ask = self._client.coordinator.ask
+        shared_loop().call_soon_threadsafe(ask, method, arguments, partial(settle, answer))
         try:
-            return getattr(self._client.coordinator, method).remote(*arguments).wait()
+            return answer.result()
         except LookupError:
             raise TimedOut("its snapshot has failed or expired") from None
 

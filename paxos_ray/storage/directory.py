@@ -31,6 +31,10 @@ STORED = ".stored"
 """The name of an empty file in each directory that has had a citizen. It stays when that leaves, so
 that `embed` does not begin an empty island there."""
 
+FOUNDING = ".founding"
+"""The name of an empty file that becomes `STORED` when a new embedded island has its first
+entry."""
+
 RESTORED = ".restored"
 """The name of the file that says from which backup `embed` has restored the island."""
 

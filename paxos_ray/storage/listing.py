@@ -12,7 +12,7 @@ from itertools import pairwise
 from pathlib import Path
 from typing import NamedTuple
 
-from paxos_ray.storage.directory import RESTORED, STORED, delete_lock
+from paxos_ray.storage.directory import FOUNDING, RESTORED, STORED, delete_lock
 from paxos_ray.storage.file import SUFFIX, CitizenFile, StoredLog, size_on_disk
 from paxos_ray.storage.inventory import (
     NodeDirectory,
@@ -24,6 +24,8 @@ from paxos_ray.storage.large_values import files_in, folder_of, folders_in, is_i
 from paxos_ray.storage.owner import OWNER, without_owner
 from paxos_ray.storage.pairing import check_rows
 from paxos_ray.wire.errors import StorageError
+
+_MARKS = FOUNDING, RESTORED, STORED
 
 
 def browse(storage: str, only: str | None, running: Collection[str]) -> dict[str, NodeDirectory]:
@@ -107,7 +109,7 @@ def delete(directory: str) -> None:
     path = Path(directory)
     try:
         with without_owner(path):
-            for file in (*path.glob(f"*{SUFFIX}*"), path / RESTORED, path / STORED):
+            for file in (*path.glob(f"*{SUFFIX}*"), *(path / mark for mark in _MARKS)):
                 file.unlink(missing_ok=True)  # another node may share the disk
             delete_lock(directory)
             for folder in folders_in(path):

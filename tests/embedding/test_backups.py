@@ -218,6 +218,18 @@ def test_an_archive_is_neither_dropped_nor_forked_silently(embed, tmp_path):
         embed()
 
 
+def test_a_restored_island_takes_its_archive_over_at_any_start(embed, tmp_path, monkeypatch):
+    archive = tmp_path / "archive"
+    embed(storage=tmp_path / "original", archive=archive).shutdown()
+    with monkeypatch.context() as patch:
+        patch.setattr("paxos_ray.citizen.archiver.Archiver.start", lambda _: None)
+        embed(from_backup=archive, archive=archive).shutdown(archive=False)
+    embed(from_backup=archive, archive=archive).shutdown()
+    assert len(paxos_ray.archived(archive)) == 2
+    with pytest.raises(StorageError, match="archive of another island"):
+        embed(storage=tmp_path / "original", archive=archive)
+
+
 def test_the_island_goes_on_if_its_archive_fails_at_a_shutdown(embed, tmp_path, monkeypatch):
     def refuse(url, _):
         raise StorageError(url, "Access Denied")

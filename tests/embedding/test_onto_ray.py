@@ -13,6 +13,7 @@ import paxos_ray
 from paxos_ray import NotStored, StorageError, attach, launch
 from paxos_ray.island import launcher
 from paxos_ray.storage.file import SUFFIX
+from paxos_ray.storage.owner import OWNER
 from tests.island.stored_files import is_free
 from tests.support.soon import SOON_S, until
 
@@ -85,8 +86,6 @@ def test_actors_runs_and_the_archive_go_on(embed, name, tmp_path):
         nodes = {each.node_id for each in (*status.citizens, *tills.status().hosts)}
         assert nodes == {ray.get_runtime_context().get_node_id()}
         assert [event for event in island.events() if event.severity != "info"] == []
-        with pytest.raises(StorageError, match="runs on a Ray cluster"):
-            embed(name, timeout_s=0.1, **options)
         island.renew()
         assert tills["a"].sell() == (3, ("file", "option"))
     finally:
@@ -117,6 +116,10 @@ def test_one_citizen_goes_there_and_back_until_it_is_scaled(embed, name, tmp_pat
     assert island.actors("tills", Till, hosts=1)["a"].pid() == os.getpid()
     island.shutdown()
     island = launch(name, 1, storage=storage)
+    (storage / name / OWNER).unlink()
+    with pytest.raises(StorageError, match="runs on a Ray cluster"):
+        embed(name, timeout_s=0.1)
+    assert not (storage / name / OWNER).exists()
     island.scale(2)
     shut_down(island, storage)
     for path in storage.glob("*/*"):

@@ -11,9 +11,11 @@ from typing import Any
 import pytest
 
 import paxos_ray
+from paxos_ray.embedding.restoring import FORMAT
 from paxos_ray.machines.classes.deployed_class import PYTHON
 from tests.released.shop import HERE, LARGE_VALUES, SUMMARY
 from tests.released.state_files import NAME
+from tests.support.soon import SOON_S
 
 STORED = [path for path in sorted(HERE.glob("*.*.*/stored/*")) if path.is_dir()]
 FORMATS = [*sorted(HERE.glob("backup-*/*.backup")), *sorted(HERE.glob("state-file-*/archive"))]
@@ -62,3 +64,14 @@ def test_each_format_is_restored(source: Path, tmp_path: Path) -> None:
         assert bool(island.status().citizens[0].state_file_bytes) == has_rows
     with embedded(tmp_path) as island:
         assert island.objects() == restored
+
+
+@pytest.mark.parametrize("format", range(1, FORMAT + 1))
+def test_a_restored_island_goes_on_instead_of_being_restored(format: int, tmp_path: Path) -> None:
+    """`embedded.py` wrote these files."""
+    shutil.copytree(HERE / f"embedded-{format}", tmp_path, dirs_exist_ok=True)
+    with embedded(tmp_path, from_backup=tmp_path / "shop.backup") as island:
+        assert island.counter("sold").value() == 6
+        run = island.actors("orders").run("ann", "1")
+        run.signal("paid", "card")
+        assert run.result(SOON_S) == "card"
