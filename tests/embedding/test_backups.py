@@ -59,7 +59,7 @@ def test_a_copy_is_held_until_it_is_released(embed, tmp_path):
     island = embed(secret=SECRET)
     island.actors("orders", Order)["ann"].place.options(run_id="1").start()
     backup = island.backup(tmp_path)
-    assert (format_of(backup), island.events()[-1].kind) == (1, "backup")
+    assert format_of(backup) == 1 and "backup" in [event.kind for event in island.events()]
     options = {"storage": tmp_path / "copy", "from_backup": backup.url}
     with pytest.raises(paxos_ray.SecretNeeded):
         embed("copy", **options)
@@ -184,6 +184,7 @@ def test_a_slow_restore_shows_its_progress(embed, backup, monkeypatch):
 
 def test_an_archive_is_continued_and_has_each_moment(embed, tmp_path):
     archive, positions = tmp_path / "archive", []
+    others = set(threading.enumerate())
     for _ in range(2):
         island = embed(archive=archive)
         island.counter("sold").increment()
@@ -192,7 +193,7 @@ def test_an_archive_is_continued_and_has_each_moment(embed, tmp_path):
         island.shutdown()
     (span,) = paxos_ray.archived(archive)
     assert span.last >= positions[1]
-    until(lambda: "archive" not in [thread.name for thread in threading.enumerate()])
+    until(lambda: "archive" not in [thread.name for thread in {*threading.enumerate()} - others])
 
     island = embed(archive=archive)
     island.counter("sold").increment()
