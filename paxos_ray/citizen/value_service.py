@@ -53,6 +53,13 @@ class ValueService:
             rows = self.note_references()
         return by_content(references_in(rows))
 
+    def delete_leftovers(self, references_at_start: Pages[str, Any] | None) -> None:
+        """Delete the values to which the state did not refer when this process began, unless they
+        were used since. See `LargeValues.expire_inherited`."""
+        contents = by_content(references_in(references_at_start))
+        self.store.expire_inherited({content.id for content in contents})
+        self.store.lacking(self.referenced())
+
     def report_lacking(
         self, limit: int
     ) -> tuple[int, Sequence[tuple[Any, ...]], Sequence[Sequence[str]]]:

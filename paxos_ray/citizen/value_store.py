@@ -15,9 +15,10 @@ from __future__ import annotations
 import logging
 import threading
 import time
-from collections.abc import Hashable, Iterable, Iterator
+from collections.abc import Container, Hashable, Iterable, Iterator
 from contextlib import suppress
 from dataclasses import dataclass, field
+from math import inf
 from typing import Protocol
 from zlib import crc32
 
@@ -71,8 +72,9 @@ class LargeValues:
     def __init__(self, pieces: PieceStore) -> None:
         self._pieces = pieces
         self._lock = threading.Lock()
+        self._opened_at = time.monotonic()
         self._copies = {
-            id: _LocalCopy(present=pieces.version(id) is not None, used_at=time.monotonic())
+            id: _LocalCopy(present=pieces.version(id) is not None, used_at=self._opened_at)
             for id in pieces.ids()
         }
 
@@ -148,6 +150,19 @@ class LargeValues:
                         copy.lock.release()
             present = {id for id, copy in self._copies.items() if copy.present}
         return [content for id, content in contents.items() if id not in present]
+
+    @property
+    def count(self) -> int:
+        """The number of values, complete or not."""
+        return len(self._copies)
+
+    def expire_inherited(self, referenced: Container[str]) -> None:
+        """Let `lacking` delete at once the values of an earlier process that were not used since,
+        except for those with these ids. This is safe only if its clients have ended with it."""
+        with self._lock:
+            for id, copy in self._copies.items():
+                if copy.used_at == self._opened_at and id not in referenced:
+                    copy.used_at = -inf
 
     def _use(self, id: str) -> _LocalCopy:
         with self._lock:

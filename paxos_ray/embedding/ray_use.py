@@ -12,6 +12,7 @@ from typing_extensions import override
 
 from paxos_ray.client.client import Client
 from paxos_ray.client.interfaces import References
+from paxos_ray.durable.runtime.ray_parent import is_ray_connected
 from paxos_ray.durable.source import before_import
 from paxos_ray.local.hosts import LocalHosts
 from paxos_ray.local.link import LocalLink, local_client
@@ -19,12 +20,6 @@ from paxos_ray.wire.errors import UnknownIsland
 
 if TYPE_CHECKING:
     from paxos_ray.transport.tasks import RayTasks
-
-
-def _is_connected() -> bool:
-    # Another thread may be importing Ray.
-    is_initialized = getattr(sys.modules.get("ray"), "is_initialized", None)
-    return is_initialized is not None and bool(is_initialized())
 
 
 def _ray_tasks() -> RayTasks:
@@ -50,7 +45,7 @@ class LinkWithRay(LocalLink):
     @property
     @override
     def references(self) -> References:  # type: ignore[override]  # nobody assigns to it
-        if not _is_connected():
+        if not is_ray_connected():
             return LocalLink.references
         from paxos_ray.transport import object_refs
 
@@ -80,11 +75,11 @@ class HostsWithRay(LocalHosts):
 
     @override
     def knows_actor(self, handle: Any) -> bool:
-        return _is_connected() and _ray_tasks().knows_actor(handle)
+        return is_ray_connected() and _ray_tasks().knows_actor(handle)
 
     @override
     def is_detached(self, handle: Any) -> bool:
-        return _is_connected() and _ray_tasks().is_detached(handle)
+        return is_ray_connected() and _ray_tasks().is_detached(handle)
 
     @override
     def is_task(self, awaitable: Any) -> bool:

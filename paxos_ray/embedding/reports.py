@@ -9,10 +9,11 @@ import logging
 import os
 import threading
 import time
+from collections.abc import Callable
 from concurrent.futures import Future, wait
 from dataclasses import replace
 from functools import partial
-from typing import TYPE_CHECKING, Any, NamedTuple
+from typing import TYPE_CHECKING, Any, NamedTuple, Protocol
 
 from paxos_ray.citizen.citizen import Citizen
 from paxos_ray.client.event_loop import shared_loop
@@ -23,6 +24,7 @@ from paxos_ray.embedding.opening import NODE
 from paxos_ray.local.server import settle
 from paxos_ray.machines.actors.schema.answers import Summary, hosts_in
 from paxos_ray.machines.operations import REGISTRY
+from paxos_ray.wire.errors import PaxosError
 from paxos_ray.wire.events import IslandEvent, Rows, event_now, from_rows, to_rows
 from paxos_ray.wire.reports import IslandReport, Node, Progress
 from paxos_ray.wire.version import __version__
@@ -38,6 +40,14 @@ TICK_S = 1.0
 _EVENTS_IN_STATUS = 8
 _PING_TIMEOUT_S = 1.0
 _STOP_TIMEOUT_S = 0.2
+_MAX_VALUES_AT_STOP = 10_000  # a sweep of more would delay the end of the program
+
+
+class LazyHosts(Hosts, Protocol):
+    """The part of `EmbeddedHosts` that reports need."""
+
+    def is_dormant(self, group: str) -> bool:
+        """Whether a group lacks hosts only because the program has not used it."""
 
 
 class _Ping(NamedTuple):
@@ -52,20 +62,25 @@ class Reporter:
         self.meter = CallMeter()
         self._thread = thread
         self._citizen = citizen
-        self._hosts: Hosts | None = None
+        self._hosts: LazyHosts | None = None
         self._pings: dict[str, _Ping] = {}  # the latest one of each host
         self._start_event: IslandEvent | None = None
         self._groups_at_start: dict[str, Summary] | None = None
+        self._leftovers_sweep: Callable[[], None] | None = None
         self._made: Maintenance | None = None
         self._lock = threading.RLock()  # for the maintenance
         self._has_ended = threading.Event()
 
-    def begin(self, hosts: Hosts, was_orderly: bool) -> None:
+    def begin(self, hosts: LazyHosts, was_orderly: bool) -> None:
         """Record the start of the island, and begin the regular work. `was_orderly` says whether
         its previous process has stopped on request."""
         self._hosts = hosts
         self._groups_at_start = self._groups()
-        self._start_event = _start_event(self._citizen.state.identity.returns, was_orderly)
+        state, values = self._citizen.state, self._citizen.large_values
+        if values.store.count and state.settings.archive is None:  # an archive may still lack some
+            with state.lock:
+                self._leftovers_sweep = partial(values.delete_leftovers, values.note_references())
+        self._start_event = _start_event(state.identity.returns, was_orderly)
         threading.Thread(target=self._run, name="paxos_ray maintenance", daemon=True).start()
 
     def end(self) -> None:
@@ -80,7 +95,11 @@ class Reporter:
             if self._thread.error is None:  # else another process may have the files by now
                 if self._citizen.state.lock.wait_until_free(_STOP_TIMEOUT_S):
                     self._maintenance.check_groups(self._groups())
+                    if self._citizen.large_values.store.count <= _MAX_VALUES_AT_STOP:
+                        self._delete_leftovers()
                 self._maintenance.events.record("shutdown", "info", "The island was stopped.")
+        except (OSError, PaxosError) as error:  # the stop matters more
+            log.warning("the last checks of an embedded island have failed: %s", error)
         finally:
             self._lock.release()
 
@@ -145,7 +164,7 @@ class Reporter:
         with self._lock:
             maintenance = self._maintenance
             maintenance.check_groups(report.groups)
-            underway = (*_describe_unstarted(report), *maintenance.describe())
+            underway = (*self._describe_dormant(report), *maintenance.describe())
             return replace(
                 report,
                 progress=replace(progress, underway=underway),
@@ -165,11 +184,25 @@ class Reporter:
             self._groups_at_start = None
         return self._made
 
+    def _delete_leftovers(self) -> None:
+        """A script may end before any value has been unused for long enough."""
+        sweep, self._leftovers_sweep = self._leftovers_sweep, None
+        if sweep is not None:
+            sweep()
+
     def _groups(self) -> dict[str, Summary]:
         state = self._citizen.state
         with state.lock:
             groups: dict[str, Summary] = state.applied_log.replica.query(REGISTRY, "actors")
         return groups
+
+    def _describe_dormant(self, report: IslandReport) -> list[str]:
+        hosts = self._hosts
+        return [
+            f"the actors {name!r} have no hosts yet: these start when the program uses them"
+            for name, group in report.groups.items()
+            if not group.get("held") and (hosts is None or hosts.is_dormant(name))
+        ]
 
     def _why_writes_wait(self) -> str:
         persistence = self._citizen.persistence
@@ -197,7 +230,7 @@ class Reporter:
                 activity[id] = ping.activity.result()
         return replace(report, host_activity=activity, silent_hosts=silent)
 
-    def _ping(self, hosts: Hosts, id: str) -> _Ping:
+    def _ping(self, hosts: LazyHosts, id: str) -> _Ping:
         ping = self._pings.get(id)
         if ping is None or ping.activity.done():
             ping = _Ping(time.monotonic(), Future())
@@ -223,7 +256,10 @@ class Reporter:
             return
         report = self.survey(False, _PING_TIMEOUT_S)
         is_stuck = report.citizen_reports[0].stuck_s is not None  # the lock would never be free
-        lacking = maintenance.sweep_values() if not is_stuck else None
+        lacking = None
+        if not is_stuck:
+            self._delete_leftovers()
+            lacking = maintenance.sweep_values()
         with self._lock:
             if not self._has_ended.is_set():
                 maintenance.on_report(report, lacking)
@@ -237,11 +273,3 @@ def _start_event(has_run_before: bool, was_orderly: bool) -> IslandEvent:
     if was_orderly:
         return event_now("resumed", "info", text)
     return event_now("resumed", "warning", f"{text} Its previous process had not stopped it.")
-
-
-def _describe_unstarted(report: IslandReport) -> list[str]:
-    return [
-        f"the actors {name!r} have no hosts yet: these start when the program uses them"
-        for name, group in report.groups.items()
-        if not (group["error"] or group.get("held") or any(host.node for host in hosts_in(group)))
-    ]

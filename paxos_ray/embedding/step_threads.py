@@ -10,6 +10,7 @@ import logging
 from collections.abc import Callable, Mapping
 from contextlib import suppress
 from typing import Any
+from weakref import WeakKeyDictionary
 
 from typing_extensions import override
 
@@ -19,6 +20,8 @@ from paxos_ray.durable.runtime.step_processes import StepJob
 from paxos_ray.durable.workflows.journal import name_in
 from paxos_ray.embedding.opening import NODE
 from paxos_ray.local.processes import LocalProcesses, LocalStepProcess
+from paxos_ray.core.position import Position
+from paxos_ray.machines import encode_close
 from paxos_ray.retry import Deadline
 from paxos_ray.wire.errors import InvalidArgument
 
@@ -45,6 +48,7 @@ class StepThreads(LocalProcesses):
         super().__init__(NODE, new_client, POLL_INTERVAL_S)
         self.ends: dict[str, asyncio.Event] = {}
         """The event of each living process is set at its end."""
+        self._sessions: WeakKeyDictionary[Client, Position] = WeakKeyDictionary()  # of closed ones
         self._steps_with_options: set[str] = set()
 
     @override
@@ -53,8 +57,8 @@ class StepThreads(LocalProcesses):
 
     @override
     def start(self, name: str, job: StepJob) -> None:
-        self._adapt_interval()
         self.ends[name] = asyncio.Event()
+        self._adapt_interval()
         _running_tags.add(job.name.tag)
         try:
             super().start(name, job)
@@ -65,9 +69,12 @@ class StepThreads(LocalProcesses):
 
     @override
     def end(self, name: str) -> None:
+        client = self.clients.get(name)
+        if client is not None and (session := client.session) is not None:
+            self._sessions[client] = session.name
         super().end(name)
-        self._adapt_interval()
         if (end := self.ends.pop(name, None)) is not None:
+            self._adapt_interval()
             shared_loop().call_soon_threadsafe(end.set)
 
     def note_options(self, job: StepJob) -> None:
@@ -86,12 +93,13 @@ class StepThreads(LocalProcesses):
         """A thread that was cut off keeps its locks until now, unless its session has expired."""
         self.end(name)
         try:
-            client.release(POLL_INTERVAL_S)
+            if (session := self._sessions.pop(client, None)) is not None:
+                client.link.relay.write.remote(encode_close(session))
         finally:
             _running_tags.discard(job.name.tag)
 
     def _adapt_interval(self) -> None:
-        self.poll_s = POLL_INTERVAL_S * max(1.0, len(self.clients) / _STEPS_PER_INTERVAL)
+        self.poll_s = POLL_INTERVAL_S * max(1.0, len(self.ends) / _STEPS_PER_INTERVAL)
 
 
 class _StepThread(LocalStepProcess):

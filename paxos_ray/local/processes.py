@@ -10,6 +10,7 @@ from collections.abc import Callable, Mapping
 from typing import TYPE_CHECKING, Any
 
 from paxos_ray.client.client import Client
+from paxos_ray.durable.runtime.ray_parent import outlasting_ray
 from paxos_ray.durable.runtime.step_processes import StepJob, StepProcess
 from paxos_ray.durable.workflows.processes import Process
 from paxos_ray.process_changes import Hold
@@ -55,7 +56,7 @@ class LocalProcesses:
         process = self._attempt_class()(client, place, job, lambda _: self.end(name), self.poll_s)
         self.attempts[name] = process
         try:
-            threading.Thread(target=run, name=job.step, daemon=True).start()
+            threading.Thread(target=outlasting_ray(run), name=job.step, daemon=True).start()
         except RuntimeError:
             self.end(name)
             raise

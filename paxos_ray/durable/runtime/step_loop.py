@@ -16,6 +16,7 @@ from paxos_ray.durable.host.step_threads import MAX_STEP_THREADS
 from paxos_ray.durable.runtime.awaited_references import report_cancelled_waits
 from paxos_ray.durable.runtime.django_connections import LoopThreads
 from paxos_ray.durable.runtime.loops import discard
+from paxos_ray.durable.runtime.ray_parent import outlasting_ray
 from paxos_ray.durable.runtime.turn_loop import new_loop
 from paxos_ray.durable.workflows.steps import Attempt
 
@@ -84,7 +85,9 @@ def new_step_loop(has_own_thread: bool) -> asyncio.AbstractEventLoop:
     loop.set_default_executor(_Threads(loop))
     report_cancelled_waits(loop, _on_cancelled_wait)
     if has_own_thread:
-        threading.Thread(target=serve, args=[loop], name="paxos_ray steps", daemon=True).start()
+        threading.Thread(
+            target=outlasting_ray(serve), args=[loop], name="paxos_ray steps", daemon=True
+        ).start()
     return loop
 
 
