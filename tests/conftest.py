@@ -99,6 +99,9 @@ def pytest_addoption(parser: pytest.Parser) -> None:
     parser.addoption(
         "--shuffle", type=int, metavar="SEED", help="run the test files in a random order"
     )
+    parser.addoption(
+        "--embedded", action="store_true", help="replace test islands by embedded islands"
+    )
 
 
 def names_files(config: pytest.Config) -> bool:
@@ -118,6 +121,8 @@ def pytest_xdist_auto_num_workers(config: pytest.Config) -> int:
 def pytest_configure(config: pytest.Config) -> None:
     """Run the files that the command line names with their slow tests, and let Ctrl-C work."""
     config.pluginmanager.import_plugin("tests.support.crash_stacks")
+    if config.getoption("embedded"):
+        config.pluginmanager.import_plugin("tests.support.embedded")
     if names_files(config) and config.option.markexpr == QUICK:
         if not any(QUICK in str(argument) for argument in config.invocation_params.args):
             config.option.markexpr = ""

@@ -190,7 +190,9 @@ def test_all_messages_can_get_more_fields() -> None:
     for actor in ACTORS:
         for name, method in inspect.getmembers(actor, inspect.isfunction):
             if name == "__init__" or not name.startswith("_"):
-                for hint in get_type_hints(method).values():
+                hints = get_type_hints(method)
+                hints.pop("surroundings", None)  # a citizen gets these from its own process
+                for hint in hints.values():
                     travelling(hint, found)
     assert found > {
         TurnResult,

@@ -17,11 +17,11 @@ from paxos_ray.durable.workflows import journal
 from paxos_ray.durable.workflows.processes import Process
 from paxos_ray.durable.workflows.reports import read_entries
 from paxos_ray.island.run_logs import log_sources
+from paxos_ray.local import hosts, processes
 from paxos_ray.machines.actors.calls import Store
 from paxos_ray.machines.actors.schema.keys import encode_key
 from paxos_ray.machines.actors.schema.run_rows import RunRecord
 from paxos_ray.machines.actors.schema.step_rows import AttemptRecord
-from paxos_ray.testing.local import hosts, processes
 from tests.support.soon import SOON_S, until
 
 NODE = "ab" * 28

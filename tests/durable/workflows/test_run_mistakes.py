@@ -98,7 +98,7 @@ def test_the_cleanup_of_a_generator_that_is_left_open_warns(
     run = start(GENERATOR.format(manager=manager, cleanup=cleanup))
     run.signal("go")
     run.result(SOON_S)
-    until(lambda: outside.notes)
+    until(lambda: outside.notes and (not is_lost or "contextlib.aclosing" in caplog.text))
     assert ("contextlib.aclosing" in caplog.text) == is_lost
 
 
