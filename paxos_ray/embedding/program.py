@@ -13,7 +13,7 @@ from paxos_ray.client.event_loop import shared_loop
 from paxos_ray.embedding import signals
 from paxos_ray.embedding.running import RunningIsland, live_islands
 from paxos_ray.retry import Deadline
-from paxos_ray.storage.database import keep_inherited
+from paxos_ray.storage.database import keep_inherited, keep_open_at_exit
 
 EXIT_TIMEOUT_S = 2.0
 """How long islands may delay the end of their program."""
@@ -75,6 +75,8 @@ def _stop_all() -> None:
         for island in live_islands.copy():
             if island.has_started:
                 island.stop(deadline.left_s(), is_exit=True)
+    if live_islands:  # their threads may be in the middle of a write
+        keep_open_at_exit()
 
 
 def _leave_to_parent() -> None:

@@ -49,16 +49,21 @@ def close(db: apsw.Connection, is_orderly: bool = True) -> None:
     db.close()
 
 
-def keep_inherited() -> None:
-    """In a forked child, keep the parent's connections from being closed, also at its exit. That
-    would move their journals into the files, and delete them, while the parent writes on."""
+def keep_open_at_exit() -> None:
+    """Keep the end of the interpreter from closing the present connections."""
     import ctypes
 
+    for kept in (apsw, *_paths):  # the module closes all connections when it is freed
+        ctypes.pythonapi.Py_IncRef(ctypes.py_object(kept))
+
+
+def keep_inherited() -> None:
+    """In a forked child, keep the parent's connections from being closed. That would move their
+    journals into the files, and delete them, while the parent writes on."""
     global _defaults_lock
     _defaults_lock = threading.RLock()  # the thread that held it is gone
     _inherited.update(_paths)
-    for db in _inherited:
-        ctypes.pythonapi.Py_IncRef(ctypes.py_object(db))
+    keep_open_at_exit()
 
 
 def drop_inherited(directory: Path) -> None:

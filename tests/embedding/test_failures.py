@@ -31,6 +31,10 @@ class Tally:
         return self.count
 
 
+def attach():
+    return paxos_ray.attach("shop")
+
+
 def failing(*_, **__):
     raise StorageError("a file", "disk I/O error")
 
@@ -67,7 +71,7 @@ def test_after_a_failed_write_all_calls_raise_and_the_island_can_start_again(emb
         with pytest.raises(StorageError, match=r"has stopped.*disk I/O error.*call embed again"):
             tallies["a"].add()
         assert [type(each.exception(SOON_S)) for each in waiting] == [StorageError] * 2
-    for call in (tallies["b"].add, island.counter("other").value, island.status):
+    for call in (tallies["b"].add, island.counter("other").value, island.status, attach):
         with pytest.raises(StorageError):
             call()
     assert embed().actors("tallies", Tally)["a"].add() == 2
@@ -100,19 +104,18 @@ def test_a_half_applied_entry_reaches_no_file(embed, monkeypatch, tmp_path):
 @pytest.mark.may_log("cannot use its state file")
 def test_a_failed_read_of_the_state_file_is_no_outcome(embed, monkeypatch):
     limits = paxos_ray.Limits(cache_bytes=20_000)
+    tallies = embed(limits=limits).actors("tallies", Tally)
+    paxos_ray.gather(*[tallies[key].add.remote() for key in range(300)]).result()
+    embed(limits=limits).shutdown()
     island = embed(limits=limits)
-    paxos_ray.gather(
-        *[island.map("prices").put.remote(str(key), "x" * 200) for key in range(500)]
-    ).result()
-    island.shutdown()
-    island = embed(limits=limits)
+    tallies = island.actors("tallies", Tally)
     assert island.status().citizens[0].state_file_bytes
     with monkeypatch.context() as patch:
         patch.setattr(SqliteStateFile, "get", failing)
         with pytest.raises(StorageError, match="its state file cannot be used"):
-            island.map("prices").delete("250")
+            tallies[250].add()
         await_end(island)
-    assert embed(limits=limits).map("prices").count() == 499
+    assert embed(limits=limits).actors("tallies", Tally)[250].add() == 2
 
 
 @pytest.mark.may_log("cannot write its file")

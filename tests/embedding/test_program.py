@@ -150,16 +150,25 @@ def test_a_stuck_replicated_method_does_not_block_the_shutdown(embed, tmp_path):
 FORKING = """
     import multiprocessing, pathlib, signal
 
-    def files():
-        return {each.name: each.stat().st_ino for each in pathlib.Path("state/shop").iterdir()}
+    class Tally:
+        count = 0
+
+        def add(self):
+            self.count += 1
+            return self.count
+
+    def journals():
+        return {each.name: each.stat().st_ino for each in pathlib.Path("state").glob("*/*-wal")}
 
     limits = paxos_ray.Limits(cache_bytes=20_000)
     island = paxos_ray.embed("shop", storage="state", limits=limits)
-    paxos_ray.gather(*[island.map("prices").put.remote(str(key), "x" * 200) for key in range(500)]).result()
+    tallies = island.actors("tallies", Tally)
+    paxos_ray.gather(*[tallies[key].add.remote() for key in range(300)]).result()
     island.shutdown()
     island = paxos_ray.embed("shop", storage="state", limits=limits)
-    island.map("prices").put("250", "tea")
-    before = files()
+    island.actors("tallies", Tally)[250].add()
+    before = journals()
+    assert len(before) == 2
 
     if os.fork() == 0:
         assert signal.getsignal(signal.SIGTERM) is signal.SIG_DFL
@@ -176,7 +185,7 @@ FORKING = """
         del island
         sys.exit()
     assert os.wait()[1] == 0
-    note(before.items() <= files().items())
+    note(before == journals())
 
     for _ in range(10):
         worker = multiprocessing.get_context("fork").Process(target=time.sleep, args=[3600])
@@ -187,7 +196,7 @@ FORKING = """
     island.counter("sold").increment()
     if os.fork() == 0:
         island = paxos_ray.embed("shop", storage="state", limits=limits, timeout_s=90)
-        note((island.counter("sold").increment(), island.map("prices").get("250")))
+        note((island.counter("sold").increment(), island.actors("tallies", Tally)[250].add()))
         island.shutdown()
         note("done")
     os._exit(0)
@@ -199,7 +208,7 @@ def test_a_fork_leaves_the_files_to_its_parent_until_that_has_ended(programs):
     programs.write("app.py", FORKING)
     assert programs.start("-W", "ignore::DeprecationWarning", "app.py").wait(SOON_S) == 0
     programs.await_note("done")
-    assert programs.notes == [*["ProcessForked"] * 3, "True", "True", "(2, 'tea')", "done"]
+    assert programs.notes == [*["ProcessForked"] * 3, "True", "True", "(2, 3)", "done"]
     assert programs.output == ""
 
 

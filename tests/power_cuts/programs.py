@@ -40,8 +40,8 @@ def succeeds(function, *arguments):
         os._exit(1)
 
 
-def cut_power_everywhere(check, since=0):
-    disk = DiskModel(FOLDER)
+def cut_power_everywhere(check, since=0, folder=FOLDER):
+    disk = DiskModel(folder)
     random = Random(0)
     left = FOLDER.with_name("left")
     cuts = 0
@@ -198,6 +198,32 @@ def failed_read():
     assert not succeeds(fail)
     assert succeeds(check_citizen, FOLDER, 100)
     assert not list(FOLDER.glob("*-suspect"))
+
+
+def embedded():
+    """An embedded island, through a stop and a start."""
+
+    def write():
+        island = None
+        for _ in range(2):
+            if island is not None:
+                island.shutdown()
+            island = paxos_ray.embed("shop", storage=FOLDER)
+            for _ in range(2):
+                acknowledge(TRACE, island.counter("sold").increment())
+        return island
+
+    def check(folder, acknowledged):
+        storage = folder.with_name("storage")
+        shutil.rmtree(storage, ignore_errors=True)
+        shutil.copytree(folder, storage / "shop")
+        sold = paxos_ray.embed("shop", storage=storage).counter("sold").value()
+        assert acknowledged <= sold <= acknowledged + 1
+
+    import paxos_ray.embedding.embed  # once for all children
+
+    assert succeeds(write)
+    cut_power_everywhere(check, folder=FOLDER / "shop")
 
 
 def weaken_sync(suffix, value):

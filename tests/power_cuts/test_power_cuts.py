@@ -47,7 +47,7 @@ def run(recorder, tmp_path):
     return run
 
 
-@pytest.mark.parametrize("program", ["citizen", "state_file", "conversion"])
+@pytest.mark.parametrize("program", ["citizen", "state_file", "conversion", "embedded"])
 def test_no_power_cut_loses_an_acknowledged_write(run, program):
     result = run(program)
     assert result.returncode == 0, result.stderr
@@ -61,6 +61,7 @@ def test_no_power_cut_loses_an_acknowledged_write(run, program):
         ("citizen", ".citizen", "NORMAL"),
         ("citizen", "-state", "OFF"),
         ("state_file", "-state", "NORMAL"),
+        ("embedded", ".citizen", "OFF"),
     ],
 )
 def test_a_weaker_sync_is_noticed(run, program, suffix, synchronous):
