@@ -24,6 +24,8 @@ from contextlib import AbstractContextManager, suppress
 from dataclasses import dataclass, field
 from typing import Any, Final, Generic, Protocol, TypeVar
 
+from paxos_ray.durable.runtime.ray_parent import outlasting_ray
+
 T = TypeVar("T")
 R = TypeVar("R")
 R_contra = TypeVar("R_contra", contravariant=True)
@@ -160,7 +162,10 @@ class Workers:
             worker = _Worker(lane)
             with suppress(RuntimeError):  # the system has no more threads now
                 threading.Thread(
-                    target=self._work, args=(worker,), name="paxos_ray turn", daemon=True
+                    target=outlasting_ray(self._work),
+                    args=(worker,),
+                    name="paxos_ray turn",
+                    daemon=True,
                 ).start()
                 lane.lead = worker
 
