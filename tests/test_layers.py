@@ -35,6 +35,8 @@ PUBLIC |= {"paxos_ray.durable.checking.release"}
 PUBLIC |= {"paxos_ray.durable.deploy.env_files"}
 # Only the command reads the logs of a run.
 PUBLIC |= {"paxos_ray.island.run_logs"}
+# Only commands use the embedded island of another process.
+PUBLIC |= {"paxos_ray.embedding.stored_folder"}
 # Sizes are written as in alarms, and control characters as in logs.
 PUBLIC |= {"paxos_ray.machines.values.reprs"}
 # The phases of detached steps are worded as in the status of a run.

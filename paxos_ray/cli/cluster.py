@@ -1,8 +1,10 @@
 """Chooses the Ray cluster that a command uses, and connects to it.
 
 That is the cluster named by `--address`, else by the environment variable `RAY_ADDRESS`, else the
-one that runs on this machine. Ray prints messages on standard output, which is for results here. So
-they are redirected while the process is connected.
+one that runs on this machine. `--address` can also name a folder: see `folders`.
+
+Ray prints messages on standard output, which is for results here. So they are redirected while the
+process is connected.
 """
 
 from __future__ import annotations
@@ -12,10 +14,10 @@ import os
 import sys
 from collections.abc import Iterator
 from contextlib import contextmanager
-from typing import TYPE_CHECKING
+from typing import TYPE_CHECKING, NamedTuple, Protocol
 
 import paxos_ray
-from paxos_ray.cli import local_clusters
+from paxos_ray.cli import folders, local_clusters
 from paxos_ray.cli.exit_codes import CommandError, Exit
 from paxos_ray.cli.output.render import err, only_results, say
 from paxos_ray.cli.signals import exit_on_interrupt, handle_sigterm
@@ -30,8 +32,33 @@ last_used: str | None = None
 """The address of the cluster that this process has used last."""
 
 
+class Place(Protocol):
+    """A Ray cluster, or a folder of embedded islands."""
+
+    @property
+    def address(self) -> str:
+        """Its address, as `--address` takes it."""
+
+
+class _Folder(NamedTuple):
+    address: str
+
+
 @contextmanager
-def running(address: str | None) -> Iterator[Cluster]:
+def running(address: str | None) -> Iterator[Place]:
+    """`on_ray`, or if `address` is a folder, a context that has opened that."""
+    global last_used
+    if folders.is_folder(address):
+        last_used = None
+        with folders.opened(address) as folder, only_results(sys.stderr):
+            yield _Folder(str(folder.path))
+    else:
+        with on_ray(address) as cluster:
+            yield cluster
+
+
+@contextmanager
+def on_ray(address: str | None) -> Iterator[Cluster]:
     """A context that is connected to a running cluster: `address`, else `$RAY_ADDRESS`, else the
     one on this machine.
 

@@ -19,7 +19,7 @@ class Exit(IntEnum):
     OK = 0, "done"
     WRONG = 1, "a check failed"
     USAGE = 2, "wrong usage; nothing was done"
-    NO_CLUSTER = 3, "no Ray cluster, or several and none chosen"
+    NO_CLUSTER = 3, "no Ray cluster or folder, or several clusters"
     REFUSED = 4, "refused; the message says why"
     TIMEOUT = 5, "timed out"
     BROKEN = 6, "failed, e.g. output could not be written"

@@ -19,6 +19,10 @@ _INTEGER = re.compile(r"[-+]?\d+(_\d+)*")
 _NEGATIVE = re.compile(r"-\.?\d")
 _VALUES = ("value", "arguments", "actor")  # the arguments that can be negative numbers
 _ADDRESS_HELP = (
+    "The Ray cluster (HOST:PORT, ray://HOST:PORT or auto), or the folder of an embedded island. By "
+    "default the cluster in the variable RAY_ADDRESS, else the one that runs on this machine."
+)
+_CLUSTER_HELP = (
     "The Ray cluster: HOST:PORT, ray://HOST:PORT or auto. By default the one in the variable "
     "RAY_ADDRESS, else the one that runs on this machine."
 )
@@ -50,6 +54,9 @@ def path(kind: Literal["file", "directory", "any"], exists: bool = False) -> Cal
 
 
 Address = Annotated[str | None, typer.Option("--address", metavar="ADDRESS", help=_ADDRESS_HELP)]
+ClusterAddress = Annotated[
+    str | None, typer.Option("--address", metavar="ADDRESS", help=_CLUSTER_HELP)
+]
 Record = Annotated[
     Path | None,
     typer.Option(

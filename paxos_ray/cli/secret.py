@@ -9,7 +9,7 @@ from typing import Annotated, TypeVar
 import typer
 
 import paxos_ray
-from paxos_ray.cli import options
+from paxos_ray.cli import folders, options
 from paxos_ray.cli.encodings import decode_with_bom
 
 T = TypeVar("T")
@@ -54,7 +54,7 @@ def current() -> bytes | None:
 
 def attach(name: str) -> paxos_ray.Island:
     """Attach to the island `name` with the secret."""
-    return try_candidates(lambda secret: paxos_ray.attach(name, secret=secret))
+    return try_candidates(lambda secret: folders.attach(name, secret))
 
 
 def try_candidates(call: Callable[[bytes | None], T]) -> T:

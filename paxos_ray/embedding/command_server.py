@@ -11,16 +11,18 @@ import threading
 from collections.abc import Callable
 from contextlib import suppress
 from functools import partial
-from typing import Any, NamedTuple
+from typing import Any
 from weakref import WeakSet
 
 from typing_extensions import override
 
 from paxos_ray.client.event_loop import in_thread, shared_loop
-from paxos_ray.client.interfaces import CallFailed, Hosts, ProcessEnded
+from paxos_ray.client.interfaces import CallFailed, ProcessEnded
 from paxos_ray.core.position import Position
 from paxos_ray.embedding import owner_socket
-from paxos_ray.embedding.ownership import MAKE_WAY, Ownership
+from paxos_ray.embedding.command_calls import ADMIT, CALL, MAKE_WAY, Request, Welcome
+from paxos_ray.embedding.hosts import EmbeddedHosts
+from paxos_ray.embedding.ownership import Ownership
 from paxos_ray.embedding.reloaders import is_reloader
 from paxos_ray.embedding.server import EmbeddedServer
 from paxos_ray.lines.server import LineServer, Respond, ServedLine
@@ -32,32 +34,9 @@ from paxos_ray.wire.errors import NotAdmitted, PaxosError
 
 log = logging.getLogger("paxos_ray")
 
-ADMIT = "admit"
-"""The first call of a command, with its proof of the island's secret. It returns a `Welcome`."""
-
-CALL = "call"
-"""A call with a `Request`. It returns the result and the error of the method."""
-
 _RETURN_TIMEOUT_S = 3.0  # for the commands of the last owner, before their sessions are ended
 _STOP_TIMEOUT_S = 5.0
 _ACCEPT_RETRY_DELAY_S = 1.0
-
-
-class Welcome(NamedTuple):
-    """The cluster id of an island, and the id of its citizen."""
-
-    republic: str
-    citizen_id: str
-
-
-class Request(NamedTuple):
-    """A call of a method of the island's server, or of the `host` with this id. Two methods are
-    those of the connection itself: `adopt` takes the sessions that the command has from an earlier
-    connection, and `supervise` is that of `Hosts`."""
-
-    method: str
-    arguments: tuple[Any, ...]
-    host: str | None = None
 
 
 class CommandServer:
@@ -75,7 +54,7 @@ class CommandServer:
         before_sessions: Callable[[], None] | None = None,
     ) -> None:
         self.server = server
-        self.hosts: Hosts | None = None
+        self.hosts: EmbeddedHosts | None = None
         self.connections: set[_Connection] = set()
         self._ownership = ownership
         self._stop = stop
@@ -90,7 +69,7 @@ class CommandServer:
         self._note_sessions(frozenset(ownership.predecessor.sessions) & present)
         owner_socket.remove(ownership.predecessor.socket_path)
 
-    def listen(self, hosts: Hosts | None) -> None:
+    def listen(self, hosts: EmbeddedHosts | None) -> None:
         """Begin to accept commands. If that is impossible, the island works without them. A visitor
         has no `hosts`."""
         self.hosts = hosts
@@ -218,7 +197,7 @@ class _Connection(ServedLine):
         server = self._commands.server
         server.credentials.introductory.verify(ADMIT, proof)
         self._is_admitted = True
-        respond(pickle.dumps(Welcome(server.credentials.root, server.citizen_id)), None)
+        respond(pickle.dumps(tuple(Welcome(server.credentials.root, server.citizen_id))), None)
 
     def _serve(self, pickled: bytes, respond: Respond) -> None:
         if not self._is_admitted:
@@ -235,6 +214,10 @@ class _Connection(ServedLine):
         elif method == "supervise":
             if hosts is not None:
                 hosts.supervise()
+            done(None, None)
+        elif method == "start_hosts":
+            if hosts is not None:
+                hosts.start(*arguments)
             done(None, None)
         elif method == "adopt":
             self.sessions |= commands.server.command_sessions.intersection(arguments)
@@ -256,7 +239,7 @@ class _Connection(ServedLine):
 
         try:
             await self._commands.prepare_sessions()
-        except (CallFailed, PaxosError) as error:
+        except (CallFailed, PaxosError, TimeoutError) as error:
             done(None, error)
         else:
             self._commands.server.ask("open", (), opened)

@@ -1,4 +1,4 @@
-"""The file in an island's directory that says which process has it, and how to reach that."""
+"""The file `OWNER` in an island's directory says which process has it, and how to reach that."""
 
 from __future__ import annotations
 
@@ -11,9 +11,6 @@ from typing import NamedTuple
 
 from paxos_ray.core.position import Position
 from paxos_ray.wire.version import __version__
-
-OWNER = ".owner"
-"""The name of the file."""
 
 FORMAT = 1
 

@@ -21,16 +21,15 @@ from typing import Any
 
 from paxos_ray.client.event_loop import shared_loop
 from paxos_ray.embedding import owner_socket
-from paxos_ray.embedding.owner_record import OWNER, Owner, read_owner, this_process, write_owner
+from paxos_ray.embedding.command_calls import MAKE_WAY
+from paxos_ray.embedding.owner_record import Owner, read_owner, this_process, write_owner
 from paxos_ray.embedding.reloaders import imports_main_again
 from paxos_ray.retry import Deadline
 from paxos_ray.storage.directory import LOCK
 from paxos_ray.storage.locations import make_directory
+from paxos_ray.storage.owner import OWNER
+from paxos_ray.system import lock_from
 from paxos_ray.wire.errors import StorageError
-
-MAKE_WAY = "make_way"
-"""Asks an owner to stop if it is the parent of a reloader. The answer is None if it will not. All
-versions of the protocol have this call."""
 
 _RETRY_DELAY_S = 0.02
 _ASK_INTERVAL_S = 0.25
@@ -59,7 +58,7 @@ class Ownership:
             before = self.predecessor = read_owner(self._files[0])
             self.owner = this_process()._replace(
                 is_visitor=deadline is None,
-                is_ending=deadline is None and before.is_ending,
+                is_ending=before.is_ending,
                 sessions=before.sessions,
             )
             with suppress(OSError):  # a copy may have lost it, and some filesystems have none
@@ -97,7 +96,7 @@ class Ownership:
     def _lock_as_visitor(self) -> None:
         if is_wanted(self.directory):
             raise Busy(self.directory, "a program is waiting for this island")
-        if not self._take(OWNER, fcntl.flock):
+        if not self._take(OWNER, _lock_whole):
             raise Busy(self.directory, f"{present_owner(self.directory)[0]} has this island")
         if not self._take_lock_of_citizens():
             raise _used_by_cluster(self.directory)
@@ -105,7 +104,7 @@ class Ownership:
     def _lock_as_program(self, deadline: Deadline) -> None:
         while True:  # each attempt opens the files anew, since they may have been deleted
             make_directory(self.directory)
-            if not self._take(OWNER, fcntl.flock):
+            if not self._take(OWNER, _lock_whole):
                 self._wait_for_owner(deadline)
             if self._take_lock_of_citizens():
                 return
@@ -122,7 +121,7 @@ class Ownership:
         try:
             while True:
                 claim = _renew_claim(self.directory, claim)
-                if self._take(OWNER, fcntl.flock):
+                if self._take(OWNER, _lock_whole):
                     return
                 owner, address = present_owner(self.directory)
                 if owner.is_visitor:
@@ -139,9 +138,9 @@ class Ownership:
                 os.close(claim)
 
     def _take_lock_of_citizens(self) -> bool:
-        return self._take(LOCK, fcntl.lockf, 0, 1)  # all bytes but the first: see `claim_directory`
+        return self._take(LOCK, lambda file: lock_from(file, 1))  # see `claim_directory` for byte 0
 
-    def _take(self, name: str, lock: Callable[..., object], *span: int) -> bool:
+    def _take(self, name: str, lock: Callable[[int], None]) -> bool:
         """Try to lock the file that has this name now."""
         path = self.directory / name
         try:
@@ -149,7 +148,7 @@ class Ownership:
         except FileNotFoundError:  # the directory was deleted meanwhile
             return False
         with suppress(BlockingIOError, PermissionError):
-            lock(file, fcntl.LOCK_EX | fcntl.LOCK_NB, *span)
+            lock(file)
             if _is_at(file, path):
                 return True
         os.close(self._files.pop())
@@ -191,6 +190,10 @@ def _renew_claim(directory: Path, claim: int | None) -> int:
     with suppress(OSError):  # a command is looking at it
         fcntl.flock(claim, fcntl.LOCK_SH | fcntl.LOCK_NB)
     return claim
+
+
+def _lock_whole(file: int) -> None:
+    fcntl.flock(file, fcntl.LOCK_EX | fcntl.LOCK_NB)
 
 
 def _is_at(file: int, path: Path) -> bool:

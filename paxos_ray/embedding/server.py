@@ -88,6 +88,9 @@ class EmbeddedServer(IslandServer):
         self._loop.call_soon_threadsafe(done, result, error)
 
     def _submit(self, method: str, arguments: tuple[Any, ...], done: Done) -> None:
+        done = self.reporter.meter.timed(
+            messages.READ if method == "read" else messages.WRITE, done
+        )
         if method != "open":
             kind = messages.WRITE if method == "write" else messages.READ
             self.thread.submit(kind, arguments[0], done)

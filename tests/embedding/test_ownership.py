@@ -10,9 +10,10 @@ from concurrent.futures import ThreadPoolExecutor
 import pytest
 
 from paxos_ray import StorageError
-from paxos_ray.embedding.owner_record import OWNER, Owner
+from paxos_ray.embedding.owner_record import Owner
 from paxos_ray.embedding.ownership import Busy, Ownership, is_wanted, present_owner
 from paxos_ray.retry import Deadline
+from paxos_ray.storage.owner import OWNER
 from tests.support.soon import SOON_S, until
 
 
@@ -66,7 +67,7 @@ def test_a_visitor_passes_on_how_the_last_program_ended(tmp_path, is_ending):
     first.release()
     Ownership(tmp_path, None).release()
     second = Ownership(tmp_path, Deadline(0))
-    assert (second.predecessor.is_ending, second.owner.is_ending) == (is_ending, False)
+    assert second.predecessor.is_ending == is_ending
     second.release()
 
 

@@ -13,7 +13,7 @@ import typer
 from typer.core import TyperGroup
 from typing_extensions import override
 
-from paxos_ray.cli import cluster, secret
+from paxos_ray.cli import cluster, folders, secret
 from paxos_ray.cli.commands import registration
 from paxos_ray.cli.commands.actor_lookup import (
     ActorKey,
@@ -255,6 +255,7 @@ def call(
     values = [parse_argument(argument, exact) for argument in arguments or ()]
     with cluster.running(address):
         bound = find_method(name, group, key, method, timeout)
+        folders.require_program(name, "a call of an actor")
         response = bound.options(idempotency_key=idempotency_key).remote(*values)
         got_text = bool(values) and not exact
         value = result_of(response, f"{group}[{key!r}].{method}", timeout, got_text)
@@ -317,7 +318,8 @@ def cancel(
     """
     key = parse_key(actor, key_type)
     with cluster.running(address):
-        cancelled = int(find_actors(name, group, timeout, key).cancel(key, timeout_s=timeout))
+        actors = find_actors(name, group, timeout, key)
+        cancelled = 0 if folders.lacks_program(name) else int(actors.cancel(key, timeout_s=timeout))
     print_result(as_json, cancelled, **actor_json(name, group, key), cancelled=cancelled)
 
 
@@ -334,7 +336,9 @@ def drop(
     """Delete a message that waits for an actor."""
     key = parse_key(actor, key_type)
     with cluster.running(address):
-        if not find_actors(name, group, timeout, key).drop_waiting(key, id, timeout_s=timeout):
+        actors = find_actors(name, group, timeout, key)
+        folders.require_program(name, "dropping a waiting message")
+        if not actors.drop_waiting(key, id, timeout_s=timeout):
             raise CommandError(f"no message {id!r} waits for {group}[{key!r}]", Exit.REFUSED)
     if as_json:
         print_json({**actor_json(name, group, key), "id": id})
@@ -359,6 +363,7 @@ def delete(
     key = parse_key(actor, key_type)
     with cluster.running(address):
         actors = find_actors(name, group, timeout, key)
+        folders.require_program(name, "deleting an actor")
         deleted = int(within(timeout, lambda: key in actors))
         actors.delete(key, force=force, timeout_s=timeout)
     print_result(as_json, deleted, **actor_json(name, group, key), deleted=deleted)
@@ -381,6 +386,7 @@ def scale(
     shows = quoted_command("actors", name, address=address)
     with cluster.running(address):
         actors = find_actors(name, group, timeout)
+        folders.require_program(name, "scaling")
         with on_timeout(lambda: f"Scaling continues: {shows} shows its progress."):
             actors.scale(hosts, timeout_s=timeout)
         status = within(timeout, actors.status)

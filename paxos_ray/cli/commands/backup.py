@@ -7,10 +7,10 @@ from typing import Annotated
 import typer
 
 import paxos_ray
-from paxos_ray.cli import cluster, secret
+from paxos_ray.cli import cluster, folders, secret
 from paxos_ray.cli.commands import islands
 from paxos_ray.cli.commands.quota import QuotaOption, parse_size
-from paxos_ray.cli.options import Address, IslandName, Json, Record, Timeout
+from paxos_ray.cli.options import Address, ClusterAddress, IslandName, Json, Record, Timeout
 from paxos_ray.cli.output.render import cell, fields_json, print_json, print_table, say, table
 
 
@@ -100,7 +100,7 @@ def restore(
     ] = None,
     archive: islands.Archive = None,
     keep: islands.Keep = 7.0,
-    address: Address = None,
+    address: ClusterAddress = None,
     timeout: Timeout = 120.0,
     as_json: Json = False,
     lines: islands.Lines = True,
@@ -156,7 +156,9 @@ def release(
     All that has become due meanwhile happens at once. This cannot be undone.
     """
     with cluster.running(address):
-        was_held = secret.attach(name).release(timeout_s=timeout)
+        island = secret.attach(name)
+        folders.require_program(name, "a release")
+        was_held = island.release(timeout_s=timeout)
     if as_json:
         print_json({"island": name, "was_held": was_held})
     elif was_held:

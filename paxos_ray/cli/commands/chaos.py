@@ -10,9 +10,9 @@ from typing import TYPE_CHECKING, Annotated, Any
 
 import typer
 
-from paxos_ray.cli import cluster, options, secret
+from paxos_ray.cli import cluster, folders, options, secret
 from paxos_ray.cli.exit_codes import CommandError, Exit
-from paxos_ray.cli.options import Address, IslandName, Json, number
+from paxos_ray.cli.options import ClusterAddress, IslandName, Json, number
 from paxos_ray.cli.output.files import write_file
 from paxos_ray.cli.output.render import (
     cell,
@@ -95,7 +95,7 @@ def chaos(
     rate: Rate = 200.0,
     html: HtmlFile = None,
     schedule: ScheduleOnly = False,
-    address: Address = None,
+    address: ClusterAddress = None,
     as_json: Json = False,
 ) -> None:
     """Break a running island on purpose, and check the results of its clients.
@@ -118,6 +118,7 @@ def chaos(
     ADDRESS` (stop and start Ray on a node). It must exit with 0 when this is done.
     """
     if not schedule:
+        folders.require_cluster(address, "chaos", name)
         cluster.choose(address)
     # Imported here, because it imports Ray, which takes a second.
     from paxos_ray.chaos import ALL_KINDS, Chaos, FaultRefused, Plan, Program, page

@@ -8,7 +8,7 @@ from typing import TYPE_CHECKING, Annotated, Any
 import typer
 
 import paxos_ray
-from paxos_ray.cli import cluster, secret
+from paxos_ray.cli import cluster, folders, secret
 from paxos_ray.cli.commands import registration
 from paxos_ray.cli.exact import decode, encode, is_json
 from paxos_ray.cli.exit_codes import CommandError, Exit, exit_codes
@@ -400,6 +400,8 @@ def _method(island: Island, object: str, method: str) -> Any:
         command = quoted_command("actors", "call", island.name, object, "KEY", method)
         raise CommandError(f"{object!r} are durable actors: use {command}", Exit.REFUSED)
     make = getattr(type(island), kind, None)
+    if make is None:
+        folders.require_program(island.name, "a method of your own class")
     handle = island.get(object) if make is None else make(island, object)
     found = None if method.startswith("_") else getattr(handle, method, None)
     if not hasattr(found, "remote"):

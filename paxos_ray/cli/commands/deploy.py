@@ -13,13 +13,13 @@ from typing import TYPE_CHECKING, Annotated
 import typer
 
 import paxos_ray
-from paxos_ray.cli import cluster, secret
+from paxos_ray.cli import cluster, folders, secret
 from paxos_ray.cli.commands import class_options, run_check
 from paxos_ray.cli.commands.actor_lookup import Group, within
 from paxos_ray.cli.commands.class_options import imported, parse_keywords, source_with
 from paxos_ray.cli.commands.data import Exact, parse_argument
 from paxos_ray.cli.exit_codes import CommandError, Exit
-from paxos_ray.cli.options import Address, IslandName, Json, number
+from paxos_ray.cli.options import ClusterAddress, IslandName, Json, number
 from paxos_ray.cli.output.render import print_json, print_row, reserve_output, say
 
 if TYPE_CHECKING:
@@ -85,7 +85,7 @@ def deploy(
         bool, typer.Option("--dry-run", help="Check and list, but change nothing.")
     ] = False,
     exact: Exact = False,
-    address: Address = None,
+    address: ClusterAddress = None,
     timeout: Annotated[
         float | None,
         typer.Option(
@@ -109,6 +109,11 @@ def deploy(
     --env, --env-file, --kwarg, --include, --exclude and --shared can be repeated. Each of the last
     three replaces the list that the group has, and '' clears it.
     """
+    folders.refuse(
+        address,
+        "an embedded island runs the code that its program passes to `actors`: restart the "
+        "program. Before that, `paxos-ray runs check` tries the code on the open runs",
+    )
     args = [parse_argument(argument, exact) for argument in arguments or ()]
     kwargs = parse_keywords(keywords, exact)
     variables = _variables_of(env or [], env_files or [])

@@ -5,19 +5,22 @@ from __future__ import annotations
 import os
 import socket
 import warnings
+from collections.abc import Callable
+from functools import partial
 from importlib.util import find_spec
-from typing import TYPE_CHECKING, Annotated, Any
+from pathlib import Path
+from typing import TYPE_CHECKING, Annotated, Any, NamedTuple
 from urllib.parse import quote
 from uuid import UUID
 
 import typer
 
 import paxos_ray
-from paxos_ray.cli import cluster, secret
+from paxos_ray.cli import cluster, folders, options, secret
 from paxos_ray.cli.commands.actor_lookup import Group, KeyType, OfType
 from paxos_ray.cli.commands.class_options import imported
 from paxos_ray.cli.exit_codes import CommandError, Exit
-from paxos_ray.cli.options import Address, IslandName
+from paxos_ray.cli.options import ClusterAddress, IslandName
 from paxos_ray.cli.output.render import print_line, say
 
 if TYPE_CHECKING:
@@ -29,6 +32,7 @@ TOKEN = "PAXOS_RAY_HTTP_TOKEN"
 
 _MIN_TOKEN_BYTES = 16
 _SHUTDOWN_TIMEOUT_S = 3  # a stream would never end by itself
+_EMBEDDED_SHUTDOWN_TIMEOUT_S = 1
 _KEY_TYPES = {KeyType.TEXT: str, KeyType.INTEGER: int, KeyType.UUID: UUID}
 _SIGNAL_TYPES = {"": Any, "bool": bool, "int": int, "float": float, "str": str}
 
@@ -71,15 +75,32 @@ def http(
             "--storage", metavar="DIR", help="Start the island from this folder, unless it runs."
         ),
     ] = None,
-    address: Address = None,
+    address: ClusterAddress = None,
+    embed: Annotated[
+        Path | None,
+        typer.Option(
+            "--embed",
+            metavar="DIR",
+            parser=options.path("directory"),
+            help="Run the island in this process, without Ray, and store it in this folder.",
+        ),
+    ] = None,
+    reload: Annotated[
+        bool,
+        typer.Option("--reload", help="With --embed: restart whenever a Python file changes."),
+    ] = False,
 ) -> None:
     """Serve a class of durable actors over HTTP, until Ctrl-C.
 
-    If the island is not running, it is started from --storage. If there is no Ray cluster, one is
-    started, and only then does --storage have a default: the folder .paxos-ray.
+    With --embed, the group runs the class as it is on disk. --reload watches the working directory;
+    in a large one, install watchfiles.
 
-    If the group does not exist, it is deployed from source. An existing group keeps its code:
-    change that with `deploy`. --method, --signal and --error can be repeated.
+    Otherwise the island runs on Ray. If it is not running, it is started from --storage. If there
+    is no cluster, one is started, and only then does --storage have a default: the folder
+    .paxos-ray. A new group is deployed from source. An existing one keeps its code: change that
+    with `deploy`.
+
+    --method, --signal and --error can be repeated.
 
     Any address but loopback needs a token of at least 16 bytes in the variable
     PAXOS_RAY_HTTP_TOKEN. If that is set, each request must have it as its bearer token.
@@ -88,38 +109,89 @@ def http(
         raise CommandError("this command needs: pip install 'paxos-ray[http]'", Exit.REFUSED)
     if set(group) & set("{}/%"):
         raise CommandError(f"the name {group!r} cannot be part of a path", Exit.USAGE)
-    token = _take_token(listen)
-    is_embedded = not cluster.is_available(address)
-    if is_embedded and storage is None:
-        storage = ".paxos-ray"
-    with (
-        _bind(listen, port) as listener,
-        cluster.embedded() if is_embedded else cluster.running(address),
-    ):
-        from paxos_ray.cli.http_reattach import reattaching
+    if reload and embed is None:
+        raise CommandError("--reload needs --embed. On Ray, `deploy` changes the code", Exit.USAGE)
+    if embed is not None and (storage is not None or address is not None):
+        raise CommandError("--embed uses no cluster: leave out --storage and --address", Exit.USAGE)
+    folders.refuse(address, "to serve the island in a folder, pass --embed", code=Exit.USAGE)
+    api = _Api(group, cls, method, signal or [], error or [], key_type, _take_token(listen))
+    with _bind(listen, port) as listener:
+        if embed is None:
+            _serve_on_ray(name, api, storage, address, listener)
+        elif not reload:
+            _serve_embedded(name, api, embed, secret.current(), listener)
+        else:
+            from paxos_ray.cli.http_reload import serve_with_reloads
+
+            serve = partial(_serve_embedded, name, api, embed, secret.current())
+            serve_app = partial(_serve, shutdown_timeout_s=_EMBEDDED_SHUTDOWN_TIMEOUT_S)
+            raise typer.Exit(128 + serve_with_reloads(serve, serve_app, listener, embed))
+
+
+class _Api(NamedTuple):
+    """The routes that the options ask for, as text."""
+
+    group: str
+    cls: str
+    methods: list[str]
+    signals: list[str]
+    errors: list[str]
+    key_type: KeyType
+    token: bytes | None
+
+    def load(self) -> tuple[Any, Callable[[paxos_ray.Island], ASGIApp]]:
+        """Import the class. Returns it, and a function that makes the application."""
         from paxos_ray.http import router
 
-        served = imported(cls)  # only now, since the module may import Ray
-        if missing := [each for each in method if not hasattr(served, each)]:
-            raise CommandError(f"{cls} has no method {missing[0]!r}", Exit.USAGE)
-        signals = dict(map(_parse_signal, signal or ()))
-        errors = dict(map(_parse_error, error or ()))
+        served = imported(self.cls)
+        if missing := [each for each in self.methods if not hasattr(served, each)]:
+            raise CommandError(f"{self.cls} has no method {missing[0]!r}", Exit.USAGE)
+        signals = dict(map(_parse_signal, self.signals))
+        errors = dict(map(_parse_error, self.errors))
 
         def make_app(island: paxos_ray.Island) -> ASGIApp:
             routes = router(
-                island.actors(group),
+                island.actors(self.group),
                 served,
-                methods=method,
+                methods=self.methods,
                 signals=signals,
                 errors=errors,
-                key_type=_KEY_TYPES[key_type],
+                key_type=_KEY_TYPES[self.key_type],
             )
-            return _application(routes, group, token)
+            return _application(routes, self.group, self.token)
 
+        return served, make_app
+
+
+def _serve_on_ray(
+    name: str, api: _Api, storage: str | None, address: str | None, listener: socket.socket
+) -> None:
+    starts_ray = not cluster.is_available(address)
+    if starts_ray and storage is None:
+        storage = ".paxos-ray"
+    with cluster.embedded() if starts_ray else cluster.running(address):
+        from paxos_ray.cli.http_reattach import reattaching
+
+        served, make_app = api.load()  # only now, since the module may import Ray
         island = _island(name, storage)
-        _deploy_if_missing(island, group, served)
+        _deploy_if_missing(island, api.group, served)
         with reattaching(island, make_app) as app:
-            _serve(app, group, listener)
+            _announce(api.group, listener)
+            _serve(app, listener)
+
+
+def _serve_embedded(
+    name: str, api: _Api, folder: Path, key: bytes | None, listener: socket.socket
+) -> None:
+    served, make_app = api.load()
+    island = paxos_ray.embed(name, storage=folder, secret=key)
+    try:
+        island.actors(api.group, served)
+        app = make_app(island)
+        _announce(api.group, listener)
+        _serve(app, listener, _EMBEDDED_SHUTDOWN_TIMEOUT_S)
+    finally:
+        island.shutdown()
 
 
 def _take_token(listen: str) -> bytes | None:
@@ -207,7 +279,15 @@ def _application(routes: APIRouter, group: str, token: bytes | None) -> ASGIApp:
     return ending_cleanly(Guard(app, token))
 
 
-def _serve(app: ASGIApp, group: str, listener: socket.socket) -> None:
+def _announce(group: str, listener: socket.socket) -> None:
+    ip, port, *_ = listener.getsockname()
+    print_line(f"http://{f'[{ip}]' if ':' in ip else ip}:{port}/{quote(group)}")
+    say("/openapi.json describes the routes. Ctrl-C ends the server.")
+
+
+def _serve(
+    app: ASGIApp, listener: socket.socket, shutdown_timeout_s: int = _SHUTDOWN_TIMEOUT_S
+) -> None:
     import uvicorn
 
     config = uvicorn.Config(
@@ -215,9 +295,6 @@ def _serve(app: ASGIApp, group: str, listener: socket.socket) -> None:
         lifespan="off",
         log_level="warning",
         ws="none",
-        timeout_graceful_shutdown=_SHUTDOWN_TIMEOUT_S,
+        timeout_graceful_shutdown=shutdown_timeout_s,
     )
-    ip, port, *_ = listener.getsockname()
-    print_line(f"http://{f'[{ip}]' if ':' in ip else ip}:{port}/{quote(group)}")
-    say("/openapi.json describes the routes. Ctrl-C ends the server.")
     uvicorn.Server(config).run([listener])

@@ -13,10 +13,18 @@ from typing import TYPE_CHECKING, Annotated, Any
 import typer
 
 import paxos_ray
-from paxos_ray.cli import cluster, local_clusters, secret
+from paxos_ray.cli import cluster, folders, local_clusters, secret
 from paxos_ray.cli.commands.quota import QuotaOption, parse_size
 from paxos_ray.cli.exit_codes import CommandError, Exit
-from paxos_ray.cli.options import Address, IslandName, Json, Record, Timeout, integer
+from paxos_ray.cli.options import (
+    Address,
+    ClusterAddress,
+    IslandName,
+    Json,
+    Record,
+    Timeout,
+    integer,
+)
 from paxos_ray.cli.output import advice
 from paxos_ray.cli.output.render import print_json, print_line, say
 from paxos_ray.cli.output.status_table import show_status, status_json
@@ -24,7 +32,7 @@ from paxos_ray.cli.prompts import can_ask, confirm
 from paxos_ray.cli.signals import wait_interruptibly
 
 if TYPE_CHECKING:
-    from paxos_ray import Cluster, IslandStatus
+    from paxos_ray import IslandStatus
 
 _STATUS_TIMEOUT_S = 10.0
 
@@ -143,7 +151,7 @@ def launch(
     storage_shared: StorageShared = False,
     archive: Archive = None,
     keep: Keep = 7.0,
-    address: Address = None,
+    address: ClusterAddress = None,
     timeout: Timeout = 120.0,
     as_json: Json = False,
     get_if_exists: Annotated[
@@ -187,6 +195,12 @@ def run(
         raise CommandError(
             f"the name of an island must not be empty or have a slash: {name!r}", Exit.REFUSED
         )
+    folders.refuse(
+        address,
+        "this command starts an island on Ray, and --address names its cluster. Pass the folder "
+        "with --storage",
+        code=Exit.USAGE,
+    )
     is_embedded = not cluster.is_available(address)
     with cluster.embedded() if is_embedded else cluster.running(address) as ray_cluster:
         with warnings.catch_warnings(record=True) as warned:
@@ -214,7 +228,7 @@ def run(
 def scale(
     name: IslandName,
     citizens: Annotated[int, _population("CITIZENS", "The new number of citizens.")],
-    address: Address = None,
+    address: ClusterAddress = None,
     timeout: Timeout = 120.0,
     as_json: Json = False,
 ) -> None:
@@ -222,6 +236,7 @@ def scale(
 
     The command waits until the island has that size. It also turns off `autoscale`.
     """
+    folders.require_cluster(address, "scale", name)
     with cluster.running(address):
         island = secret.attach(name)
         with advice.on_timeout(lambda: advice.scaling(island, citizens, address)):
@@ -243,7 +258,7 @@ def autoscale(
             help="How many session and eventual reads per second one citizen should answer.",
         ),
     ],
-    address: Address = None,
+    address: ClusterAddress = None,
     timeout: Timeout = 30.0,
     as_json: Json = False,
 ) -> None:
@@ -251,6 +266,7 @@ def autoscale(
 
     `scale` turns this off.
     """
+    folders.require_cluster(address, "autoscale", name)
     with cluster.running(address):
         island = secret.attach(name)
         rules = paxos_ray.Autoscale(minimum, maximum, reads_per_citizen)
@@ -260,7 +276,10 @@ def autoscale(
 
 
 def renew(
-    name: IslandName, address: Address = None, timeout: Timeout = 600.0, as_json: Json = False
+    name: IslandName,
+    address: ClusterAddress = None,
+    timeout: Timeout = 600.0,
+    as_json: Json = False,
 ) -> None:
     """Replace all citizens and hosts of an island, one at a time.
 
@@ -268,6 +287,7 @@ def renew(
     upgrades an island after a new release was installed. --timeout is put off while hosts wait for
     their running turns.
     """
+    folders.require_cluster(address, "renew", name)
     with cluster.running(address):
         island = secret.attach(name)
         with advice.on_timeout(lambda: advice.renewing(name, address)):
@@ -293,12 +313,14 @@ def status(
     """Show an island's health, citizens and last events, or list all islands."""
     if name is None:
         with cluster.running(address) as ray_cluster:
-            names = paxos_ray.islands()
+            names = folders.islands()
         if as_json:
             print_json({"islands": names})
         elif names:
             for each in names:
                 print_line(each)
+        elif folders.is_folder(address):
+            say(f"There is no island in {ray_cluster.address}.")
         else:
             say(f"There is no island on the Ray cluster at {ray_cluster.address}.")
         return
@@ -317,7 +339,7 @@ def shutdown(
             help="Write the rest of the log to the archive first, if the island has one.",
         ),
     ] = True,
-    address: Address = None,
+    address: ClusterAddress = None,
     timeout: Timeout = 30.0,
 ) -> None:
     """Shut an island down. Its state is lost, unless the island is stored.
@@ -325,6 +347,7 @@ def shutdown(
     On a terminal, the command asks for confirmation first. A stored island stays on the disks of
     its nodes: `paxos-ray launch` starts it again, and `paxos-ray storage erase` deletes it.
     """
+    folders.refuse(address, "an embedded island ends with its program: end that. Its files stay")
     with cluster.running(address) as ray_cluster:
         island = secret.attach(name)
         remains = _remaining_state(island)
@@ -365,7 +388,7 @@ def _show(current: IslandStatus, as_json: bool) -> None:
         show_status(current)
 
 
-def _run_until_interrupted(launched: IslandStatus, ray_cluster: Cluster) -> None:
+def _run_until_interrupted(launched: IslandStatus, ray_cluster: cluster.Place) -> None:
     """Tell the user how to use the island, and wait for Ctrl-C or SIGTERM."""
     ended, name = Event(), launched.name
     for number in (signal.SIGINT, signal.SIGTERM):

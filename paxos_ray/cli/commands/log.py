@@ -9,10 +9,10 @@ from typing import TYPE_CHECKING, Annotated, Any
 import typer
 
 from paxos_ray import Position
-from paxos_ray.cli import cluster, secret
+from paxos_ray.cli import cluster, folders, secret
 from paxos_ray.cli.exact import encode, is_json
 from paxos_ray.cli.options import Address, IslandName, number
-from paxos_ray.cli.output.render import government_json, print_row, results, to_json
+from paxos_ray.cli.output.render import government_json, print_row, results, say, to_json
 from paxos_ray.cli.signals import until_pipe_closes
 
 if TYPE_CHECKING:
@@ -58,6 +58,8 @@ def log(
     short = results().isatty()
     with until_pipe_closes(), cluster.running(address):
         island = secret.attach(name)
+        if folders.lacks_program(name):
+            say("No program is running the island. Only entries from now on are printed.")
         if begin == EARLIEST:
             begin = _earliest(island)
         with island.log(begin, timeout_s=timeout) as stream:

@@ -7,7 +7,7 @@ from typing import TYPE_CHECKING, Annotated
 
 import typer
 
-from paxos_ray.cli import cluster, secret
+from paxos_ray.cli import cluster, folders, secret
 from paxos_ray.cli.commands import registration
 from paxos_ray.cli.commands.actor_lookup import find_actors, key_json, within
 from paxos_ray.cli.commands.actor_output import message_json, message_text
@@ -83,7 +83,10 @@ def revive(
 ) -> None:
     """Deliver a dead message again, or all of them, and print how many there were."""
     with cluster.running(address):
-        count = within(timeout, partial(_messages(name, group, timeout).revive, id))
+        messages = _messages(name, group, timeout)
+        if group is None:
+            folders.require_program(name, "a message to an object")
+        count = within(timeout, partial(messages.revive, id))
     print_result(as_json, count, island=name, group=group, revived=count)
     _check_found(id, count, group)
 

@@ -7,10 +7,10 @@ from typing import TYPE_CHECKING, Annotated, Any
 import typer
 
 import paxos_ray
-from paxos_ray.cli import cluster, secret
+from paxos_ray.cli import cluster, folders, secret
 from paxos_ray.cli.commands.islands import LabelSelector, parse_selector
 from paxos_ray.cli.exit_codes import CommandError, Exit
-from paxos_ray.cli.options import Address, IslandName, Json, Timeout
+from paxos_ray.cli.options import ClusterAddress, IslandName, Json, Timeout
 from paxos_ray.cli.output import advice
 from paxos_ray.cli.output.render import (
     cell,
@@ -53,7 +53,7 @@ def recover(
             help="The directory in which the island is stored, if none of its processes runs.",
         ),
     ] = None,
-    address: Address = None,
+    address: ClusterAddress = None,
     timeout: Timeout = 120.0,
     as_json: Json = False,
     label_selector: LabelSelector = None,
@@ -67,6 +67,7 @@ def recover(
     selector, unless you pass another; '{}' allows all nodes.
     """
     selector = parse_selector(label_selector)
+    folders.require_cluster(address, "recover", name)
     with cluster.running(address):
         prospect = secret.try_candidates(
             lambda key: paxos_ray.prospect(

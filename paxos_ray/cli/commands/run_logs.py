@@ -9,7 +9,7 @@ from typing import TYPE_CHECKING, Annotated, Final
 
 import typer
 
-from paxos_ray.cli import cluster
+from paxos_ray.cli import cluster, folders
 from paxos_ray.cli.commands.actor_lookup import (
     Group,
     Key,
@@ -59,6 +59,11 @@ def logs(
     child runs log is not included.
     """
     key = parse_key(actor, key_type)
+    folders.refuse(
+        address,
+        "the runs of an embedded island print and log in its program, so look at the output and "
+        "the log of that. `paxos-ray runs show` has the errors of their steps",
+    )
     with until_pipe_closes(), cluster.running(address):
         from paxos_ray.island.run_logs import log_sources, read_logs  # it imports Ray
 

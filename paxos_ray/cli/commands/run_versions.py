@@ -6,7 +6,7 @@ from typing import Annotated
 
 import typer
 
-from paxos_ray.cli import cluster
+from paxos_ray.cli import cluster, folders
 from paxos_ray.cli.commands.actor_lookup import (
     Group,
     Key,
@@ -58,6 +58,7 @@ def move(
     key = parse_key(actor or "", key_type) if version is None else ""
     with cluster.running(address):
         actors = find_actors(name, group, _ANSWER_TIMEOUT_S)
+        folders.require_program(name, "moving runs")
         result = actors.move_runs(version or actors.run(key, id or ""), timeout_s=timeout)
     if as_json:
         left = list(map(status_json, result.left))

@@ -11,7 +11,7 @@ from typing import TYPE_CHECKING, Annotated, Any
 import typer
 
 import paxos_ray
-from paxos_ray.cli import cluster
+from paxos_ray.cli import cluster, folders
 from paxos_ray.cli.commands import registration
 from paxos_ray.cli.commands.actor_lookup import (
     Group,
@@ -165,6 +165,8 @@ def start(
     values = [parse_argument(argument, exact) for argument in arguments or ()]
     with cluster.running(address):
         bound = find_method(name, group, key, method, timeout).options(run_id=id)
+        if wait:
+            folders.require_program(name, "--wait")
         run = within(timeout, partial(bound.start, *values))
         if not wait:
             print_result(as_json, run.id, **_run_json(name, run))
@@ -238,6 +240,8 @@ def follow(
     """
     limit_s = timeout or _ANSWER_TIMEOUT_S
     with until_pipe_closes(), _found(name, group, actor, id, key_type, address, limit_s) as run:
+        if folders.lacks_program(name) and not run.status(timeout_s=limit_s).has_ended:
+            say("No program is running the island. The run goes on when one starts.")
         for each in run.follow(after, timeout_s=timeout):
             if as_json:
                 fields = {"offset": each.offset, "step": each.step, "is_reset": each.is_reset}
@@ -462,6 +466,7 @@ def restart_step(
     If several running steps have the same name, pass the id that `runs show` prints.
     """
     with _found(name, group, actor, id, key_type, address, timeout) as run:
+        folders.require_program(name, "restarting a step")
         if not run.restart_step(step, timeout_s=timeout):
             state = _state_text(run.status(timeout_s=timeout))
             raise CommandError(f"no step {step!r} is running: the run is {state}", Exit.REFUSED)

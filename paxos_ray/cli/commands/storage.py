@@ -9,10 +9,10 @@ from typing import TYPE_CHECKING, Annotated, Any
 import typer
 
 import paxos_ray
-from paxos_ray.cli import cluster, options
+from paxos_ray.cli import cluster, folders, options
 from paxos_ray.cli.commands import registration
 from paxos_ray.cli.exit_codes import CommandError, Exit, exit_codes
-from paxos_ray.cli.options import Address, IslandName, Json
+from paxos_ray.cli.options import ClusterAddress, IslandName, Json
 from paxos_ray.cli.output.render import (
     cell,
     err,
@@ -28,7 +28,7 @@ from paxos_ray.cli.prompts import can_ask, confirm
 if TYPE_CHECKING:
     from rich.console import Console
 
-    from paxos_ray import Cluster, StoredIsland
+    from paxos_ray import StoredIsland
 
 app = registration.new_app("storage", "List, check and delete stored islands.", exit_codes())
 
@@ -45,7 +45,7 @@ MaybeName = Annotated[
 
 
 def ls(
-    storage: Storage, name: MaybeName = None, address: Address = None, as_json: Json = False
+    storage: Storage, name: MaybeName = None, address: ClusterAddress = None, as_json: Json = False
 ) -> None:
     """List the stored islands with their files.
 
@@ -57,7 +57,7 @@ def ls(
 
 
 def check(
-    storage: Storage, name: MaybeName = None, address: Address = None, as_json: Json = False
+    storage: Storage, name: MaybeName = None, address: ClusterAddress = None, as_json: Json = False
 ) -> None:
     """Verify all files and large values of stored islands, and report any damage.
 
@@ -74,7 +74,7 @@ def erase(
     name: IslandName,
     storage: Storage,
     yes: Annotated[bool, typer.Option("--yes", "-y", help="Do not ask for confirmation.")] = False,
-    address: Address = None,
+    address: ClusterAddress = None,
     as_json: Json = False,
 ) -> None:
     """Delete the files of a stored island. Its state is lost.
@@ -100,8 +100,9 @@ registration.add(app, check, wrong="a file is damaged, or an island cannot start
 registration.add(app, erase)
 
 
-def _cluster_to_search(address: str | None) -> AbstractContextManager[Cluster]:
+def _cluster_to_search(address: str | None) -> AbstractContextManager[cluster.Place]:
     """The running cluster, or a new one on this machine if there is none."""
+    folders.refuse(address, "this command takes its folder without --address", code=Exit.USAGE)
     return cluster.running(address) if cluster.is_available(address) else cluster.embedded()
 
 

@@ -8,8 +8,7 @@ from typing import Annotated
 
 import typer
 
-import paxos_ray
-from paxos_ray.cli import cluster, options, secret
+from paxos_ray.cli import cluster, folders, options, secret
 from paxos_ray.cli.exit_codes import CommandError, Exit
 from paxos_ray.cli.options import Address
 from paxos_ray.cli.output.render import print_line, say
@@ -42,10 +41,12 @@ def ui(
     """
     if not places:
         with cluster.running(address):
-            _serve_live(paxos_ray.islands, port)
+            _serve_live(folders.islands, port)
         return
     paths = [_path(place) for place in places]
-    if all(path.exists() for path in paths):
+    # Beside the folder of an island, its name is often that of the application's package, too.
+    is_island = folders.is_folder(address) and len(places) == 1
+    if all(path.exists() for path in paths) and not is_island:
         _serve("replay.html", replay_endpoints(paths), port)
     elif len(places) > 1 or "/" in places[0]:  # the name of an island has no slash
         missing = next(str(path) for path in paths if not path.exists())
@@ -62,7 +63,7 @@ def _path(place: str) -> Path:
 
 
 def _serve_live(names: Callable[[], list[str]], port: int) -> None:
-    from paxos_ray.cli.ui.live import live_endpoints  # imported here, because it imports Ray
+    from paxos_ray.cli.ui.live import live_endpoints  # slow to import
 
     _serve("index.html", live_endpoints(names), port)
 

@@ -13,12 +13,12 @@ from typing import TYPE_CHECKING, Annotated, Any
 import typer
 
 import paxos_ray
-from paxos_ray.cli import cluster, options, secret
+from paxos_ray.cli import cluster, folders, options, secret
 from paxos_ray.cli.demo.text import chunks, sample_text
 from paxos_ray.cli.demo.word_count import CITIZENS, DemoFindings, Milestone, WordCount
 from paxos_ray.cli.encodings import read_text
 from paxos_ray.cli.exit_codes import CommandError, Exit
-from paxos_ray.cli.options import Address, Json, Record, number
+from paxos_ray.cli.options import ClusterAddress, Json, Record, number
 from paxos_ray.cli.output.render import (
     Progress,
     beginning,
@@ -53,7 +53,7 @@ def demo(
             help="Texts to count. Without any, text that comes with Python is counted.",
         ),
     ] = None,
-    address: Address = None,
+    address: ClusterAddress = None,
     increments: Annotated[
         int,
         number("--increments", "How many words to count, at least. A shorter text is repeated."),
@@ -87,6 +87,7 @@ def demo(
 
     Without --address and RAY_ADDRESS, the command starts a Ray cluster of its own.
     """
+    folders.refuse(address, "the demo needs a Ray cluster: leave out --address", code=Exit.USAGE)
     texts = _read(files, encoding) if files else sample_text(increments)
     size = max(1, min(_CHUNK_WORDS, increments // 20))
     try:
@@ -94,7 +95,7 @@ def demo(
     except ValueError as error:
         raise CommandError(str(error), Exit.USAGE) from None
     connection: AbstractContextManager[Cluster]
-    connection = cluster.running(address) if cluster.is_named(address) else cluster.embedded()
+    connection = cluster.on_ray(address) if cluster.is_named(address) else cluster.embedded()
     name, key, shown = f"demo-{secrets.token_hex(3)}", secret.current(), err.is_terminal
     with connection as ray_cluster, ExitStack() as stack:
         island = paxos_ray.launch(name, CITIZENS, record=record, secret=key, progress=shown)

@@ -1,0 +1,107 @@
+"""`--address FOLDER`: a command uses the embedded islands in a folder, in place of a cluster."""
+
+from __future__ import annotations
+
+import os
+import re
+import shlex
+from collections.abc import Iterator
+from contextlib import contextmanager
+from typing import TYPE_CHECKING, TypeGuard
+
+import paxos_ray
+from paxos_ray.cli.exit_codes import CommandError, Exit
+from paxos_ray.cli.output.render import err, say
+from paxos_ray.cli.signals import exit_on_interrupt
+
+if TYPE_CHECKING:
+    from paxos_ray.embedding.stored_folder import StoredFolder
+
+_OF_RAY = re.compile(r"|auto|local|(?!file:)[\w+.-]+://.*|[^/]*:\d+", re.DOTALL)
+
+current: StoredFolder | None = None
+"""The folder of the command that is running, if it has one."""
+
+
+def is_folder(address: str | None) -> TypeGuard[str]:
+    """Whether an address means a folder, which may not exist. Those of Ray have a port."""
+    if address is None or _OF_RAY.fullmatch(address):
+        return False
+    is_path = os.path.isdir(address) or address.startswith(("/", ".", "~", "file:"))
+    return is_path or ":" not in address
+
+
+@contextmanager
+def opened(address: str) -> Iterator[StoredFolder]:
+    """A context in which this folder is the `current` one. Raises `CommandError`."""
+    global current
+    with exit_on_interrupt():
+        from paxos_ray.embedding.stored_folder import StoredFolder
+    folder = StoredFolder(address)
+    if not os.path.isdir(folder.path):
+        raise CommandError(
+            f"there is no folder {folder.path}. --address takes the `storage` of an embedded "
+            "island, or a Ray cluster as HOST:PORT",
+            Exit.NO_CLUSTER,
+        )
+    if folder.is_of_one_island and not folder.islands():
+        parent = shlex.quote(str(folder.path.resolve().parent))
+        raise CommandError(
+            f"{folder.path} has the files of one island. Pass the folder that the program passes "
+            f"to embed: --address {parent}",
+            Exit.NO_CLUSTER,
+        )
+    current = folder
+    try:
+        yield folder
+    finally:
+        current = None
+        folder.close()
+
+
+def attach(name: str, secret: bytes | None) -> paxos_ray.Island:
+    """The island `name` in the `current` folder, or else on the connected cluster."""
+    if (folder := current) is None:
+        return paxos_ray.attach(name, secret=secret)
+    is_first = not folder.is_attached(name)
+    island = folder.attach(name, secret)
+    if is_first and err.is_terminal and not folder.has_program(name):
+        say(f"No program is running the island {name}, so its runs and timers wait.", style="dim")
+    return island
+
+
+def islands() -> list[str]:
+    """The names of the islands in the `current` folder, or else on the connected cluster."""
+    return paxos_ray.islands() if current is None else current.islands()
+
+
+def lacks_program(name: str) -> bool:
+    """Whether this attached island is in the `current` folder, and no program runs it."""
+    return current is not None and not current.has_program(name)
+
+
+def require_program(name: str, work: str) -> None:
+    """Raise `CommandError` if this attached island `lacks_program`, which the `work` needs."""
+    if lacks_program(name):
+        raise CommandError(
+            f"{work} needs the program that embeds island {name!r}, and that is not running: "
+            "start it first",
+            Exit.REFUSED,
+        )
+
+
+def refuse(address: str | None, message: str, *more: str, code: Exit = Exit.REFUSED) -> None:
+    """Raise `CommandError` with these lines if the address is a folder."""
+    if is_folder(address):
+        with opened(address):  # a mistyped address gets its own error
+            raise CommandError(message, code, *more)
+
+
+def require_cluster(address: str | None, command: str, name: str) -> None:
+    """Raise `CommandError` if the address is a folder, since the `command` needs Ray."""
+    refuse(
+        address,
+        f"{command} needs a Ray cluster, but {address} is the folder of embedded islands. To run "
+        f"{name!r} on Ray with all its data, replace the program's call of embed by:",
+        f"    paxos_ray.launch({name!r}, storage={address!r}, citizens=3)",
+    )

@@ -1,0 +1,93 @@
+"""An embedded island that a command has opened, because no program has it."""
+
+from __future__ import annotations
+
+import os
+import threading
+import time
+from collections.abc import Callable
+from pathlib import Path
+
+from paxos_ray.citizen.citizen import Citizen
+from paxos_ray.embedding import folder
+from paxos_ray.embedding.citizen_thread import CitizenThread
+from paxos_ray.embedding.command_server import CommandServer
+from paxos_ray.embedding.opening import start_for_visit
+from paxos_ray.embedding.ownership import Ownership, is_wanted
+from paxos_ray.embedding.server import EmbeddedServer
+from paxos_ray.embedding.succession import end_owner
+from paxos_ray.retry import Deadline
+from paxos_ray.storage.inventory import citizen_paths
+from paxos_ray.wire.errors import IslandShutDown, StorageError
+from paxos_ray.wire.settings import Settings
+from paxos_ray.wire.signing import Credentials
+
+_POLL_INTERVAL_S = 0.05
+_LEAVE_TIMEOUT_S = 5.0
+_SUCCESSION_TIMEOUT_S = 600.0
+
+
+class Visitor:
+    """Serves the island `name` to commands, also to that of its own process, until a program wants
+    the `directory`. Raises `Busy`, `StorageError`, `NotAdmitted`, `UnknownIsland`.
+
+    It has no hosts, and leaves the feature level alone. Its log time stands still, so nothing
+    becomes due. Unless a command writes, the log gets only the entry of a new government."""
+
+    def __init__(self, name: str, directory: Path, credentials: Credentials) -> None:
+        folder.check_before_locking(directory)
+        _check_user(directory)
+        self._ownership = Ownership(directory, None)
+        settings = Settings(storage=str(directory), island=name)
+
+        def start(end: Callable[[str], None]) -> Citizen:
+            citizen = start_for_visit(settings, credentials, end)
+            citizen.is_passive = True
+            legislator = citizen.state.legislator
+            citizen.state.clock.stands_still = lambda: legislator.log_time(0) is not None
+            return citizen
+
+        self._thread = CitizenThread(str(directory), start, self._ownership.release)
+        self._thread.begin()
+        self._server = EmbeddedServer(self._thread, self._thread.started.result())
+        try:
+            commands = CommandServer(self._ownership, self._server, self.leave, self._take_over)
+            commands.listen(None)
+            if not self._ownership.owner.token:
+                raise StorageError(directory, "this process cannot open a Unix socket")
+        except BaseException:
+            self.leave()
+            raise
+        threading.Thread(target=self._watch, name="paxos_ray visitor", daemon=True).start()
+
+    @property
+    def failure(self) -> StorageError | None:
+        """The error, if the island has stopped because of its files."""
+        error = self._thread.error
+        return error if isinstance(error, StorageError) else None
+
+    def leave(self, limit_s: float = _LEAVE_TIMEOUT_S) -> None:
+        """Close the files. That writes no checkpoint, so it is quick whatever the island's size."""
+        self._server.running = False
+        self._thread.stop(IslandShutDown("the command has left the island"), saves=False)
+        self._server.lifetime.close()
+        self._server.hold.release()
+        self._thread.join(limit_s)
+
+    def _take_over(self) -> None:
+        """Free what the last program still holds, if it has died."""
+        end_owner(self._server, self._ownership.owner.is_ending, Deadline(_SUCCESSION_TIMEOUT_S))
+
+    def _watch(self) -> None:
+        while self._thread.error is None and not is_wanted(self._ownership.directory):
+            time.sleep(_POLL_INTERVAL_S)
+        self.leave()
+
+
+def _check_user(directory: Path) -> None:
+    """Files that root adds would keep the program from starting."""
+    for path in citizen_paths(directory):
+        if path.exists() and (user := path.stat().st_uid) != os.geteuid():
+            raise StorageError(
+                directory, f"its files belong to the user with the id {user}: run this as that user"
+            )

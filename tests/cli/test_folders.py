@@ -1,0 +1,322 @@
+"""Commands with `--address FOLDER`, with and without a program that embeds the island."""
+
+from __future__ import annotations
+
+import json
+import shutil
+import time
+from concurrent.futures import ThreadPoolExecutor
+from contextlib import closing
+from pathlib import Path
+
+import pytest
+
+import paxos_ray
+from paxos_ray.cli import folders
+from paxos_ray.cli.exit_codes import Exit
+from paxos_ray.cli.ui.live import live_endpoints
+from paxos_ray.embedding import command_client, command_server
+from paxos_ray.embedding.ownership import present_owner
+from paxos_ray.embedding.stored_folder import StoredFolder
+from tests.support.soon import SOON_S, until
+
+SECRET = "0123456789abcdef"
+
+
+class Order:
+    def __init__(self):
+        self.items = []
+
+    def add(self, item):
+        self.items.append(item)
+        return len(self.items)
+
+    @paxos_ray.workflow
+    async def approve(self):
+        return await paxos_ray.context().receive("answer")
+
+
+@paxos_ray.replicated
+class Bell:
+    def __init__(self):
+        self.rings = 0
+
+    def wind(self):
+        paxos_ray.context().every(20, self.ring)
+
+    def ring(self):
+        self.rings += 1
+
+    @paxos_ray.query
+    def count(self):
+        return self.rings
+
+
+@pytest.fixture
+def embed(tmp_path, monkeypatch):
+    """Embeds "shop" in the folder `state` of the working directory."""
+    monkeypatch.chdir(tmp_path)
+    monkeypatch.setattr(command_client, "_RELOAD_S", 0.0)
+    made = []
+
+    def embed(**options):
+        made.append(paxos_ray.embed("shop", storage="state", storage_sync=False, **options))
+        return made[-1]
+
+    yield embed
+    for island in made:
+        island.shutdown()
+
+
+@pytest.fixture
+def owner(embed):
+    island = embed()
+    island.actors("orders", Order)["ann"].approve.options(run_id="r").start()
+    island.counter("sold").increment(3)
+    until(lambda: island.actors("orders").run("ann", "r").status().waits_for)
+    return island
+
+
+@pytest.fixture
+def run(program):
+    return lambda line, *more: program(*line.split(), *more, "--address", "state")
+
+
+def attached(secret=None):
+    folder = StoredFolder("state")
+    return closing(folder), folder.attach("shop", secret)
+
+
+@pytest.mark.parametrize("is_running", [True, False])
+def test_commands_read_and_write(owner, embed, run, is_running):
+    if not is_running:
+        owner.shutdown()
+    for line, expected in {
+        "status": "shop",
+        "status shop --json": '"island": "shop"',
+        "top shop --count 1": "shop",
+        "events shop": "",
+        "objects shop": "sold",
+        "actors shop": "orders",
+        "actors keys shop orders": "ann",
+        "actors inspect shop orders ann": "items",
+        "actors activity shop orders": "",
+        "runs ls shop orders": "approve",
+        "runs show shop orders ann r": "answer",
+        "messages dead shop --actors orders": "",
+        "counter increment shop sold": "4",
+        "counter value shop sold": "4",
+        "map put shop prices rope cheap": "",
+        "queue put shop jobs pack": "",
+        "queue take shop jobs": "pack",
+        "actors send shop orders bob add rope": "",
+        "runs start shop orders cy approve --id s": "s",
+        "runs cancel shop orders cy s": "1",
+        "runs signal shop orders ann r answer yes": "",
+        "actors cancel shop orders ann": "0",
+        "actors limit shop orders max_runs --at-once 5": "",
+        "quota shop": "",
+        "backup shop shop.backup": "",
+    }.items():
+        result = run(line)
+        assert (result.code, expected in result.out) == (0, True), (line, result)
+    orders = embed().actors("orders", Order)
+    assert orders.run("ann", "r").result(SOON_S) == "yes"
+    until(lambda: orders.inspect("bob") and orders.inspect("bob").attributes == {"items": ["rope"]})
+    assert Path("shop.backup").stat().st_size
+
+
+def test_the_log_has_the_entries_since_the_start(owner, run):
+    assert run("log shop --since earliest --count 1 --timeout 60").out
+    owner.shutdown()
+    result = run("log shop --since earliest --timeout 0.1")
+    assert "No program is running" in result.err
+
+
+def test_a_call_reaches_the_hosts_of_the_program(owner, run):
+    assert run("actors call shop orders bob add rope").out == "1\n"
+    assert owner.actors("orders")["bob"].add("tea") == 2
+
+
+@pytest.mark.parametrize(
+    "line",
+    [
+        "actors call shop orders bob add rope",
+        "actors scale shop orders 2",
+        "actors delete shop orders ann",
+        "actors drop shop orders ann 1",
+        "runs start shop orders cy approve --wait",
+        "runs restart-step shop orders ann r pay",
+        "runs move shop orders ann r",
+        "call shop bell wind",
+        "messages revive shop",
+        "release shop",
+    ],
+)
+def test_work_that_needs_the_program_is_refused_without_it(owner, run, line):
+    owner.deploy("bell", Bell)
+    owner.shutdown()
+    result = run(line)
+    assert (result.code, "is not running: start it" in result.err) == (Exit.REFUSED, True), result
+
+
+@pytest.mark.parametrize(
+    ("line", "code", "advice"),
+    [
+        ("scale shop 3", Exit.REFUSED, "paxos_ray.launch('shop', storage='state', citizens=3)"),
+        ("autoscale shop 3 5 --reads-per-citizen 9", Exit.REFUSED, "paxos_ray.launch("),
+        ("renew shop", Exit.REFUSED, "paxos_ray.launch("),
+        ("recover shop", Exit.REFUSED, "paxos_ray.launch("),
+        ("chaos shop", Exit.REFUSED, "paxos_ray.launch("),
+        ("shutdown shop", Exit.REFUSED, "ends with its program"),
+        ("deploy shop orders app:Order", Exit.REFUSED, "restart the program"),
+        ("runs logs shop orders ann r", Exit.REFUSED, "in its program"),
+        ("launch shop", Exit.USAGE, "--storage"),
+        ("storage ls --storage state", Exit.USAGE, "without --address"),
+        ("demo", Exit.USAGE, "leave out --address"),
+        ("http shop orders app:Order --method add", Exit.USAGE, "--embed"),
+    ],
+)
+def test_commands_for_clusters_say_what_to_do(embed, run, line, code, advice):
+    Path("state").mkdir()
+    result = run(line)
+    assert (result.code, advice in result.err) == (code, True), result
+
+
+def test_any_spelling_finds_the_folder(owner, program, tmp_path, monkeypatch):
+    monkeypatch.setenv("HOME", str(tmp_path))
+    Path("a link").symlink_to("state")
+    for address in ("./state/", "~/state", tmp_path / "state", "a link", f"file:{tmp_path}/state"):
+        assert program("counter", "value", "shop", "sold", "--address", address).out == "3\n"
+
+
+@pytest.mark.parametrize(
+    "address", [None, "", "auto", "local", "head:6379", "[::1]:6379", "ray://h:1", "a:b/c@h:1"]
+)
+def test_addresses_of_ray_are_no_folders(address):
+    assert not folders.is_folder(address)
+
+
+def test_a_mistake_creates_nothing(embed, program, tmp_path):
+    embed().shutdown()
+    before = sorted(tmp_path.rglob("*"))
+    for island, address, code, advice in [
+        ("shop", "stat", Exit.NO_CLUSTER, "there is no folder"),
+        ("shop", "state/shop", Exit.NO_CLUSTER, f"--address {tmp_path.resolve() / 'state'}"),
+        ("shpo", "state", Exit.REFUSED, "but 'shop'"),
+    ]:
+        result = program("status", island, "--address", address)
+        assert (result.code, advice in result.err) == (code, True), result
+    assert sorted(tmp_path.rglob("*")) == before
+
+
+def test_a_long_path_and_a_copy(embed, program):
+    original = embed()
+    original.counter("sold").increment()
+    original.shutdown()
+    copy = Path("x" * 200)
+    shutil.copytree("state", copy)
+    embed().counter("sold").increment()
+    shutil.copy("state/shop/.owner", copy / "shop")
+    assert program("counter", "value", "shop", "sold", "--address", copy).out == "1\n"
+
+
+@pytest.mark.parametrize("is_running", [True, False])
+def test_an_island_with_a_secret_needs_it(embed, run, monkeypatch, is_running):
+    island = embed(secret=SECRET)
+    if not is_running:
+        island.shutdown()
+    assert "has a secret" in run("objects shop").err
+    monkeypatch.setenv("PAXOS_RAY_SECRET", SECRET.upper())
+    assert "wrong secret" in run("objects shop").err
+    monkeypatch.setenv("PAXOS_RAY_SECRET", SECRET)
+    assert run("counter increment shop sold").out == "1\n"
+
+
+def test_a_command_of_another_protocol_is_refused(embed, run, monkeypatch):
+    embed()
+    monkeypatch.setattr(command_client, "PROTOCOL", 2)
+    result = run("objects shop")
+    assert (result.code, "restart the program" in result.err) == (Exit.REFUSED, True)
+
+
+def test_without_abstract_sockets_only_the_user_can_open_the_file(embed, run, monkeypatch):
+    monkeypatch.setattr("paxos_ray.system.LINUX", False)
+    island = embed()
+    folder = Path(present_owner(Path("state/shop"))[0].socket_path).parent
+    assert folder.stat().st_mode & 0o777 == 0o700
+    assert run("counter increment shop sold").out == "1\n"
+    island.shutdown()
+    assert not folder.exists()
+
+
+def test_a_visit_fires_no_timer_and_a_read_writes_nothing(embed):
+    owner = embed()
+    bell = owner.deploy("bell", Bell)
+    bell.wind()
+    until(bell.count)
+    owner.shutdown()
+    folder, island = attached()
+    with folder:
+        rings = island.get("bell").count()
+        applied = island.status().citizens[0].applied
+        time.sleep(0.2)
+        assert island.status().citizens[0].applied == applied
+        island.counter("sold").increment()
+        assert island.get("bell").count() == rings
+    bell = embed().get("bell")
+    until(lambda: bell.count() > rings)
+
+
+def test_a_command_keeps_its_lock_and_its_stream_while_the_island_changes_hands(embed):
+    owner = embed()
+    folder, island = attached()
+    with folder as opened, island.log() as stream, ThreadPoolExecutor() as pool:
+        token = island.lock("till").acquire()
+        increments = pool.submit(lambda: [island.counter("n").increment() for _ in range(200)])
+        for _ in range(2):
+            owner.shutdown()
+            until(lambda: not opened.has_program("shop"))
+            owner = embed(timeout_s=0)
+            until(lambda: opened.has_program("shop"))
+            island.lock("till").renew(token)
+        assert increments.result() == list(range(1, 201))
+        end = owner.status().citizens[0].applied
+        assert any(record.position >= end for record in stream)
+    assert owner.lock("till").acquire(timeout_s=5) > token
+
+
+def test_a_second_command_outlives_the_first(embed):
+    embed().shutdown()
+    first_folder, first = attached()
+    second_folder, second = attached()
+    with second_folder:
+        with first_folder:
+            token = second.lock("till").acquire()
+            assert first.counter("sold").increment() == 1
+        second.lock("till").renew(token)
+        assert second.counter("sold").increment() == 2
+
+
+@pytest.mark.parametrize("changes_hands", [False, True])
+def test_a_dead_command_keeps_no_lock(embed, monkeypatch, changes_hands):
+    monkeypatch.setattr(command_server, "_RETURN_TIMEOUT_S", 0.0)
+    owner = embed(session_ms=3_600_000)
+    folder, island = attached()
+    with folder as opened:
+        island.lock("till").acquire()
+        proxy, _ = opened._attached["shop"]
+        if changes_hands:
+            monkeypatch.setattr(command_client, "_RELOAD_S", SOON_S)
+            owner.shutdown()
+        proxy._fail(paxos_ray.IslandShutDown("killed"))
+        embed(session_ms=3_600_000).lock("till").acquire(timeout_s=SOON_S)
+
+
+def test_the_live_page_shows_the_folder(owner):
+    with folders.opened("state"):
+        endpoints = live_endpoints(folders.islands)
+        for _ in range(2):
+            until(lambda: '"healthy"' in json.dumps(endpoints["islands"](), default=str))
+            assert "approve" in json.dumps(endpoints["runs"]("shop"), default=str)
+            owner.shutdown()
