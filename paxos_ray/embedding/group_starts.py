@@ -41,6 +41,7 @@ class GroupStarts:
         self._used_by_actors: set[str] = set()
         self._deploying = Counter[str]()
         self._written: dict[str, int] = {}  # the version that each deployment waits for
+        self._postponed: dict[str, Callable[[], bool]] = {}
         self._failures: dict[str, str] = {}  # why the class of a group was refused
         self._passed_at = clock()
         self._wants_all = False
@@ -72,16 +73,23 @@ class GroupStarts:
                 self._deploying -= Counter([group])
                 self._passed_at = self._clock()
                 is_written = self._written.pop(group, None) is not None
-                if failure is None or (is_written and not isinstance(failure, InvalidClass)):
+                if is_written and not isinstance(failure, InvalidClass):
                     self.started.add(group)
+                if failure is None or group in self.started:
                     self._failures.pop(group, None)
-                elif group not in self.started:
+                else:
                     self._failures[group] = format_error(failure)
             del failure
 
     def note_written(self, group: str, version: int) -> None:
         """See `ProgramHosts.start_version`."""
         self._written[group] = version
+
+    def postpone(self, group: str, is_ready: Callable[[], bool]) -> None:
+        """A group was passed, but its code needs more of the program. It starts when that
+        `is_ready`, or else as after a use by an actor."""
+        self._postponed[group] = is_ready
+        self._used_by_actors.add(group)
 
     def allows(self, group: str, version: int) -> bool:
         """Whether a group may have a host with this version."""
@@ -99,6 +107,7 @@ class GroupStarts:
             if group in self.started or group in self._deploying or not self._is_due(group):
                 return
             self.started.add(group)
+            self._postponed.pop(group, None)
             failure = self._failures.pop(group, None)
         if failure is not None:
             log.warning(
@@ -110,6 +119,8 @@ class GroupStarts:
 
     def _is_due(self, group: str) -> bool:
         if self._wants_all or group in self._used:
+            return True
+        if group in self._postponed and self._postponed[group]():
             return True
         if group not in self._used_by_actors:
             return False

@@ -2,9 +2,10 @@
 
 from __future__ import annotations
 
+import threading
 from collections.abc import Callable, Iterator, Mapping
 from contextlib import contextmanager
-from typing import TYPE_CHECKING
+from typing import TYPE_CHECKING, NamedTuple
 
 from typing_extensions import override
 
@@ -22,8 +23,17 @@ from paxos_ray.machines.context import current_context
 from paxos_ray.process_changes import Hold
 
 if TYPE_CHECKING:
+    from paxos_ray.durable.code.program_code import ProgramCode
     from paxos_ray.durable.data.deployment_fields import Deployed
     from paxos_ray.durable.runtime.service import HostService
+
+
+class _Load(NamedTuple):
+    """A host has loaded a `version` of its `group`: the program's `code`, or else the stored."""
+
+    group: str
+    version: int
+    code: ProgramCode | None
 
 
 class EmbeddedHosts(HostsWithRay, ProgramHosts):
@@ -35,6 +45,11 @@ class EmbeddedHosts(HostsWithRay, ProgramHosts):
     def __init__(self, server: EmbeddedServer, new_client: Callable[[], Client]) -> None:
         super().__init__(server, new_client, StepThreads(new_client))
         self._starts = GroupStarts()
+        self._passed: dict[str, ProgramCode] = {}  # by group
+        self._offered: dict[str, ProgramCode] = {}  # likewise
+        self._loads: dict[str, _Load] = {}  # by the id of each host
+        self._compared: set[tuple[str, str]] = set()  # groups, and the digests of their source
+        self._compare_lock = threading.Lock()
         lazy_hosts[server.settings.island] = self._note_use
         server.lifetime.callback(self._forget_uses, server.settings.island)
 
@@ -59,12 +74,41 @@ class EmbeddedHosts(HostsWithRay, ProgramHosts):
             with self._starts.deploying(group):
                 yield
         finally:
+            self._offered.pop(group, None)
             self.supervise()
 
     @override
-    def start_version(self, group: str, version: int) -> None:
+    def offer_code(self, group: str, code: ProgramCode) -> None:
+        self._offered[group] = code
+
+    @override
+    def start_version(self, group: str, version: int) -> bool:
+        if (code := self._offered.get(group)) is not None:  # unless another thread was faster
+            self._passed[group] = code
+            if self.is_dormant(group) and code.undefined_names():
+                self._starts.postpone(group, lambda: not code.undefined_names())
+                return False
         self._starts.note_written(group, version)
         self.supervise()
+        return True
+
+    @override
+    def passed_code(self, group: str) -> ProgramCode | None:
+        return self._passed.get(group)
+
+    @override
+    def code_for(self, group: str, deployment: Deployed) -> ProgramCode | None:
+        known = self._offered.get(group), self._passed.get(group)
+        return next((code for code in known if code and code.is_of(deployment)), None)
+
+    @override
+    def hosts_with_other_class(self, group: str, version: int) -> list[str]:
+        return [
+            id
+            for id, load in self._loads.copy().items()
+            if (load.group, load.version) == (group, version)
+            if load.code is not self._passed.get(group)
+        ]
 
     def _note_use(self, group: str) -> None:
         if group not in self._starts.started:
@@ -78,6 +122,8 @@ class EmbeddedHosts(HostsWithRay, ProgramHosts):
 
     @override
     def _wanted_hosts(self, groups: Mapping[str, Summary]) -> dict[str, str]:
+        for id in self._loads.keys() - self._tasks.keys():
+            del self._loads[id]
         for name in groups:
             self._starts.start_if_used(name)
         return {
@@ -91,6 +137,19 @@ class EmbeddedHosts(HostsWithRay, ProgramHosts):
     async def _load_service(
         self, client: Client, name: str, id: str, deployment: Deployed
     ) -> HostService:
+        self._loads[id] = _Load(name, deployment["version"], self.code_for(name, deployment))
         # Loading runs the user's code, which must not hold up the calls of the whole program.
         with Hold():  # the island may be shut down meanwhile
+            if self._loads[id].code is None:
+                await in_thread(self._compare_with_disk, client, name, deployment)
             return await in_thread(self._new_service, client, name, id, deployment)
+
+    def _compare_with_disk(self, client: Client, name: str, deployment: Deployed) -> None:
+        from paxos_ray.durable.data.deployment_fields import source_of
+        from paxos_ray.embedding.stored_code import compare_with_disk
+
+        source = source_of(deployment)
+        with self._compare_lock:  # the other hosts of the group need the outcome
+            if source is not None and (name, source.digest) not in self._compared:
+                compare_with_disk(client, name, source)
+                self._compared.add((name, source.digest))

@@ -7,6 +7,7 @@ import random
 from collections.abc import Mapping
 from typing import Any, Final
 
+from paxos_ray.durable.code.local_values import local_name
 from paxos_ray.durable.code.process_values import reduce_fresh
 from paxos_ray.durable.code.ray_handles import is_ray_handle
 from paxos_ray.handles.objects import Handle
@@ -107,6 +108,8 @@ class ActorCodeReader(CodeReader):
         kind = type(value)
         if isinstance(value, Handle):
             return self.of(("handle", value.__reduce__()[1][1]))
+        if (local := local_name(value)) is not None:
+            return self.of(("variable", local[1]))  # its module may be `__main__` only this time
         if isinstance(value, random.Random) or reduce_fresh(value):
             return self.of("random")
         if is_ray_handle(kind):

@@ -15,6 +15,7 @@ from typing import Any, Final, cast
 from paxos_ray.durable.code.code_reader import RAY_OPTIONS, ActorCodeReader, digest_of
 from paxos_ray.durable.code.failure_handlers import checked_handlers
 from paxos_ray.durable.code.installed_files import installed_parts
+from paxos_ray.durable.code.local_values import lacks_local_values, reduce_deployed
 from paxos_ray.durable.code.migrations import Given, MigrationPlan
 from paxos_ray.durable.code.process_values import reduce_fresh
 from paxos_ray.durable.code.ray_handles import has_other_handles
@@ -96,14 +97,16 @@ def functions_of(cls: type) -> dict[str, FunctionType]:
     }
 
 
-def describe_code(cls: type, args: tuple[Any, ...], kwargs: dict[str, Any]) -> Code:
-    """The fields of a deployment that have the pickled class. Raises `CannotPickle`,
-    `InvalidClass`, `InvalidArguments`, `TooLarge`."""
+def describe_code(
+    cls: type, args: tuple[Any, ...], kwargs: dict[str, Any], *, is_copied: bool = True
+) -> Code:
+    """The fields of a deployment that have the pickled class. It `is_copied` unless the hosts run
+    the class itself. Raises `CannotPickle`, `InvalidClass`, `InvalidArguments`, `TooLarge`."""
     name = cls.__qualname__
     check_class(cls, args, kwargs)
     reader = ActorCodeReader(cyclic=True, deep=True)
     try:
-        code = pack_for_hosts([cls], BytesIO(), reduce_fresh)
+        code = pack_for_hosts([cls], BytesIO(), reduce_deployed)
         arguments = pack((args, kwargs), reduce=reduce_argument)
         companions = companion_classes(cls)
         with including_package_of(cls):
@@ -113,7 +116,8 @@ def describe_code(cls: type, args: tuple[Any, ...], kwargs: dict[str, Any]) -> C
     except Exception as error:
         raise _cannot_pickle(cls, error) from error
     check_size(name, len(code) + len(arguments))
-    _warn_of_seeded(name, reach.seeded)
+    if is_copied:
+        _warn_of_seeded(name, reach.seeded)
 
     _, own = examine_class(cls)
     packed_companions = _packed(companions)
@@ -125,7 +129,7 @@ def describe_code(cls: type, args: tuple[Any, ...], kwargs: dict[str, Any]) -> C
         parts.update(installed_parts(cls))
     return {
         **description,
-        "code": pack_for_hosts([cls, *in_use], BytesIO(), reduce_fresh) if in_use else code,
+        "code": pack_for_hosts([cls, *in_use], BytesIO(), reduce_deployed) if in_use else code,
         "companions": [(*key_of(each), packed) for each, packed in packed_companions.items()],
         "related": [(*key_of(each), packed) for each, packed in packed_related.items()],
         "imports": sorted(reach.imports),
@@ -224,7 +228,7 @@ def _packed(classes: Iterable[type]) -> dict[type, bytes]:
     for cls in classes:
         with suppress(Exception):  # many classes have nothing to do with the actors
             buffer = LimitedBuffer(MESSAGE_BYTES // 16)
-            packed[cls] = pack_for_hosts([cls], buffer, reduce_fresh)
+            packed[cls] = pack_for_hosts([cls], buffer, reduce_deployed)
     return packed
 
 
@@ -242,6 +246,8 @@ def stored_version(
     current: Deployment, code: Code, cls: type, args: Sequence[Any], kwargs: Mapping[str, Any]
 ) -> str:
     """The fingerprint by which `current` knows this code, or is to know it: see `versions`."""
+    if lacks_local_values(code):  # no earlier release has deployed such code
+        return version_of(current, [code["fingerprint"]], code["parts"])
     reader = partial(ActorCodeReader, cyclic=True, deep=True)
     with including_package_of(cls):
         own = list(fingerprints((cls, tuple(args), dict(kwargs)), reader))

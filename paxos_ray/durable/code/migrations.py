@@ -56,6 +56,8 @@ class Given(NamedTuple):
     functions: dict[str, Migrate]
     is_correction: bool
     downgrade: bool
+    is_implied: bool = False
+    """Whether the user has not asked for the `downgrade`, as on an embedded island."""
 
     @classmethod
     def checked(cls, migrate: Any, is_correction: bool, downgrade: bool) -> Given:
@@ -182,7 +184,7 @@ class MigrationPlan:
         ]
         if names:
             log.warning(_WITHDRAWN, self._deployment["class"], ", ".join(names))
-        if given.downgrade and self._active and not given.functions:
+        if given.downgrade and not given.is_implied and self._active and not given.functions:
             log.warning(
                 "this code of %s was never deployed, so it keeps the migration %s in spite of "
                 "downgrade=True, and its new actors count as migrated. To go back, first deploy "

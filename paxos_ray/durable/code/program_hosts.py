@@ -4,6 +4,11 @@ from __future__ import annotations
 
 from abc import ABC, abstractmethod
 from contextlib import AbstractContextManager
+from typing import TYPE_CHECKING
+
+if TYPE_CHECKING:
+    from paxos_ray.durable.code.program_code import ProgramCode
+    from paxos_ray.durable.data.deployment_fields import Deployed
 
 
 class ProgramHosts(ABC):
@@ -15,5 +20,23 @@ class ProgramHosts(ABC):
         yet, it gets none for its earlier code."""
 
     @abstractmethod
-    def start_version(self, group: str, version: int) -> None:
-        """The store has the passed class as this version, so its hosts can start."""
+    def offer_code(self, group: str, code: ProgramCode) -> None:
+        """This code is about to be stored. Hosts of its deployment are to run the live class."""
+
+    @abstractmethod
+    def start_version(self, group: str, version: int) -> bool:
+        """The store has the offered code as this version. Returns whether its hosts start now. They
+        start later if the program has yet to define variables that open runs may need."""
+
+    @abstractmethod
+    def passed_code(self, group: str) -> ProgramCode | None:
+        """The code that the program has last deployed for a group."""
+
+    @abstractmethod
+    def code_for(self, group: str, deployment: Deployed) -> ProgramCode | None:
+        """The live class of a deployment; None if only the store has its code."""
+
+    @abstractmethod
+    def hosts_with_other_class(self, group: str, version: int) -> list[str]:
+        """The hosts of this version that run a copy of the passed class, as after a notebook's cell
+        has run again."""

@@ -33,10 +33,10 @@ _DOTENV_PATHS = ".env", "../.env"
 
 
 def warn_of_class(
-    name: str, cls: type, code: Code, variables: Collection[str], migrations: Given
+    name: str, cls: type, code: Code, variables: Collection[str] | None, migrations: Given
 ) -> None:
     """Log the warnings for deploying this class as the actors called `name`, whose hosts get these
-    environment `variables` from a `runtime_env`."""
+    environment `variables` from a `runtime_env`. None means that they run the class itself."""
     _log(name, _warnings(cls, code, variables))
     _log(name, code_secret_warnings(cls, code, migrations.functions.values()))
 
@@ -85,12 +85,13 @@ def _log(name: str, warnings: Iterable[str]) -> None:
         log.warning("the actors %r: %s", name, escaped(text))
 
 
-def _warnings(cls: type, code: Code, variables: Collection[str]) -> Iterator[str]:
+def _warnings(cls: type, code: Code, variables: Collection[str] | None) -> Iterator[str]:
     survey = survey_of(cls)
     yield from mutable_value_warnings(survey)
     yield from comparison_warnings(survey)
-    yield from second_copy_warnings(survey)
-    yield from early_variable_warnings(survey, variables)
+    if variables is not None:
+        yield from second_copy_warnings(survey)
+        yield from early_variable_warnings(survey, variables)
     if _relies_on_decimal_context(survey):
         yield (
             "this program has changed the precision or the rounding of decimals, which hosts "

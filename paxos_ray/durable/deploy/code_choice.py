@@ -9,6 +9,7 @@ from typing import Any, NamedTuple
 from paxos_ray.client import feature_level
 from paxos_ray.client.client import Client
 from paxos_ray.durable.code import deployment
+from paxos_ray.durable.code.local_values import LOCAL_VALUES_PART, LocalValues, leaving_out
 from paxos_ray.durable.data.deployment_fields import Code, Deployment, SourceRecord, source_of
 from paxos_ray.durable.source.loading import note_own
 from paxos_ray.durable.source.options import Source
@@ -16,6 +17,7 @@ from paxos_ray.durable.source.pieces import SourceFiles
 from paxos_ray.durable.source.releasing import SourceRelease
 from paxos_ray.durable.source.search_path import forget_earlier_versions
 from paxos_ray.durable.source.selection import has_source
+from paxos_ray.machines.classes.decorators import is_pinned
 from paxos_ray.machines.errors import InvalidClass, TooLarge
 from paxos_ray.machines.level import Feature
 from paxos_ray.machines.pickling.applications import current_application
@@ -24,6 +26,10 @@ from paxos_ray.wire.errors import InvalidArgument, UpgradeNeeded
 log = logging.getLogger("paxos_ray")
 
 _CHOSEN = "the actors %r are deployed from source, %s. Pass source=True to ask for that"
+_CANNOT_PIN = (
+    "the pinned runs of %r will pause after an edit, because %s uses a %s, which cannot be stored "
+    "with its code. Keep that in a global variable of its own"
+)
 
 
 class Described(NamedTuple):
@@ -50,6 +56,8 @@ class CodeChoice(NamedTuple):
     cls: type
     args: tuple[Any, ...]
     kwargs: dict[str, Any]
+    is_for_program: bool = False
+    """Whether the hosts will run the class itself, in this process."""
 
     def describe(self, source: bool | Source | None) -> Described:
         """The code for this value of the option. Raises the errors of `Island.actors`."""
@@ -71,13 +79,19 @@ class CodeChoice(NamedTuple):
         running = current_application()
         if self.current is None and running and running.owns(self.cls.__module__):
             return self._from_source(stored)  # a pickle would store the application's variables
-        return self._as_before(stored) if record else self._by_value(may_use_source=True)
+        # A script is `__main__` in one start, and an imported module in the next.
+        if record and (has_source(self.cls) or not self.is_for_program):
+            return self._as_before(stored)
+        return self._by_value(may_use_source=True)
 
     def _by_value(self, may_use_source: bool = False) -> Described:
         try:
-            return Described(deployment.describe_code(self.cls, self.args, self.kwargs))
+            return Described(self._pickled())
         except deployment.CannotPickle as error:
-            if may_use_source and has_source(self.cls):
+            may_use_source = may_use_source and has_source(self.cls)
+            if self.is_for_program and (code := self._without_local_values(may_use_source)):
+                return Described(code)
+            if may_use_source:
                 with suppress(UpgradeNeeded):
                     described = self._from_source(Source())
                     log.warning(_CHOSEN, self.name, f"because {error}")
@@ -87,6 +101,25 @@ class CodeChoice(NamedTuple):
                 "other than the main program. Or create what it needs in a method that is marked "
                 "with @paxos_ray.transient"
             ) from error.__cause__
+
+    def _pickled(self) -> Code:
+        is_copied = not self.is_for_program
+        return deployment.describe_code(self.cls, self.args, self.kwargs, is_copied=is_copied)
+
+    def _without_local_values(self, may_use_source: bool) -> Code | None:
+        """The pickled class without the values that cannot be pickled. None if that does not help,
+        or if source would be better: pinned runs need a pickle that can be loaded."""
+        values = LocalValues(self.cls)
+        try:
+            with leaving_out(values):
+                code = self._pickled()
+        except deployment.CannotPickle:
+            return None
+        if may_use_source and values.unnamed:
+            return None
+        if values.unnamed and any(map(is_pinned, deployment.functions_of(self.cls).values())):
+            log.warning(_CANNOT_PIN, self.name, self.cls.__qualname__, values.unnamed[0])
+        return {**code, "parts": {**code["parts"], LOCAL_VALUES_PART: ""}}
 
     def _from_source(self, options: Source) -> Described:
         deployment.check_class(self.cls, self.args, self.kwargs)

@@ -5,7 +5,7 @@ from __future__ import annotations
 import logging
 import secrets
 from collections.abc import Collection, Mapping, Sequence
-from contextlib import nullcontext, suppress
+from contextlib import suppress
 from typing import Any, NamedTuple, cast
 
 from paxos_ray.client import feature_level
@@ -13,10 +13,12 @@ from paxos_ray.client.client import Client
 from paxos_ray.client.home import AtHome
 from paxos_ray.durable.actors import HOSTS_TIMEOUT_S, Actors, check_hosts, serves_current_code
 from paxos_ray.durable.calling.descriptions import about
+from paxos_ray.durable.calling.lazy_hosts import note_use
 from paxos_ray.durable.calling.port import call_store
 from paxos_ray.durable.code import deployment
 from paxos_ray.durable.code.code_reader import unwrap
 from paxos_ray.durable.code.migrations import Given
+from paxos_ray.durable.code.program_code import ProgramCode
 from paxos_ray.durable.code.program_hosts import ProgramHosts
 from paxos_ray.durable.data.deployment_fields import Code, Deployed, Deployment, source_of
 from paxos_ray.durable.data.values import MESSAGE_BYTES
@@ -47,7 +49,12 @@ from paxos_ray.machines.actors.turns.hosts import StoredDeployment
 from paxos_ray.machines.classes.decorators import is_pinned
 from paxos_ray.machines.errors import AlreadyDeployed, InvalidClass, UnknownObject
 from paxos_ray.machines.level import Feature
-from paxos_ray.machines.pickling.applications import VERSION_PACKAGE, refuse_in_import
+from paxos_ray.machines.pickling.applications import (
+    VERSION_PACKAGE,
+    is_importing_stored_version,
+    refuse_in_import,
+)
+from paxos_ray.machines.pickling.class_loader import was_sent
 from paxos_ray.machines.values.checks import integer, seconds
 from paxos_ray.retry import Deadline
 from paxos_ray.wire.errors import InvalidArgument, OutcomeUnknown
@@ -155,11 +162,25 @@ def deploy(
     them, its files and migrations are deployed, whatever has become of those on disk."""
     refuse_in_import("island.actors with a class")
     cls, _ = unwrap(wanted.cls)
-    if cls.__module__.startswith(VERSION_PACKAGE):
+    if cls.__module__.startswith(VERSION_PACKAGE) or is_importing_stored_version():
         return _without_deploying(client, name, cls)
-    hosts = client.link.hosts
-    with hosts.deploying(name) if isinstance(hosts, ProgramHosts) else nullcontext():
+    if (hosts := _program_hosts(client, cls)) is None:
         return _deploy(client, name, wanted, limit_s, progress, plan)
+    with hosts.deploying(name):
+        return _deploy(client, name, _as_latest(wanted), limit_s, progress, plan)
+
+
+def _program_hosts(client: Client, cls: type) -> ProgramHosts | None:
+    """The hosts, if they will run this very class. A stored copy of a class, as a pinned run has
+    it, is not the program's."""
+    hosts = client.link.hosts
+    return hosts if isinstance(hosts, ProgramHosts) and not was_sent(cls) else None
+
+
+def _as_latest(wanted: Wanted) -> Wanted:
+    """An embedded island has one program, so code that it had before is an edit that was undone."""
+    migrations = wanted.migrations._replace(downgrade=True, is_implied=not wanted.downgrade)
+    return wanted._replace(downgrade=True, migrations=migrations)
 
 
 def _deploy(
@@ -177,10 +198,14 @@ def _deploy(
     wanted = wanted._replace(cls=cls, settings=settings)
     client.link.hosts.check_options(ray_options or {})
     group = read_group(client, name)
-    if plan is None:
-        code, files = _describe(client, name, group, wanted, limit_s)
-    else:
+    own_hosts = _program_hosts(client, cls)
+    passed = None if own_hosts is None else own_hosts.passed_code(name)
+    if plan is not None:
         code, files = plan.code, plan.files
+    elif passed is not None and _is_repeated(client, passed, group, wanted):
+        code, files = Described(passed.code)
+    else:
+        code, files = _describe(client, name, group, wanted, limit_s)
     given = wanted.variables.values if wanted.variables else {}
     variables = _variables_of_hosts(client, ray_options or {})
     variables.update(required_after(group and group.deployment, given, reset=False))
@@ -189,8 +214,8 @@ def _deploy(
     if may_lack_dotenv and is_first_source:
         warn_of_dotenv(name, variables)
     with AtHome(client):
-        if files is None:
-            warn_of_class(name, cls, code, variables, wanted.migrations)
+        if files is None and (passed is None or code is not passed.code):
+            warn_of_class(name, cls, code, None if own_hosts else variables, wanted.migrations)
         warn_of_arguments(name, wanted.args, wanted.kwargs)
     deadline = Deadline(HOSTS_TIMEOUT_S if limit_s is None else limit_s)
     while True:
@@ -198,14 +223,20 @@ def _deploy(
         with suppress(AlreadyDeployed, OutcomeUnknown):
             version, has_changed = _update(client, name, wanted, code, files, plan, deadline)
             break
-    if isinstance(client.link.hosts, ProgramHosts):
-        client.link.hosts.start_version(name, version)
+    actors: Actors[Any] = Actors(client, name)
+    if own_hosts is None:
+        note_use(client.island, name)
+    elif not own_hosts.start_version(name, version):
+        about(client, name, fresh=True)
+        return actors
+    elif others := own_hosts.hosts_with_other_class(name, version):
+        call_store(client, change_of(name, Store.dismiss, others), TIMEOUT_S)
+        has_changed = True
 
     def is_done(summary: Summary) -> bool:
         # A program that has changed nothing need not wait for hosts that are missing or replaced.
         return summary["settled"] or (not has_changed and serves_current_code(summary))
 
-    actors: Actors[Any] = Actors(client, name)
     try:
         summary = actors.await_hosts(is_done, version, deadline, progress, limit_s is None)
     except InvalidClass:
@@ -217,6 +248,32 @@ def _deploy(
     warn_of_shorter_times(name, summary, settings)
     about(client, name, fresh=True)
     return actors
+
+
+def _is_repeated(client: Client, passed: ProgramCode, group: Group | None, wanted: Wanted) -> bool:
+    """Whether the program passes the pickled class again that a group has."""
+    if (
+        group is None
+        or wanted.source
+        or group.deployment["fingerprint"] != passed.code["fingerprint"]
+    ):
+        return False
+    with AtHome(client):
+        return passed.is_repeated_by(wanted.cls, wanted.args, wanted.kwargs)
+
+
+def _offer_code(client: Client, name: str, wanted: Wanted, code: Code) -> None:
+    """Let the hosts in this program, if any, run the class itself."""
+    if (hosts := _program_hosts(client, wanted.cls)) is None:
+        return
+    program = hosts.passed_code(name)
+    is_same_source = (
+        program and source_of(code) and (program.cls, program.code) == (wanted.cls, code)
+    )
+    if program is None or not (program.code is code or is_same_source):
+        with AtHome(client):
+            program = ProgramCode(wanted.cls, wanted.args, wanted.kwargs, code)
+    hosts.offer_code(name, program)
 
 
 def _undo_scaling(client: Client, name: str, before: Summary, hosts: int) -> None:
@@ -245,7 +302,9 @@ def _describe(
     """The code of the class, once it has passed the checks that need no host."""
     cls = wanted.cls
     current = None if group is None else group.deployment
-    choice = CodeChoice(client, name, current, cls, tuple(wanted.args), dict(wanted.kwargs))
+    is_for_program = _program_hosts(client, cls) is not None
+    arguments = tuple(wanted.args), dict(wanted.kwargs)
+    choice = CodeChoice(client, name, current, cls, *arguments, is_for_program)
     with AtHome(client):
         code, files = described = choice.describe(checked_source(wanted.source))
     _require_features(client, cls, code, wanted.settings)
@@ -257,7 +316,9 @@ def _describe(
     is_known = current is not None and (
         source == source_of(current) or deployment.is_outdated(current, code)
     )
-    if source and files is not None and not is_known and _has_pinned_workflows(cls):
+    # The trial could not import a module that embeds the island, and would slow down each reload.
+    needs_trial = not is_known and not is_for_program and _has_pinned_workflows(cls)
+    if source and files is not None and needs_trial:
         variables = wanted.variables.values if wanted.variables else {}
         check_second_import(source, files, limit_s, variables)
     return described
@@ -339,7 +400,10 @@ def _update(
         failed = group.summary["failed migrations"]
         present_hosts = group.summary["wanted"]
         declared_hosts = group.summary["declared"]
-        code = _with_stored_version(client, current, wanted, code)
+        own_hosts = _program_hosts(client, cls)
+        passed = None if own_hosts is None else own_hosts.passed_code(name)
+        if passed is None or code is not passed.code:
+            code = _with_stored_version(client, current, wanted, code)
         if _keeps_newer_code(current, wanted, code):
             log.warning(_OUTDATED, name, cls.__qualname__)
             return version, False
@@ -365,6 +429,7 @@ def _update(
     if new is not None and files is not None:
         upload(client, name, files)  # first, since a full island refuses it
     client.link.hosts.set_variables(variables or {})
+    _offer_code(client, name, wanted, code)
     if group is not None:  # before the code that needs them
         _declare_limits(client, name, wanted)
     if new is not None:
@@ -403,6 +468,8 @@ def plan_of(
     settings = checked_settings(wanted.settings)
     settings.pop("hosts", None)
     wanted = wanted._replace(cls=cls, settings=settings)
+    if _program_hosts(client, cls) is not None:
+        wanted = _as_latest(wanted)
     code, files = _describe(client, name, group, wanted, limit_s)
     current = None
     failed: Collection[str] = ()

@@ -15,6 +15,8 @@ from typing import Final
 
 from paxos_ray.durable.source.pieces import MAX_BYTES, MAX_FILES
 from paxos_ray.machines.errors import TooLarge
+from paxos_ray.storage.directory import STORED
+from paxos_ray.storage.owner import OWNER
 
 _CLUTTER: Final = re.compile(r"\..*|#.*#|node_modules|nohup\.out|.*(~|\.py[co]|\.pid|\.egg-info)")
 _LOG: Final = re.compile(r".*\.log(\.\d.*|\.gz)?|.*\.(db|sqlite3?|duckdb)[-.](wal|shm|journal)")
@@ -50,7 +52,8 @@ class FileSearch:
 
     def add(self, name: str, path: Path) -> None:
         """Add a file, or the files below a folder, under this name."""
-        self._add(name, path, [Path(realpath(path))])
+        if not _is_of_island(real := Path(realpath(path))):
+            self._add(name, path, [real])
 
     def add_matches(self, pattern: str) -> bool:
         """Add the matches of a path or a pattern in the root. Returns whether there are any."""
@@ -105,6 +108,8 @@ class FileSearch:
     def _belongs(self, name: str, path: Path, above: list[Path]) -> bool:
         if _is_clutter(path):
             return False
+        if (path.is_dir() or path.is_symlink()) and _is_of_island(Path(realpath(path))):
+            return False
         if _is_private(path) or (path.is_symlink() and not self._is_own_link(path, above)):
             self._leave_out(name)
             return False
@@ -141,6 +146,14 @@ def _is_clutter(path: Path) -> bool:
     if _CLUTTER.fullmatch(path.name) or _LOG.fullmatch(path.name):
         return True
     return path.is_dir() and any(exists(path / mark) for mark in _ENVIRONMENT_MARKS)
+
+
+def _is_of_island(real: Path) -> bool:
+    """Whether a real path is an island's directory, or lies in one. Its files change all the time,
+    and a process that closes one of them loses its SQLite locks."""
+    return any(
+        exists(folder / mark) for folder in (real, *real.parents) for mark in (OWNER, STORED)
+    )
 
 
 def _is_private(path: Path) -> bool:

@@ -6,9 +6,13 @@ import asyncio
 import sys
 import threading
 import traceback
+from collections.abc import Iterable
 from functools import cache, partial
+from inspect import currentframe
 from types import ModuleType
 from typing import Final, NamedTuple
+
+from typing_extensions import override
 
 from paxos_ray.client.client import Client
 from paxos_ray.durable.code.code_reader import unwrap
@@ -35,6 +39,21 @@ class ImportFailed(InvalidClass):
 class _Deployed(NamedTuple):
     digest: str
     module: ModuleType
+    importing: frozenset[str]  # the modules whose import has passed the class
+
+
+class _OwnApplication(Application):
+    """The program's own modules. It may still be `importing` some, and wait there for its hosts, so
+    these must not wait for the end of that import."""
+
+    def __init__(self, packages: Iterable[str], importing: frozenset[str]) -> None:
+        super().__init__(packages)
+        self._importing = importing
+
+    @override
+    def module(self, name: str) -> ModuleType:
+        present = sys.modules.get(name) if name in self._importing else None
+        return present or super().module(name)
 
 
 _loop_for_imports = cache(asyncio.new_event_loop)
@@ -43,10 +62,13 @@ _deployed: dict[tuple[str, str, str], _Deployed] = {}  # by group, module and cl
 
 
 def note_own(group: str, record: SourceRecord) -> None:
-    """This program has imported the files of this record. So its test islands and its checks of
-    runs use its own modules, with their mocks."""
+    """This program has imported the files of this record. So its embedded islands, its test islands
+    and its checks of runs use its own modules, with their mocks."""
     module = sys.modules[record.module]
-    _deployed[group, record.module, record.qualname] = _Deployed(record.digest, module)
+    frames = (frame for frame, _ in traceback.walk_stack(currentframe()))
+    names = (f.f_globals.get("__name__", "") for f in frames if f.f_code.co_name == "<module>")
+    importing = frozenset((record.module, *names))
+    _deployed[group, record.module, record.qualname] = _Deployed(record.digest, module, importing)
 
 
 def install(client: Client, group: str, record: SourceRecord) -> None:
@@ -106,9 +128,9 @@ def _application_of(client: Client, group: str, record: SourceRecord) -> Applica
     main = Application.of_process
     if isinstance(main, MainVersion) and main.record.digest == record.digest:
         return main
-    imported = record.digest, sys.modules.get(record.module)
-    if _deployed.get((group, record.module, record.qualname)) == imported:
-        return Application(record.packages)
+    own = _deployed.get((group, record.module, record.qualname))
+    if own and own.digest == record.digest and own.module is sys.modules.get(record.module):
+        return _OwnApplication(record.packages, own.importing)
     return VersionBeside.of(record, partial(_unpack, client, group, record))
 
 

@@ -18,12 +18,11 @@ from paxos_ray.durable.source.options import Source, is_module_name
 from paxos_ray.durable.source.pieces import SourceFiles as SourceFiles
 from paxos_ray.durable.source.pieces import module_of
 from paxos_ray.machines.errors import InvalidClass
-from paxos_ray.machines.pickling.user_modules import is_installed, is_on_every_node
+from paxos_ray.machines.pickling.user_modules import MAIN_MODULES, is_installed, is_on_every_node
 from paxos_ray.wire.errors import InvalidArgument
 
 log = logging.getLogger("paxos_ray")
 
-_MAIN = "__main__", "__mp_main__"
 _MOVE = "Define it at the top level of a module, and import it from there"
 
 
@@ -84,7 +83,7 @@ def _why_no_source(cls: type) -> str | None:
     name = cls.__module__
     module = sys.modules.get(name)
     file = getattr(module, "__file__", None)
-    if name in _MAIN:
+    if name in MAIN_MODULES:
         return f"it is defined in __main__, which is the running script or a notebook. {_MOVE}"
     if "<locals>" in cls.__qualname__:
         return f"it is defined in a function. {_MOVE}"
@@ -224,7 +223,7 @@ class _Selection:
 
     def _locate(self, package: str) -> list[Path]:
         """The file or the folders from which a new import would take a top-level name."""
-        if package in _MAIN or is_on_every_node(package):
+        if package in MAIN_MODULES or is_on_every_node(package):
             return []
         spec = _find_spec(package) or PathFinder.find_spec(package, [str(self.search.root)])
         if spec is None:

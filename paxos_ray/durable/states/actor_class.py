@@ -21,6 +21,7 @@ from paxos_ray.durable.calling.large_values import expand
 from paxos_ray.durable.code.deployment import functions_of
 from paxos_ray.durable.code.import_guard import ImportGuard
 from paxos_ray.durable.code.installed_code import installed_code
+from paxos_ray.durable.code.program_hosts import ProgramHosts
 from paxos_ray.durable.code.ray_handles import RESULT_WARNING, is_ray_handle
 from paxos_ray.durable.code.task_errors import TASK_MARK, as_task_error
 from paxos_ray.durable.collections.base import DurableCollection, being_pickled
@@ -38,6 +39,7 @@ from paxos_ray.durable.hosted import hosting_of
 from paxos_ray.durable.states.answers import AnswerLoader
 from paxos_ray.durable.states.imported_code import ImportedCode
 from paxos_ray.durable.states.loaded_code import LoadedCode
+from paxos_ray.durable.states.own_code import OwnCode, PatchableMethods
 from paxos_ray.durable.states.pickled_code import PickledCode
 from paxos_ray.durable.states.state_pickling import (
     StateLoader,
@@ -106,11 +108,15 @@ class ActorClass:
         self.fingerprint = deployment["fingerprint"]
         self.version = f"{self.fingerprint} {self.generation}"
         """A string that changes with the code, and with each new migration."""
+        hosts = client.link.hosts
+        program = hosts.code_for(group, deployment) if isinstance(hosts, ProgramHosts) else None
         self._code: LoadedCode
-        if (source := source_of(deployment)) is None:
-            self._code = PickledCode(client, deployment, warn)
-        else:
+        if (source := source_of(deployment)) is not None:
             self._code = ImportedCode(client, group, source)
+        elif program is not None:
+            self._code = OwnCode(program, deployment)
+        else:
+            self._code = PickledCode(client, deployment, warn)
         code = self._code
         self.cls: Any = code.cls
         self.catalogue = code.catalogue
@@ -124,7 +130,7 @@ class ActorClass:
         """Pickle alone would give an earlier version the classes of the current one."""
         if not is_beside and has_row_library():
             self.needs_loader = _needs_loader_with_rows
-        self.functions = functions_of(self.cls)
+        self.functions = functions_of(self.cls) if program is None else PatchableMethods(self.cls)
         self.queries = frozenset(name for name, query in deployment["methods"].items() if query)
         self.workflows = frozenset(
             name for name, function in self.functions.items() if is_workflow(function)

@@ -22,6 +22,7 @@ from paxos_ray.durable.states.state_pickling import has_finalizer
 from paxos_ray.machines.pickling.by_value import Catalogue, Key, key_of, load_class, unpack
 from paxos_ray.machines.pickling.layouts import Layout, layout_of
 from paxos_ray.machines.pickling.outlines import error_stand_in, is_outline
+from paxos_ray.machines.pickling.user_modules import MAIN_MODULES
 
 
 class ImportedCode(LoadedCode):
@@ -34,6 +35,7 @@ class ImportedCode(LoadedCode):
         self._arrived: dict[Key, type] = {}  # with their code, from outside the application
         self.catalogue = Catalogue({}, self._application)
         self.catalogue.find_successor = self._present_class
+        self.renamed = {}
         self.alarms = []
         self.constants = {}
         self.shared = SharedValueWatch(Survey(self.cls, [self.cls], [*methods_in(self.cls)], []))
@@ -62,7 +64,7 @@ class ImportedCode(LoadedCode):
     @override
     def find_function(self, key: Key) -> FunctionType | None:
         module, name = key
-        function = self._application.find(self._module if module == "__main__" else module, name)
+        function = self._application.find(self._module if module in MAIN_MODULES else module, name)
         is_same = type(function) is FunctionType and function.__code__.co_qualname == name
         return function if is_same else None
 
@@ -70,6 +72,10 @@ class ImportedCode(LoadedCode):
     def has_namesake(self, cls: type) -> bool:
         is_local = "<locals>" in cls.__qualname__ and self._application.owns(cls.__module__)
         return is_local and self.known_class(key_of(cls)) is not cls
+
+    @override
+    def reduce_function(self, function: FunctionType) -> None:
+        """The application's functions are stored by their names."""
 
     @override
     def reduce_for_step(self, value: Any) -> None:
@@ -88,7 +94,7 @@ class ImportedCode(LoadedCode):
         """The class for one in a state or in arguments. Raises `LookupError`."""
         module, name = key
         cls = self._classes.get(key) or self.known_class(key)
-        if cls is None and (module == "__main__" or not packed):
+        if cls is None and (module in MAIN_MODULES or not packed):
             cls = self.find_class((self._module, name))  # the group has begun as a script
         if cls is None and is_outline(packed):
             cls = error_stand_in(packed, self.find_class)

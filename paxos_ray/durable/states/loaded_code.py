@@ -1,4 +1,4 @@
-"""What an `ActorClass` needs of the code of its deployment, whether that is pickled or imported."""
+"""What an `ActorClass` needs of the code of its deployment, however that gets into the process."""
 
 from __future__ import annotations
 
@@ -13,12 +13,14 @@ from paxos_ray.machines.pickling.layouts import Layout
 
 
 class LoadedCode(Protocol):
-    """The code of one deployment in this process: a `PickledCode` or an `ImportedCode`."""
+    """The code of one deployment in this process: `PickledCode`, `ImportedCode` or `OwnCode`."""
 
     cls: Any
     """The class of the actors."""
     catalogue: Catalogue
     """Finds the classes of states, arguments and the results of steps."""
+    renamed: Mapping[int, tuple[Any, ...]]
+    """The reductions of the classes that the deployment knows by other names, by their `id`."""
     alarms: list[str]
     """The alarms that are known from the start."""
     constants: Mapping[int, UnequalConstant]
@@ -42,6 +44,9 @@ class LoadedCode(Protocol):
 
     def has_namesake(self, cls: type) -> bool:
         """Whether the instances of this class would be loaded as those of an unrelated one."""
+
+    def reduce_function(self, function: FunctionType) -> tuple[Any, ...] | None:
+        """A special reduction of a function that is stored."""
 
     def reduce_for_step(self, value: Any) -> tuple[Any, ...] | None:
         """A special reduction of a value, for the process of a detached step."""

@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import pickle
+import sys
 from collections.abc import Callable, Mapping
 from contextlib import suppress
 from types import FunctionType
@@ -15,6 +16,8 @@ from paxos_ray.client.home import AtHome
 from paxos_ray.durable.code.class_survey import survey_of
 from paxos_ray.durable.code.deployment import ACTOR_CLASS
 from paxos_ray.durable.code.late_imports import changed_file_alarms
+from paxos_ray.durable.code.program_code import undefined_globals
+from paxos_ray.durable.code.program_hosts import ProgramHosts
 from paxos_ray.durable.code.ray_ids import RayIds
 from paxos_ray.durable.code.shared_values import GlobalValueWatch, SharedValueWatch
 from paxos_ray.durable.code.text_loading import load_migration
@@ -46,6 +49,7 @@ from paxos_ray.machines.pickling.by_value import (
 from paxos_ray.machines.pickling.layouts import Layout
 from paxos_ray.machines.pickling.outlines import error_stand_in, is_outline, is_stand_in
 from paxos_ray.machines.pickling.structural_digest import examine_class
+from paxos_ray.machines.pickling.user_modules import MAIN_MODULES
 
 
 class PickledCode(LoadedCode):
@@ -73,11 +77,16 @@ class PickledCode(LoadedCode):
         except BaseException as error:  # noqa: BLE001 - unpickling can raise anything
             advice = "" if label else ". If a global variable is the cause, deploy with source=True"
             raise InvalidClass(f"{name} cannot be loaded: {format_error(error)}{advice}") from None
+        self.renamed = {}
         self.catalogue = Catalogue(own)
         self.catalogue.find_successor = self._present_class
         self._by_last_name = {name: cls for (_, name), cls in own.items()}
-        self._former_modules = {"__main__", *deployment["modules"]} - {module for module, _ in own}
+        self._former_modules = {*MAIN_MODULES, *deployment["modules"]} - {
+            module for module, _ in own
+        }
         survey = survey_of(self.cls)
+        if isinstance(client.link.hosts, ProgramHosts):
+            _add_later_globals(survey.functions)
         self.shared = SharedValueWatch(survey)
         self.globals = GlobalValueWatch(survey)
         for value, label in survey.values:
@@ -106,6 +115,10 @@ class PickledCode(LoadedCode):
     def has_namesake(self, cls: type) -> bool:
         is_other = self._table.classes.get(key_of(cls), cls) is not cls
         return is_other and not self._ids.is_of_other_code(cls)
+
+    @override
+    def reduce_function(self, function: FunctionType) -> None:
+        """A deployed function is a copy, which is stored with its code."""
 
     @override
     def reduce_for_step(self, value: Any) -> tuple[Any, ...] | None:
@@ -147,7 +160,7 @@ class PickledCode(LoadedCode):
             return cls
         cls = self._by_last_name.get(name)
         # Another module may have another class of that name.
-        if cls and (not packed or module in self._former_modules or cls.__module__ == "__main__"):
+        if cls and (not packed or module in self._former_modules or cls.__module__ in MAIN_MODULES):
             return cls
         cls = self._table.find(key)
         if cls is None and is_outline(packed):
@@ -172,6 +185,15 @@ class PickledCode(LoadedCode):
                 f"module of {self._deployment['class']}, or deploy with source=True"
             )
         return cls
+
+
+def _add_later_globals(functions: list[FunctionType]) -> None:
+    """Give copies of this program's functions the variables that it had not yet defined when it
+    passed their class. The live functions had them."""
+    for function, name in list(undefined_globals(functions)):
+        own = getattr(sys.modules.get(function.__globals__.get("__name__", "")), "__dict__", {})
+        if name in own:
+            function.__globals__[name] = own[name]
 
 
 def _named(classes: list[type], names: list[Key]) -> dict[Key, type]:

@@ -77,6 +77,8 @@ class StateReducer:
         """The reduction of a value; None for its own. Warns of one that will change its meaning."""
         if value is self._cls:
             return resolve, (*ACTOR_CLASS, b"")
+        if self._code.renamed and id(value) in self._code.renamed:
+            return self._code.renamed[id(value)]
         if id(value) in self._code.constants:
             self._warn(self._code.constants[id(value)].warning)
         cls = type(value)
@@ -95,7 +97,7 @@ class StateReducer:
             return None
         if cls is FunctionType:
             self._check_function(value)
-            return None
+            return self._code.reduce_function(value)
         self._examine(cls)
         if issubclass(cls, BaseException):
             return reduction(value)

@@ -132,6 +132,13 @@ def is_named(value: Any) -> bool:
     return member_of(sys.modules.get(value.__module__), value.__qualname__) is value
 
 
+def is_importing_stored_version() -> bool:
+    """Whether this thread runs the top of a module whose version is imported beside another."""
+    frames = (frame for frame, _ in traceback.walk_stack(inspect.currentframe()))
+    modules = (f.f_globals.get("__name__") for f in frames if f.f_code.co_name == "<module>")
+    return any(str(module).startswith(VERSION_PACKAGE) for module in modules)
+
+
 def refuse_in_import(call: str) -> None:
     """Raises `InvalidClass` if a deployed module makes this call while it is imported."""
     application = Application.of_process

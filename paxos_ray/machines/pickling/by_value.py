@@ -66,7 +66,11 @@ from paxos_ray.machines.pickling.pydantic_scopes import (
     reduce_model,
     reduce_validated_call,
 )
-from paxos_ray.machines.pickling.user_modules import is_user_module, loaded_user_modules
+from paxos_ray.machines.pickling.user_modules import (
+    MAIN_MODULES,
+    is_user_module,
+    loaded_user_modules,
+)
 from paxos_ray.released_names import keep_names
 
 Classes = tuple[tuple[str, str, bytes], ...]
@@ -634,7 +638,7 @@ def _same_class(arrived_class: type) -> type:
     for sibling in siblings:
         if sibling.__qualname__ == arrived_class.__qualname__:
             modules = {sibling.__module__, arrived_class.__module__}
-            if len(modules) == 1 or "__main__" in modules:
+            if len(modules) == 1 or not modules.isdisjoint(MAIN_MODULES):
                 if fingerprint(sibling) == fingerprint(arrived_class):
                     return sibling
     return arrived_class

@@ -15,6 +15,9 @@ from types import ModuleType
 
 from paxos_ray.machines.pickling.applications import current_application
 
+MAIN_MODULES = ("__main__", "__mp_main__")
+"""The names of the main program: its own, and that in a process which it has spawned."""
+
 _OWN_PACKAGES = ("paxos_ray", "ray", "cloudpickle")
 
 

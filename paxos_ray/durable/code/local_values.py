@@ -1,0 +1,115 @@
+"""Values that exist only in the program, such as its clients and locks, in a pickled class.
+
+The hosts of an embedded island run the program's own class, so such a value is no reason to refuse
+it. The stored pickle names its global variable instead. An earlier version, which is loaded for a
+pinned run, thus gets the present value.
+"""
+
+from __future__ import annotations
+
+import sys
+from collections.abc import Iterator
+from contextlib import contextmanager
+from contextvars import ContextVar
+from types import CellType, FunctionType, ModuleType
+from typing import Any, Final
+
+from paxos_ray.durable.code.process_values import reduce_fresh
+from paxos_ray.durable.data.deployment_fields import Code
+from paxos_ray.machines.pickling.by_name import named_member
+from paxos_ray.machines.pickling.by_value import Key, pack_with_code
+from paxos_ray.machines.pickling.user_modules import is_user_module
+
+LOCAL_VALUES_PART: Final = "local values"
+"""The name of a part without a digest. It marks code whose pickle lacks such values."""
+
+_CODE: Final = (type, FunctionType, ModuleType, CellType)
+
+
+class LocalValues:
+    """Finds the values that cannot be pickled, while the class `cls` is."""
+
+    def __init__(self, cls: type) -> None:
+        self.unnamed: list[str] = []
+        """The types of those that are no global variables. The pickle cannot be loaded then."""
+        self._module = cls.__module__
+        self._variables = _global_variables(cls.__module__)
+        self._names: dict[int, tuple[Any, Key | None]] = {}  # each value keeps its id in use
+
+    def name_of(self, value: Any) -> Key | None:
+        """The module and the variable that stand for a value; None if it can be pickled."""
+        if issubclass(type(value), _CODE):
+            return None
+        if id(value) not in self._names:
+            self._examine(value)
+        _, name = self._names[id(value)]
+        return name
+
+    def _examine(self, value: Any) -> None:
+        parts = [value]
+
+        def without_code(part: Any) -> tuple[Any, ...] | None:
+            if is_mock(part):
+                raise TypeError("a mock belongs to its test")
+            if issubclass(type(part), _CODE) and part is not tuple:
+                return tuple, ()
+            parts.append(part)
+            return reduce_fresh(part)
+
+        try:
+            pack_with_code(value, without_code)
+        except Exception:  # noqa: BLE001 - pickling can raise anything
+            if (name := self._variables.get(id(value))) is None:
+                self.unnamed.append(type(value).__qualname__)
+                name = self._module, f"<a {type(value).__qualname__} of the deploying program>"
+            self._names[id(value)] = value, name
+        else:
+            self._names.update((id(part), (part, None)) for part in parts)
+
+
+_local_values: ContextVar[LocalValues | None] = ContextVar("paxos_ray local values", default=None)
+
+
+@contextmanager
+def leaving_out(values: LocalValues) -> Iterator[None]:
+    """Within this `with` block, `local_name` and `reduce_deployed` know these values."""
+    token = _local_values.set(values)
+    try:
+        yield
+    finally:
+        _local_values.reset(token)
+
+
+def local_name(value: Any) -> Key | None:
+    """See `LocalValues.name_of`. None outside of `leaving_out`."""
+    values = _local_values.get()
+    return None if values is None else values.name_of(value)
+
+
+def reduce_deployed(value: Any) -> tuple[Any, ...] | None:
+    """The `Reduce` for the code of a deployment."""
+    name = local_name(value)
+    return reduce_fresh(value) if name is None else (named_member, name)
+
+
+def lacks_local_values(code: Code) -> bool:
+    """Whether this code was pickled while `leaving_out` values."""
+    return LOCAL_VALUES_PART in code["parts"]
+
+
+def is_mock(value: Any) -> bool:
+    """Whether `unittest.mock` has made this value."""
+    mock = sys.modules.get("unittest.mock")
+    return mock is not None and issubclass(type(value), mock.NonCallableMock)
+
+
+def _global_variables(preferred: str) -> dict[int, Key]:
+    """The variables of the user's modules, by the ids of their values. If a value has several, a
+    public one in the `preferred` module counts: a notebook keeps its outputs in private ones."""
+    modules = {n: each for n, each in sys.modules.copy().items() if type(each) is ModuleType}
+    variables = [
+        (module != preferred, name.startswith("_"), module, name, id(value))
+        for module in filter(is_user_module, modules)
+        for name, value in vars(modules[module]).copy().items()
+    ]
+    return {each: (module, name) for _, _, module, name, each in sorted(variables, reverse=True)}

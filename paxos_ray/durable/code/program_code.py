@@ -1,0 +1,118 @@
+"""The live class that a program has passed for a group, which the hosts in its process run."""
+
+from __future__ import annotations
+
+import builtins
+from collections.abc import Iterator, Mapping, Sequence
+from types import FunctionType, ModuleType
+from typing import Any, NamedTuple
+
+from paxos_ray.durable.code.class_survey import Survey, survey_of
+from paxos_ray.durable.code.code_reader import digest_of
+from paxos_ray.durable.code.versions import differences
+from paxos_ray.durable.data.deployment_fields import Code, Deployed, source_of
+from paxos_ray.machines.classes.deployed_class import companion_classes
+from paxos_ray.machines.pickling.bytecode import assignments, global_names, nested_code
+from paxos_ray.machines.pickling.structural_digest import ABSENT, cell_content, examine_class
+from paxos_ray.machines.pickling.user_modules import is_user_module
+
+
+class _Binding(NamedTuple):
+    """A `name` in a namespace, a class or a function, and the `value` that it had."""
+
+    owner: Any
+    name: str
+    value: Any
+
+
+class ProgramCode:
+    """The class `cls` with its constructor's arguments, which is stored as `code`."""
+
+    def __init__(
+        self, cls: type, args: Sequence[Any], kwargs: Mapping[str, Any], code: Code
+    ) -> None:
+        self.cls = cls
+        self.code = code
+        self.survey = survey_of(cls)
+        self.classes: list[type] = []
+        """For a pickled class, the classes that states may refer to by their names."""
+        self._arguments = ""
+        self._bindings: list[_Binding] = []
+        if source_of(code) is None:
+            self.classes = [*examine_class(cls)[1], *companion_classes(cls)]
+            self._arguments = digest_of((tuple(args), dict(kwargs)))
+            self._bindings = list(_bindings_of(self.survey))
+
+    def is_of(self, deployment: Deployed) -> bool:
+        """Whether a deployment has this code."""
+        if deployment["fingerprint"] != self.code["fingerprint"]:
+            return False
+        # A version that has come back keeps its fingerprint, even with other parts.
+        parts = deployment.get("parts", {}) if deployment.get("is_earlier") else {}
+        return not differences(parts, self.code["parts"])
+
+    def is_repeated_by(self, cls: type, args: Sequence[Any], kwargs: Mapping[str, Any]) -> bool:
+        """Whether the program passes this pickled class again. Running it may have changed the
+        contents of its variables, or assigned to them. That is no edit."""
+        if cls is not self.cls or source_of(self.code) is not None:
+            return False
+        is_same = all(map(_is_unchanged, self._bindings))
+        return is_same and digest_of((tuple(args), dict(kwargs))) == self._arguments
+
+    def undefined_names(self) -> list[str]:
+        """The global variables that the code reads, and that its modules do not have yet."""
+        return sorted({name for _, name in undefined_globals(self.survey.functions)})
+
+
+def undefined_globals(functions: Sequence[FunctionType]) -> Iterator[tuple[FunctionType, str]]:
+    """The global variables that these functions lack, and to which none of them assigns."""
+    assigned = {name for each in functions for name in assignments(each.__code__).globals}
+    for function in functions:
+        for name in global_names(function.__code__):
+            if (
+                name not in function.__globals__
+                and not hasattr(builtins, name)
+                and name not in assigned
+            ):
+                yield function, name
+
+
+def _bindings_of(survey: Survey) -> Iterator[_Binding]:
+    """All names by which the code reaches values, except for those to which it assigns."""
+    assigned = set[str]()
+    for function in survey.functions:
+        found = assignments(function.__code__)
+        assigned.update(found.globals, found.nonlocals, found.attributes)
+    for owner, name in _names_in(survey):
+        if name not in assigned:
+            yield _Binding(owner, name, _value_of(owner, name))
+
+
+def _names_in(survey: Survey) -> Iterator[tuple[Any, str]]:
+    for cls in survey.classes:
+        yield from ((cls, name) for name in vars(cls).copy())
+    for function in survey.functions:
+        code = function.__code__
+        yield from ((function, name) for name in ("__code__", "__defaults__", *code.co_freevars))
+        for name in global_names(code):
+            yield function.__globals__, name
+            value = function.__globals__.get(name)
+            if type(value) is ModuleType and is_user_module(value.__name__):
+                members = {each for inner in nested_code(code) for each in inner.co_names}
+                yield from ((vars(value), each) for each in members if each in vars(value))
+
+
+def _value_of(owner: Any, name: str) -> Any:
+    if type(owner) is not FunctionType:
+        return (vars(owner) if isinstance(owner, type) else owner).get(name, ABSENT)
+    cells = dict(zip(owner.__code__.co_freevars, owner.__closure__ or (), strict=True))
+    return cell_content(cells[name]) if name in cells else getattr(owner, name, ABSENT)
+
+
+def _is_unchanged(binding: _Binding) -> bool:
+    """A variable that was defined since, such as the handle of the group, is no change. A function
+    or a class is."""
+    value = _value_of(binding.owner, binding.name)
+    if binding.value is ABSENT:
+        return value is ABSENT or not issubclass(type(value), type | FunctionType)
+    return value is binding.value

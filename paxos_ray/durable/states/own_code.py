@@ -1,0 +1,202 @@
+"""The code of a deployment by value, in the program that has passed its class."""
+
+from __future__ import annotations
+
+import builtins
+import sys
+from collections.abc import Mapping
+from functools import cache, partial, wraps
+from io import BytesIO
+from types import FunctionType
+from typing import Any, Final
+from weakref import WeakValueDictionary
+
+import cloudpickle
+from typing_extensions import override
+
+from paxos_ray.client.event_loop import shared_loop
+from paxos_ray.durable.code.class_survey import Survey, methods_in
+from paxos_ray.durable.code.constant_identity import storing_warning
+from paxos_ray.durable.code.deployment import ACTOR_CLASS, functions_of
+from paxos_ray.durable.code.local_values import is_mock, lacks_local_values
+from paxos_ray.durable.code.program_code import ProgramCode
+from paxos_ray.durable.code.shared_values import GlobalValueWatch, SharedValueWatch
+from paxos_ray.durable.code.text_loading import load_migration
+from paxos_ray.durable.data.deployment_fields import Deployed, layouts_of
+from paxos_ray.durable.states.class_table import UnequalConstant
+from paxos_ray.durable.states.loaded_code import LoadedCode
+from paxos_ray.durable.states.state_pickling import (
+    DeployedClassLoader,
+    has_finalizer,
+    named_functions,
+)
+from paxos_ray.machines.pickling.applications import is_named, member_of
+from paxos_ray.machines.pickling.by_value import (
+    Catalogue,
+    Key,
+    class_of_caller,
+    key_of,
+    load_class,
+    resolve,
+)
+from paxos_ray.machines.pickling.layouts import Layout
+from paxos_ray.machines.pickling.outlines import error_stand_in, is_outline
+from paxos_ray.machines.pickling.user_modules import MAIN_MODULES, is_user_module
+
+_FUNCTIONS: Final = (FunctionType, type(cache(len)))
+_LOAN_S: Final = 60.0  # the thread of a detached step loads its call at once
+
+_lent: WeakValueDictionary[int, Any] = WeakValueDictionary()
+
+
+class OwnCode(LoadedCode):
+    """The live classes and functions of a `program`. It writes states as a `PickledCode` of the
+    same `deployment` does, and changes none of the program's objects."""
+
+    def __init__(self, program: ProgramCode, deployment: Deployed) -> None:
+        self._deployment = deployment
+        self._has_local_values = lacks_local_values(program.code)
+        self.cls = cls = program.cls
+        # The deployment may be from a start in which a module had another name.
+        self._stored = _by_stored_names(program.classes, deployment)
+        self._classes = {key_of(each): each for each in reversed(program.classes)}
+        self._by_last_name = {name: each for (_, name), each in self._classes.items()}
+        modules = {module for module, _ in self._classes}
+        self._former_modules = {*MAIN_MODULES, *deployment["modules"]} - modules
+        self.catalogue = Catalogue({key_of(each): each for each in self._stored.values()})
+        self.catalogue.find_successor = self._present_class
+        self.renamed = {
+            id(each): (resolve, (*key, b""))
+            for key, each in self._stored.items()
+            if key != key_of(each)
+        }
+        self.alarms = []
+        self.constants = {
+            id(value): UnequalConstant(value, warning)
+            for value, name in program.survey.values
+            if (warning := storing_warning(value, name))
+        }
+        self.shared = SharedValueWatch(Survey(cls, [cls], [*methods_in(cls)], []))
+        self.globals = GlobalValueWatch(Survey(cls, [], [], []))
+        self._functions = named_functions(program.survey.functions)
+        self.has_finalizers = any(map(has_finalizer, program.classes))
+
+    @override
+    def layouts(self) -> Mapping[Key, Layout]:
+        stored = layouts_of(self._deployment)[-1].unpack()
+        present = {key_of(self._stored[k]): each for k, each in stored.items() if k in self._stored}
+        return {**stored, **present}
+
+    @override
+    def find_class(self, key: Key) -> type | None:
+        module, name = key
+        cls = self._classes.get(key) or self._stored.get(key)
+        if cls is None and module in self._former_modules:
+            cls = self._by_last_name.get(name) or _class_in(self.cls.__module__, name)
+        return cls or _class_in(module, name)
+
+    known_class = find_class
+
+    @override
+    def find_function(self, key: Key) -> FunctionType | None:
+        module, name = key
+        if module in self._former_modules:
+            module = self.cls.__module__
+        return self._functions.get((module, name))
+
+    @override
+    def has_namesake(self, cls: type) -> bool:
+        is_local = "<locals>" in cls.__qualname__
+        return is_local and self._classes.get(key_of(cls), cls) is not cls
+
+    @override
+    def reduce_function(self, function: FunctionType) -> tuple[Any, ...] | None:
+        """Cloudpickle would store only the name, and a host on Ray may lack the module."""
+        if self._has_local_values or not is_user_module(function.__module__):
+            return None
+        pickler: Any = cloudpickle.Pickler(BytesIO())
+        return pickler._dynamic_function_reduce(function) if is_named(function) else None  # noqa: SLF001
+
+    @override
+    def reduce_for_step(self, value: Any) -> tuple[Any, ...] | None:
+        """A detached step is a thread of this process, so it gets the function itself."""
+        is_own = type(value) in _FUNCTIONS and is_user_module(value.__module__)
+        if not (is_own or is_mock(value)):
+            return None
+        _lent[id(value)] = value
+        loop = shared_loop()
+        loop.call_soon_threadsafe(loop.call_later, _LOAN_S, id, value)  # the timer keeps it alive
+        return _borrow, (id(value),)
+
+    @override
+    def load_function(self, packed: bytes) -> Any:
+        return load_migration(packed, self._load_with_own_classes, vars(builtins))
+
+    @override
+    def lend_names(self) -> None:
+        """Pickle finds the program's code by itself."""
+
+    def _load_with_own_classes(self, packed: bytes) -> Any:
+        return DeployedClassLoader(packed, self.known_class).load()
+
+    def _present_class(self, key: Key, packed: bytes) -> type:
+        """The program's class for one in a state or in arguments. Raises `LookupError`."""
+        _, name = key
+        cls = self.cls if key == ACTOR_CLASS else self.find_class(key)
+        if cls is None and (not packed or self.cls.__module__ in MAIN_MODULES):
+            cls = self._by_last_name.get(name)
+        if cls is None and is_outline(packed):
+            cls = error_stand_in(packed, self.find_class)
+        if cls is None and not packed:
+            raise LookupError(
+                f"the module of {self._deployment['class']} no longer has the class {name}, which "
+                "it needs until no state has an instance"
+            )
+        return cls or class_of_caller(key, packed, partial(load_class, known=self.known_class))
+
+
+class PatchableMethods(dict[str, Any]):
+    """The methods of the program's own class. One that is replaced, as by a mock, is looked up as
+    the replacement, with the marks of the original."""
+
+    def __init__(self, cls: type) -> None:
+        super().__init__(functions_of(cls))
+        self._cls = cls
+
+    @override
+    def get(self, name: str, default: Any = None) -> Any:
+        original = super().get(name)
+        if original is None:
+            return default
+        if getattr(self._cls, name, original) is original:
+            return original
+
+        @wraps(original)
+        def call_replacement(actor: Any, /, *args: Any, **kwargs: Any) -> Any:
+            return getattr(actor, name)(*args, **kwargs)
+
+        return call_replacement
+
+    @override
+    def __getitem__(self, name: str) -> Any:
+        return self.get(name) or super().__getitem__(name)
+
+
+def _borrow(address: int) -> Any:
+    return _lent[address]
+
+
+def _class_in(module: str, name: str) -> type | None:
+    """The class of a module of the user, if the program has imported that."""
+    found = member_of(sys.modules.get(module), name) if is_user_module(module) else None
+    return found if isinstance(found, type) else None
+
+
+def _by_stored_names(classes: list[type], deployment: Deployed) -> dict[Key, type]:
+    """Those of the classes that a deployment has, by its names for them."""
+    companions = [(module, name) for module, name, _ in deployment["companions"]]
+    keys = [(module, name) for module, name in (*deployment["names"], *companions)]
+    own = {key_of(each): each for each in reversed(classes)}
+    moved = {name: each for (module, name), each in own.items() if (module, name) not in keys}
+    found = {key: own.get(key) or moved.get(key[1]) for key in keys}
+    return {key: cls for key, cls in found.items() if cls is not None}

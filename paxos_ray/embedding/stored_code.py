@@ -1,0 +1,53 @@
+"""The source of a group that is used without its class. Its stored files run, as they would on Ray:
+only passing a class checks and deploys an edit, and brings its migrations."""
+
+from __future__ import annotations
+
+import logging
+import sys
+from contextlib import suppress
+from importlib.util import find_spec
+from pathlib import Path
+
+from paxos_ray.client.client import Client
+from paxos_ray.durable.data.deployment_fields import SourceRecord
+from paxos_ray.durable.source.loading import note_own
+from paxos_ray.durable.source.pieces import SourceFiles, is_metadata
+from paxos_ray.durable.source.transfer import list_files
+
+log = logging.getLogger("paxos_ray")
+
+
+def compare_with_disk(client: Client, group: str, record: SourceRecord) -> None:
+    """Warn if the program's files differ from the stored ones. If they are the same, and it has
+    imported the class, let the hosts use its modules. It blocks."""
+    stored = {
+        n: d for n, d in list_files(client, group, record.digest).items() if not is_metadata(n)
+    }
+    roots = {package: _root_of(package) for package in record.packages}
+    if (own_root := roots.get(record.module.partition(".")[0])) is None:
+        return  # this program does not have the application
+    contents = {}
+    for name in stored:
+        root = roots.get(name.partition("/")[0].removesuffix(".py")) or own_root
+        with suppress(OSError):  # it counts as changed
+            contents[name] = (root / name).read_bytes()
+    present = SourceFiles(contents).digests
+    if changed := [name for name, digest in stored.items() if present.get(name) != digest]:
+        log.warning(
+            "the actors %r run their stored files, although these have changed since: %.1000s. To "
+            "run the present ones, pass the class to island.actors before the actors are used",
+            group,
+            ", ".join(changed),
+        )
+    elif hasattr(sys.modules.get(record.module), record.qualname.partition(".")[0]):
+        note_own(group, record)
+
+
+def _root_of(package: str) -> Path | None:
+    """The folder from which this program imports a top-level package or module."""
+    with suppress(ImportError, ValueError):
+        if (spec := find_spec(package)) is not None:
+            paths = spec.submodule_search_locations or [spec.origin or ""]
+            return next((Path(path).parent for path in paths if path), None)
+    return None
