@@ -55,7 +55,8 @@ class Owner(NamedTuple):
 def this_process() -> Owner:
     """The fields that describe this process."""
     script = Path(sys.argv[0] if sys.argv else "")
-    program = script.parent.name if script.name == "__main__.py" else script.name
+    spec = getattr(sys.modules.get("__main__"), "__spec__", None)
+    program = spec.parent if spec and script.name == "__main__.py" else script.name
     if program in ("", "-", "-c"):
         program = "python"
     return Owner(
