@@ -24,7 +24,7 @@ from paxos_ray.handles.island_objects import check_quota_bytes
 from paxos_ray.island.archive import archive_of, parse_restore_options, parse_retention
 from paxos_ray.island.island import Island, embedded_islands
 from paxos_ray.island.names import check_name, directory_of
-from paxos_ray.machines.pickling.applications import refuse_in_import
+from paxos_ray.machines.pickling.applications import is_importing_stored_version, refuse_in_import
 from paxos_ray.machines.values.checks import Duration, flag, milliseconds
 from paxos_ray.retry import Deadline
 from paxos_ray.storage.locations import source_of
@@ -100,6 +100,8 @@ def embed(
     `ValuesMissing` as `restore` does."""
     refuse_in_import("embed")
     name = check_name(name)
+    if name in _islands and is_importing_stored_version():
+        return _islands[name]  # the `__file__` of that module is in a temporary folder
     if (directory := directory_of(storage, name, "storage")) is None:
         raise InvalidArgument("storage must be a folder: for tests, use paxos_ray.testing.island")
     credentials = credentials_of(name, secret)
