@@ -55,6 +55,8 @@ def health_of(island: str, report: IslandReport) -> tuple[Health, str]:
         return "down", why
     if why := _why_degraded(island, report, government, reports):
         return "degraded", why
+    if report.is_visited:
+        return "healthy", "No program is running it, so its runs and timers wait."
     if report.is_embedded:
         return "healthy", f"It is embedded in process {report.pid}, with one copy of its data."
     if len(government.citizens) == 1:

@@ -7,6 +7,7 @@ from __future__ import annotations
 
 import asyncio
 import logging
+import time
 from collections.abc import Callable, Mapping
 from contextlib import suppress
 from typing import Any
@@ -16,11 +17,12 @@ from typing_extensions import override
 
 from paxos_ray.client.client import Client
 from paxos_ray.client.event_loop import shared_loop
+from paxos_ray.core.position import Position
+from paxos_ray.durable.host.step_queue import OUTAGE_S
 from paxos_ray.durable.runtime.step_processes import StepJob
 from paxos_ray.durable.workflows.journal import name_in
 from paxos_ray.embedding.opening import NODE
 from paxos_ray.local.processes import LocalProcesses, LocalStepProcess
-from paxos_ray.core.position import Position
 from paxos_ray.machines import encode_close
 from paxos_ray.retry import Deadline
 from paxos_ray.wire.errors import InvalidArgument
@@ -31,6 +33,8 @@ POLL_INTERVAL_S = 0.5
 """How often a step and its host read the record of their attempt, while there are few steps."""
 
 _STEPS_PER_INTERVAL = 25  # with more, the interval grows in proportion
+_MAX_POLL_INTERVAL_S = 10.0  # a step learns of its cancellation by a poll
+_MAX_HOST_POLL_INTERVAL_S = OUTAGE_S / 3  # with rarer news, no `silence_s` would expire
 
 EARLIER_THREAD_TIMEOUT_S = 60.0
 """An attempt fails if the thread of an earlier one has not returned within this time."""
@@ -99,7 +103,8 @@ class StepThreads(LocalProcesses):
             _running_tags.discard(job.name.tag)
 
     def _adapt_interval(self) -> None:
-        self.poll_s = POLL_INTERVAL_S * max(1.0, len(self.ends) / _STEPS_PER_INTERVAL)
+        factor = max(1.0, len(self.ends) / _STEPS_PER_INTERVAL)
+        self.poll_s = min(POLL_INTERVAL_S * factor, _MAX_POLL_INTERVAL_S)
 
 
 class _StepThread(LocalStepProcess):
@@ -134,8 +139,10 @@ class _StepThread(LocalStepProcess):
             self._try_start()
             return ""
         if (end := self._processes.ends.get(self._name)) is not None:
+            interval_s = min(self._processes.poll_s, _MAX_HOST_POLL_INTERVAL_S)
             with suppress(TimeoutError):
-                async with asyncio.timeout(self._processes.poll_s):
+                # All waits end together, so that the host's reads share a batch.
+                async with asyncio.timeout(interval_s - time.monotonic() % interval_s):
                     await end.wait()
         return "" if await self.exists() else "its thread has ended"
 

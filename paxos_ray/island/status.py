@@ -173,6 +173,7 @@ class IslandStatus:
       replicated class does not return, the disks are full, or no waiting write has been committed
       for 8 s. `degraded` if a citizen does not answer, citizens or hosts are fewer than wanted, a
       large value is lost, or there is an alarm other than that of failed runs. Otherwise `healthy`.
+      An embedded island is healthy also while a group has no hosts yet; `underway` names it.
     - `health_reason`: the most important reason, in a sentence.
     - `events`: the last few of `Island.events`.
     - `republic`: the cluster id. A recovery gives the island a new one.

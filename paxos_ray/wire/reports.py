@@ -298,6 +298,7 @@ class IslandReport:
     slow_citizens: tuple[tuple[Any, ...], ...] = ()  # see `SlowCitizen`
     unusable_files: dict[str, str] = field(default_factory=dict)  # where and why, by the citizen
     is_embedded: bool = False
+    is_visited: bool = False  # whether only a command has opened the embedded island
 
     @property
     def stores(self) -> dict[str, BacklogCounts]:

@@ -112,6 +112,13 @@ def test_many_steps_run_at_once_and_poll_less_often(island, jobs):
     assert [run.result(SOON_S) for run in runs] == [None] * 30
 
 
+def test_silence_is_noticed_also_among_many_steps(jobs, monkeypatch):
+    monkeypatch.setattr(step_threads, "_STEPS_PER_INTERVAL", 0.001)
+    run = jobs["a"].run.start("hang_once", silence_s=0.1, grace_s=0, attempts=1)
+    with pytest.raises(TimeoutError, match="without a checkpoint"):
+        run.result(SOON_S)
+
+
 def test_ray_options_are_ignored_with_one_warning(jobs, caplog):
     for _ in range(2):
         assert jobs["a"].run.start("nothing", ray_options={"num_gpus": 8}).result(SOON_S) == "done"
