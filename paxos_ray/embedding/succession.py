@@ -21,7 +21,7 @@ from paxos_ray.machines.actors.schema.answers import HostSummary, Summary, hosts
 from paxos_ray.machines.actors.schema.keys import SLOTS
 from paxos_ray.machines.actors.schema.rows import Commit
 from paxos_ray.machines.actors.schema.run_rows import NOTE, RunPage, RunRow
-from paxos_ray.machines.actors.schema.step_rows import CLAIMED, DRAINED, AttemptRecord
+from paxos_ray.machines.actors.schema.step_rows import CLAIMED, AttemptRecord
 from paxos_ray.machines.actors.store import ActorStore
 from paxos_ray.retry import Deadline
 from paxos_ray.wire import messages
@@ -73,9 +73,10 @@ def _ending_groups(is_orderly: bool, replica: Replica) -> list[Operation]:
     operations: list[Operation] = []
     for name, group in _groups(replica).items():
         joined = [host.id for host in hosts_in(group) if host.node]
+        store = replica.standard(name, ActorStore)
+        assert store is not None
+        operations += _ending_detached_steps(name, store, is_orderly)
         if is_orderly:
-            store = replica.standard(name, ActorStore)
-            assert store is not None
             operations += _excusing_steps(name, store)
             # A host without slots makes no message suspicious.
             operations += [change_of(name, Store.release, id, list(range(SLOTS))) for id in joined]
@@ -85,13 +86,19 @@ def _ending_groups(is_orderly: bool, replica: Replica) -> list[Operation]:
     return operations
 
 
-def _excusing_steps(name: str, store: ActorStore) -> Iterator[Operation]:
-    """The changes by which the steps that are under way are not to blame for their loss. On Ray,
-    the process of a detached step and a host that leaves make them themselves."""
+def _ending_detached_steps(name: str, store: ActorStore, is_orderly: bool) -> Iterator[Operation]:
+    """If that were left to the next host, the pause would count towards their `timeout_s`."""
     for attempt, fields in store.attempts([]):
         record = AttemptRecord._make(fields)
-        if record.state == CLAIMED and record.shortage != DRAINED:
-            yield change_of(name, Store.note_drain, attempt, record.claimant)
+        if record.state == CLAIMED:
+            if is_orderly:
+                yield change_of(name, Store.note_drain, attempt, record.claimant)
+            yield change_of(name, Store.give_up_attempt, attempt, CLAIMED, b"its program has died")
+
+
+def _excusing_steps(name: str, store: ActorStore) -> Iterator[Operation]:
+    """The commits by which the steps that are under way are not to blame for their loss. A host
+    that hands over its slots makes them itself."""
     for host, commit, runs in store.running_runs():
         rows = [
             RunRow(commit.slot, key, id, "", NOTE, entries=notes).plain()

@@ -89,7 +89,8 @@ class ValueLost(IslandError, LookupError):
 class ProcessForked(IslandError, RuntimeError):
     """The process was forked after it had connected to Ray, and Ray does not work in such a child.
     Start processes with the `multiprocessing` method "spawn", or as Ray tasks, and call `attach` in
-    them. The call was not sent."""
+    them. Or its parent has embedded the island, which only one process can use. The call was not
+    sent."""
 
 
 class NoQuorum(TimedOut):
@@ -105,7 +106,10 @@ class CannotRecord(IslandError, OSError):
 class StorageError(IslandError, OSError):
     """The directory or file `path` of a stored island, a backup or an archive cannot be used. It is
     damaged, in use, from a newer release or from another island, or there is no space or no
-    permission to write it; `why` says which. Credentials in a URL are replaced by `***`."""
+    permission to write it; `why` says which. Credentials in a URL are replaced by `***`.
+
+    All calls of an embedded island raise it after that has failed. A write that was under way then
+    may have taken effect."""
 
     def __init__(self, path: str | PathLike[str], why: str) -> None:
         if isinstance(path, str):

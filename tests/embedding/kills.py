@@ -144,7 +144,9 @@ def check(folder: Path) -> None:
     shop.check(acknowledged)
     shop.island.shutdown()
     has_state_file = any(folder.glob("shop/*-state"))
-    print(f"{len(acknowledged)} sales, none lost or doubled; state file: {has_state_file}")
+    sys.stdout.write(
+        f"{len(acknowledged)} sales, none lost or doubled; state file: {has_state_file}\n"
+    )
     sys.stdout.flush()
 
 

@@ -1,6 +1,7 @@
 """An embedded island is a guest: its program ends, gets signals and forks as it would without."""
 
 import fcntl
+import os
 import shutil
 import signal
 import subprocess
@@ -10,6 +11,7 @@ import threading
 import pytest
 
 import paxos_ray
+from paxos_ray.machines.classes.checkpoints import Checkpoints
 from tests.embedding.owners import Programs
 from tests.support.soon import SOON_S, until
 
@@ -147,6 +149,30 @@ def test_a_stuck_replicated_method_does_not_block_the_shutdown(embed, tmp_path):
     assert embed(timeout_s=SOON_S).counter("sold").increment() == 1
 
 
+@paxos_ray.replicated
+class Shelf:
+    def __init__(self):
+        self.rows = []
+
+    def add(self, count):
+        self.rows += [[number] for number in range(count)]
+        return len(self.rows)
+
+
+def test_large_objects_and_digests_start_no_process(embed, monkeypatch):
+    started = []
+    monkeypatch.setattr(os, "fork", lambda: started.append("fork"))
+    monkeypatch.setattr(subprocess, "Popen", lambda *command, **_: started.append(command))
+    monkeypatch.setattr(Checkpoints, "needs_own_process", True)
+    for total in (20_000, 40_000):
+        island = embed(quota_bytes=10**9)
+        shelf = island.deploy("shelf", Shelf)
+        assert [shelf.add(1_000) for _ in range(20)][-1] == total
+        assert island.status(digests=True).citizens[0].digest
+        island.shutdown()
+    assert not started
+
+
 FORKING = """
     import multiprocessing, pathlib, signal
 
@@ -193,6 +219,14 @@ FORKING = """
         worker.terminate()
         worker.join()
 
+    options = {"storage": "other"}
+    worker = multiprocessing.get_context("fork").Process(
+        target=paxos_ray.embed, args=["other"], kwargs=options
+    )
+    worker.start()
+    worker.join()
+    note(paxos_ray.embed("other", **options)._running.ownership.predecessor.is_ending)
+
     island.counter("sold").increment()
     if os.fork() == 0:
         island = paxos_ray.embed("shop", storage="state", limits=limits, timeout_s=90)
@@ -208,7 +242,7 @@ def test_a_fork_leaves_the_files_to_its_parent_until_that_has_ended(programs):
     programs.write("app.py", FORKING)
     assert programs.start("-W", "ignore::DeprecationWarning", "app.py").wait(SOON_S) == 0
     programs.await_note("done")
-    assert programs.notes == [*["ProcessForked"] * 3, "True", "True", "(2, 3)", "done"]
+    assert programs.notes == [*["ProcessForked"] * 3, *["True"] * 3, "(2, 3)", "done"]
     assert programs.output == ""
 
 

@@ -7,6 +7,8 @@ import pytest
 import paxos_ray
 from paxos_ray import step
 from paxos_ray.embedding import running
+from paxos_ray.machines.actors.calls import Store, query_of
+from paxos_ray.machines.actors.schema.step_rows import AttemptRecord
 from tests.embedding.owners import Programs
 from tests.support.soon import SOON_S, until
 
@@ -37,6 +39,11 @@ def hang(folder):
     return "done"
 
 
+def states_of_attempts(island):
+    attempts = island._client.read(query_of("work", Store.attempts, [])).result(SOON_S)
+    return [AttemptRecord._make(fields).state for _, fields in attempts]
+
+
 @pytest.mark.slow
 @pytest.mark.parametrize("ends_itself", [True, False])
 def test_orderly_stops_are_no_deaths(embed, tmp_path, monkeypatch, ends_itself):
@@ -55,6 +62,7 @@ def test_orderly_stops_are_no_deaths(embed, tmp_path, monkeypatch, ends_itself):
                 patch.setattr(running, "end_owner", lambda *_, **__: None)
             embed().shutdown()
         stops.write_text(str(restart))
+        assert states_of_attempts(embed()) == ["lost"]  # before any host has started
         work = embed().actors("work", Work)
     (tmp_path / "done").touch()
     assert [work.run(key, "1").result(SOON_S) for key in ("plain", "detached")] == ["done"] * 2

@@ -10,7 +10,7 @@ from __future__ import annotations
 import sys
 import threading
 from collections.abc import Callable
-from concurrent.futures import ThreadPoolExecutor
+from concurrent.futures import Future
 from typing import TypeVar
 
 _T = TypeVar("_T")
@@ -47,8 +47,17 @@ def on_larger_stack(work: Callable[[], _T]) -> _T:
         _limits.append(limit)
         sys.setrecursionlimit(max(_limits))
     try:
-        with ThreadPoolExecutor(1, "larger stack", _remember_limit, (limit,)) as thread:
-            return thread.submit(work).result()
+        # An executor would refuse the work once the main thread has ended.
+        outcome = Future[_T]()
+        thread = threading.Thread(
+            target=_run, args=(work, limit, outcome), name="larger stack", daemon=True
+        )
+        thread.start()
+        try:
+            thread.join()
+            return outcome.result()
+        finally:
+            del outcome  # the traceback of its error leads to this frame
     finally:
         with _limits_lock:
             _limits.remove(limit)
@@ -57,8 +66,13 @@ def on_larger_stack(work: Callable[[], _T]) -> _T:
                 _limits.clear()
 
 
-def _remember_limit(limit: int) -> None:
+def _run(work: Callable[[], _T], limit: int, outcome: Future[_T]) -> None:
     _this_thread.limit = limit
+    try:
+        outcome.set_result(work())
+    except BaseException as error:  # noqa: BLE001 - the caller raises it
+        outcome.set_exception(error)
+        del outcome  # the error's traceback leads to this frame
 
 
 def retry_on_recursion_error(work: Callable[[], _T]) -> _T:
