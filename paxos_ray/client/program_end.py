@@ -10,6 +10,7 @@ from __future__ import annotations
 
 import asyncio
 import threading
+from collections.abc import Callable
 from concurrent.futures import Future
 from typing import TypeVar
 
@@ -22,9 +23,21 @@ _NOT_THE_PROGRAMS = ("paxos_ray ", "Dummy-")  # the threads of this package, and
 _ending = False
 _suspended: list[asyncio.Future[None]] = []  # asyncio reports tasks that are collected unfinished
 
+hooks: list[Callable[[], None]] = []
+"""The functions that `begin` calls while daemon threads still work. They may call `end_threads`."""
+
 
 def begin() -> None:
-    """The exit handler. It must run before the clients are closed."""
+    """The exit handler. It must run before the clients are closed, and before Ray is left."""
+    try:
+        for hook in () if _ending else hooks:
+            hook()
+    finally:
+        end_threads()
+
+
+def end_threads() -> None:
+    """From now on, end the daemon threads whose waits are over."""
     global _ending
     _ending = True
 

@@ -68,13 +68,15 @@ def _stop_all() -> None:
     """Python calls this after all threads but daemons have ended."""
     if not live_islands:
         return
-    program_end.begin()
     deadline = Deadline(EXIT_TIMEOUT_S)
+    islands = [each for each in live_islands if each.has_started]
     with suppress(KeyboardInterrupt):  # a second Ctrl-C
         _note_ending()
-        for island in live_islands.copy():
-            if island.has_started:
-                island.stop(deadline.left_s(), is_exit=True)
+        for island in islands:
+            island.freeze(deadline.left_s())
+        program_end.end_threads()  # not before, since some of them belong to steps
+        for island in islands:
+            island.stop(deadline.left_s())
     if live_islands:  # their threads may be in the middle of a write
         keep_open_at_exit()
 
@@ -89,5 +91,6 @@ def _leave_to_parent() -> None:
         island.orphan()
 
 
-atexit.register(_stop_all)  # runs before the exit handler of the event loop
+program_end.hooks.append(_stop_all)
+atexit.register(program_end.begin)  # runs before the exit handler of the event loop
 os.register_at_fork(after_in_child=_leave_to_parent)

@@ -115,21 +115,27 @@ class RunningIsland:
         if self._has_taken_over:
             self.ownership.note(is_ending=is_ending)
 
-    def stop(self, limit_s: float, is_exit: bool = False) -> bool:
+    def freeze(self, limit_s: float) -> None:
+        """Precedes `stop` at the end of the program. The steps that do not finish are then not
+        cancelled: they learn as little of the end as of a kill."""
+        # These might fail because of what has ended the program.
+        for client in self.hosts.processes.clients.copy().values():
+            client.freeze()
+        self._finish_work(limit_s)
+        for client in self._clients[1:]:
+            client.freeze()
+
+    def stop(self, limit_s: float) -> bool:
         """Stop in good order, within this time. Open runs go on at the next start. Returns whether
-        the files are closed by then. If it `is_exit` of the program, the steps that still run are
-        not cancelled."""
-        if not is_exit:
-            refuse_nested_call(self.name)
+        the files are closed by then."""
+        refuse_nested_call(self.name)
         deadline = Deadline(limit_s)
         if next(self._stops) == 0 and self.error is None:
             try:
                 self.note_ending()
-                # The next owner does what is left.
-                with suppress(TimeoutError, PaxosError):
-                    self._finish_work(limit_s)
-                self._cut_off(is_exit)
-                with suppress(TimeoutError, PaxosError):
+                self._finish_work(limit_s)
+                self._cut_off()
+                with suppress(TimeoutError, PaxosError):  # the next owner does what is left
                     end_owner(self.server, is_orderly=True, deadline=deadline)
                 self.server.reporter.end()
             finally:
@@ -174,6 +180,8 @@ class RunningIsland:
     def _finish_work(self, limit_s: float) -> None:
         """Give the program's calls a moment, and then let the hosts hand over their slots. So they
         begin nothing new, and commit the turns and steps that end in time."""
+        if self.error is not None or not self.server.running:
+            return
         writes = Deadline(min(limit_s / 4, WRITES_TIMEOUT_S))
         steps = Deadline(min(limit_s / 2, STEPS_TIMEOUT_S))
         while self.client.writing and not (writes.expired or self.thread.is_disk_full):
@@ -181,7 +189,10 @@ class RunningIsland:
         self.server.running = False
         asked: set[str] = set()
         while not (steps.expired or self.thread.is_disk_full):
-            hosts = self.thread.inspect(joined_hosts).result(steps.left_s())
+            try:
+                hosts = self.thread.inspect(joined_hosts).result(steps.left_s())
+            except (TimeoutError, PaxosError):
+                return
             owners = {host.id for host in hosts if host.slots}
             if not owners:
                 return
@@ -190,11 +201,8 @@ class RunningIsland:
             asked |= owners
             time.sleep(_POLL_INTERVAL_S)
 
-    def _cut_off(self, is_exit: bool) -> None:
+    def _cut_off(self) -> None:
         """Let no client write any more."""
-        self.server.running = False
-        for client in self._clients[1:] if is_exit else ():
-            client.freeze()
         self._close_clients(self._stopped_error())
         # The event loop may be about to send something.
         passed = threading.Event()
@@ -203,8 +211,10 @@ class RunningIsland:
 
     def _close_clients(self, error: Exception) -> None:
         self._closed_by = self._closed_by or error
-        # In this order: the supervisor must not see a host end, nor a host a detached step.
-        for client in self._clients:
+        # In this order: the supervisor must not see a host end, nor a host a detached step,
+        # and no step the end of the program's own client.
+        clients = self._clients
+        for client in (*clients[1:], *clients[:1]):
             client.close(self._closed_by)
 
     def _on_failure(self, error: Exception) -> None:

@@ -106,6 +106,54 @@ def test_a_program_ends_silently_while_all_its_work_hangs(programs, embed, how, 
     assert island.counter("sold").value() == (0 if number else 1)
 
 
+FINISHING = """
+    import asyncio
+    from paxos_ray import step
+    from paxos_ray.embedding import program, running
+
+    running.STEPS_TIMEOUT_S = program.EXIT_TIMEOUT_S = 200
+    island = paxos_ray.embed("shop", storage="state")
+
+    def await_stop(name):
+        note(name)
+        while paxos_ray.attach("shop")._running.server.running and sys.argv[1] == "first":
+            time.sleep(0.005)
+
+    def fail():
+        await_stop("detached")
+        open("failed", "w").close()
+        assert sys.argv[1] != "first"
+
+    def count():
+        await_stop("plain")
+        while not os.path.exists("failed"):
+            time.sleep(0.005)
+        return paxos_ray.attach("shop").counter("sold").value()
+
+    async def count_in_thread():
+        return await asyncio.to_thread(count)
+
+    class Work:
+        @paxos_ray.workflow
+        async def run(self):
+            return await asyncio.gather(step(count_in_thread), step.options(detached=True)(fail))
+
+    run = island.actors("work", Work)["a"].run.options(run_id="1").start()
+    if sys.argv[1] == "second":
+        note(run.result())
+    while not os.path.exists("notes") or len(open("notes").readlines()) < 2:
+        time.sleep(0.005)
+"""
+
+
+@pytest.mark.slow
+def test_the_end_of_a_program_records_the_results_of_steps_but_not_their_failures(programs):
+    programs.write("app.py", FINISHING)
+    for which in ("first", "second"):
+        assert (programs.start("app.py", which).wait(SOON_S), programs.output) == (0, "")
+    assert programs.notes[2:] == ["detached", "[0, None]"]
+
+
 def test_the_handlers_of_signals_are_put_back(embed):
     before = signal.signal(signal.SIGHUP, signal.SIG_IGN), signal.getsignal(signal.SIGTERM)
     try:
