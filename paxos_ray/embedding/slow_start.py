@@ -21,8 +21,8 @@ class Abandoned(Exception):
 
 @contextmanager
 def shown_if_slow(task: str, show: bool | None) -> Iterator[Callable[[str], None]]:
-    """Like `display`, but only after `DELAY_S`. After the end of the context, the function raises
-    `Abandoned`, which ends the work of the thread that reports."""
+    """Show the `task` as `display` does, but only after `DELAY_S`. After the end of the context,
+    the function raises `Abandoned`, which ends the work of the thread that reports."""
     ended = threading.Event()
     latest = "opening its files"
 

@@ -3,6 +3,8 @@
 from __future__ import annotations
 
 import os
+import subprocess
+import sys
 from concurrent.futures import ThreadPoolExecutor, wait
 from pathlib import Path
 
@@ -127,6 +129,28 @@ def test_one_citizen_goes_there_and_back_until_it_is_scaled(embed, name, tmp_pat
             path.unlink()
     with pytest.raises(StorageError, match="it has 2 citizens"):
         embed(name)
+
+
+KILLED = """
+import os, sys, paxos_ray
+class Order:
+    @paxos_ray.workflow
+    async def place(self):
+        return await paxos_ray.context().receive("paid")
+island = paxos_ray.embed(sys.argv[1], storage=sys.argv[2])
+run = island.actors("orders", Order, hosts=1)["ann"].place.options(run_id="1").start()
+while run.status().state != "waiting":
+    pass
+os._exit(9)
+"""
+
+
+def test_the_run_of_a_killed_program_goes_on_without_its_class(name, tmp_path):
+    killed = subprocess.run([sys.executable, "-c", KILLED, name, tmp_path], timeout=SOON_S)
+    assert killed.returncode == 9
+    run = launch(name, 1, storage=tmp_path).actors("orders").run("ann", "1")
+    run.signal("paid", "card")
+    assert run.result(SOON_S) == "card"
 
 
 def test_ray_leaves_the_folder_to_its_owner(embed, name, tmp_path, monkeypatch):
