@@ -27,8 +27,8 @@ log = logging.getLogger("paxos_ray")
 
 _CHOSEN = "the actors %r are deployed from source, %s. Pass source=True to ask for that"
 _CANNOT_PIN = (
-    "the pinned runs of %r will pause after an edit, because %s uses a %s, which cannot be stored "
-    "with its code. Keep that in a global variable of its own"
+    "the pinned runs of %r will pause after an edit, because %s uses a value of the type %s, which "
+    "cannot be stored with its code. Keep that in a global variable of its own"
 )
 
 
@@ -84,12 +84,12 @@ class CodeChoice(NamedTuple):
             return self._as_before(stored)
         return self._by_value(may_use_source=True)
 
-    def _by_value(self, may_use_source: bool = False) -> Described:
+    def _by_value(self, may_use_source: bool = False, warns: bool = True) -> Described:
         try:
             return Described(self._pickled())
         except deployment.CannotPickle as error:
             may_use_source = may_use_source and has_source(self.cls)
-            if self.is_for_program and (code := self._without_local_values(may_use_source)):
+            if self.is_for_program and (code := self._without_local_values(may_use_source, warns)):
                 return Described(code)
             if may_use_source:
                 with suppress(UpgradeNeeded):
@@ -106,7 +106,7 @@ class CodeChoice(NamedTuple):
         is_copied = not self.is_for_program
         return deployment.describe_code(self.cls, self.args, self.kwargs, is_copied=is_copied)
 
-    def _without_local_values(self, may_use_source: bool) -> Code | None:
+    def _without_local_values(self, may_use_source: bool, warns: bool) -> Code | None:
         """The pickled class without the values that cannot be pickled. None if that does not help,
         or if source would be better: pinned runs need a pickle that can be loaded."""
         values = LocalValues(self.cls)
@@ -117,7 +117,8 @@ class CodeChoice(NamedTuple):
             return None
         if may_use_source and values.unnamed:
             return None
-        if values.unnamed and any(map(is_pinned, deployment.functions_of(self.cls).values())):
+        has_pinned_runs = any(map(is_pinned, deployment.functions_of(self.cls).values()))
+        if warns and has_pinned_runs and values.unnamed:
             log.warning(_CANNOT_PIN, self.name, self.cls.__qualname__, values.unnamed[0])
         return {**code, "parts": {**code["parts"], LOCAL_VALUES_PART: ""}}
 
@@ -167,7 +168,7 @@ class CodeChoice(NamedTuple):
         """The pickled code, if the group has had it before."""
         assert self.current is not None
         with suppress(InvalidClass, TooLarge):
-            described = self._by_value()
+            described = self._by_value(warns=False)
             arguments = self.cls, self.args, self.kwargs
             version = deployment.stored_version(self.current, described.code, *arguments)
             if version in self.current["former"]:

@@ -40,7 +40,7 @@ from paxos_ray.durable.deploy.retention import warn_of_shorter_times, with_inher
 from paxos_ray.durable.limits import GivenLimits
 from paxos_ray.durable.source.options import Source
 from paxos_ray.durable.source.pieces import SourceFiles
-from paxos_ray.durable.source.second_import import check_second_import
+from paxos_ray.durable.source.second_import import check_second_import, warn_of_unshared_models
 from paxos_ray.durable.source.transfer import upload
 from paxos_ray.handles.messages import TIMEOUT_S
 from paxos_ray.machines.actors.calls import Store, change_of, query_of
@@ -316,11 +316,12 @@ def _describe(
     is_known = current is not None and (
         source == source_of(current) or deployment.is_outdated(current, code)
     )
-    # The trial could not import a module that embeds the island, and would slow down each reload.
-    needs_trial = not is_known and not is_for_program and _has_pinned_workflows(cls)
-    if source and files is not None and needs_trial:
-        variables = wanted.variables.values if wanted.variables else {}
-        check_second_import(source, files, limit_s, variables)
+    if source and files is not None and not is_known and _has_pinned_workflows(cls):
+        if is_for_program:  # a trial cannot embed the island, and would slow down each reload
+            warn_of_unshared_models(name, source, files)
+        else:
+            variables = wanted.variables.values if wanted.variables else {}
+            check_second_import(source, files, limit_s, variables)
     return described
 
 

@@ -16,7 +16,9 @@ from typing import Final
 
 from paxos_ray.durable.data.deployment_fields import SourceRecord
 from paxos_ray.durable.source.folders import unpacked
-from paxos_ray.durable.source.pieces import SourceFiles
+from paxos_ray.durable.source.module_names import ModuleNames
+from paxos_ray.durable.source.pieces import SourceFiles, module_of
+from paxos_ray.durable.source.sharing import sharing_of
 from paxos_ray.machines.errors import InvalidClass
 from paxos_ray.wire.errors import TimedOut
 
@@ -73,3 +75,30 @@ def check_second_import(
         )
     else:
         _passed.add(description)
+
+
+def warn_of_unshared_models(group: str, record: SourceRecord, files: SourceFiles) -> None:
+    """In place of a trial, warn of the usual cause of its failure: tables of Django or SQLModel."""
+    imported = sharing_of(record, ModuleNames(files.contents)).shared
+    modules = (each for each in map(module_of, files.contents) if each and each in sys.modules)
+    unshared = (each for each in modules if not record.shares(each) and each not in imported)
+    if with_models := sorted(filter(_defines_table, unshared)):
+        log.warning(
+            "the pinned runs of %r will pause after an edit, because these modules have database "
+            "models, which cannot be imported twice: %s. Pass source=paxos_ray.Source(shared=%r). "
+            "The class of the actors must be in another module",
+            group,
+            ", ".join(with_models),
+            [*record.shared, *with_models],
+        )
+
+
+def _defines_table(module: str) -> bool:
+    for value in vars(sys.modules[module]).copy().values():
+        if issubclass(type(value), type) and value.__module__ == module:
+            library = type(value).__module__
+            if library == "django.db.models.base":
+                return True
+            if library == "sqlmodel.main" and "__table__" in vars(value):
+                return True
+    return False
