@@ -18,6 +18,7 @@ from contextlib import contextmanager
 from traceback import walk_stack
 from typing import Final
 
+from paxos_ray.embedding.reloaders import is_reloader
 from paxos_ray.machines.errors import InvalidClass, format_error
 from paxos_ray.machines.values.reprs import escaped
 
@@ -125,7 +126,7 @@ class GroupStarts:
         if group not in self._used_by_actors:
             return False
         quiet_s = self._clock() - self._passed_at
-        if quiet_s < QUIET_S:
+        if quiet_s < QUIET_S or is_reloader():
             return False
         return quiet_s >= MAX_IMPORT_S or not (self._deploying or _is_importing())
 

@@ -16,6 +16,7 @@ from paxos_ray.durable.calling.lazy_hosts import lazy_hosts
 from paxos_ray.durable.code.program_hosts import ProgramHosts
 from paxos_ray.embedding.group_starts import GroupStarts
 from paxos_ray.embedding.ray_use import HostsWithRay
+from paxos_ray.embedding.reloaders import may_become_reloader
 from paxos_ray.embedding.server import EmbeddedServer
 from paxos_ray.embedding.step_threads import StepThreads
 from paxos_ray.machines.actors.schema.answers import Summary, hosts_in
@@ -85,6 +86,9 @@ class EmbeddedHosts(HostsWithRay, ProgramHosts):
     def start_version(self, group: str, version: int) -> bool:
         if (code := self._offered.get(group)) is not None:  # unless another thread was faster
             self._passed[group] = code
+            if self.is_dormant(group) and may_become_reloader():
+                self._starts.postpone(group, lambda: False)  # its child would repeat the steps
+                return False
             if self.is_dormant(group) and code.undefined_names():
                 self._starts.postpone(group, lambda: not code.undefined_names())
                 return False

@@ -32,9 +32,9 @@ if TYPE_CHECKING:
 log = logging.getLogger("paxos_ray")
 
 UNSETTLED_POLL_INTERVAL_S = 0.01
-"""How often the stores are read when hosts have begun to change."""
+"""An interval at which a change of hosts is noticed at once."""
 
-_MAX_UNSETTLED_INTERVAL_S = 0.1  # a host that leaves may wait minutes for its steps
+_UNSETTLED_BACKOFF_S = 0.004, 0.1  # a host that leaves may wait minutes for its steps
 
 
 class _Failures(NamedTuple):
@@ -181,7 +181,8 @@ class LocalHosts:
 
         sweeper = ProcessSweeper(self.processes, partial(ask_island, client))
         sweeping: asyncio.Task[None] | None = None
-        delays = Backoff(UNSETTLED_POLL_INTERVAL_S, _MAX_UNSETTLED_INTERVAL_S)
+        delays = Backoff(*_UNSETTLED_BACKOFF_S)
+        seen: object = None
         while self._server.running and not client.closed:
             self._changed.clear()
             is_changing = False
@@ -190,6 +191,9 @@ class LocalHosts:
                 if sweeper.is_due(groups, self.now_ms()) and (sweeping is None or sweeping.done()):
                     sweeping = spawn(self._sweep(sweeper, groups))
                 is_changing = await self._follow(client, groups)
+                if seen != (hosts := [group["hosts"] for group in groups.values()]):
+                    seen = hosts
+                    delays.reset()
             except PaxosError:
                 pass  # the actors were retired, or the island has ended
             except Exception:  # without this loop, no host would start again
@@ -197,15 +201,11 @@ class LocalHosts:
             interval_s = self.poll_interval_s
             if is_changing:
                 interval_s = min(interval_s, delays.next_s())
-            is_woken = await self._wait_for_change(interval_s)
-            if is_woken or not is_changing:
+            else:
                 delays.reset()
-
-    async def _wait_for_change(self, limit_s: float) -> bool:
-        with suppress(TimeoutError):
-            async with asyncio.timeout(limit_s):
-                await self._changed.wait()
-        return self._changed.is_set()
+            timer = shared_loop().call_later(interval_s, self._changed.set)
+            await self._changed.wait()
+            timer.cancel()
 
     async def _follow(self, client: Client, groups: Mapping[str, Summary]) -> bool:
         """Have one task for each wanted host of these groups, and end the other hosts. Returns

@@ -182,8 +182,7 @@ def test_own_and_stored_code_read_each_other(restart, application):
 
 def embedding(text):
     return text + textwrap.dedent("""
-        import pathlib, sys
-        __file__ = sys.modules["edited_shop"].__file__
+        import pathlib
         island = paxos_ray.embed("shop", storage=pathlib.Path(__file__).parent / "state")
         carts = island.actors("carts", Cart, source=True)
         """)

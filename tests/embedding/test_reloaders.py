@@ -5,7 +5,7 @@ from __future__ import annotations
 import pytest
 
 from tests.embedding.owners import Programs
-from tests.support.soon import SOON_S, attempts
+from tests.support.soon import SOON_S, attempts, until
 
 pytestmark = pytest.mark.slow
 
@@ -55,6 +55,33 @@ def test_each_child_of_a_reloader_gets_the_island(tmp_path, server):
             if attempt % 40 == 0:  # repeated, since the reloader may not be watching yet
                 programs.write("app.py", APPLICATION.replace("EDIT", "second") + SERVERS[server])
         assert "StorageError" not in programs.output
+
+
+JOBS = """
+    def work():
+        note(f"step in {os.getpid()}")
+        time.sleep(600)
+
+    class Job:
+        @paxos_ray.workflow
+        async def run(self):
+            await paxos_ray.step(work)
+
+    jobs = paxos_ray.embed("shop", storage="state").actors("jobs", Job)
+"""
+
+
+def test_the_parent_leaves_an_open_step_to_its_child(tmp_path):
+    with Programs(tmp_path) as programs:
+        programs.write("jobs.py", JOBS)
+        first = programs.start("-c", "from jobs import *; jobs['a'].run.start(); time.sleep(600)")
+        programs.await_note(f"step in {first.pid}")
+        first.terminate()
+        first.wait()
+        programs.write("app.py", "\n    import jobs\n    time.sleep(0.5)\n" + UVICORN)
+        parent = programs.start("app.py")
+        until(lambda: programs.notes[1:], lambda: programs.output)
+        assert f"step in {parent.pid}" not in programs.notes
 
 
 def test_a_worker_of_multiprocessing_does_not_take_the_island(tmp_path):
