@@ -135,6 +135,9 @@ class IslandActors(IslandObjects):
           stay. None removes a limit, and the steps that wait for it then raise `InvalidArgument`.
         - `timeout_s`, `progress`: as for `Actors.scale`.
 
+        On an embedded island, the hosts are threads that run `cls` itself, and `downgrade` is
+        always set. A group has no hosts until its class is passed, or until it is used.
+
         `max_runs` and `limits` replace no host, and can also be changed without `cls`. Passing the
         earlier values with `cls` again does not undo such a change.
 

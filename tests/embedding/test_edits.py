@@ -269,3 +269,19 @@ def test_source_without_its_class_runs_as_stored_and_says_so(restart, applicatio
     island = restart()
     assert island.actors("carts")["a"].read() == ("tea", True, "first")
     assert caplog.text.count("have changed since: edited_shop/__init__.py") == 1
+
+
+def test_an_undone_edit_of_source_counts(reload, caplog):
+    reload(embedding(SHOP)).carts["a"].add()
+    reload(embedding(EDITED))
+    assert reload(embedding(SHOP)).carts["a"].read() == ("tea", True, "first")
+    assert not caplog.records
+
+
+def test_source_is_chosen_if_a_value_needs_it(embed, application, caplog):
+    """The pickle of an argument has the code of its class, with the variables that this uses."""
+    text = SHOP.replace("    size: Size\n", "    size: Size\n    def f(self): return label()\n")
+    shop = application(with_lock(text) + "\nCart.put = lambda self, item: item.f()")
+    carts = embed().actors("carts", shop.Cart)
+    assert carts["a"].put(shop.Item("tea", shop.Size.SMALL)) == "first"
+    assert "are deployed from source" in caplog.text

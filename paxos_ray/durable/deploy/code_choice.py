@@ -4,6 +4,7 @@ from __future__ import annotations
 
 import logging
 from contextlib import suppress
+from io import BytesIO
 from typing import Any, NamedTuple
 
 from paxos_ray.client import feature_level
@@ -18,9 +19,13 @@ from paxos_ray.durable.source.releasing import SourceRelease
 from paxos_ray.durable.source.search_path import forget_earlier_versions
 from paxos_ray.durable.source.selection import has_source
 from paxos_ray.machines.classes.decorators import is_pinned
+from paxos_ray.machines.classes.deployed_class import companion_classes
 from paxos_ray.machines.errors import InvalidClass, TooLarge
 from paxos_ray.machines.level import Feature
 from paxos_ray.machines.pickling.applications import current_application
+from paxos_ray.machines.pickling.by_value import pack_class
+from paxos_ray.machines.pickling.layouts import layout_of
+from paxos_ray.machines.pickling.structural_digest import examine_class
 from paxos_ray.wire.errors import InvalidArgument, UpgradeNeeded
 
 log = logging.getLogger("paxos_ray")
@@ -108,14 +113,15 @@ class CodeChoice(NamedTuple):
 
     def _without_local_values(self, may_use_source: bool, warns: bool) -> Code | None:
         """The pickled class without the values that cannot be pickled. None if that does not help,
-        or if source would be better: pinned runs need a pickle that can be loaded."""
+        or if source would be better: pinned runs need a pickle that can be loaded, and arguments
+        and results are pickled with their classes."""
         values = LocalValues(self.cls)
         try:
             with leaving_out(values):
                 code = self._pickled()
         except deployment.CannotPickle:
             return None
-        if may_use_source and values.unnamed:
+        if may_use_source and (values.unnamed or _has_unpicklable_records(self.cls)):
             return None
         has_pinned_runs = any(map(is_pinned, deployment.functions_of(self.cls).values()))
         if warns and has_pinned_runs and values.unnamed:
@@ -180,3 +186,15 @@ class CodeChoice(NamedTuple):
                 )
                 return described
         return None
+
+
+def _has_unpicklable_records(cls: type) -> bool:
+    """Whether a dataclass, model, enum or exception of this code uses an unpicklable value."""
+    for other in (*examine_class(cls)[1], *companion_classes(cls)):
+        is_record = layout_of(other).form != "class" or issubclass(other, BaseException)
+        if is_record and other not in cls.__mro__:
+            try:
+                pack_class(other, BytesIO())
+            except Exception:  # noqa: BLE001 - pickling can raise anything
+                return True
+    return False
