@@ -149,7 +149,7 @@ class OwnerProxy(IslandServer):
             try:
                 line = await self._connect(Deadline(0 if self.owner.is_visitor else _RELOAD_S))
             except PaxosError as error:
-                self._fail(error)
+                self._fail(IslandShutDown(str(error)))  # so the live page attaches anew
 
     def _send_waiting(self) -> None:
         waiting, self._waiting = self._waiting, []
@@ -198,6 +198,8 @@ class OwnerProxy(IslandServer):
 
         with suppress(Busy):
             self._visitor = Visitor(self.name, self.directory, self.credentials.introductory)
+            if self._error is not None:  # the command has ended meanwhile
+                self._visitor.leave()
             return True
         return False
 

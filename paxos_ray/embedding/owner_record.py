@@ -56,7 +56,9 @@ def this_process() -> Owner:
     """The fields that describe this process."""
     script = Path(sys.argv[0] if sys.argv else "")
     spec = getattr(sys.modules.get("__main__"), "__spec__", None)
-    program = spec.parent if spec and script.name == "__main__.py" else script.name
+    program = script.name
+    if program == "__main__.py":
+        program = spec.parent if spec and spec.parent else script.parent.name
     if program in ("", "-", "-c"):
         program = "python"
     return Owner(

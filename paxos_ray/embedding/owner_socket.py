@@ -66,12 +66,12 @@ def remove(path: str) -> None:
 
 
 def is_trusted(connection: socket.socket) -> bool:
-    """Whether the other end belongs to this user, or one of the two to root."""
+    """Whether the other end belongs to this user, or to root."""
     if not hasattr(socket, "SO_PEERCRED"):  # the folder of the socket has kept others out
         return True
     peer = connection.getsockopt(socket.SOL_SOCKET, socket.SO_PEERCRED, _PEER.size)
     _, user, _ = _PEER.unpack(peer)
-    return user in (0, os.geteuid()) or os.geteuid() == 0
+    return user in (0, os.geteuid())
 
 
 async def open_line(address: Address, limit_s: float) -> Line | None:
@@ -79,7 +79,7 @@ async def open_line(address: Address, limit_s: float) -> Line | None:
     connection = _connect_to_file(address.path) if address.path else local.connected(address.key)
     if connection is None:
         return None
-    if not is_trusted(connection):
+    if os.geteuid() != 0 and not is_trusted(connection):
         connection.close()
         return None
     line = Line(("", 0, address.key))

@@ -37,11 +37,22 @@ class Visitor:
     def __init__(self, name: str, directory: Path, credentials: Credentials) -> None:
         folder.check_before_locking(directory)
         _check_user(directory)
-        self._ownership = Ownership(directory, None)
+        added_locks = folder.missing_locks(directory)
+        try:
+            self._ownership = Ownership(directory, None)
+        except Busy:
+            raise
+        except StorageError:
+            folder.delete_unused_owner_file(directory)
+            raise
         settings = Settings(storage=str(directory), island=name)
 
         def start(end: Callable[[str], None]) -> Citizen:
-            citizen = start_for_visit(settings, credentials, end)
+            try:
+                citizen = start_for_visit(settings, credentials, end)
+            except Exception:
+                folder.delete_locks(added_locks)
+                raise
             citizen.is_passive = True
             legislator = citizen.state.legislator
             citizen.state.clock.stands_still = lambda: legislator.log_time(0) is not None

@@ -3,7 +3,10 @@
 from __future__ import annotations
 
 import json
+import os
 import shutil
+import subprocess
+import sys
 import time
 from concurrent.futures import ThreadPoolExecutor
 from contextlib import closing
@@ -18,8 +21,11 @@ from paxos_ray.cli.ui.live import live_endpoints
 from paxos_ray.embedding import command_client, command_server
 from paxos_ray.embedding.ownership import present_owner
 from paxos_ray.embedding.stored_folder import StoredFolder
+from paxos_ray.lines import local
+from paxos_ray.lines.handshake import Handshake
 from tests.support.soon import SOON_S, until
 
+RELEASED = Path(__file__).parents[1] / "released"
 SECRET = "0123456789abcdef"
 
 
@@ -210,6 +216,21 @@ def test_a_mistake_creates_nothing(embed, program, tmp_path):
     assert sorted(tmp_path.rglob("*")) == before
 
 
+def test_a_folder_of_several_citizens_is_refused_and_keeps_its_files(embed, run):
+    shutil.copytree(RELEASED / "storage-4" / "shop", "state/shop")
+    result = run("status shop")
+    assert (result.code, "it has 3 citizens" in result.err) == (Exit.REFUSED, True)
+    assert not Path("state/shop/.owner").exists()
+
+
+def test_a_visit_keeps_the_feature_level(embed):
+    shutil.copytree(RELEASED / "0.13.0" / "pipelines", "state/pipelines")
+    with closing(StoredFolder("state")) as folder:
+        island = folder.attach("pipelines", None)
+        assert island.counter("sold").increment() == 1
+        assert island._client.level == 17
+
+
 def test_a_long_path_and_a_copy(embed, program):
     original = embed()
     original.counter("sold").increment()
@@ -238,6 +259,20 @@ def test_a_command_of_another_protocol_is_refused(embed, run, monkeypatch):
     monkeypatch.setattr(command_client, "PROTOCOL", 2)
     result = run("objects shop")
     assert (result.code, "restart the program" in result.err) == (Exit.REFUSED, True)
+
+
+@pytest.mark.skipif(sys.platform != "linux" or os.geteuid() != 0, reason="it needs root on Linux")
+def test_another_user_gets_no_line_even_with_the_key(embed):
+    embed()
+    _, address = present_owner(Path("state/shop"))
+    hello, name = Handshake(address.key).hello(), local._address(address.key)
+    for user, is_answered in ((0, True), (65534, False)):
+        greeting = (
+            f"import os, socket; s = socket.socket(socket.AF_UNIX); os.setuid({user}); "
+            f"s.connect({name!r}); s.sendall({hello!r}); assert s.recv(100)"
+        )
+        ran = subprocess.run([sys.executable, "-c", greeting], capture_output=True, check=False)
+        assert (ran.returncode == 0) == is_answered, ran.stderr
 
 
 def test_without_abstract_sockets_only_the_user_can_open_the_file(embed, run, monkeypatch):
@@ -284,6 +319,16 @@ def test_a_command_keeps_its_lock_and_its_stream_while_the_island_changes_hands(
         end = owner.status().citizens[0].applied
         assert any(record.position >= end for record in stream)
     assert owner.lock("till").acquire(timeout_s=5) > token
+
+
+def test_large_values_pass_through_the_socket(embed):
+    value = bytes(3 << 20)
+    embed().shutdown()
+    folder, island = attached()
+    with folder:
+        island.large_map("files").put("a", value)
+        assert embed().large_map("files").get("a") == value
+        assert island.large_map("files").get("a") == value
 
 
 def test_a_second_command_outlives_the_first(embed):
