@@ -13,7 +13,7 @@ from paxos_ray.embedding import folder
 from paxos_ray.embedding.citizen_thread import CitizenThread
 from paxos_ray.embedding.command_server import CommandServer
 from paxos_ray.embedding.opening import start_for_visit
-from paxos_ray.embedding.ownership import Ownership, is_wanted
+from paxos_ray.embedding.ownership import Busy, Ownership, is_wanted
 from paxos_ray.embedding.server import EmbeddedServer
 from paxos_ray.embedding.succession import end_owner
 from paxos_ray.retry import Deadline
