@@ -6,20 +6,27 @@ from __future__ import annotations
 
 import asyncio
 import sys
-from typing import TYPE_CHECKING, Any
+from typing import TYPE_CHECKING, Any, cast
+from weakref import WeakValueDictionary
 
 from typing_extensions import override
 
 from paxos_ray.client.client import Client
-from paxos_ray.client.interfaces import References
+from paxos_ray.client.interfaces import Hosts, References
 from paxos_ray.durable.runtime.ray_parent import is_ray_connected
 from paxos_ray.durable.source import before_import
 from paxos_ray.local.hosts import LocalHosts
-from paxos_ray.local.link import LocalLink, local_client
+from paxos_ray.local.link import LocalLink
+from paxos_ray.local.server import IslandServer
+from paxos_ray.machines.classes.running_method import refuse_nested_call
 from paxos_ray.wire.errors import UnknownIsland
+from paxos_ray.wire.settings import COORDINATOR
+from paxos_ray.wire.signing import Credentials
 
 if TYPE_CHECKING:
     from paxos_ray.transport.tasks import RayTasks
+
+_servers: WeakValueDictionary[tuple[str, Credentials], IslandServer] = WeakValueDictionary()
 
 
 def _ray_tasks() -> RayTasks:
@@ -42,6 +49,10 @@ before_import.append(_prepare_ray_for_source)
 class LinkWithRay(LocalLink):
     """A link that resolves ObjectRefs among arguments, once this process can have any."""
 
+    def __init__(self, island: str, server: IslandServer, hosts: Hosts) -> None:
+        super().__init__(island, server, hosts)
+        _servers[island, server.credentials] = server
+
     @property
     @override
     def references(self) -> References:  # type: ignore[override]  # nobody assigns to it
@@ -53,20 +64,47 @@ class LinkWithRay(LocalLink):
 
     @override
     def pickled(self, is_for_step: bool = False) -> tuple[Any, ...]:
-        _, arguments = super().pickled(is_for_step)
-        return embedded_client, arguments
+        return embedded_client, (self.island, self.credentials)
 
 
-def embedded_client(island: str, id: str) -> Client:
-    """The client for a handle that is unpickled. Raises `UnknownIsland` in another process."""
-    try:
-        return local_client(island, id)
-    except TypeError:
+def embedded_client(island: str, credentials: Credentials) -> Client:
+    """The client for a handle that is unpickled. Users' pickles name this function."""
+    return _own_client(island, credentials) or cast("Client", _Absent(island, credentials))
+
+
+def _own_client(island: str, credentials: Credentials) -> Client | None:
+    server = _servers.get((island, credentials))
+    return server.clients[0] if server is not None and server.running and server.clients else None
+
+
+class _Absent:
+    """Takes the place of a client until its island is embedded here again, or runs on Ray."""
+
+    def __init__(self, island: str, credentials: Credentials) -> None:
+        self.island = island
+        self._credentials = credentials
+        self._client: Client | None = None
+
+    def __getattr__(self, name: str) -> Any:
+        if self._client is None:
+            self._client = _own_client(self.island, self._credentials) or self._client_on_ray()
+        return getattr(self._client, name)
+
+    def __reduce__(self) -> tuple[Any, ...]:
+        return embedded_client, (self.island, self._credentials)
+
+    def _client_on_ray(self) -> Client:
+        refuse_nested_call(self.island)
+        if is_ray_connected():
+            from paxos_ray.transport import ray_calls, registry
+
+            if ray_calls.find_named(COORDINATOR, self.island) is not None:
+                return registry.connect(self.island, self._credentials)
         raise UnknownIsland(
-            f"this handle is of the island {island!r}, which another process has embedded, or "
-            "which has stopped. Pass values instead of the handle. For several processes, run the "
-            "island on Ray, with launch in place of embed"
-        ) from None
+            f"this handle is of the island {self.island!r}, which another process has embedded, "
+            "or which has stopped. Pass values instead of the handle. For several processes, run "
+            "the island on Ray, with launch in place of embed"
+        )
 
 
 class HostsWithRay(LocalHosts):

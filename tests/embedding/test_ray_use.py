@@ -1,3 +1,4 @@
+import pickle
 import subprocess
 import sys
 import time
@@ -96,10 +97,22 @@ def test_a_state_keeps_the_handle_of_a_ray_actor(cluster, embed):
     ray.kill(model)
 
 
-@pytest.mark.may_log("another process has embedded")
 def test_a_handle_in_another_process_says_what_to_do(cluster, embed):
     with pytest.raises(ray.exceptions.RayError, match="another process has embedded"):
         ray.get(count.remote(embed().counter("visits")), timeout=SOON_S)
+
+
+def test_a_pickled_handle_outlasts_a_restart(embed, tmp_path):
+    island = embed()
+    pickled = pickle.dumps(island.counter("visits"))
+    island.shutdown()
+    early = pickle.loads(pickled)
+    other = embed(storage=tmp_path / "other")
+    with pytest.raises(paxos_ray.UnknownIsland, match="which has stopped"):
+        early.increment()
+    other.shutdown()
+    assert pickle.dumps(embed().counter("visits")) == pickled
+    assert (early.increment(), pickle.loads(pickled).increment()) == (1, 2)
 
 
 ORDERS = """
