@@ -62,7 +62,8 @@ class Order:
     async def place(self, number, charged, shipped):
         await step(charged.add, number)
         if number % 5 == 0:
-            await step.options(detached=True)(pack_parts)
+            # Kills that follow each other this quickly use up attempts.
+            await step.options(detached=True, attempts=100, max_pause_s=1)(pack_parts)
         if number % 100 == 0:
             assert await step(large_value, number) == large_value(number)
         shipped.add.send(number)
@@ -101,6 +102,13 @@ class Shop:
                 assert number not in acknowledged, "a run was lost"
                 continue
             started.append(number)
+            errors = [
+                each.error
+                for step in run.steps()
+                for each in step.attempts
+                if each.state == "failed"
+            ]
+            assert all("HostCrashed" in error for error in errors), errors
             if number % 5 == 0:  # a kill between the two calls repeats one output
                 parts = [output.value for output in run.follow()]
                 assert list(dict.fromkeys(parts)) == list(range(PARTS)), parts

@@ -22,7 +22,7 @@ BUGS = {
         "test_file::test_a_file_that_cannot_be_used_says_why",
     ),
     "a citizen writes to a file that was replaced": (
-        (CitizenFile, "write", "!= self._inode", "is None"),
+        (CitizenFile, "_check_name", "!= self._inode", "is None"),
         "test_file::test_a_file_that_is_replaced_or_gone_takes_nothing_more",
     ),
     "a citizen goes on after a failed write": (
