@@ -56,6 +56,7 @@ def copy(count: int) -> int:
     from benchmarks.disk.copied_runs import RunCopier
 
     RunCopier(island).add(count)
+    island.shutdown(3_600)  # the end of a program would not wait for this checkpoint
     return count
 
 

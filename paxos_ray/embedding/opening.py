@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import time
 import uuid
 from collections.abc import Callable
 from dataclasses import replace
@@ -32,6 +33,9 @@ NODE = EMBEDDED_NODE
 End = Callable[[str], None]
 """See `Surroundings.end`."""
 
+LONG_START_S = 0.5
+"""A start that has taken this much processor time writes the checkpoint that is due."""
+
 _FOUNDER = "founder"
 
 
@@ -42,12 +46,29 @@ def start_citizen(settings: Settings, credentials: Credentials, end: End) -> Cit
     with folder.as_folder_error(directory):
         plan = folder.plan_alone(settings.island, directory, folder.own_files(directory))
         if plan is not None:
-            return resume(plan, settings, credentials, end)
+            began_s = time.thread_time()
+            citizen = resume(plan, settings, credentials, end)
+            if time.thread_time() - began_s > LONG_START_S:
+                _save_replayed_rows(citizen)
+            return citizen
         check_archive(settings, on_nodes=False)
         republic = uuid.uuid4().hex
         identity = Identity(_FOUNDER, republic, republic, founder=True)
         folder.mark_founding(directory)
         return stored(new_citizen(identity, for_next_launch(settings, None), credentials, end))
+
+
+def _save_replayed_rows(citizen: Citizen) -> None:
+    """A large checkpoint outlasts a short program, whose end does not wait for it. If it were left
+    to the background, each start would replay the same log again."""
+    persistence = citizen.persistence
+    assert persistence is not None
+    try:
+        if citizen.state.applied_log.replica.is_in_file and persistence.disk.is_due:
+            persistence.save()
+    except BaseException:
+        citizen.close()
+        raise
 
 
 def start_for_visit(settings: Settings, credentials: Credentials, end: End) -> Citizen:
