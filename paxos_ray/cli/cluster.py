@@ -37,7 +37,7 @@ class Place(Protocol):
 
     @property
     def address(self) -> str:
-        """Its address, as `--address` takes it."""
+        """The address, as `--address` takes it."""
 
 
 class _Folder(NamedTuple):

@@ -30,7 +30,6 @@ from paxos_ray.retry import Deadline, spawn
 from paxos_ray.wire.errors import (
     IslandError,
     IslandShutDown,
-    PaxosError,
     StorageError,
     TimedOut,
     UpgradeNeeded,
@@ -148,7 +147,7 @@ class OwnerProxy(IslandServer):
             self._line = None
             try:
                 line = await self._connect(Deadline(0 if self.owner.is_visitor else _RELOAD_S))
-            except PaxosError as error:
+            except Exception as error:  # noqa: BLE001 - or else calls would wait for ever
                 self._fail(IslandShutDown(str(error)))  # so the live page attaches anew
 
     def _send_waiting(self) -> None:

@@ -27,7 +27,7 @@ class Owner(NamedTuple):
 
     pid: int = 0
     group: int = 0
-    """Its process group."""
+    """The id of the process group."""
     machine: str = ""
     command: str = ""
     """The name of its script, without the arguments: those can have passwords."""
