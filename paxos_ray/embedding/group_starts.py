@@ -28,7 +28,7 @@ QUIET_S: Final = 5.0
 """A program has passed all its classes if it has passed none for this time."""
 
 MAX_IMPORT_S: Final = 60.0
-"""It gets up to this time while it imports a module, which may be waiting for a run."""
+"""A program gets up to this time while it imports a module, which may be waiting for a run."""
 
 
 class GroupStarts:

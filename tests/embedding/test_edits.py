@@ -285,3 +285,12 @@ def test_source_is_chosen_if_a_value_needs_it(embed, application, caplog):
     carts = embed().actors("carts", shop.Cart)
     assert carts["a"].put(shop.Item("tea", shop.Size.SMALL)) == "first"
     assert "are deployed from source" in caplog.text
+
+
+@pytest.mark.parametrize("source", [False, True])
+def test_a_module_calls_its_actors_in_its_import(reload, source):
+    """Other threads load the values, and must not wait for the end of that import."""
+    text = embedding(SHOP + "\n    def echo(self, value):\n        return value\n")
+    call = "\nitem = carts[1].echo.remote(Item('tea', Size.SMALL)).result(60)"
+    shop = reload(text.replace("source=True", f"source={source}") + call)
+    assert shop.item.size is shop.Size.SMALL

@@ -193,7 +193,7 @@ def _class_in(module: str, name: str) -> type | None:
 
 
 def _by_stored_names(classes: list[type], deployment: Deployed) -> dict[Key, type]:
-    """Those of the classes that a deployment has, by its names for them."""
+    """The classes that a deployment has, by its names for them."""
     companions = [(module, name) for module, name, _ in deployment["companions"]]
     keys = [(module, name) for module, name in (*deployment["names"], *companions)]
     own = {key_of(each): each for each in reversed(classes)}

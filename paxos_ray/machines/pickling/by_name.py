@@ -95,11 +95,21 @@ def named_member(module: str, qualname: str = "", application: Any = None) -> An
     this function by its name."""
     application = application or current_application()
     is_own = application is not None and application.owns(module)
+    if not is_own and qualname and (early := _member_during_import(module, qualname)) is not None:
+        return early
     imported = application.module_for_value(module) if is_own else import_module(module)
     found = member_of(imported, qualname) if qualname else imported
     if found is None:
         raise LookupError(f"the module {module} no longer has {qualname}")
     return found
+
+
+def _member_during_import(name: str, qualname: str) -> Any:
+    """The member of a module whose import has not ended; else None. That import may be waiting for
+    the value that is being loaded, so this thread must not wait for it."""
+    module = sys.modules.get(name)
+    is_importing = getattr(getattr(module, "__spec__", None), "_initializing", False)
+    return member_of(module, qualname) if is_importing else None
 
 
 def inner_function(module: ModuleType, stored: tuple[Any, ...], needs: list[str]) -> FunctionType:
