@@ -23,6 +23,7 @@ from typing import Any, TypeVar
 import ray
 
 import paxos_ray.client.event_loop  # noqa: F401 - its exit handler must run after the one here
+from paxos_ray.client import program_end
 from paxos_ray.client.program_end import end_daemon_thread
 from paxos_ray.retry import Deadline
 from paxos_ray.transport import ray_client
@@ -115,3 +116,4 @@ def _note_fork() -> None:
 os.register_at_fork(after_in_child=_note_fork)
 wrap_shutdown(_leaving_first)
 atexit.register(leave)  # runs before the exit handlers of Ray and of `event_loop`
+atexit.register(program_end.begin)  # runs before `leave`

@@ -2,14 +2,12 @@
 
 from __future__ import annotations
 
-import atexit
 import contextlib
 import os
 import threading
 import time
 from typing import Any, cast
 
-from paxos_ray.client import program_end
 from paxos_ray.client.client import Client
 from paxos_ray.machines.classes.running_method import refuse_nested_call
 from paxos_ray.retry import Deadline
@@ -169,5 +167,4 @@ def _after_fork() -> None:
 
 
 ray_shutdown.hooks.append(_end_sessions)
-atexit.register(program_end.begin)  # runs before the exit handler of `ray_shutdown`
 os.register_at_fork(after_in_child=_after_fork)
