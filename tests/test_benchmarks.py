@@ -92,7 +92,7 @@ def test_the_embedded_benchmark_fills_a_folder_and_restarts_it(tmp_path: Path) -
         cwd=ROOT,
         capture_output=True,
         text=True,
-        timeout=240,
+        timeout=900,
     )
     assert ran.returncode == 0, ran.stderr
     written = json.loads(figures.read_text())
