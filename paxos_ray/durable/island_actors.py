@@ -107,7 +107,7 @@ class IslandActors(IslandObjects):
           whose values are not stored, and no host starts without them. They stay through later
           deployments, until one passes `env_file` together with `adopt_environment`. New values
           count like new `ray_options`. This program's own variables are not changed, except by a
-          test island, which sets them until it is shut down.
+          test island or an embedded one, which sets them until it is shut down.
         - `args`, `kwargs`: for the constructor of each actor.
         - `migrate`: a function that changes an actor with the attributes of earlier code. It runs
           once for each existing actor, when that is next loaded. It is known by its name, so pass

@@ -98,7 +98,7 @@ def functions_of(cls: type) -> dict[str, FunctionType]:
 
 
 def describe_code(
-    cls: type, args: tuple[Any, ...], kwargs: dict[str, Any], *, is_copied: bool = True
+    cls: type, args: tuple[Any, ...], kwargs: dict[str, Any], is_copied: bool = True
 ) -> Code:
     """The fields of a deployment that have the pickled class. It `is_copied` unless the hosts run
     the class itself. Raises `CannotPickle`, `InvalidClass`, `InvalidArguments`, `TooLarge`."""

@@ -109,7 +109,7 @@ class CodeChoice(NamedTuple):
 
     def _pickled(self) -> Code:
         is_copied = not self.is_for_program
-        return deployment.describe_code(self.cls, self.args, self.kwargs, is_copied=is_copied)
+        return deployment.describe_code(self.cls, self.args, self.kwargs, is_copied)
 
     def _without_local_values(self, may_use_source: bool, warns: bool) -> Code | None:
         """The pickled class without the values that cannot be pickled. None if that does not help,

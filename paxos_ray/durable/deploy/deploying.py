@@ -214,7 +214,7 @@ def _deploy(
     if may_lack_dotenv and is_first_source:
         warn_of_dotenv(name, variables)
     with AtHome(client):
-        if files is None and (passed is None or code is not passed.code):
+        if files is None:
             warn_of_class(name, cls, code, None if own_hosts else variables, wanted.migrations)
         warn_of_arguments(name, wanted.args, wanted.kwargs)
     deadline = Deadline(HOSTS_TIMEOUT_S if limit_s is None else limit_s)

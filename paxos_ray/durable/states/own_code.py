@@ -139,12 +139,21 @@ class OwnCode(LoadedCode):
     def _load_with_own_classes(self, packed: bytes) -> Any:
         return DeployedClassLoader(packed, self.known_class).load()
 
+    def _stored_companion(self, key: Key) -> type | None:
+        """A class that the deployment has kept from an earlier start, and the program lacks."""
+        for module, name, packed in self._deployment["companions"]:
+            if (module, name) == key:
+                return self._classes.setdefault(key, self._load_with_own_classes(packed))
+        return None
+
     def _present_class(self, key: Key, packed: bytes) -> type:
         """The program's class for one in a state or in arguments. Raises `LookupError`."""
         _, name = key
         cls = self.cls if key == ACTOR_CLASS else self.find_class(key)
         if cls is None and (not packed or self.cls.__module__ in MAIN_MODULES):
             cls = self._by_last_name.get(name)
+        if cls is None and not packed:
+            cls = self._stored_companion(key)
         if cls is None and is_outline(packed):
             cls = error_stand_in(packed, self.find_class)
         if cls is None and not packed:
