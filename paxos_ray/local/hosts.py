@@ -216,7 +216,7 @@ class LocalHosts:
         for id in [id for id in self._tasks if id not in wanted]:
             self._tasks.pop(id).cancel()
         for id in [id for id in wanted if id not in self._tasks]:
-            self._tasks[id] = spawn(self._keep_host(client, wanted[id], id))
+            self._tasks[id] = spawn(self._serve(client, wanted[id], id))
         for name in self._failures.keys() - groups.keys():
             del self._failures[name]
         for name, group in groups.items():
@@ -228,13 +228,13 @@ class LocalHosts:
         with suppress(PaxosError):  # the actors were retired, or the island was shut down
             await sweeper.sweep(groups, self.now_ms())
 
-    async def _keep_host(self, client: Client, name: str, id: str) -> None:
+    async def _serve(self, client: Client, name: str, id: str) -> None:
         """Run a host, and have the store give it up when it has ended for any reason."""
         from paxos_ray.durable.calling.port import ask_island
 
         refusal = None
         try:
-            await self._serve(client, name, id)
+            await self._run_host(client, name, id)
         except InvalidClass as error:
             refusal = str(error)
         except (PaxosError, asyncio.CancelledError):
@@ -257,7 +257,7 @@ class LocalHosts:
         if refusal is None:
             self._changed.set()
 
-    async def _serve(self, client: Client, name: str, id: str) -> None:
+    async def _run_host(self, client: Client, name: str, id: str) -> None:
         from paxos_ray.durable.calling.port import read_deployment
 
         deployment = await read_deployment(client, name)
