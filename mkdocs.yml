@@ -71,6 +71,7 @@ nav:
       - Overview and guarantees: repository/README.md
       - Examples: repository/examples/files.md
   - Guides:
+      - embedded.md
       - actors.md
       - collections.md
       - workflows.md

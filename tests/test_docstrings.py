@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import re
+from pathlib import Path
 from unittest import mock
 
 import pytest
@@ -32,9 +33,10 @@ def test_no_docstring_begins_by_referring_to_another() -> None:
 
 @pytest.mark.parametrize("path", [path for path in SOURCES if "```python" in SOURCES[path]])
 def test_examples_print_what_their_comments_say(
-    path: str, capsys: pytest.CaptureFixture[str]
+    path: str, capsys: pytest.CaptureFixture[str], tmp_path: Path, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     assert programs(path)
+    monkeypatch.chdir(tmp_path)  # for the folder of an embedded island
     for program in programs(path):
         with (
             paxos_ray.testing.island() as island,

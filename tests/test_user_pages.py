@@ -121,6 +121,16 @@ def test_islands_that_come_back(
     paxos_ray.attach("shop").shutdown()
 
 
+def test_the_guide_to_embedded_islands(tmp_path: Path) -> None:
+    """The first example is a program of its own."""
+    first, *others = programs("docs/embedded.md")
+    code = first.partition("island = ")[0]
+    for program in (first, "\n".join([code, *others])):
+        command = [sys.executable, "-W", "error", "-c", program]
+        printed = subprocess.check_output(command, cwd=tmp_path, text=True, timeout=120)
+        assert not_printed(program, printed) == []
+
+
 @pytest.mark.slow
 def test_the_application_of_its_guide(tmp_path: Path) -> None:
     module, *others = programs("docs/applications.md")

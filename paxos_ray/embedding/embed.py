@@ -62,7 +62,7 @@ def embed(
     are in the folder `storage`, and it goes on from those that are there.
 
     ```python
-    island = paxos_ray.embed("diary", storage="~/state")
+    island = paxos_ray.embed("diary", storage="state")
     print(island.counter("starts").increment())  # 1
     island.shutdown()
     ```
