@@ -12,6 +12,7 @@ from typing import Any, NoReturn
 from typing_extensions import override
 
 from paxos_ray.client.live_iterator import seconds_of
+from paxos_ray.client.tracing import active_api
 from paxos_ray.durable.island_actors import HostIsland
 from paxos_ray.embedding.running import RunningIsland
 from paxos_ray.island.island import Island, embedded_islands
@@ -118,7 +119,12 @@ class EmbeddedIsland(Island):
         self._end_archive(flag("archive", archive), limit_s)
         if embedded_islands.get(self.name) == self._admit:
             del embedded_islands[self.name]
-        if not self._running.stop(limit_s):
+        is_closed = self._running.stop(limit_s)
+        if active_api() is not None:
+            from paxos_ray.durable.runtime.spans import flush_spans
+
+            flush_spans()
+        if not is_closed:
             raise TimedOut(f"island {self.name!r} has not closed its files in {limit_s:g} s")
 
     def _end_archive(self, is_wanted: bool, limit_s: float) -> None:
