@@ -27,7 +27,9 @@ NEEDS = {
     "inject a test island's faults": (
         r"\.(kill_at|without_quorum|lose_answer|end_session|\w+_detached_steps)\b|\breload="
     ),
-    "use a test island's insides": r"\._server\b|\._hosts\b|\bLocalIsland\(|testing\.local\.",
+    "use a test island's insides": (
+        r"\._server\b|\._hosts\b|\bLocal(Island\(|Service\b)|testing\.local\."
+    ),
     "expect a test island's checks": r"\b(UnheardError|NotDeterministic)\b",
 }
 """The reasons to leave a test out, each with the pattern that shows it in the test's source."""
