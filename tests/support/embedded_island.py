@@ -77,7 +77,7 @@ class _Server:
         """Whether the next entry will deliver a message or continue other work."""
         with self._state.lock:
             replica = self._state.applied_log.replica
-            return (due := replica.due()) is not None and due <= replica.last_stamp
+            return (due := replica.due()) is not None and due <= replica.last_stamp + 1
 
     def query(self, name: str, method: str, *arguments: Any) -> Any:
         with self._state.lock:
