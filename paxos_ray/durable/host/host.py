@@ -250,8 +250,8 @@ class Host:
             self._respond(caller)
 
     def tick(self, now: float) -> None:
-        """Respond to requests that were held long enough, free memory, and `flush`. Work that is added
-        here must be known to `rests_until`, or it can be a second late."""
+        """Respond to requests that were held long enough, free memory, and `flush`. Work that is
+        added here must be known to `rests_until`, or it can be a second late."""
         self.turns.now = now
         for caller in list(self._callers.values()):
             if now - caller.seen_at >= HOLD_S:
