@@ -20,7 +20,13 @@ from paxos_ray.durable.code.migrations import Given, MigrationPlan
 from paxos_ray.durable.code.process_values import reduce_fresh
 from paxos_ray.durable.code.ray_handles import has_other_handles
 from paxos_ray.durable.code.reach import Reach
-from paxos_ray.durable.code.versions import has_more_parts, resembles_former, version_of, with_code
+from paxos_ray.durable.code.versions import (
+    has_more_parts,
+    resembles_former,
+    version_of,
+    with_code,
+    without_replaced_parts,
+)
 from paxos_ray.durable.data.deployment_fields import (
     Code,
     Deployment,
@@ -279,6 +285,8 @@ def successor(
     replaced_in = None
     if is_new_code or _differs_in_details(new, code):
         new = with_code(new, code)
+        if migrations.is_latest:
+            new = without_replaced_parts(new, code)
         if is_new_code and current is not None:
             replaced_in = new["former"].pop(code["fingerprint"], None)
             new["former"][current["fingerprint"]] = generation

@@ -58,6 +58,8 @@ class Given(NamedTuple):
     downgrade: bool
     is_implied: bool = False
     """Whether the user has not asked for the `downgrade`, as on an embedded island."""
+    is_latest: bool = False
+    """Whether no other program can have newer code, as on an embedded island."""
 
     @classmethod
     def checked(cls, migrate: Any, is_correction: bool, downgrade: bool) -> Given:

@@ -8,6 +8,7 @@ fingerprint, with a suffix if an earlier version differs from it only in parts.
 
 from __future__ import annotations
 
+import re
 from collections.abc import Iterable, Mapping
 from hashlib import blake2b
 from typing import Final
@@ -50,6 +51,21 @@ def has_more_parts(current: Deployment, code: Code) -> bool:
     """Whether code of the current version has parts that the deployment lacks."""
     known = current.get("parts by version", {}).get(current["fingerprint"], {})
     return not code["parts"].keys() <= known.keys()
+
+
+def without_replaced_parts(current: Deployment, code: Code) -> Deployment:
+    """The deployment without those parts of its version that this code has in another form. If such
+    a part has its digest in its name, its earlier form then counts as new when it comes back."""
+    recorded = current.get("parts by version", {})
+    version = current["fingerprint"]
+    parts = code["parts"]
+    names = {_name_of_mark(each) for each in parts} - {None}
+    known = recorded.get(version, {})
+    replaced = {each for each in known.keys() - parts.keys() if _name_of_mark(each) in names}
+    if not replaced:
+        return current
+    kept = {name: digest for name, digest in known.items() if name not in replaced}
+    return {**current, "parts by version": {**recorded, version: kept}}
 
 
 def resembles_former(current: Deployment, code: Code) -> bool:
@@ -100,6 +116,12 @@ def fingerprint_in(version: str) -> str:
 def differences(one: Mapping[str, str], other: Mapping[str, str]) -> set[str]:
     """The names of the parts that both have, with different digests."""
     return {name for name in one.keys() & other.keys() if one[name] != other[name]}
+
+
+def _name_of_mark(part: str) -> str | None:
+    """The class or the function of a part that has its digest in its name."""
+    found = re.fullmatch(r"(.+) [0-9a-f]{16}", part)
+    return None if found is None else found[1]
 
 
 def _digests(parts: Parts) -> Parts:
