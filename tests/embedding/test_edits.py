@@ -278,13 +278,13 @@ def test_an_undone_edit_of_source_counts(reload, caplog):
     assert not caplog.records
 
 
-def test_source_is_chosen_if_a_value_needs_it(embed, application, caplog):
+def test_source_is_chosen_if_a_value_needs_it(embed, application):
     """The pickle of an argument has the code of its class, with the variables that this uses."""
     text = SHOP.replace("    size: Size\n", "    size: Size\n    def f(self): return label()\n")
     shop = application(with_lock(text) + "\nCart.put = lambda self, item: item.f()")
     carts = embed().actors("carts", shop.Cart)
     assert carts["a"].put(shop.Item("tea", shop.Size.SMALL)) == "first"
-    assert "are deployed from source" in caplog.text
+    assert carts.status().source
 
 
 @pytest.mark.parametrize("source", [False, True])

@@ -99,13 +99,18 @@ class CodeChoice(NamedTuple):
             if may_use_source:
                 with suppress(UpgradeNeeded):
                     described = self._from_source(Source())
-                    log.warning(_CHOSEN, self.name, f"because {error}")
+                    self._log_choice(f"because {error}")
                     return described
             raise InvalidClass(
                 f"{error}. Deploy it with source=True, for which it must be at the top of a module "
                 "other than the main program. Or create what it needs in a method that is marked "
                 "with @paxos_ray.transient"
             ) from error.__cause__
+
+    def _log_choice(self, reason: str) -> None:
+        """Hosts in the program run its own class either way, so its user need not know."""
+        level = logging.DEBUG if self.is_for_program else logging.WARNING
+        log.log(level, _CHOSEN, self.name, reason)
 
     def _pickled(self) -> Code:
         is_copied = not self.is_for_program
@@ -149,7 +154,7 @@ class CodeChoice(NamedTuple):
             return described
         if (replaced := self._replaced_pickle()) is not None:
             return replaced
-        log.warning(_CHOSEN, self.name, "as before")
+        self._log_choice("as before")
         return described
 
     def _replaced_source(self, current: SourceRecord) -> Described | None:

@@ -167,7 +167,8 @@ def deploy(
     if (hosts := _program_hosts(client, cls)) is None:
         return _deploy(client, name, wanted, limit_s, progress, plan)
     with hosts.deploying(name):
-        return _deploy(client, name, _as_latest(wanted), limit_s, progress, plan)
+        # Threads start at once, so a spinner would only flash in each reload.
+        return _deploy(client, name, _as_latest(wanted), limit_s, bool(progress), plan)
 
 
 def _program_hosts(client: Client, cls: type) -> ProgramHosts | None:
@@ -179,7 +180,9 @@ def _program_hosts(client: Client, cls: type) -> ProgramHosts | None:
 
 def _as_latest(wanted: Wanted) -> Wanted:
     """An embedded island has one program, so code that it had before is an edit that was undone."""
-    migrations = wanted.migrations._replace(downgrade=True, is_implied=not wanted.downgrade)
+    migrations = wanted.migrations._replace(
+        downgrade=True, is_implied=not wanted.downgrade, is_latest=True
+    )
     return wanted._replace(downgrade=True, migrations=migrations)
 
 

@@ -82,15 +82,25 @@ def warn_of_unshared_models(group: str, record: SourceRecord, files: SourceFiles
     imported = sharing_of(record, ModuleNames(files.contents)).shared
     modules = (each for each in map(module_of, files.contents) if each and each in sys.modules)
     unshared = (each for each in modules if not record.shares(each) and each not in imported)
-    if with_models := sorted(filter(_defines_table, unshared)):
-        log.warning(
-            "the pinned runs of %r will pause after an edit, because these modules have database "
-            "models, which cannot be imported twice: %s. Pass source=paxos_ray.Source(shared=%r). "
-            "The class of the actors must be in another module",
-            group,
-            ", ".join(with_models),
-            [*record.shared, *with_models],
-        )
+    with_models = sorted(filter(_defines_table, unshared))
+    if not with_models:
+        return
+    others = [each for each in with_models if each != record.module]
+    shared = [*record.shared, *others]
+    advice = "Pass"
+    if record.module in with_models:  # the module of the class cannot be shared
+        new_module = f"{record.module.rpartition('.')[0]}.models".removeprefix(".")
+        shared = list(dict.fromkeys([*shared, new_module]))
+        advice = f"Move the models out of {record.module}, for example to {new_module}, and pass"
+    log.warning(
+        "the pinned runs of %r will pause after an edit: they import their earlier version of your "
+        "modules, but the database models in %s cannot be imported twice. %s "
+        "source=paxos_ray.Source(shared=%r) to island.actors",
+        group,
+        ", ".join(with_models),
+        advice,
+        shared,
+    )
 
 
 def _defines_table(module: str) -> bool:
