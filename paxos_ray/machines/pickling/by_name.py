@@ -21,6 +21,7 @@ from paxos_ray.machines.pickling.applications import (
 from paxos_ray.machines.pickling.bytecode import assignments, global_names
 from paxos_ray.machines.pickling.function_text import NO_FILE, FunctionText, compiled, definition_of
 from paxos_ray.machines.pickling.structural_digest import ABSENT, cell_content
+from paxos_ray.machines.pickling.user_modules import is_user_module
 
 KINDS: Final = frozenset((FunctionType, type(cache(len)), ModuleType))
 """The types of the values that `reduce_by_name` takes."""
@@ -110,6 +111,14 @@ def _member_during_import(name: str, qualname: str) -> Any:
     module = sys.modules.get(name)
     is_importing = getattr(getattr(module, "__spec__", None), "_initializing", False)
     return member_of(module, qualname) if is_importing else None
+
+
+def reduce_during_import(function: FunctionType) -> Any:
+    """The reduction of a function that is pickled by its name. While the user's module of that is
+    being imported, pickle's own lookup would wait for the end of the import."""
+    name = function.__module__, function.__qualname__
+    is_early = _member_during_import(*name) is function and is_user_module(function.__module__)
+    return (named_member, name) if is_early else NotImplemented
 
 
 def inner_function(module: ModuleType, stored: tuple[Any, ...], needs: list[str]) -> FunctionType:

@@ -516,7 +516,10 @@ def _packer_of(pickling: Any) -> Any:
             elif type(value) in by_name.KINDS and (application := _application_for(value, known)):
                 if reduced := _reduce_in(application, value):
                     return reduced
-            return _reduce_annotated(super().reducer_override, value)
+            reduced = _reduce_annotated(super().reducer_override, value)
+            if reduced is NotImplemented and type(value) is FunctionType:
+                return by_name.reduce_during_import(value)
+            return reduced
 
     return Packer
 
