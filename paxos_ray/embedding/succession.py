@@ -19,7 +19,7 @@ from paxos_ray.machines import Operation, Replica, encode_batch, encode_close, e
 from paxos_ray.machines.actors.calls import ALL_SUMMARIES, Store, change_of
 from paxos_ray.machines.actors.schema.answers import HostSummary, Summary, hosts_in
 from paxos_ray.machines.actors.schema.keys import SLOTS
-from paxos_ray.machines.actors.schema.rows import Commit
+from paxos_ray.machines.actors.schema.rows import FAILED, AttemptRow, Commit
 from paxos_ray.machines.actors.schema.run_rows import NOTE, RunPage, RunRow
 from paxos_ray.machines.actors.schema.step_rows import CLAIMED, AttemptRecord
 from paxos_ray.machines.actors.store import ActorStore
@@ -77,7 +77,7 @@ def _ending_groups(is_orderly: bool, replica: Replica) -> list[Operation]:
         assert store is not None
         operations += _ending_detached_steps(name, store, is_orderly)
         if is_orderly:
-            operations += _excusing_steps(name, store)
+            operations += _excusing_work(name, store)
             # A host without slots makes no message suspicious.
             operations += [change_of(name, Store.release, id, list(range(SLOTS))) for id in joined]
         operations += [change_of(name, Store.remove, id, None) for id in joined]
@@ -96,18 +96,20 @@ def _ending_detached_steps(name: str, store: ActorStore, is_orderly: bool) -> It
             yield change_of(name, Store.give_up_attempt, attempt, CLAIMED, b"its program has died")
 
 
-def _excusing_steps(name: str, store: ActorStore) -> Iterator[Operation]:
-    """The commits by which the steps that are under way are not to blame for their loss. A host
-    that hands over its slots makes them itself."""
-    for host, commit, runs in store.running_runs():
+def _excusing_work(name: str, store: ActorStore) -> Iterator[Operation]:
+    """The commits by which the steps and messages that are under way are not to blame for their
+    loss. A host that hands over its slots makes them itself. The store forgets the starts of a
+    message only at an outcome, so that costs an attempt. But it is not given up unless it fails."""
+    for host, commit, runs, started in store.running_work():
         rows = [
             RunRow(commit.slot, key, id, "", NOTE, entries=notes).plain()
             for key, id in runs
             if (notes := _leaving_notes(store, key, id))
         ]
-        if rows:
-            empty = Commit(host, [commit], [], [], [], [], [], [], []).plain()
-            yield change_of(name, Store.commit_with_items, empty, [], rows)
+        attempts = [AttemptRow(commit.slot, number, FAILED) for number in started]
+        if rows or attempts:
+            fields = Commit(host, [commit], [], [], attempts, [], [], [], []).plain()
+            yield change_of(name, Store.commit_with_items, fields, [], rows)
 
 
 def _leaving_notes(store: ActorStore, key: str, id: str) -> tuple[bytes, ...]:

@@ -189,3 +189,26 @@ def test_a_failed_start_keeps_the_record_of_an_orderly_end(embed, monkeypatch):
         with pytest.raises(ZeroDivisionError):
             embed()
     assert embed()._running.ownership.predecessor.is_ending
+
+
+def test_orderly_stops_do_not_count_for_a_message_that_has_seen_two_crashes(
+    embed, tmp_path, monkeypatch
+):
+    monkeypatch.setattr(running, "STEPS_TIMEOUT_S", 0)
+    begun, stops = tmp_path / "begun", tmp_path / "stops"
+    begun.touch()
+    stops.touch()
+    work = embed().actors("work", Work, hosts=1)
+    work["message"].handle.send(tmp_path)
+    for start in range(1, 5):
+        until(lambda: len(begun.read_text()) == start)  # noqa: B023
+        with monkeypatch.context() as patch:
+            if start <= 2:
+                patch.setattr(running, "end_owner", lambda *_, **__: None)
+                patch.setattr(running.RunningIsland, "note_ending", lambda _: None)
+            embed().shutdown()
+        stops.write_text(str(start))
+        work = embed().actors("work", Work)
+    until(lambda: len(begun.read_text()) == 5 or work.status().dead)
+    (tmp_path / "done").touch()
+    assert not work.status().dead

@@ -22,7 +22,13 @@ from paxos_ray.machines.actors.schema.holders import (
     tag_of,
 )
 from paxos_ray.machines.actors.schema.item_rows import are_pairs
-from paxos_ray.machines.actors.schema.rows import NO_TIMER, Delivery, ResultRow, SlotCommit
+from paxos_ray.machines.actors.schema.rows import (
+    NO_CALLER,
+    NO_TIMER,
+    Delivery,
+    ResultRow,
+    SlotCommit,
+)
 from paxos_ray.machines.actors.schema.run_rows import (
     CANCEL_RUN,
     CONTINUED,
@@ -251,13 +257,15 @@ class RunMethods(StoreBase):
             )
         return self._runs.journals.page(run, is_output, start, PAGE_BYTES)[:PAGE_FIELDS]
 
-    def running_runs(self) -> Iterator[tuple[str, SlotCommit, list[tuple[str, str]]]]:
+    def running_work(self) -> Iterator[tuple[str, SlotCommit, list[tuple[str, str]], list[int]]]:
         """For the process of an embedded island: the owner of each slot that has one, its next
-        commit, and the keys and ids of the slot's runs that may have steps under way."""
+        commit, the keys and ids of the slot's runs that may have steps under way, and the numbers
+        of its suspicious messages that were started."""
         for index, slot in enumerate(self._hosts.slots):
             if slot.host:
                 runs = [name for _, name in self._tables.runs_to_resume.items(*span(index))]
-                yield slot.host, SlotCommit(index, slot.epoch, slot.commits + 1), runs
+                started = [number for caller, number in slot.starts if caller == NO_CALLER]
+                yield slot.host, SlotCommit(index, slot.epoch, slot.commits + 1), runs, started
 
     @since(Feature.NEW_KEYS)
     @query(key=TEXT, id=TEXT, tags=list_of(TEXT))
