@@ -44,7 +44,8 @@ class EmbeddedHosts(HostsWithRay, ProgramHosts):
     restart_delays_s = 0.5, 30.0
 
     def __init__(self, server: EmbeddedServer, new_client: Callable[[], Client]) -> None:
-        super().__init__(server, new_client, StepThreads(new_client))
+        republic = server.citizen.state.identity.republic
+        super().__init__(server, new_client, StepThreads(republic, new_client))
         self._starts = GroupStarts()
         self._passed: dict[str, ProgramCode] = {}  # by group
         self._offered: dict[str, ProgramCode] = {}  # likewise

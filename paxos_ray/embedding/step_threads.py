@@ -41,15 +41,18 @@ EARLIER_THREAD_TIMEOUT_S = 60.0
 
 _START_RETRY_DELAY_S = 0.05
 
-_running_tags: set[str] = set()
-"""The steps that have a thread. That can outlast its island, which may then be embedded again."""
+_running_tags: dict[str, set[str]] = {}
+"""The steps that have a thread, by the cluster id of their island: a restored copy has the same
+tags. A thread can outlast its island, which may then be embedded again."""
 
 
 class StepThreads(LocalProcesses):
-    """The `StepProcesses` of an embedded island. `new_client` makes a client of it."""
+    """The `StepProcesses` of the embedded island with the cluster id `republic`. `new_client` makes
+    a client of it."""
 
-    def __init__(self, new_client: Callable[[], Client]) -> None:
+    def __init__(self, republic: str, new_client: Callable[[], Client]) -> None:
         super().__init__(NODE, new_client, POLL_INTERVAL_S)
+        self.running_tags = _running_tags.setdefault(republic, set())
         self.ends: dict[str, asyncio.Event] = {}
         """The event of each living process is set at its end."""
         self._sessions: WeakKeyDictionary[Client, Position] = WeakKeyDictionary()  # of closed ones
@@ -63,11 +66,11 @@ class StepThreads(LocalProcesses):
     def start(self, name: str, job: StepJob) -> None:
         self.ends[name] = asyncio.Event()
         self._adapt_interval()
-        _running_tags.add(job.name.tag)
+        self.running_tags.add(job.name.tag)
         try:
             super().start(name, job)
         except BaseException:
-            _running_tags.discard(job.name.tag)
+            self.running_tags.discard(job.name.tag)
             self.end(name)
             raise
 
@@ -100,7 +103,7 @@ class StepThreads(LocalProcesses):
             if (session := self._sessions.pop(client, None)) is not None:
                 client.link.relay.write.remote(encode_close(session))
         finally:
-            _running_tags.discard(job.name.tag)
+            self.running_tags.discard(job.name.tag)
 
     def _adapt_interval(self) -> None:
         factor = max(1.0, len(self.ends) / _STEPS_PER_INTERVAL)
@@ -132,7 +135,7 @@ class _StepThread(LocalStepProcess):
     @override
     async def wait(self) -> str:
         if self._waiting_job is not None:
-            has_earlier_thread = self._waiting_job.name.tag in _running_tags
+            has_earlier_thread = self._waiting_job.name.tag in self._processes.running_tags
             await asyncio.sleep(
                 _START_RETRY_DELAY_S if has_earlier_thread else self._processes.poll_s
             )
@@ -155,7 +158,7 @@ class _StepThread(LocalStepProcess):
         job = self._waiting_job
         if job is None or self._name in self._processes.clients:
             self._waiting_job = None
-        elif job.name.tag not in _running_tags:
+        elif job.name.tag not in self._processes.running_tags:
             with suppress(RuntimeError):  # the system has no more threads now
                 self._processes.start(self._name, job)
                 self._waiting_job = None

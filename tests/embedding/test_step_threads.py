@@ -60,11 +60,11 @@ def jobs(island):
 
 def test_a_step_s_session_and_client_end_with_it(island, jobs):
     jobs["a"].run.start("nothing").result(SOON_S)
-    until(lambda: not step_threads._running_tags)
+    until(lambda: not island._running.hosts.processes.running_tags)
     sessions = island.status().leader.sessions
     jobs["a"].run.start("take_lock").result(SOON_S)
     island.lock("kiln").acquire(timeout_s=SOON_S)
-    until(lambda: not step_threads._running_tags)
+    until(lambda: not island._running.hosts.processes.running_tags)
     assert island.status().leader.sessions <= sessions
     processes = island._running.hosts.processes
     assert not (processes.clients or processes.attempts or processes.ends)
@@ -123,3 +123,13 @@ def test_ray_options_are_ignored_with_one_warning(jobs, caplog):
     for _ in range(2):
         assert jobs["a"].run.start("nothing", ray_options={"num_gpus": 8}).result(SOON_S) == "done"
     assert caplog.text.count("ray_options of the step nothing have no effect") == 1
+
+
+def test_a_copy_does_not_wait_for_the_thread_of_its_original(
+    embed, island, jobs, tmp_path, monkeypatch
+):
+    monkeypatch.setattr(step_threads, "EARLIER_THREAD_TIMEOUT_S", 0.0)
+    jobs["a"].run.options(run_id="1").start("hang_once", attempts=1)
+    until(lambda: outside.notes)
+    copy = embed("copy", from_backup=island.backup(tmp_path).url, hold=False)
+    assert copy.actors("jobs", Jobs).run("a", "1").result(SOON_S) == "done"
