@@ -105,11 +105,14 @@ class _Left(Exception):
 class ListedRequests(RunRequests):
     """Requests whose changes have no effect unless the run is still as it was `listed`."""
 
-    __slots__ = ("listed",)
+    __slots__ = ("_lacks_hosts", "listed")
 
-    def __init__(self, waiter: Waiter, run: Run[Any], listed: Listed) -> None:
+    def __init__(
+        self, waiter: Waiter, run: Run[Any], listed: Listed, lacks_hosts: Callable[[], bool]
+    ) -> None:
         super().__init__(waiter, RunName(run.group, listed.key, listed.id), run)
         self.listed = listed
+        self._lacks_hosts = lacks_hosts
 
     async def begin_retry(
         self, from_step: str | None, new_keys: bool | None, keep_version: bool
@@ -125,6 +128,9 @@ class ListedRequests(RunRequests):
         knows_dependencies = self._client.level >= Feature.DEPENDENT_RUNS
         guard = Store.change_listed if knows_dependencies else Store.if_unchanged
         results = await super()._write(change_of(group, guard, *guarded))
+        if results == PARENT_FIRST and self._lacks_hosts():
+            # As on a held island, the first host gets each cancellation before any step has run.
+            return await super()._write(operation)
         if isinstance(results, str):
             raise _Left(results)
         if not results:
@@ -140,9 +146,12 @@ class Bulk:
     """Finds and changes many runs of one group. The island has `timeout_s` for each query, and for
     each batch of changes. A terminal shows the progress. The changes take runs as `find` returns
     them, and count them in `tally`. They raise `TimedOut`, and other errors that concern the whole
-    island."""
+    island. An embedded island `lacks_hosts` while no program runs it."""
 
-    def __init__(self, actors: Actors[Any], timeout_s: float) -> None:
+    def __init__(
+        self, actors: Actors[Any], timeout_s: float, lacks_hosts: Callable[[], bool] = bool
+    ) -> None:
+        self._lacks_hosts = lacks_hosts
         self.tally = Tally()
         self._actors = actors
         self._timeout_s = timeout_s
@@ -307,7 +316,9 @@ class Bulk:
         """Change and count one run, or else return its obstacle."""
         run = self._actors.run(decode_key(listed.key), listed.id)
         try:
-            result = await change(ListedRequests(Waiter(self._client), run, listed))
+            result = await change(
+                ListedRequests(Waiter(self._client), run, listed, self._lacks_hosts)
+            )
         except _Left as left:
             return str(left)
         except (_Changed, UnknownRun):

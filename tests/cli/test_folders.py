@@ -132,6 +132,28 @@ def test_commands_read_and_write(owner, embed, run, is_running):
     assert Path("shop.backup").stat().st_size
 
 
+class Family:
+    @paxos_ray.workflow
+    async def parent(self):
+        return await paxos_ray.step(paxos_ray.context().actors["child"].child)
+
+    @paxos_ray.workflow
+    async def child(self):
+        return await paxos_ray.context().receive("answer")
+
+
+def test_parents_and_children_are_cancelled_without_the_program(embed, run):
+    families = embed().actors("families", Family)
+    families["parent"].parent.start()
+    until(lambda: [each.state for each in families.runs(key="child")] == ["waiting"])
+    embed().shutdown()
+    result = run("runs cancel shop families --state waiting --state running --yes --timeout 5")
+    assert (result.code, "Cancelled 2 runs." in result.err) == (0, True), result
+    families = embed().actors("families", Family)
+    until(lambda: all(each.has_ended for each in families.runs()))
+    assert [each.state for each in families.runs()] == ["cancelled"] * 2
+
+
 def test_the_log_has_the_entries_since_the_start(owner, run):
     assert run("log shop --since earliest --count 1 --timeout 60").out
     owner.shutdown()

@@ -10,7 +10,7 @@ from typing import TYPE_CHECKING, Annotated, NamedTuple
 import typer
 
 import paxos_ray
-from paxos_ray.cli import cluster
+from paxos_ray.cli import cluster, folders
 from paxos_ray.cli.commands.actor_lookup import ActorKey, KeyType, find_actors, key_json, parse_key
 from paxos_ray.cli.exit_codes import CommandError, Exit
 from paxos_ray.cli.output.render import print_json, print_row, say
@@ -176,7 +176,7 @@ def change_all(
     wanted = filters._replace(states=filters.states or list(action.states)).checked(key_type)
     with cluster.running(target.address):
         actors = find_actors(target.island, target.group, target.timeout, filters.actor(key_type))
-        bulk = Bulk(actors, target.timeout)
+        bulk = Bulk(actors, target.timeout, partial(folders.lacks_program, target.island))
         is_any_open_run = action.stops and not filters.states
         find = partial(bulk.find_open if is_any_open_run else bulk.find, wanted)
         runs = find()
