@@ -27,14 +27,13 @@ from paxos_ray.embedding.reloaders import imports_main_again
 from paxos_ray.retry import Deadline
 from paxos_ray.storage.directory import LOCK
 from paxos_ray.storage.locations import make_directory
-from paxos_ray.storage.owner import OWNER
+from paxos_ray.storage.owner import LEAVING_TIMEOUT_S, OWNER
 from paxos_ray.system import lock_from
 from paxos_ray.wire.errors import StorageError
 
 _RETRY_DELAY_S = 0.02
 _ASK_INTERVAL_S = 0.25
 _ANSWER_TIMEOUT_S = 1.0
-_LEAVING_TIMEOUT_S = 30.0  # for a process that makes way: it may first have to read a long log
 
 
 class Busy(StorageError):
@@ -114,7 +113,7 @@ class Ownership:
             time.sleep(_RETRY_DELAY_S)
 
     def _wait_for_owner(self, deadline: Deadline) -> None:
-        patience = Deadline(_LEAVING_TIMEOUT_S)
+        patience = Deadline(LEAVING_TIMEOUT_S)
         next_request = Deadline(0.0)
         leaving_pid = None
         claim = None

@@ -3,7 +3,9 @@
 from __future__ import annotations
 
 from collections.abc import Mapping
+from contextlib import nullcontext
 from datetime import datetime, timedelta
+from pathlib import Path
 from typing import TypedDict, Unpack
 
 from paxos_ray.client.live_iterator import seconds_of
@@ -19,6 +21,7 @@ from paxos_ray.machines.values.checks import Duration, flag, integer, millisecon
 from paxos_ray.released_names import keep_names
 from paxos_ray.retry import Deadline
 from paxos_ray.storage.locations import source_of, url_of
+from paxos_ray.storage.owner import without_visitors
 from paxos_ray.storage.paths import PathName
 from paxos_ray.wire.labels import checked_selector
 from paxos_ray.wire.settings import (
@@ -184,7 +187,8 @@ def launch(
         hold=hold,
         quota_bytes=check_quota_bytes(quota_bytes),
     )
-    return launcher.run(get_if_exists=get_if_exists)
+    with nullcontext() if settings.storage is None else without_visitors(Path(settings.storage)):
+        return launcher.run(get_if_exists=get_if_exists)
 
 
 class LaunchOptions(TypedDict, total=False):

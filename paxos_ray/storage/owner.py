@@ -6,14 +6,22 @@ from __future__ import annotations
 import fcntl
 import json
 import os
+import time
 from collections.abc import Iterator
-from contextlib import contextmanager, suppress
+from contextlib import ExitStack, contextmanager, suppress
 from pathlib import Path
+from typing import BinaryIO
 
+from paxos_ray.retry import Deadline
 from paxos_ray.wire.errors import StorageError
 
 OWNER = ".owner"
 """The name of the file that the owner locks, and that describes it."""
+
+LEAVING_TIMEOUT_S = 30.0
+"""The time for a process that makes way. It may first have to read a long log."""
+
+_RETRY_DELAY_S = 0.02
 
 
 def owner_problem(directory: Path) -> str | None:
@@ -41,6 +49,28 @@ def without_owner(directory: Path) -> Iterator[None]:
         except BlockingIOError:
             raise StorageError(directory, _describe(opened.read())) from None
         yield
+
+
+@contextmanager
+def without_visitors(directory: Path) -> Iterator[None]:
+    """A context in which no command opens the embedded island in this directory, if this machine
+    has one there. It begins when a command that has opened it has left."""
+    with ExitStack() as claim:
+        with suppress(OSError), (directory / OWNER).open("rb", buffering=0) as file:
+            claim.callback(os.close, folder := os.open(directory, os.O_RDONLY))
+            fcntl.flock(folder, fcntl.LOCK_SH)  # see `embedding.ownership.is_wanted`
+            patience = Deadline(LEAVING_TIMEOUT_S)
+            while owner_problem(directory) and _is_visitor(file) and not patience.expired:
+                time.sleep(_RETRY_DELAY_S)
+        yield
+
+
+def _is_visitor(file: BinaryIO) -> bool:
+    file.seek(0)
+    try:
+        return json.load(file)["is_visitor"] is True
+    except (ValueError, KeyError, TypeError):
+        return False
 
 
 def _describe(record: bytes) -> str:
