@@ -16,6 +16,7 @@ from paxos_ray.citizen.citizen import Citizen
 from paxos_ray.client.live_iterator import seconds_of
 from paxos_ray.core.position import Position
 from paxos_ray.embedding import folder, opening
+from paxos_ray.embedding.found_island import island_for_stored_code
 from paxos_ray.embedding.island import EmbeddedIsland
 from paxos_ray.embedding.program import stop_with_program
 from paxos_ray.embedding.running import RunningIsland
@@ -24,7 +25,6 @@ from paxos_ray.handles.island_objects import check_quota_bytes
 from paxos_ray.island.archive import archive_of, parse_restore_options, parse_retention
 from paxos_ray.island.island import Island, embedded_islands
 from paxos_ray.island.names import check_name, directory_of
-from paxos_ray.machines.pickling.applications import is_importing_stored_version, refuse_in_import
 from paxos_ray.machines.values.checks import Duration, flag, milliseconds
 from paxos_ray.retry import Deadline
 from paxos_ray.storage.locations import source_of
@@ -98,10 +98,9 @@ def embed(
     temporary directory is in memory or in a container's own filesystem; with `SharedDisk` if it is
     on a file server; with `TimersPending` if `hold` is True, but the island was released; and with
     `ValuesMissing` as `restore` does."""
-    refuse_in_import("embed")
     name = check_name(name)
-    if name in _islands and is_importing_stored_version():
-        return _islands[name]  # the `__file__` of that module is in a temporary folder
+    if (found := island_for_stored_code(name, secret)) is not None:
+        return found
     if (directory := directory_of(storage, name, "storage")) is None:
         raise InvalidArgument("storage must be a folder: for tests, use paxos_ray.testing.island")
     credentials = credentials_of(name, secret)

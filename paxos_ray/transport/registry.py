@@ -62,6 +62,11 @@ def client(island: str, credentials: Credentials, launched: Any | None = None) -
     return _for_caller(present)
 
 
+def has_client(island: str) -> bool:
+    """Whether this process uses an island of this name. Raises `RayNotInitialised`."""
+    return bool(_clients_of(island, connection_id()))
+
+
 def connect(island: str, credentials: Credentials) -> Client:
     """This process's client of the island that these credentials are for, used when a handle is
     unpickled. This may happen in the thread in which Ray receives all answers, so no call is made

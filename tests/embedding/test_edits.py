@@ -2,7 +2,6 @@
 
 from __future__ import annotations
 
-import importlib
 import sys
 import textwrap
 from types import ModuleType
@@ -12,6 +11,7 @@ import pytest
 import paxos_ray
 from paxos_ray.durable.source.selection import select_files
 from paxos_ray.machines.actors.calls import Store, query_of
+from paxos_ray.storage.owner import owner_problem
 from tests.support.soon import until
 
 SHOP = """
@@ -80,24 +80,6 @@ def restart(embed):
         return embed()
 
     return restart
-
-
-@pytest.fixture
-def application(tmp_path, monkeypatch):
-    """Imports the package `edited_shop` anew, with this text."""
-    package = tmp_path / "edited_shop"
-    package.mkdir()
-    monkeypatch.syspath_prepend(tmp_path)
-    monkeypatch.setattr(sys, "dont_write_bytecode", True)
-
-    def application(text):
-        (package / "__init__.py").write_text(text)
-        sys.modules.pop("edited_shop", None)
-        importlib.invalidate_caches()
-        return importlib.import_module("edited_shop")
-
-    yield application
-    sys.modules.pop("edited_shop", None)
 
 
 def begin(carts):
@@ -292,5 +274,19 @@ def test_a_module_calls_its_actors_in_its_import(reload, source):
     """Other threads load the values, and must not wait for the end of that import."""
     text = embedding(SHOP + "\n    def echo(self, value):\n        return value\n")
     call = "\nitem = carts[1].echo.remote(Item('tea', Size.SMALL)).result(60)"
+    call += "\nloud = carts[1].echo.remote(shout).result(60)('a')"
     shop = reload(text.replace("source=True", f"source={source}") + call)
-    assert shop.item.size is shop.Size.SMALL
+    assert (shop.item.size, shop.loud) == (shop.Size.SMALL, "A")
+
+
+def test_the_stored_modules_of_a_copy_do_not_start_the_original(application, embed, tmp_path):
+    line = f"\nisland = paxos_ray.embed('shop', storage={str(tmp_path / 'state')!r})"
+    shop = application(SHOP + line)
+    shop.island.actors("carts", shop.Cart, source=True)["a"].add()
+    backup = shop.island.backup(tmp_path).url
+    shop.island.shutdown()
+    del sys.modules["edited_shop"]
+    carts = embed("incident", from_backup=backup, hold=False).actors("carts")
+    with pytest.raises(paxos_ray.InvalidClass, match="stored code cannot start an island"):
+        carts.scale(1)
+    assert owner_problem(tmp_path / "state" / "shop") is None

@@ -6,6 +6,7 @@ import os
 import subprocess
 import sys
 from concurrent.futures import ThreadPoolExecutor, wait
+from contextlib import closing
 from pathlib import Path
 
 import pytest
@@ -13,6 +14,7 @@ import ray
 
 import paxos_ray
 from paxos_ray import NotStored, StorageError, attach, launch
+from paxos_ray.embedding.stored_folder import StoredFolder
 from paxos_ray.island import launcher
 from paxos_ray.storage.file import SUFFIX
 from paxos_ray.storage.owner import OWNER
@@ -186,3 +188,57 @@ def test_ray_leaves_the_folder_to_its_owner(embed, name, tmp_path, monkeypatch):
     until(lambda: not launcher.names(name))
     paxos_ray.erase(name, storage)
     assert list(storage.iterdir()) == []
+
+
+APPLICATION = """
+import paxos_ray
+
+def label():
+    return "first", prices["tea"].read()
+
+class Price:
+    def read(self):
+        return 3
+
+class Cart:
+    @paxos_ray.workflow(pinned=True)
+    async def total(self):
+        await paxos_ray.context().receive("go")
+        return [await paxos_ray.step.options(detached=each)(label) for each in (False, True)]
+"""
+EMBEDDING = """
+island = paxos_ray.embed({name!r}, storage={storage!r})
+prices = island.actors("prices", Price, source=True, hosts=1)
+carts = island.actors("carts", Cart, source=True, hosts=1)
+"""
+
+
+def test_a_run_goes_on_that_is_pinned_to_a_module_with_embed(application, name, tmp_path):
+    storage = tmp_path / "state"
+    shop = application(APPLICATION + EMBEDDING.format(name=name, storage=str(storage)))
+    run = shop.carts[1].total.options(run_id="1").start()
+    until(lambda: run.status().state == "waiting")
+    shop.island.shutdown()
+    shop = application(APPLICATION.replace("first", "second"))
+    island = launch(name, 1, storage=storage)
+    try:
+        island.actors("prices", shop.Price, source=True, hosts=1)
+        run = island.actors("carts", shop.Cart, source=True, hosts=1).run(1, "1")
+        run.signal("go")
+        until(lambda: run.status().state in ("completed", "failed", "paused"))
+        assert run.status().state == "completed", run.status()
+        assert run.result() == [("first", 3)] * 2
+    finally:
+        shut_down(island, storage)
+
+
+def test_a_command_that_has_opened_the_folder_leaves_it_to_ray(embed, name, tmp_path):
+    storage = tmp_path / "state"
+    island = embed(name)
+    island.counter("sold").increment()
+    island.shutdown()
+    with closing(StoredFolder(str(storage))) as folder:
+        assert folder.attach(name, None).counter("sold").value() == 1
+        island = launch(name, 1, storage=storage)
+    assert island.counter("sold").value() == 1
+    shut_down(island, storage)
