@@ -4,11 +4,15 @@ from __future__ import annotations
 
 import importlib
 import sys
+import threading
 
 import pytest
 
+import paxos_ray
+from paxos_ray.client.event_loop import shared_loop
 from paxos_ray.durable import actors
 from paxos_ray.durable.source import second_import
+from tests.support.soon import SOON_S, until
 
 SHOP = """
 import dataclasses, threading
@@ -88,3 +92,48 @@ def test_models_beside_a_pinned_workflow_get_advice_that_can_be_followed(
     start(f"{SHOP}    @paxos_ray.workflow(pinned=True)\n    async def pay(self): ...", source=True)
     assert "Move the models out of new_shop" in caplog.text
     assert "Source(shared=['models'])" in caplog.text
+
+
+class Breakpoint:
+    """Holds up a workflow's method, as a debugger does."""
+
+    def __init__(self):
+        self.is_reached = threading.Event()
+        self.goes_on = threading.Event()
+        self.charges = []
+
+
+@pytest.mark.parametrize("goes_on_in_time", [False, True])
+def test_a_stop_at_a_breakpoint_keeps_the_results_of_steps(embed, goes_on_in_time):
+    debugger = Breakpoint()
+
+    def charge():
+        debugger.charges.append(250)
+        return "paid"
+
+    class Order:
+        @paxos_ray.workflow
+        async def place(self):
+            receipt = await paxos_ray.step(charge)
+            debugger.is_reached.set()
+            debugger.goes_on.wait(SOON_S)
+            return receipt
+
+    island = embed()
+    run = island.actors("orders", Order)["a"].place.start()
+    assert debugger.is_reached.wait(SOON_S)
+    hosts = island._running.hosts
+    for host in island.actors("orders").status().hosts:  # the first part of a stop, without its end
+        shared_loop().call_soon_threadsafe(hosts.ask, host.id, "stop", (), lambda *_: None)
+    until(lambda: run.steps()[0].state == "completed")
+    if goes_on_in_time:
+        debugger.goes_on.set()
+        assert run.result(SOON_S) == "paid"
+    island.shutdown()
+    debugger.goes_on.set()
+    run = embed().actors("orders", Order).run("a", run.id)
+    assert run.result(SOON_S) == "paid"
+    assert debugger.charges == [250]
+    (attempt,) = run.steps()[0].attempts
+    assert attempt.state == "completed"
+    assert not (goes_on_in_time and attempt.is_late)

@@ -261,6 +261,8 @@ class Host:
         self._store_marks()
         self.awaited.tick()
         self.turns.tick()
+        if self.is_stopping:
+            self.turns.runs.note_held_results(self.turns.scheduler.running)
         self.flush(now)
 
     def _store_marks(self) -> None:

@@ -429,6 +429,7 @@ class _Reader:
         elif not entry.number:
             step.result = _value(entry, self._deployment)
             _end([step], time, "completed")
+            step.attempts[-1].is_late = False  # see `Runs.note_held_results`
 
     def _add_signal(self, entry: Entry) -> RunEvent:
         self._signals += 1

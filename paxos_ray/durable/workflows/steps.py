@@ -203,6 +203,7 @@ class Attempt:
     overtaker: str = ""  # it was stopped, and the step of this name has begun before its end
     has_late_thread: bool = False  # its coroutine was cancelled, but a thread of that has returned
     is_left: bool = False  # see `journal.LEFT`. A detached one goes on without this host
+    is_noted: bool = False  # its result is in the journal as a late one, since its host stops
     has_noticed: bool = False  # that it was stopped
     is_ray_task: bool = False
     permit: str = ""  # the name of the one that its host has for it
