@@ -5,6 +5,7 @@ from __future__ import annotations
 import importlib
 import sys
 import threading
+from types import ModuleType
 
 import pytest
 
@@ -137,3 +138,63 @@ def test_a_stop_at_a_breakpoint_keeps_the_results_of_steps(embed, goes_on_in_tim
     (attempt,) = run.steps()[0].attempts
     assert attempt.state == "completed"
     assert not (goes_on_in_time and attempt.is_late)
+
+
+WITH_RUN = SHOP.replace(
+    "cents: int\n", "cents: int\n    def euros(self): return self.cents / 100\n"
+)
+WITH_RUN += """
+    def price(self):
+        return self.item.euros()
+
+    @paxos_ray.workflow
+    async def pay(self, item):
+        await paxos_ray.step(repr, item.cents)
+        await paxos_ray.context().receive("go")
+        return item.euros()
+"""
+
+
+@pytest.mark.parametrize(
+    "rest",
+    [
+        "from moved_shop import Cart",
+        "from moved_shop import Article as Item, Cart",
+        "from moved_shop import Cart  # it lacks the alias for Article",
+    ],
+)
+def test_classes_from_source_move_to_another_module(start, tmp_path, monkeypatch, rest):
+    monkeypatch.setitem(sys.modules, "moved_shop", None)  # so that it is removed afterwards
+    del sys.modules["moved_shop"]
+    shop, carts = start(WITH_RUN, source=True)
+    carts["a"].put(shop.Item(50))
+    run = carts["b"].pay.start(shop.Item(250))
+    until(lambda: run.status().state == "waiting")
+    moved = WITH_RUN.replace("Item", "Article") if "Article" in rest else WITH_RUN
+    (tmp_path / "code" / "moved_shop.py").write_text(moved)
+    _, carts = start(rest, source=True)
+    if "lacks" in rest:
+        with pytest.raises(paxos_ray.MigrationFailed, match="keep its old name as an alias"):
+            carts["a"].price()
+        return
+    assert carts["a"].price() == 0.5
+    run = carts.run("b", run.id)
+    run.signal("go")
+    assert run.result(SOON_S) == 2.5
+
+
+def test_a_class_that_needs_source_does_not_go_back_to_the_pickle_of_a_script(
+    start, embed, monkeypatch, caplog
+):
+    script = ModuleType("__main__")
+    monkeypatch.setitem(sys.modules, "__main__", script)
+    exec(compile(LOCKED, "new_shop.py", "exec", dont_inherit=True), vars(script))
+    embed().actors("carts", script.Cart)
+    for text in (LOCKED, f"{LOCKED}# an edit\n"):
+        assert start(text)[1].status().source
+    assert not caplog.records
+
+
+def test_an_undone_edit_goes_back_from_source_quietly(start, caplog):
+    assert [bool(start(text)[1].status().source) for text in (SHOP, LOCKED, SHOP)] == [0, 1, 0]
+    assert not caplog.records

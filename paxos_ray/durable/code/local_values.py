@@ -30,7 +30,7 @@ class LocalValues:
     """Finds the values that cannot be pickled, while the class `cls` is."""
 
     def __init__(self, cls: type) -> None:
-        self.unnamed: list[str] = []
+        self.unnamed: list[type] = []
         """The types of those that are no global variables. The pickle cannot be loaded then."""
         self._module = cls.__module__
         self._variables = _global_variables(cls.__module__)
@@ -60,7 +60,7 @@ class LocalValues:
             pack_with_code(value, without_code)
         except Exception:  # noqa: BLE001 - pickling can raise anything
             if (name := self._variables.get(id(value))) is None:
-                self.unnamed.append(type(value).__qualname__)
+                self.unnamed.append(type(value))
                 name = self._module, f"<a {type(value).__qualname__} of the deploying program>"
             self._names[id(value)] = value, name
         else:

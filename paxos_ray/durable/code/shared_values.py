@@ -194,6 +194,7 @@ def _class_attributes(cls: type, survey: Survey) -> list[str]:
     for base in cls.__mro__:
         if base not in survey.classes:
             marked.update(vars(base).copy())
+    marked.add("_sa_class_manager")  # SQLAlchemy adds it to each model
     return [name for name in vars(cls).copy() if is_data(cls, name) and name not in marked]
 
 

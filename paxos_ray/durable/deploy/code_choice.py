@@ -10,7 +10,12 @@ from typing import Any, NamedTuple
 from paxos_ray.client import feature_level
 from paxos_ray.client.client import Client
 from paxos_ray.durable.code import deployment
-from paxos_ray.durable.code.local_values import LOCAL_VALUES_PART, LocalValues, leaving_out
+from paxos_ray.durable.code.local_values import (
+    LOCAL_VALUES_PART,
+    LocalValues,
+    lacks_local_values,
+    leaving_out,
+)
 from paxos_ray.durable.data.deployment_fields import Code, Deployment, SourceRecord, source_of
 from paxos_ray.durable.source.loading import note_own
 from paxos_ray.durable.source.options import Source
@@ -34,6 +39,11 @@ _CHOSEN = "the actors %r are deployed from source, %s. Pass source=True to ask f
 _CANNOT_PIN = (
     "the pinned runs of %r will pause after an edit, because %s uses a value of the type %s, which "
     "cannot be stored with its code. Keep that in a global variable of its own"
+)
+_CANNOT_PIN_MODELS = (
+    "the pinned runs of %r will pause after an edit, because %s uses database models, which cannot "
+    "be stored with its code. Define the class in a module that your program imports, and the "
+    "models in another one, such as models.py. Then pass source=paxos_ray.Source(shared=['models'])"
 )
 
 
@@ -99,7 +109,7 @@ class CodeChoice(NamedTuple):
             if may_use_source:
                 with suppress(UpgradeNeeded):
                     described = self._from_source(Source())
-                    self._log_choice(f"because {error}")
+                    log.log(self._level, _CHOSEN, self.name, f"because {error}")
                     return described
             raise InvalidClass(
                 f"{error}. Deploy it with source=True, for which it must be at the top of a module "
@@ -107,10 +117,10 @@ class CodeChoice(NamedTuple):
                 "with @paxos_ray.transient"
             ) from error.__cause__
 
-    def _log_choice(self, reason: str) -> None:
-        """Hosts in the program run its own class either way, so its user need not know."""
-        level = logging.DEBUG if self.is_for_program else logging.WARNING
-        log.log(level, _CHOSEN, self.name, reason)
+    @property
+    def _level(self) -> int:
+        """For logging the choice. Hosts in the program run its own class either way."""
+        return logging.DEBUG if self.is_for_program else logging.WARNING
 
     def _pickled(self) -> Code:
         is_copied = not self.is_for_program
@@ -130,8 +140,17 @@ class CodeChoice(NamedTuple):
             return None
         has_pinned_runs = any(map(is_pinned, deployment.functions_of(self.cls).values()))
         if warns and has_pinned_runs and values.unnamed:
-            log.warning(_CANNOT_PIN, self.name, self.cls.__qualname__, values.unnamed[0])
+            self._warn_of_pinned_runs(values.unnamed)
         return {**code, "parts": {**code["parts"], LOCAL_VALUES_PART: ""}}
+
+    def _warn_of_pinned_runs(self, unnamed: list[type]) -> None:
+        name = self.cls.__qualname__
+        if self.cls.__module__ == "__mp_main__":  # a reloader's child, whose parent has warned
+            return
+        if any(kind.__module__.startswith("sqlalchemy.orm.") for kind in unnamed):
+            log.warning(_CANNOT_PIN_MODELS, self.name, name)
+        else:
+            log.warning(_CANNOT_PIN, self.name, name, unnamed[0].__qualname__)
 
     def _from_source(self, options: Source) -> Described:
         deployment.check_class(self.cls, self.args, self.kwargs)
@@ -152,10 +171,15 @@ class CodeChoice(NamedTuple):
             return replaced
         if described.code["fingerprint"] == self.current["fingerprint"]:
             return described
-        if (replaced := self._replaced_pickle()) is not None:
+        replaced = self._replaced_pickle()
+        if replaced is not None and not self._is_better_from_source(replaced.code):
             return replaced
-        self._log_choice("as before")
+        log.log(self._level, _CHOSEN, self.name, "as before")
         return described
+
+    def _is_better_from_source(self, pickled: Code) -> bool:
+        """Whether this pickle was only good enough for a script, which has no source."""
+        return lacks_local_values(pickled) and not self._without_local_values(True, warns=False)
 
     def _replaced_source(self, current: SourceRecord) -> Described | None:
         """The code, if the group has had it with another choice of files. With the present choice,
@@ -183,7 +207,8 @@ class CodeChoice(NamedTuple):
             arguments = self.cls, self.args, self.kwargs
             version = deployment.stored_version(self.current, described.code, *arguments)
             if version in self.current["former"]:
-                log.warning(
+                log.log(
+                    self._level,
                     "the actors %r had this %s before they changed to source. If this program is "
                     "a new release, pass source=True",
                     self.name,

@@ -112,7 +112,8 @@ class ActorClass:
         program = hosts.code_for(group, deployment) if isinstance(hosts, ProgramHosts) else None
         self._code: LoadedCode
         if (source := source_of(deployment)) is not None:
-            self._code = ImportedCode(client, group, source)
+            modules = deployment["modules"] if isinstance(hosts, ProgramHosts) else ()
+            self._code = ImportedCode(client, group, source, modules)
         elif program is not None:
             self._code = OwnCode(program, deployment)
         else:

@@ -3,7 +3,7 @@
 from __future__ import annotations
 
 import sys
-from collections.abc import Mapping
+from collections.abc import Collection, Mapping
 from functools import partial
 from types import FunctionType
 from typing import Any
@@ -17,7 +17,7 @@ from paxos_ray.durable.code.shared_values import GlobalValueWatch, SharedValueWa
 from paxos_ray.durable.code.text_loading import load_migration
 from paxos_ray.durable.data.deployment_fields import SourceRecord
 from paxos_ray.durable.source.loading import import_class
-from paxos_ray.durable.states.loaded_code import LoadedCode
+from paxos_ray.durable.states.loaded_code import LoadedCode, imported_class
 from paxos_ray.durable.states.state_pickling import has_finalizer
 from paxos_ray.machines.pickling.by_value import Catalogue, Key, key_of, load_class, unpack
 from paxos_ray.machines.pickling.layouts import Layout, layout_of
@@ -26,10 +26,16 @@ from paxos_ray.machines.pickling.user_modules import MAIN_MODULES
 
 
 class ImportedCode(LoadedCode):
-    """The application of this `record`, for the actors called `group`. Raises `ImportFailed`."""
+    """The application of this `record`, for the actors called `group`. Raises `ImportFailed`.
 
-    def __init__(self, client: Client, group: str, record: SourceRecord) -> None:
+    The hosts of an embedded island pass the `known_modules` in which the group's class has been.
+    Its classes can move out of these, and out of any other module that the program imports."""
+
+    def __init__(
+        self, client: Client, group: str, record: SourceRecord, known_modules: Collection[str] = ()
+    ) -> None:
         self._application, self.cls = import_class(client, group, record)
+        self._known_modules = () if self._application.prefix else known_modules
         self._module = record.module
         self._classes: dict[Key, type] = {ACTOR_CLASS: self.cls}
         self._arrived: dict[Key, type] = {}  # with their code, from outside the application
@@ -96,11 +102,15 @@ class ImportedCode(LoadedCode):
         cls = self._classes.get(key) or self.known_class(key)
         if cls is None and (module in MAIN_MODULES or not packed):
             cls = self.find_class((self._module, name))  # the group has begun as a script
+        has_moved = module in self._known_modules and not self._application.owns(module)
+        if cls is None and self._known_modules and is_outline(packed):
+            cls = imported_class(module, name)
+            cls = cls or (self.find_class((self._module, name)) if has_moved else None)
         if cls is None and is_outline(packed):
             cls = error_stand_in(packed, self.find_class)
         if cls is not None:
             return cls
-        if not packed or (is_outline(packed) and self._application.owns(module)):
+        if not packed or (is_outline(packed) and (has_moved or self._application.owns(module))):
             raise LookupError(
                 f"the module {module if packed else self._module} lacks the class {name} in this "
                 "version. If the class has moved or was renamed, keep its old name as an alias "

@@ -2,14 +2,17 @@
 
 from __future__ import annotations
 
+import sys
 from collections.abc import Mapping
 from types import FunctionType
 from typing import Any, Protocol
 
 from paxos_ray.durable.code.shared_values import GlobalValueWatch, SharedValueWatch
 from paxos_ray.durable.states.class_table import UnequalConstant
+from paxos_ray.machines.pickling.applications import member_of
 from paxos_ray.machines.pickling.by_value import Catalogue, Key
 from paxos_ray.machines.pickling.layouts import Layout
+from paxos_ray.machines.pickling.user_modules import is_user_module
 
 
 class LoadedCode(Protocol):
@@ -56,3 +59,9 @@ class LoadedCode(Protocol):
 
     def lend_names(self) -> None:
         """Let the standard pickle find this code. Only for a process that has no other."""
+
+
+def imported_class(module: str, name: str) -> type | None:
+    """The class of a module of the user, if the program has imported that."""
+    found = member_of(sys.modules.get(module), name) if is_user_module(module) else None
+    return found if isinstance(found, type) else None

@@ -3,7 +3,6 @@
 from __future__ import annotations
 
 import builtins
-import sys
 from collections.abc import Mapping
 from functools import cache, partial, wraps
 from io import BytesIO
@@ -24,13 +23,13 @@ from paxos_ray.durable.code.shared_values import GlobalValueWatch, SharedValueWa
 from paxos_ray.durable.code.text_loading import load_migration
 from paxos_ray.durable.data.deployment_fields import Deployed, layouts_of
 from paxos_ray.durable.states.class_table import UnequalConstant
-from paxos_ray.durable.states.loaded_code import LoadedCode
+from paxos_ray.durable.states.loaded_code import LoadedCode, imported_class
 from paxos_ray.durable.states.state_pickling import (
     DeployedClassLoader,
     has_finalizer,
     named_functions,
 )
-from paxos_ray.machines.pickling.applications import is_named, member_of
+from paxos_ray.machines.pickling.applications import is_named
 from paxos_ray.machines.pickling.by_value import (
     Catalogue,
     Key,
@@ -92,8 +91,8 @@ class OwnCode(LoadedCode):
         module, name = key
         cls = self._classes.get(key) or self._stored.get(key)
         if cls is None and module in self._former_modules:
-            cls = self._by_last_name.get(name) or _class_in(self.cls.__module__, name)
-        return cls or _class_in(module, name)
+            cls = self._by_last_name.get(name) or imported_class(self.cls.__module__, name)
+        return cls or imported_class(module, name)
 
     known_class = find_class
 
@@ -193,12 +192,6 @@ class PatchableMethods(dict[str, Any]):
 
 def _borrow(address: int) -> Any:
     return _lent[address]
-
-
-def _class_in(module: str, name: str) -> type | None:
-    """The class of a module of the user, if the program has imported that."""
-    found = member_of(sys.modules.get(module), name) if is_user_module(module) else None
-    return found if isinstance(found, type) else None
 
 
 def _by_stored_names(classes: list[type], deployment: Deployed) -> dict[Key, type]:
