@@ -94,6 +94,8 @@ class Persistence:
         self._changed_rows = ChangedRows(self.disk, state.settings.limits.cache_bytes)
         self.altered = ""
         """How the replay of the log differed from its first run, see `Holdings`."""
+        self.was_synced = False
+        """Whether it has resumed from a file whose writes were synced before their answers."""
         self.waits_for_rows = False
         """Whether entries wait until a checkpoint has freed its rows, or are left from that."""
         self._held_back: Sequence[Outcome] = ()  # outcomes that are not durable yet
@@ -108,6 +110,7 @@ class Persistence:
         file.head()  # raises an error if the log has lost its end
         owner, stateful = file.owner(), file.has_state()
         options = decode_options(owner.about)
+        self.was_synced = options is not None and options[0].storage_sync
         # The log can be as large as the state. Only the part that the island may not have trimmed
         # is kept in memory, and the limits of the leader bound that part.
         tail = 0

@@ -80,12 +80,12 @@ def lacks_program(name: str) -> bool:
     return current is not None and not current.has_program(name)
 
 
-def require_program(name: str, work: str) -> None:
+def require_program(name: str, work: str, advice: str = "start it first") -> None:
     """Raise `CommandError` if this attached island `lacks_program`, which the `work` needs."""
     if lacks_program(name):
         raise CommandError(
             f"{work} needs the program that embeds island {name!r}, and that is not running: "
-            "start it first",
+            f"{advice}",
             Exit.REFUSED,
         )
 

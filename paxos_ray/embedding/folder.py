@@ -67,8 +67,8 @@ def plan_alone(name: str, directory: Path, files: Sequence[StoredCitizen]) -> Re
             directory,
             f"island {name!r} cannot be embedded, because it could then run twice: {doubt}. Start "
             f"it on Ray with paxos_ray.launch({name!r}, storage={storage!r}). To bring it into one "
-            "process, take a backup there, and pass that to embed as from_backup, with another "
-            "folder",
+            "process, take a backup there, and pass that to embed as from_backup, with hold=False "
+            "and another folder",
         )
     return plan
 
@@ -102,7 +102,8 @@ def _moved_away(directory: Path) -> StorageError:
         directory,
         "an island was stored here, but its files are gone. If it was launched on Ray, its "
         "citizens are on other nodes now: take a backup there, and pass that to embed as "
-        "from_backup, with another folder. To begin with an empty island, delete this folder",
+        "from_backup, with hold=False and another folder. To begin with an empty island, delete "
+        "this folder",
     )
 
 

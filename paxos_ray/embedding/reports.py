@@ -80,7 +80,9 @@ class Reporter:
         if values.store.count and state.settings.archive is None:  # an archive may still lack some
             with state.lock:
                 self._leftovers_sweep = partial(values.delete_leftovers, values.note_references())
-        self._start_event = _start_event(state.identity.returns, was_orderly)
+        persistence = self._citizen.persistence
+        was_synced = persistence is not None and persistence.was_synced
+        self._start_event = _start_event(state.identity.returns, was_orderly, was_synced)
         threading.Thread(target=self._run, name="paxos_ray maintenance", daemon=True).start()
 
     def end(self) -> None:
@@ -266,11 +268,13 @@ class Reporter:
                 maintenance.on_report(report, lacking)
 
 
-def _start_event(has_run_before: bool, was_orderly: bool) -> IslandEvent:
+def _start_event(has_run_before: bool, was_orderly: bool, was_synced: bool) -> IslandEvent:
     process = f"in process {os.getpid()}, with paxos_ray {__version__}"
     if not has_run_before:
         return event_now("launched", "info", f"The island was embedded {process}.", id="launched")
     text = f"The island was started again from its files, {process}."
-    if was_orderly:
-        return event_now("resumed", "info", text)
-    return event_now("resumed", "warning", f"{text} Its previous process had not stopped it.")
+    if not was_synced:
+        text += " They were not synced, so a power failure may have lost the last writes."
+    if not was_orderly:
+        text += " Its previous process had not stopped it."
+    return event_now("resumed", "info" if was_orderly else "warning", text, nothing_lost=was_synced)

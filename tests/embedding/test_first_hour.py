@@ -10,6 +10,7 @@ from types import ModuleType
 import pytest
 
 import paxos_ray
+from paxos_ray.cli.ui.incidents import safety_of
 from paxos_ray.client.event_loop import shared_loop
 from paxos_ray.durable import actors
 from paxos_ray.durable.source import second_import
@@ -198,3 +199,27 @@ def test_a_class_that_needs_source_does_not_go_back_to_the_pickle_of_a_script(
 def test_an_undone_edit_goes_back_from_source_quietly(start, caplog):
     assert [bool(start(text)[1].status().source) for text in (SHOP, LOCKED, SHOP)] == [0, 1, 0]
     assert not caplog.records
+
+
+def test_a_held_copy_says_how_it_runs(embed, tmp_path):
+    class Counter:
+        def read(self):
+            return 1
+
+    embed().backup(tmp_path / "shop.backup")
+    options = {"storage": tmp_path / "copies", "from_backup": tmp_path / "shop.backup"}
+    copy = embed("copy", **options)
+    with pytest.raises(paxos_ray.IslandHeld, match="pass hold=False to embed"):
+        copy.actors("counters", Counter)
+    copy.shutdown()
+    assert embed("copy", hold=False, **options).actors("counters", Counter)[1].read() == 1
+
+
+@pytest.mark.parametrize("was_synced", [True, False])
+def test_a_restart_rules_out_a_loss_if_the_writes_were_synced(embed, was_synced):
+    embed(storage_sync=was_synced).shutdown()
+    island = embed()
+    safety = safety_of(island.status(), island.events(), now=0.0)
+    assert ("cannot be ruled out" not in safety.text) == was_synced
+    assert ("only one copy" in safety.text) == was_synced
+    assert "voters" not in safety.text

@@ -157,7 +157,7 @@ def release(
     """
     with cluster.running(address):
         island = secret.attach(name)
-        folders.require_program(name, "a release")
+        folders.require_program(name, "a release", "start it, and pass hold=False to embed")
         was_held = island.release(timeout_s=timeout)
     if as_json:
         print_json({"island": name, "was_held": was_held})

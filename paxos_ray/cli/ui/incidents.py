@@ -23,6 +23,8 @@ _FAILURES = {
 _STATES = frozenset({"degraded", "down"})  # their causes have events of their own
 _ENDINGS = frozenset({"returned", "alarm_ended", "quorum_regained", "coordinator"})
 _LOSSES = frozenset({"restored", "data_loss", "divergence", "values_lost"})
+_EMBEDDED_NODE = "embedded"
+
 _RISKS = frozenset({"elected", "quorum_regained", "resumed", "recovered"})
 """Events of these kinds may have lost writes, unless they have `nothing_lost`."""
 
@@ -164,6 +166,9 @@ def safety_of(status: IslandStatus, events: Sequence[IslandEvent], now: float) -
         is_recent = now - event.time < RECENT_S
         if is_recent and event.kind in _RISKS and not event.nothing_lost:
             return Safety("unknown", "Not known", f"A loss cannot be ruled out. {event.text}")
+    if any(voter.node_id == _EMBEDDED_NODE for voter in voters):
+        text = "An embedded island has only one copy, so it is lost with its disk. Take backups."
+        return Safety("exposed", "Not so far", text)
     if len(voters) < 3:
         text = "With fewer than three voters, a single death can lose data."
         return Safety("exposed", "Not so far", text)

@@ -47,7 +47,7 @@ from paxos_ray.machines.actors.calls import Store, change_of, query_of
 from paxos_ray.machines.actors.schema.answers import Summary
 from paxos_ray.machines.actors.turns.hosts import StoredDeployment
 from paxos_ray.machines.classes.decorators import is_pinned
-from paxos_ray.machines.errors import AlreadyDeployed, InvalidClass, UnknownObject
+from paxos_ray.machines.errors import AlreadyDeployed, InvalidClass, IslandHeld, UnknownObject
 from paxos_ray.machines.level import Feature
 from paxos_ray.machines.pickling.applications import (
     VERSION_PACKAGE,
@@ -68,6 +68,11 @@ MAX_STATE_BYTES = 2 * MESSAGE_BYTES
 MIN_KEEP_RUNS_S = 10
 
 _RETENTION = "keep_failed_runs_s", "keep_idle_actors_s"
+_HELD = (
+    "the island is held since its restore, so it repeats no payments or mails of the original. "
+    "To let it run, pass hold=False to embed, or call island.release() before you pass a class. To "
+    "only read the actors, leave the class out, and use `inspect`"
+)
 _OUTDATED = (
     "the actors %r have newer code than this program's %s, and keep it. To go back to this code, "
     "pass downgrade=True"
@@ -167,8 +172,11 @@ def deploy(
     if (hosts := _program_hosts(client, cls)) is None:
         return _deploy(client, name, wanted, limit_s, progress, plan)
     with hosts.deploying(name):
-        # Threads start at once, so a spinner would only flash in each reload.
-        return _deploy(client, name, _as_latest(wanted), limit_s, bool(progress), plan)
+        try:
+            # Threads start at once, so a spinner would only flash in each reload.
+            return _deploy(client, name, _as_latest(wanted), limit_s, bool(progress), plan)
+        except IslandHeld:
+            raise IslandHeld(_HELD) from None
 
 
 def _program_hosts(client: Client, cls: type) -> ProgramHosts | None:

@@ -247,8 +247,8 @@ class StepCaller:
             if inspect.iscoroutine(function):
                 function.close()  # or Python would warn that it was never awaited
             raise InvalidArgument(
-                f"step takes a function and its arguments, not a {type(function).__name__}: write "
-                "step(f, x) instead of step(f(x))"
+                f"step takes a function and its arguments, but has got a value of the type "
+                f"{type(function).__name__}: write step(f, x) instead of step(f(x))"
             )
         args = tuple(map(_detached, args))
         if kwargs:
