@@ -8,7 +8,6 @@ from __future__ import annotations
 
 import sys
 from collections.abc import Iterable
-from contextlib import suppress
 from contextvars import ContextVar
 from typing import NamedTuple, NoReturn
 
@@ -61,6 +60,11 @@ class ImportGuard:
                 module, digest, "put the file back, and end the host that has imported it"
             )
 
+    def check_import(self, module: str, digest: str | None) -> None:
+        """Raises `ImportError` if a module is about to be imported from a changed file."""
+        if module in self._deployed:
+            self._compare(module, digest, "put the file back, and retry it")
+
     def _compare(self, module: str, digest: str | None, way_back: str) -> None:
         if digest not in (None, self._deployed[module]):
             self._refuse(
@@ -89,12 +93,45 @@ def note_imported(modules: Iterable[str]) -> dict[str, str | None]:
         if (spec := getattr(sys.modules.get(module), "__spec__", None)) is not None:
             known = _imports.get(module)
             if known is None or known.spec is not spec:
-                known = _imports[module] = _Import(spec, _present_digest(module))
+                digest = _watch.digests.pop(module, None) or _present_digest(module)
+                known = _imports[module] = _Import(spec, digest)
             digests[module] = known.digest
     return digests
 
 
+class _ImportWatch:
+    """For `sys.meta_path`: finds nothing, but sees each import of these `modules` begin."""
+
+    def __init__(self) -> None:
+        self.modules: set[str] = set()
+        self.digests: dict[str, str | None] = {}
+        """The digests of the files when their imports began."""
+
+    def find_spec(self, name: str, path: object = None, target: object = None) -> None:
+        """Raises `ImportError` in a run that must not get the present file."""
+        if name in self.modules and not _is_reading.get():
+            digest = self.digests[name] = _present_digest(name)
+            if (guard := import_guard.get()) is not None:
+                guard.check_import(name, digest)
+
+
+_watch = _ImportWatch()
+_is_reading = ContextVar("paxos_ray reads a module's file", default=False)
+
+
+def watch_imports(modules: Iterable[str]) -> None:
+    """Guard the imports of these modules in a program's own functions. Only the functions that a
+    host has unpickled have an `__import__` that does so."""
+    _watch.modules.update(modules)
+    if _watch.modules and _watch not in sys.meta_path:
+        sys.meta_path.insert(0, _watch)
+
+
 def _present_digest(module: str) -> str | None:
-    with suppress(Exception):  # an import of it fails, too
+    token = _is_reading.set(True)
+    try:
         return file_digest(module)
-    return None
+    except Exception:  # noqa: BLE001 - an import of it fails, too
+        return None
+    finally:
+        _is_reading.reset(token)
