@@ -164,6 +164,11 @@ class RunContext(ContextOfRun):
         context().patched("check first") or context().key in {"order 17", "order 18"}`."""
         return self._execution.patched(text("a patch's name", name))
 
+    def _check_open(self) -> None:
+        """Nobody sees the error in a generator that is closed after the run's end."""
+        self._execution.warn_in_open_generator()
+        super()._check_open()
+
     def _add_message(self, message: Message) -> None:
         """Add a message that a handle sends. A full store does not refuse it, since a replay could
         not repeat that."""

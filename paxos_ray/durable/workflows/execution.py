@@ -353,6 +353,10 @@ class Execution:
                 "only a workflow's own method can use its context. In a step, call "
                 "paxos_ray.context() again"
             )
+        self.warn_in_open_generator()
+
+    def warn_in_open_generator(self) -> None:
+        """Warn if the caller cleans up an async generator that has outlasted the method."""
         if self._had_ended and self.loop.closes_generators:
             self._workflow.warn(_OPEN_GENERATOR)
 

@@ -118,6 +118,12 @@ class TestOnAHostThatDoesNotReplay:
             yield made
         outside.end_test()
 
+    def test_the_lost_message_of_a_generator_that_is_left_open_warns(self, start, caplog):
+        run = start(GENERATOR.format(manager="nullcontext", cleanup="sent.increment.send()"))
+        run.signal("go")
+        until(lambda: outside.notes)
+        assert "contextlib.aclosing" in caplog.text
+
     @pytest.mark.parametrize(
         ("change", "changed"),
         [
