@@ -57,15 +57,16 @@ def recorded_code(deployment: Deployed) -> InstalledCode | None:
 
 
 def installed_code(
-    deployment: Deployed, cls: type, load: Callable[[bytes], Arguments]
+    deployment: Deployed, cls: type, load: Callable[[bytes], Arguments], is_own: bool
 ) -> InstalledCode | None:
     """The package of a class that was just loaded; None unless it has workflows and was pickled by
-    name. `load` unpickles arguments."""
+    name. `load` unpickles arguments. A class that `is_own` was not loaded: the program has passed
+    it as the code of this deployment."""
     if source_of(deployment) is not None or not deployment.get("workflows"):
         return None
     if recorded := recorded_code(deployment):
         return recorded
-    if was_sent(cls) or not (package := package_of(cls)):
+    if is_own or was_sent(cls) or not (package := package_of(cls)):
         return None
     loaded = digests_of(package).imported
     with suppress(Exception):  # the deployed code could be examined, so this is other code

@@ -9,6 +9,7 @@ from typing import Any, NamedTuple
 
 from paxos_ray.durable.code.class_survey import Survey, survey_of
 from paxos_ray.durable.code.code_reader import digest_of
+from paxos_ray.durable.code.deployment import functions_of
 from paxos_ray.durable.code.versions import differences
 from paxos_ray.durable.data.deployment_fields import Code, Deployed, source_of
 from paxos_ray.machines.classes.deployed_class import companion_classes
@@ -34,6 +35,8 @@ class ProgramCode:
         self.cls = cls
         self.code = code
         self.survey = survey_of(cls)
+        self.functions = functions_of(cls)
+        """The methods as they were passed. A host may start while a mock replaces one."""
         self.classes: list[type] = []
         """For a pickled class, the classes that states may refer to by their names."""
         self._arguments = ""

@@ -19,7 +19,7 @@ from paxos_ray.client.client import Client
 from paxos_ray.client.home import AtHome
 from paxos_ray.durable.calling.large_values import expand
 from paxos_ray.durable.code.deployment import functions_of
-from paxos_ray.durable.code.import_guard import ImportGuard
+from paxos_ray.durable.code.import_guard import ImportGuard, watch_imports
 from paxos_ray.durable.code.installed_code import installed_code
 from paxos_ray.durable.code.program_hosts import ProgramHosts
 from paxos_ray.durable.code.ray_handles import RESULT_WARNING, is_ray_handle
@@ -131,7 +131,10 @@ class ActorClass:
         """Pickle alone would give an earlier version the classes of the current one."""
         if not is_beside and has_row_library():
             self.needs_loader = _needs_loader_with_rows
-        self.functions = functions_of(self.cls) if program is None else PatchableMethods(self.cls)
+        self.functions: dict[str, Any] = functions_of(self.cls)
+        if program is not None:
+            originals = program.functions if program.cls is self.cls else self.functions
+            self.functions = PatchableMethods(self.cls, originals)
         self.queries = frozenset(name for name, query in deployment["methods"].items() if query)
         self.workflows = frozenset(
             name for name, function in self.functions.items() if is_workflow(function)
@@ -143,7 +146,8 @@ class ActorClass:
         self._is_simple = _has_only_attributes(self.cls)
         self._layouts = [(change.since, change.unpack()) for change in layouts_of(deployment)]
         self.reducer = StateReducer(code, warn)
-        self._installed = installed_code(deployment, self.cls, self.arguments)
+        is_own = program is not None
+        self._installed = installed_code(deployment, self.cls, self.arguments, is_own)
         self._strict = copy(self)
         self._strict._refuses_renames = True  # noqa: SLF001 - of this class
         self.call_arguments = self._strict.arguments
@@ -157,6 +161,8 @@ class ActorClass:
     def import_guard(self) -> ImportGuard | None:
         """An import guard for a run that is pinned to this code; None if it imports no file of the
         user."""
+        if isinstance(self._code, OwnCode):
+            watch_imports(imports_of(self._deployment))
         has_files = imports_of(self._deployment) or self._installed
         return ImportGuard(self._deployment, self._installed) if has_files else None
 

@@ -16,7 +16,7 @@ from typing_extensions import override
 from paxos_ray.client.event_loop import shared_loop
 from paxos_ray.durable.code.class_survey import Survey, methods_in
 from paxos_ray.durable.code.constant_identity import storing_warning
-from paxos_ray.durable.code.deployment import ACTOR_CLASS, functions_of
+from paxos_ray.durable.code.deployment import ACTOR_CLASS
 from paxos_ray.durable.code.local_values import is_mock, lacks_local_values
 from paxos_ray.durable.code.program_code import ProgramCode
 from paxos_ray.durable.code.shared_values import GlobalValueWatch, SharedValueWatch
@@ -167,8 +167,8 @@ class PatchableMethods(dict[str, Any]):
     """The methods of the program's own class. One that is replaced, as by a mock, is looked up as
     the replacement, with the marks of the original."""
 
-    def __init__(self, cls: type) -> None:
-        super().__init__(functions_of(cls))
+    def __init__(self, cls: type, originals: Mapping[str, FunctionType]) -> None:
+        super().__init__(originals)
         self._cls = cls
 
     @override
