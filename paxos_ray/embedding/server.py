@@ -15,6 +15,7 @@ from paxos_ray.client.interfaces import RemoteCall
 from paxos_ray.core.position import Position
 from paxos_ray.embedding.citizen_thread import CitizenThread
 from paxos_ray.embedding.large_values import CitizenValueStores
+from paxos_ray.embedding.opening import NODE
 from paxos_ray.embedding.reports import Reporter
 from paxos_ray.local.server import Done, IslandServer, LocalCall, settle
 from paxos_ray.machines import encode_open
@@ -39,6 +40,7 @@ class EmbeddedServer(IslandServer):
 
     def __init__(self, thread: CitizenThread, citizen: Citizen) -> None:
         super().__init__(citizen.state.identity.id)
+        self.node = NODE
         self.thread = thread
         self.citizen = citizen
         self.settings = citizen.state.settings

@@ -270,7 +270,7 @@ class LocalHosts:
             service = await self._load_service(own, name, id, deployment)
             self._loaded.add(id)
             self._services = {**self._services, id: service}  # other threads read it
-            await service.run(Process(self._server.citizen_id, os.getpid()))
+            await service.run(Process(self._server.node, os.getpid()))
         except Exception:
             self._note_failure(name, version, time.monotonic() - began)
             raise

@@ -79,6 +79,8 @@ class IslandServer(ABC):
 
     def __init__(self, citizen_id: str) -> None:
         self.citizen_id = citizen_id
+        self.node = citizen_id
+        """The address of the node on which its hosts run."""
         self.id = os.urandom(8).hex()
         self.running = True
         self.hold = Hold()

@@ -223,3 +223,15 @@ def test_a_restart_rules_out_a_loss_if_the_writes_were_synced(embed, was_synced)
     assert ("cannot be ruled out" not in safety.text) == was_synced
     assert ("only one copy" in safety.text) == was_synced
     assert "voters" not in safety.text
+
+
+def test_all_steps_run_on_the_same_node(embed):
+    class Job:
+        @paxos_ray.workflow
+        async def work(self):
+            await paxos_ray.step(int)
+            await paxos_ray.step.options(detached=True)(str)
+
+    run = embed().actors("jobs", Job)[1].work.start()
+    run.result(SOON_S)
+    assert [step.attempts[0].address for step in run.steps()] == ["embedded", "embedded"]
