@@ -1,11 +1,13 @@
 """What the next owner of a folder finds after a stop, and after a crash."""
 
+import subprocess
 import threading
 
 import pytest
 
 import paxos_ray
 from paxos_ray import step
+from paxos_ray.durable.runtime import step_runner
 from paxos_ray.embedding import running
 from paxos_ray.machines.actors.calls import Store, query_of
 from paxos_ray.machines.actors.schema.step_rows import AttemptRecord
@@ -212,3 +214,44 @@ def test_orderly_stops_do_not_count_for_a_message_that_has_seen_two_crashes(
     until(lambda: len(begun.read_text()) == 5 or work.status().dead)
     (tmp_path / "done").touch()
     assert not work.status().dead
+
+
+def convert(folder):
+    if not (folder / "signalled").exists():
+        try:
+            subprocess.run(["sh", "-c", "kill -TERM $$"], check=True)
+        finally:
+            (folder / "signalled").touch()
+    return "done"
+
+
+async def convert_in_thread(folder):
+    import asyncio
+
+    return await asyncio.to_thread(convert, folder)
+
+
+class Videos:
+    @paxos_ray.workflow
+    async def run(self, folder, is_async):
+        return await step(convert_in_thread if is_async else convert, folder)
+
+
+@pytest.mark.parametrize("is_async", [False, True])
+def test_the_signal_that_ends_a_program_does_not_fail_a_step_through_its_subprocess(
+    embed, tmp_path, monkeypatch, is_async
+):
+    monkeypatch.setattr(running, "STEPS_TIMEOUT_S", 0)
+    monkeypatch.setattr(step_runner, "SIGNAL_WAIT_S", SOON_S)
+    run = embed().actors("videos", Videos)["a"].run.options(run_id="1").start(tmp_path, is_async)
+    until((tmp_path / "signalled").exists)
+    with pytest.raises(paxos_ray.TimedOut):  # the program takes a moment to end
+        run.result(0.3)
+    embed().shutdown()
+    assert embed().actors("videos", Videos).run("a", "1").result(SOON_S) == "done"
+
+
+def test_that_step_fails_if_the_program_lives_on(embed, tmp_path, monkeypatch):
+    monkeypatch.setattr(step_runner, "SIGNAL_WAIT_S", 0.01)
+    with pytest.raises(subprocess.CalledProcessError):
+        embed().actors("videos", Videos)["a"].run(tmp_path, is_async=False)

@@ -6,6 +6,7 @@ from __future__ import annotations
 import asyncio
 import decimal
 import inspect
+import signal
 import sys
 import threading
 import time
@@ -14,6 +15,7 @@ from concurrent.futures import Future
 from contextlib import suppress
 from contextvars import Context
 from functools import partial
+from subprocess import CalledProcessError
 from typing import Any, Final
 
 from paxos_ray.client.client import Client
@@ -24,6 +26,7 @@ from paxos_ray.client.response import Response
 from paxos_ray.client.waiting_writes import CHECK_INTERVAL_S
 from paxos_ray.durable.calling.port import ask_island
 from paxos_ray.durable.code.import_guard import import_guard
+from paxos_ray.durable.code.program_hosts import ProgramHosts
 from paxos_ray.durable.code.task_errors import TASK_MARK, as_task_error, cause_of
 from paxos_ray.durable.collections.owner import current_collections
 from paxos_ray.durable.data.invocation import DetachedInvocation
@@ -70,6 +73,10 @@ from paxos_ray.machines.level import Feature
 from paxos_ray.machines.pickling.changed_classes import receiver
 from paxos_ray.wire.errors import UpgradeNeeded
 
+SIGNAL_WAIT_S: Final = 5.0
+"""How long a program has to end, after a signal has killed the subprocess of one of its steps."""
+
+_END_CODES: Final = -signal.SIGINT, -signal.SIGTERM, -signal.SIGHUP, 128 + signal.SIGINT
 _KILL_S: Final = 5.0  # how long Ray may take to kill a task
 _PLAIN_RESULTS: Final = frozenset((type(None), bool, int, float, str, bytes, tuple, list, dict))
 _FUTILE: Final = "\nThere is no further attempt, because a retry of the child would run no step."
@@ -160,9 +167,19 @@ class StepRunner:
                 self._pass_to_loop(attempt, result)
                 return None
         except BaseException as error:  # noqa: BLE001 - the method gets it, whatever it is
+            if self._may_end_program(error):
+                time.sleep(SIGNAL_WAIT_S)
             return self._failure(attempt, error)
         entry = self._success(attempt, result)
         return self._store(attempt, entry) if self._values.must_store(attempt, entry) else entry
+
+    def _may_end_program(self, error: BaseException) -> bool:
+        """Whether the signal that has failed a step may also be ending the program that embeds the
+        island. A terminal and systemd signal all its processes. A stopping host drops failures."""
+        causes = error, error.__cause__, error.__context__
+        codes = (each.returncode for each in causes if isinstance(each, CalledProcessError))
+        is_signalled = any(code in _END_CODES for code in codes)
+        return is_signalled and isinstance(self._client.link.hosts, ProgramHosts)
 
     def _give_up_children(self, undo: Attempt) -> None:
         """Keep handlers and filters from retrying the children whose work this step may undo."""
@@ -237,6 +254,9 @@ class StepRunner:
                 stored = await self._values.store_by_task(attempt, awaitable)
             entry = stored or self._success(attempt, await awaitable)
         except BaseException as error:  # noqa: BLE001 - the method gets it, whatever it is
+            if self._may_end_program(error):
+                with suppress(asyncio.CancelledError):  # the attempt still needs its report
+                    await asyncio.sleep(SIGNAL_WAIT_S)
             if attempt.is_over and attempt.is_ray_task:
                 attempt.has_noticed = True
             reason = watch.result() if watch and watch.done() else error
@@ -338,6 +358,8 @@ class StepRunner:
         try:
             return self._values.store(attempt, entry)
         except BaseException as error:  # noqa: BLE001 - the method gets it, whatever it is
+            if self._may_end_program(error):
+                time.sleep(SIGNAL_WAIT_S)
             return self._failure(attempt, error)
 
     def _failure(self, attempt: Attempt, error: BaseException, is_last: bool = False) -> Entry:
