@@ -444,7 +444,7 @@ class Actors(Messages, Generic[T]):
         `awaits_turns`, the deadline is put off while hosts do. Raises `TimedOut`, `IslandHeld`, and
         `InvalidClass` if a host of `version`, by default the current one, cannot start."""
         if version is None:
-            note_use(self._client.island, self.name)
+            note_use(self._client, self.name)
         delays = Backoff(_FIRST_POLL_INTERVAL_S, _POLL_INTERVAL_S)
         next_reminder = Deadline(0)
         next_check = Deadline(1)

@@ -422,7 +422,7 @@ class ActorMethod(ObjectMethod):
 
     def _message(self, operation: Operation, size: int) -> Message:
         if lazy_hosts:
-            note_use(self._client.island, self._object)
+            note_use(self._client, self._object)
         delivery = self._for_store(Store.deliver, operation, size)
         return Message(self._client.island, self._object, delivery, 0, size)
 

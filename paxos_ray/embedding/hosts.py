@@ -52,8 +52,8 @@ class EmbeddedHosts(HostsWithRay, ProgramHosts):
         self._loads: dict[str, _Load] = {}  # by the id of each host
         self._compared: set[tuple[str, str]] = set()  # groups, and the digests of their source
         self._compare_lock = threading.Lock()
-        lazy_hosts[server.settings.island] = self._note_use
-        server.lifetime.callback(self._forget_uses, server.settings.island)
+        lazy_hosts[self] = self._note_use
+        server.lifetime.callback(lazy_hosts.pop, self, None)
 
     def start(self, group: str) -> None:
         """Another process uses a group. That counts like a use by an actor."""
@@ -120,10 +120,6 @@ class EmbeddedHosts(HostsWithRay, ProgramHosts):
             is_by_actor = current_context.get() is not None or is_in_step()
             if self._starts.note_use(group, is_by_actor):
                 self.supervise()
-
-    def _forget_uses(self, island: str) -> None:
-        if lazy_hosts.get(island) == self._note_use:
-            del lazy_hosts[island]
 
     @override
     def _wanted_hosts(self, groups: Mapping[str, Summary]) -> dict[str, str]:

@@ -51,7 +51,7 @@ class StoredFolder:
                     self._leave(name)
                 proxy = OwnerProxy(name, directory, credentials)
                 self._attached[name] = proxy, Island(name, proxy.clients[0])
-                lazy_hosts.setdefault(name, proxy.note_use)
+                lazy_hosts[proxy.clients[0].link.hosts] = proxy.note_use
             return self._attached[name][1]
 
     def is_attached(self, name: str) -> bool:
@@ -69,8 +69,7 @@ class StoredFolder:
 
     def _leave(self, name: str) -> None:
         proxy, _ = self._attached.pop(name)
-        if lazy_hosts.get(name) == proxy.note_use:
-            del lazy_hosts[name]
+        del lazy_hosts[proxy.clients[0].link.hosts]
         proxy.close()
 
 

@@ -5,6 +5,7 @@ from __future__ import annotations
 import pytest
 
 import paxos_ray
+from paxos_ray import testing
 from paxos_ray.embedding import group_starts
 from paxos_ray.embedding.group_starts import MAX_IMPORT_S, QUIET_S, GroupStarts
 from paxos_ray.embedding.hosts import EmbeddedHosts
@@ -163,3 +164,10 @@ def test_an_unexpected_error_in_a_start_reaches_the_program(embed, monkeypatch):
     monkeypatch.setattr(EmbeddedHosts, "_new_service", fail)
     with pytest.raises(paxos_ray.InvalidClass, match="no room"):
         embed().actors("clerks", Clerk)
+
+
+def test_a_test_island_of_the_same_name_starts_no_group(island):
+    with testing.island(island.name) as other:
+        other.actors("ledgers", ledger("test"))["l"].note()
+    island.actors("clerks", Clerk)  # the supervisor has looked since
+    assert is_dormant(island)

@@ -128,7 +128,7 @@ class ActorCaller:
     def add(self, call: Call) -> None:
         """Make a call that flow control has admitted. For any thread."""
         if lazy_hosts:
-            note_use(self._client.island, self._name)
+            note_use(self._client, self._name)
         error = self._client.closed_by
         if error is not None:
             call.response.set_error(error)

@@ -4,12 +4,15 @@ from __future__ import annotations
 
 from collections.abc import Callable
 
-lazy_hosts: dict[str, Callable[[str], None]] = {}
-"""For the name of each embedded island, the function that takes the name of a used group. It is for
-any thread, and does not wait. Frequent callers first check that there is any."""
+from paxos_ray.client.client import Client
+from paxos_ray.client.interfaces import Hosts
+
+lazy_hosts: dict[Hosts, Callable[[str], None]] = {}
+"""For the hosts of each embedded island, the function that takes the name of a used group. It is
+for any thread, and does not wait. Frequent callers first check that there is any."""
 
 
-def note_use(island: str, group: str) -> None:
+def note_use(client: Client, group: str) -> None:
     """Something needs the hosts of a group."""
-    if (notify := lazy_hosts.get(island)) is not None:
+    if lazy_hosts and (notify := lazy_hosts.get(client.link.hosts)) is not None:
         notify(group)

@@ -236,7 +236,7 @@ def _deploy(
             break
     actors: Actors[Any] = Actors(client, name)
     if own_hosts is None:
-        note_use(client.island, name)
+        note_use(client, name)
     elif not own_hosts.start_version(name, version):
         about(client, name, fresh=True)
         return actors

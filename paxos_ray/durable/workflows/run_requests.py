@@ -466,7 +466,7 @@ class RunRequests:
     ) -> Change[T]:
         group, actor, id = self._name
         if lazy_hosts:
-            note_use(self._client.island, group)
+            note_use(self._client, group)
         return change_of(group, method, actor, id, *args, **kwargs)
 
     async def _write(self, operation: Change[T]) -> T:

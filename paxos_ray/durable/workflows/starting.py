@@ -176,7 +176,7 @@ class RunStarter(NamedTuple):
             )
             send_with_turn(client, message)
             if lazy_hosts:
-                note_use(client.island, self.group)
+                note_use(client, self.group)
             response.set_result(run)
             return response
         await self._post(waiter, start, response, loan)
