@@ -43,6 +43,7 @@ _CGROUP_FILES = (  # of versions 2 and 1: folder, limit, usage, and the prefix o
     ("", "memory.max", "memory.current", ""),
     ("memory", "memory.limit_in_bytes", "memory.usage_in_bytes", "total_"),
 )
+_PEER = struct.Struct("iII")  # the process, its user and its group
 _HUGE_PAGE_BYTES = 1 << 21
 _MADV_HUGEPAGE, _MADV_COLLAPSE = 14, 25
 _MFD_CLOEXEC = 1
@@ -234,6 +235,16 @@ def abstract_address(name: str) -> str:
     return f"\0{name}"
 
 
+def peer_user(connection: socket.socket) -> int | None:
+    """The user at the other end of a Unix socket; None if the system does not say."""
+    if not hasattr(socket, "SO_PEERCRED"):
+        return None
+    _, user, _ = _PEER.unpack(
+        connection.getsockopt(socket.SOL_SOCKET, socket.SO_PEERCRED, _PEER.size)
+    )
+    return int(user)
+
+
 def keep_alive(connection: socket.socket) -> None:
     """Have the system probe a TCP connection after a minute without data, so that firewalls keep it
     and a loss is noticed early. Linux also closes it if data stays unconfirmed for 30 s."""
@@ -300,6 +311,13 @@ def _figures(path: Path) -> dict[str, int]:
     """The numbers in a file whose lines begin with a name and a number."""
     lines = re.findall(r"^(\w+):?\s+(\d+)", os.fsdecode(path.read_bytes()), re.MULTILINE)
     return {name: int(number) for name, number in lines}
+
+
+def never_free(value: object) -> None:
+    """Keep an object from being freed, even at the end of the interpreter."""
+    import ctypes
+
+    ctypes.pythonapi.Py_IncRef(ctypes.py_object(value))
 
 
 def return_free_memory() -> None:
@@ -444,6 +462,16 @@ def processes() -> dict[int, Process]:
             if state[0] not in "ZX":
                 result[int(number)] = Process(int(parent), int(group), os.getsid(int(number)))
     return result
+
+
+def children_of_thread() -> list[str]:
+    """The names of the processes that this thread has started. Only Linux knows them, and only
+    there can a process depend on such a thread."""
+    try:
+        children = (PROC / "thread-self/children").read_text().split()
+    except OSError:
+        return []
+    return [_read_proc(int(pid), "comm").strip() for pid in children]
 
 
 def with_descendants(pids: set[int], table: dict[int, Process]) -> set[int]:

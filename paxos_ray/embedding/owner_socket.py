@@ -10,7 +10,6 @@ from __future__ import annotations
 import asyncio
 import os
 import socket
-import struct
 import tempfile
 from contextlib import suppress
 from hashlib import blake2b
@@ -20,10 +19,10 @@ from paxos_ray.embedding.owner_record import Owner
 from paxos_ray.lines import local
 from paxos_ray.lines.handshake import KEY_BYTES
 from paxos_ray.lines.line import Line
+from paxos_ray.system import peer_user
 
 _FOLDER_PREFIX = "paxos-ray-owner-"
 _SOCKET_NAME = "socket"
-_PEER = struct.Struct("iII")  # the process, its user and its group
 
 
 class Address(NamedTuple):
@@ -67,11 +66,7 @@ def remove(path: str) -> None:
 
 def is_trusted(connection: socket.socket) -> bool:
     """Whether the other end belongs to this user, or to root."""
-    if not hasattr(socket, "SO_PEERCRED"):  # the folder of the socket has kept others out
-        return True
-    peer = connection.getsockopt(socket.SOL_SOCKET, socket.SO_PEERCRED, _PEER.size)
-    _, user, _ = _PEER.unpack(peer)
-    return user in (0, os.geteuid())
+    return peer_user(connection) in (None, 0, os.geteuid())  # with None, its folder is private
 
 
 async def open_line(address: Address, limit_s: float) -> Line | None:

@@ -16,6 +16,7 @@ from weakref import WeakKeyDictionary
 import apsw
 import apsw.sqlite_extra
 
+from paxos_ray.system import never_free
 from paxos_ray.wire.errors import StorageError
 
 _VFS: Final = "cksmvfs"
@@ -51,10 +52,8 @@ def close(db: apsw.Connection, is_orderly: bool = True) -> None:
 
 def keep_open_at_exit() -> None:
     """Keep the end of the interpreter from closing the present connections."""
-    import ctypes
-
     for kept in (apsw, *_paths):  # the module closes all connections when it is freed
-        ctypes.pythonapi.Py_IncRef(ctypes.py_object(kept))
+        never_free(kept)
 
 
 def keep_inherited() -> None:

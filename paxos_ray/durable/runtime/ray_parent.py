@@ -9,8 +9,9 @@ from __future__ import annotations
 import sys
 import time
 from collections.abc import Callable
-from pathlib import Path
 from typing import Final, ParamSpec
+
+from paxos_ray.system import children_of_thread
 
 P = ParamSpec("P")
 
@@ -29,23 +30,7 @@ def outlasting_ray(target: Callable[P, object]) -> Callable[P, None]:
 
     def run(*args: P.args, **kwargs: P.kwargs) -> None:
         target(*args, **kwargs)
-        while is_ray_connected() and _has_started_ray():
+        while is_ray_connected() and "raylet" in children_of_thread():
             time.sleep(_POLL_INTERVAL_S)
 
     return run
-
-
-def _has_started_ray() -> bool:
-    """Whether a raylet is a child of this thread."""
-    try:
-        children = Path("/proc/thread-self/children").read_text().split()
-    except OSError:  # this is no Linux
-        return False
-    return any(map(_is_raylet, children))
-
-
-def _is_raylet(pid: str) -> bool:
-    try:
-        return Path("/proc", pid, "comm").read_bytes() == b"raylet\n"
-    except OSError:  # it has ended
-        return False

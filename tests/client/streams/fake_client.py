@@ -45,6 +45,7 @@ class Client:
     """The parts of a client that `EventReader` needs. The log ends at `top`."""
 
     closed_by: Exception | None = None
+    is_frozen = False
 
     def __init__(
         self, coordinator: Process, successor: Process | None = None, **citizens: Process
