@@ -75,7 +75,9 @@ class OwnCode(LoadedCode):
             for value, name in program.survey.values
             if (warning := storing_warning(value, name))
         }
-        self.shared = SharedValueWatch(Survey(cls, [cls], [*methods_in(cls)], []))
+        bases = [each for each in program.survey.classes if each in cls.__mro__]
+        methods = [method for each in bases for method in methods_in(each)]
+        self.shared = SharedValueWatch(Survey(cls, bases, methods, []))
         self.globals = GlobalValueWatch(Survey(cls, [], [], []))
         self._functions = named_functions(program.survey.functions)
         self.has_finalizers = any(map(has_finalizer, program.classes))
