@@ -23,7 +23,7 @@ LIST = Path(__file__).with_name("embedded_left_out.txt")
 MAKES_ISLAND = re.compile(r"\btesting\.island\(|\bpaxos_island\b")
 
 NEEDS = {
-    "move the frozen clock": r"\.advance\((?!0[,)])",
+    "count on a test island's immediate verdict on its quota": r"\b(set_quota|quota_bytes)\b",
     "inject a test island's faults": (
         r"\.(kill_at|without_quorum|lose_answer|end_session|\w+_detached_steps)\b|\breload="
     ),

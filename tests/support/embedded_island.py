@@ -1,5 +1,5 @@
-"""An embedded island in place of a test island. Its handle is the real one, with those methods of a
-test island that need no frozen clock."""
+"""An embedded island in place of a test island. Its handle, citizen, files and hosts are the real
+ones, but its clock stands still until `advance`: so no test races a timer."""
 
 from __future__ import annotations
 
@@ -7,14 +7,16 @@ from functools import partial
 from itertools import count
 from pathlib import Path
 from typing import Any
+from unittest import mock
 
 import paxos_ray
 from paxos_ray.durable.runtime.service import HostService
 from paxos_ray.island.island import Island, embedded_islands
-from paxos_ray.machines import encode_pass
+from paxos_ray.machines.values.checks import milliseconds
 from paxos_ray.testing.local.hosts import WatchedHosts
 from paxos_ray.testing.local.island import _step_names
 from paxos_ray.testing.local.service import LocalService
+from tests.support.embedded_clock import FrozenClock, FrozenServer
 
 
 class EmbeddedIslands:
@@ -29,10 +31,11 @@ class EmbeddedIslands:
         names = (name + "_" * number for number in count())
         name = next(each for each in names if each not in embedded_islands)
         storage = self._folder / str(len(self._made))
-        island: Any = paxos_ray.embed(name, storage=storage, **options)
+        with mock.patch("paxos_ray.citizen.state.TimeoutClock", FrozenClock):
+            island: Any = paxos_ray.embed(name, storage=storage, **options)
         self._made.append(island)
         hosts = _Hosts(island._running)
-        island.advance = partial(_advance, hosts)
+        island.advance = hosts.advance
         island.kill_hosts = hosts.kill
         island.another_client = lambda: Island(name, island._running.new_client())
         island.__class__ = type("Island", (_EndsWithBlock, type(island)), {})
@@ -51,49 +54,16 @@ class _EndsWithBlock:
         self.shutdown()
 
 
-def _advance(hosts: _Hosts, ms: int, *, hanging: Any = ()) -> None:
-    assert ms == 0, "this test needs the frozen clock: see tests/support/embedded.py"
-    hosts.settle(_step_names(hanging))
-    while hosts._server.has_work_due():
-        hosts._server.call("write", (encode_pass(),)).wait()
-        hosts.settle(_step_names(hanging))
-
-
-class _Server:
-    """The parts of a `LocalServer` with which `WatchedHosts` waits."""
-
-    def __init__(self, running: Any) -> None:
-        self._server = running.server
-        self._state = running.server.citizen.state
-
-    def __getattr__(self, name: str) -> Any:
-        return getattr(self._server, name)
-
-    @property
-    def top(self) -> Any:
-        return self._state.applied_log.replica.applied
-
-    def has_work_due(self) -> bool:
-        """Whether the next entry will deliver a message or continue other work."""
-        with self._state.lock:
-            replica = self._state.applied_log.replica
-            return (due := replica.due()) is not None and due <= replica.last_stamp + 1
-
-    def query(self, name: str, method: str, *arguments: Any) -> Any:
-        with self._state.lock:
-            return self._state.applied_log.replica.query(name, method, arguments)
-
-
 class _Service(LocalService):
-    """Shows `WatchedHosts` a real host. Its steps time out by the real clock."""
+    """Shows `WatchedHosts` a real host."""
 
     _is_killed = False
-    deadlines: Any = {}  # noqa: RUF012 - it stays empty
     full = HostService.full
 
     def __init__(self, service: HostService, task: Any) -> None:
         self._real = service
         self._task = task
+        self.deadlines = {}
 
     def __getattr__(self, name: str) -> Any:
         return getattr(self._real, name)
@@ -102,17 +72,30 @@ class _Service(LocalService):
         self._real._has_joined = False
         super().kill()
 
-    def _end_late_steps(self, now_ms: int) -> None:
-        pass
-
 
 class _Hosts(WatchedHosts):
     """Waits for the real hosts of a running island, and kills them."""
 
     def __init__(self, running: Any) -> None:
         self._real = running.hosts
-        self._server: Any = _Server(running)
+        self._server: Any = FrozenServer(running.server)
+        self._shown: dict[HostService, _Service] = {}
         self.unheard_errors = []
+
+    def advance(self, ms: Any, *, hanging: Any = ()) -> None:
+        self._server.advance(milliseconds("ms", ms), partial(self.settle, _step_names(hanging)))
+
+    def kill(self) -> None:
+        self._server.note_sessions()
+        super().kill()
+
+    def _is_settled(self, client: Any, hanging: Any) -> bool:
+        """Unlike a test island, a citizen applies a write some time after it was sent."""
+        server = self._server
+        top = server.top
+        if not (server.is_idle and super()._is_settled(client, hanging)):
+            return False
+        return server.is_idle and server.top == top
 
     @property
     def _client(self) -> Any:
@@ -120,5 +103,9 @@ class _Hosts(WatchedHosts):
 
     @property
     def _services(self) -> Any:
-        real = self._real
-        return {id: _Service(each, real._tasks.get(id)) for id, each in real._services.items()}
+        tasks, services = self._real._tasks, self._real._services
+        self._shown = shown = {
+            each: self._shown.get(each) or _Service(each, tasks.get(id))
+            for id, each in services.items()
+        }
+        return {id: shown[each] for id, each in services.items()}
