@@ -48,7 +48,7 @@ def ray_surroundings() -> Surroundings:
         node=str(ray.get_runtime_context().get_node_id()),
         address=str(ray.util.get_node_ip_address()),
         ray_address=own_address(),
-        was_restarted=was_restarted(),
+        was_restarted=is_ray_worker() and was_restarted(),
         is_guest=False,
         end=end_own_process,
     )

@@ -93,7 +93,6 @@ class Pair:
 
 @pytest.fixture
 def pair(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> Pair:
-    monkeypatch.setattr("paxos_ray.citizen.endpoints.was_restarted", lambda: False)
     monkeypatch.setattr(persistence.Disk, "is_due", False)
     monkeypatch.setattr(KeptLog, "set_limit", lambda kept, _: setattr(kept, "limit", 1 << 30))
     pair = Pair(tmp_path)

@@ -66,7 +66,6 @@ def test_an_island_is_not_recovered_without_room_for_its_state(
     tmp_path: Path, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     """Otherwise the survivors' files would be deleted, and the state be in memory only."""
-    monkeypatch.setattr("paxos_ray.citizen.endpoints.was_restarted", lambda: False)
     old = CitizenEndpoints(Identity("a", "old", "old", founder=True), Settings(), TargetSize(1, 1))
     number = old.freeze()
     initial = InitialState(until(lambda: old.fetch(number)), (), 1_000_000)
@@ -80,7 +79,6 @@ def test_an_island_is_not_recovered_without_room_for_its_state(
 @pytest.fixture
 def due(cluster: object, tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> Any:
     """The persistence of a citizen whose checkpoint is due."""
-    monkeypatch.setattr("paxos_ray.citizen.endpoints.was_restarted", lambda: False)
     identity = Identity("founder", "republic", "republic", founder=True)
     citizen = CitizenEndpoints(identity, Settings(storage=str(tmp_path)), TargetSize(1, 1)).citizen
     citizen.persistence.disk.flush()
@@ -144,7 +142,6 @@ def test_a_log_is_not_compared_with_a_state_that_lacks_its_end(
 def test_a_citizen_starts_without_its_whole_log_in_memory(
     saved_at: int | None, tmp_path: Path, monkeypatch: pytest.MonkeyPatch
 ) -> None:
-    monkeypatch.setattr("paxos_ray.citizen.endpoints.was_restarted", lambda: False)
     monkeypatch.setattr(persistence.Disk, "is_due", False)
     monkeypatch.setattr(persistence.Disk, "_run_background", lambda _: None)
     identity = Identity("founder", "republic", "republic", founder=True)
@@ -172,7 +169,6 @@ def test_a_citizen_starts_without_its_whole_log_in_memory(
 def test_only_a_stored_citizen_drops_its_outdated_state_for_a_snapshot(
     stored: bool, tmp_path: Path, monkeypatch: pytest.MonkeyPatch
 ) -> None:
-    monkeypatch.setattr("paxos_ray.citizen.endpoints.was_restarted", lambda: False)
     monkeypatch.setattr(value_service, "copy_references", lambda replica: replica.objects())
     identity = Identity("founder", "republic", "republic", founder=True)
     settings = Settings(storage=str(tmp_path) if stored else None)
@@ -195,7 +191,6 @@ def test_a_checkpoint_of_a_dropped_state_is_abandoned(
     tmp_path: Path, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     """It would keep that state in memory, beside the next one."""
-    monkeypatch.setattr("paxos_ray.citizen.endpoints.was_restarted", lambda: False)
     identity = Identity("founder", "republic", "republic", founder=True)
     endpoints = CitizenEndpoints(identity, Settings(storage=str(tmp_path)), TargetSize(1, 1))
 

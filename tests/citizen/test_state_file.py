@@ -81,7 +81,6 @@ class Founder:
 @pytest.fixture
 def founder(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> Founder:
     """It has enough rows for a state file, but makes a checkpoint only when it is told to."""
-    monkeypatch.setattr("paxos_ray.citizen.endpoints.was_restarted", lambda: False)
     monkeypatch.setattr(Persistence, "checkpoint_if_due", lambda _: None)
     founder = Founder(tmp_path / "first")
     founder.add_keys()

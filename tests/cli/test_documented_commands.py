@@ -134,6 +134,11 @@ def shut_down() -> None:
 
 def prepare(name: str, words: list[str]) -> None:
     """Bring the island into the state that a reader of the page has."""
+    if "./state" in words:
+        embedded = paxos_ray.embed("shop", storage="state")
+        embedded.actors(words[3], Refund)
+        embedded.shutdown()
+        return
     if name in NEED_A_SHUTDOWN and "--get-if-exists" not in words:
         shut_down()
     elif name not in NEED_NO_ISLAND and "shop" not in paxos_ray.islands():
