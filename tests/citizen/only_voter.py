@@ -115,9 +115,6 @@ class OnlyVoter:
 
 
 def do_without_ray(monkeypatch):
-    monkeypatch.setattr(
-        "paxos_ray.citizen.endpoints.was_restarted", lambda: False
-    )  # this is no actor
     no_ray = SimpleNamespace(get_node_id=lambda: "node", worker=SimpleNamespace(mode=None))
     monkeypatch.setattr("ray.get_runtime_context", lambda: no_ray)
     monkeypatch.setattr("ray.util.get_node_ip_address", lambda: "127.0.0.1")

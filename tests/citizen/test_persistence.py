@@ -32,9 +32,6 @@ def test_an_older_checkpoint_does_not_replace_a_newer_one(
     tmp_path: Path, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     """One is still being written in the background when the island is shut down."""
-    monkeypatch.setattr(
-        "paxos_ray.citizen.endpoints.was_restarted", lambda: False
-    )  # this is no actor
     identity = Identity("founder", "republic", "republic", founder=True)
     citizen = CitizenEndpoints(identity, Settings(storage=str(tmp_path)), TargetSize(1, 1))
     begun, go_on, write = threading.Event(), threading.Event(), persistence.seal_into
