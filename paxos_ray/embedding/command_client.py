@@ -224,7 +224,8 @@ class OwnerProxy(IslandServer):
             line.close()
             raise
         self.credentials = self.credentials.under(welcome.root)
-        self.citizen_id, self.owner = welcome.citizen_id, owner
+        self.citizen_id = welcome.citizen_id
+        self.owner = owner
         return True
 
 
