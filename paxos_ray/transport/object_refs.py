@@ -71,9 +71,10 @@ async def resolved_async(
     args: tuple[Any, ...], kwargs: dict[str, Any], limit_s: float | None = None
 ) -> Arguments:
     """Async version of `resolved`."""
+    references = _references(args, kwargs)
     try:
-        async with asyncio.timeout(limit_s):
-            values = await asyncio.gather(*map(ray_client.cancellable, _references(args, kwargs)))
+        async with asyncio.timeout(None if _are_here(references) else limit_s):
+            values = await asyncio.gather(*map(ray_client.cancellable, references))
     except Exception as error:  # noqa: BLE001 - whatever the task has raised
         raise _translate_error(error, limit_s) from None
     return _with_values(args, kwargs, values)
@@ -165,10 +166,20 @@ def _with_values(args: tuple[Any, ...], kwargs: dict[str, Any], values: Sequence
     return positional, {name: value_of(argument) for name, argument in kwargs.items()}
 
 
+def _are_here(references: list[Any]) -> bool:
+    """Whether this node has all their values. Ray loads a value in another thread, which can take
+    longer than a short time limit, so a missed limit does not show that a value is missing."""
+    if ray_client.is_connected():  # it would have to ask the cluster, and then fetch the values
+        return False
+    distinct = list(set(references))
+    _, missing = call_ray(ray.wait, distinct, num_returns=len(distinct), timeout=0)
+    return not missing
+
+
 def _values_now(references: list[Any]) -> list[Any]:
     futures = [call_ray(reference.future) for reference in references]
     missing = concurrent.futures.wait(futures, timeout=MAX_LOOP_BLOCK_S).not_done
-    if missing:
+    if missing and not _are_here(references):
         raise TimedOut(
             "an argument is an ObjectRef whose value is not there yet; the call was not made. In a "
             "coroutine, `await method.submit(…)` waits for it"

@@ -4,6 +4,7 @@ for the answer, and leaves nothing behind if it does not succeed."""
 from __future__ import annotations
 
 import asyncio
+import time
 import uuid
 from collections.abc import Callable, Iterator
 from typing import Any
@@ -13,6 +14,7 @@ import ray
 
 from paxos_ray import Island, TimedOut, launch
 from paxos_ray.client import live_iterator as feed
+from paxos_ray.client.feature_level import MAX_LOOP_BLOCK_S
 from tests.support.soon import SOON_S
 
 pytestmark = [pytest.mark.slow, pytest.mark.usefixtures("cluster")]
@@ -206,3 +208,27 @@ def test_an_argument_whose_value_is_not_ready_is_not_waited_for(
     assert ray.get(reference, timeout=SOON_S) == "value"
     call(queue, "put", reference)
     assert queue.take(timeout_s=SOON_S).value == "value"
+
+
+@pytest.mark.parametrize("form", ["thread", "coroutine", "remote in a coroutine"])
+def test_a_value_that_is_there_counts_as_ready_however_slowly_it_loads(
+    island: Island, name: str, form: str
+) -> None:
+    class Slow:
+        def __reduce__(self) -> Any:
+            return time.sleep, (4 * MAX_LOOP_BLOCK_S,)
+
+    queue, reference = island.queue(name), ray.put(Slow())
+    assert queue.size() == 0
+
+    async def put() -> None:
+        if form == "coroutine":
+            await queue.put_async(reference, timeout_s=0)
+        else:
+            await queue.offer.remote(reference)
+
+    if form == "thread":
+        queue.put(reference, timeout_s=0)
+    else:
+        asyncio.run(put())
+    assert queue.take(timeout_s=SOON_S).value is None
