@@ -52,6 +52,7 @@ pytest.register_assert_rewrite(
     "tests.durable.checking.programs",
     "tests.durable.snapshots",
     "tests.handles.scripted_island",
+    "tests.http.answers",
     "tests.island.load",
     "tests.island.majority_loss",
     "tests.machines.actors.methods.played",

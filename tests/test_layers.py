@@ -41,6 +41,8 @@ PUBLIC |= {"paxos_ray.embedding.stored_folder"}
 PUBLIC |= {"paxos_ray.machines.values.reprs"}
 # The phases of detached steps are worded as in the status of a run.
 PUBLIC |= {"paxos_ray.machines.actors.schema.step_phases"}
+# The extras import the public API. Only the router follows a group by its names.
+FOR_EXTRAS = {"paxos_ray", "paxos_ray.island.named_groups"}
 
 # The subpackages of a layer, from the lowest up. One may import those before it.
 SUBPACKAGES = {
@@ -144,7 +146,7 @@ def violations(source: str, module: str, is_package: bool = False) -> list[str]:
                 continue
             if layer == "cli" and name not in PUBLIC:
                 wrong.append(f"{where}: the commands use the public API only")
-            elif layer in ("agents", "http") and name != PACKAGE:
+            elif layer in ("agents", "http") and name not in FOR_EXTRAS:
                 wrong.append(f"{where}: an extra uses the public API only")
             elif RANKS[other] > RANKS[layer]:
                 wrong.append(f"{where}: up")

@@ -1,4 +1,4 @@
-"""Serves durable actors over HTTP, as a router for FastAPI. It uses only the public API."""
+"""Serves durable actors over HTTP, as a router for FastAPI."""
 
 from importlib.util import find_spec
 

@@ -38,7 +38,7 @@ class JsonRequest(Request):
                 raise HTTPException(415, "The Content-Type must be application/json.")
         if content:
             try:
-                self._value = from_json(self._content, allow_inf_nan=False)
+                self._value = from_json(_as_utf8(self._content), allow_inf_nan=False)
                 self.canonical = _canonical(self._value)
             except ValueError as error:
                 raise HTTPException(400, f"The body cannot be read as JSON: {error}.") from None
@@ -51,6 +51,12 @@ class JsonRequest(Request):
     async def json(self) -> Any:
         """The value of the body."""
         return self._value
+
+
+def _as_utf8(content: bytes) -> bytes:
+    """The content without a byte-order mark, in any encoding that FastAPI's own routes take."""
+    encoding = json.detect_encoding(content)
+    return content if encoding == "utf-8" else content.decode(encoding).encode()
 
 
 def _check_size(size: int, max_bytes: int) -> None:

@@ -3,9 +3,9 @@
 import asyncio
 from contextlib import suppress
 from datetime import timedelta
+from functools import partial
 from hashlib import sha256
 from typing import Any, Final, NamedTuple
-from urllib.parse import quote
 from uuid import UUID
 
 from fastapi import HTTPException, Response
@@ -13,11 +13,12 @@ from fastapi.exceptions import RequestValidationError
 from pydantic import BaseModel, Field
 
 import paxos_ray
-from paxos_ray import Actors, Run
+from paxos_ray import Actors, Run, RunStatus
 from paxos_ray.http.actions import Action
 from paxos_ray.http.bodies import JsonRequest
-from paxos_ray.http.routes import escaped, escaped_path
-from paxos_ray.http.runs import RECONNECT, Runs, end_id
+from paxos_ray.http.dependencies import Later
+from paxos_ray.http.paths import escaped, url_of_run
+from paxos_ray.http.runs import Runs, end_id
 from paxos_ray.http.signatures import Signature, encoded
 from paxos_ray.http.waiting import EventStream, while_connected, within
 
@@ -73,8 +74,7 @@ class Exchange(NamedTuple):
         options = self._key_options()
         method = await self._method(run_id=self._key(), tenant=self.tenant, **options)
         run = await within(self.runs.timeout_s, method.start_async(**arguments))
-        actor, _, _ = escaped_path(self.request.scope).rpartition("/")
-        url = quote(f"{actor}/runs/{escaped(run.id)}", safe="/%")
+        url = url_of_run(self.request.scope, run.id)
         response = _json(Started(id=run.id, url=url).model_dump_json(), 202)
         response.headers["Location"] = url
         return response
@@ -84,21 +84,13 @@ class Exchange(NamedTuple):
         run = self._run()
         status = await self.runs.status(run)
         if wait_s and not status.has_ended:
-            waiting = while_connected(self.request.receive, run.wait_async(wait_s))
-            status = self.runs.check(await within(wait_s + self.runs.timeout_s, waiting))
-        described = await self.runs.describe(run, status)
-        return _json(described.model_dump_json(exclude_defaults=True))
+            return Later(partial(self._status_after_wait, run, wait_s))
+        return await self._described(run, status)
 
     async def events(self, after: str, last_event_id: str) -> Response:
         """Stream the output of a run."""
         run = self._run()
-        try:
-            status = await self.runs.status(run)
-        except paxos_ray.IslandError:
-            if self.request.headers.get("accept") != EventStream.media_type:
-                raise
-            # An `EventSource` gives up for good after any status but 200.
-            return Response(RECONNECT, 200, {"Cache-Control": "no-store"}, EventStream.media_type)
+        status = await self.runs.status(run)
         last_id = last_event_id or after
         if status.has_ended and last_id == end_id(status):
             return Response(status_code=204, headers={"Cache-Control": "no-store"})
@@ -128,6 +120,15 @@ class Exchange(NamedTuple):
         await self.runs.status(run)
         cancelled = await within(self.runs.timeout_s, run.cancel_async())
         return _json(Cancellation(cancelled=cancelled).model_dump_json(), 202)
+
+    async def _status_after_wait(self, run: Run[Any], wait_s: float) -> Response:
+        waiting = while_connected(self.request.receive, run.wait_async(wait_s))
+        status = self.runs.check(await within(wait_s + self.runs.timeout_s, waiting))
+        return await self._described(run, status)
+
+    async def _described(self, run: Run[Any], status: RunStatus) -> Response:
+        described = await self.runs.describe(run, status)
+        return _json(described.model_dump_json(exclude_defaults=True))
 
     def _arguments(self, signature: Signature) -> dict[str, Any]:
         """Refuses an argument in the URL, in whose place the method would get its default."""

@@ -2,42 +2,32 @@
 
 import logging
 import time
-from collections.abc import Callable, Coroutine
+from collections.abc import Callable, Coroutine, Iterator
+from contextlib import contextmanager
 from typing import Any, ClassVar, Final
 from urllib.parse import unquote, unquote_to_bytes
 
 from fastapi import Request, Response
+from fastapi.exceptions import FastAPIError
 from fastapi.routing import APIRoute
+from starlette.datastructures import Headers
 from starlette.exceptions import HTTPException
 from starlette.requests import ClientDisconnect
 from starlette.routing import Match
-from starlette.types import Receive, Scope, Send
+from starlette.types import Message, Receive, Scope, Send
 
+from paxos_ray import IslandError
 from paxos_ray.http.bodies import JsonRequest
+from paxos_ray.http.paths import escaped_scope
 from paxos_ray.http.problems import INTERNAL, Errors, NotJson, is_from_method, problem, problem_of
+from paxos_ray.http.runs import RECONNECT
+from paxos_ray.http.waiting import EventStream
 
 log = logging.getLogger("paxos_ray")
 
 _OUTAGE_LOG_INTERVAL_S: Final = 300.0
-
-
-def escaped(segment: str) -> str:
-    """A string as one segment of a path. `unquote` is the inverse."""
-    return segment.replace("%", "%25").replace("/", "%2F").replace("\n", "%0A")
-
-
-def escaped_path(scope: Scope) -> str:
-    """The path of a request, with each segment `escaped`. A server decodes the whole path, so only
-    the raw one tells a slash in a key from one between two segments."""
-    path: str = scope["path"]
-    raw, _, _ = (scope.get("raw_path") or b"").partition(b"?")
-    tail = ""
-    for segment in map(unquote, reversed(raw.split(b"/"))):
-        if not path.endswith(f"/{segment}"):  # middleware may have changed the prefix
-            break
-        path = path.removesuffix(f"/{segment}")
-        tail = f"/{escaped(segment)}{tail}"
-    return path.replace("%", "%25") + tail
+_HANDLERS: Final = "starlette.exception_handlers"
+_FIRST_ERROR: Final = "paxos_ray.first_error"
 
 
 class Route(APIRoute):
@@ -51,7 +41,7 @@ class Route(APIRoute):
         """Match the path by its segments as the client has sent them."""
         if b"%" not in (scope.get("raw_path") or b""):
             return super().matches(scope)
-        match, child = super().matches({**scope, "path": escaped_path(scope)})
+        match, child = super().matches(escaped_scope(scope))
         for name, value in child.get("path_params", {}).items():
             if isinstance(value, str) and name not in scope.get("path_params", ()):
                 child["path_params"][name] = unquote(value)
@@ -60,14 +50,14 @@ class Route(APIRoute):
     async def handle(self, scope: Scope, receive: Receive, send: Send) -> None:
         """Answer a request whose path matches, with whichever HTTP method."""
         if scope["method"] in (self.methods or ()):
-            await super().handle(scope, receive, send)
+            await self._handle_with_problems(scope, receive, send)
         else:
             allowed = ", ".join(vars(self.endpoint)["verbs"])
             refusal = problem(405, f"This path takes only {allowed}.", {"Allow": allowed})
             await refusal(scope, receive, send)
 
     def get_route_handler(self) -> Callable[[Request], Coroutine[Any, Any, Response]]:
-        """FastAPI's handler, with a checked body, and with problems in place of exceptions."""
+        """FastAPI's handler, with a checked body."""
         handler = super().get_route_handler()
 
         async def answer(plain: Request) -> Response:
@@ -77,19 +67,52 @@ class Route(APIRoute):
                 if request.method == "POST":
                     await request.load(self.max_body_bytes)
                 return await handler(request)
-            except ClientDisconnect:
-                return problem(400, "The client has left.")
             except Exception as error:
-                found = problem_of(error, self.errors)
-                if found is INTERNAL and _has_handler(request, error):
-                    raise
-                if found is INTERNAL or isinstance(error, NotJson):
-                    log.exception("the request for %r has failed", request.scope["path"])
-                elif found.status == 503:
-                    self._log_outage(error)
-                return found.response(error.headers if isinstance(error, HTTPException) else None)
+                request.scope[_FIRST_ERROR] = error
+                raise
 
         return answer
+
+    async def _handle_with_problems(self, scope: Scope, receive: Receive, send: Send) -> None:
+        """Answer an exception with a problem, after it has passed the dependencies with `yield`."""
+        has_begun = False
+
+        async def note_and_send(message: Message) -> None:
+            nonlocal has_begun
+            has_begun = True
+            await send(message)
+
+        try:
+            with _without_handlers(scope):
+                await super().handle(scope, receive, note_and_send)
+        except Exception as error:
+            if has_begun:
+                raise
+            response = self._response_to(error, scope)
+        else:
+            return
+        finally:
+            scope.pop(_FIRST_ERROR, None)
+        await response(scope, receive, send)
+
+    def _response_to(self, error: Exception, scope: Scope) -> Response:
+        """The problem for an exception. Raises that if the application has a handler for it."""
+        # FastAPI raises these for lack of a response, if a dependency has swallowed the exception.
+        if isinstance(error, FastAPIError | UnboundLocalError):
+            error = scope.get(_FIRST_ERROR, error)
+        if isinstance(error, ClientDisconnect):
+            return problem(400, "The client has left.")
+        found = problem_of(error, self.errors)
+        if found is INTERNAL and _has_handler(scope, error):
+            raise error
+        if found is INTERNAL or isinstance(error, NotJson):
+            log.error("the request for %r has failed", scope["path"], exc_info=error)
+        elif found.status == 503:
+            self._log_outage(error)
+        if isinstance(error, IslandError) and _is_event_source(scope):
+            # It gives up for good after any status but 200.
+            return Response(RECONNECT, 200, {"Cache-Control": "no-store"}, EventStream.media_type)
+        return found.response(error.headers if isinstance(error, HTTPException) else None)
 
     @classmethod
     def _log_outage(cls, error: Exception) -> None:
@@ -106,12 +129,18 @@ class UnknownRoute(APIRoute):
 
     def matches(self, scope: Scope) -> tuple[Match, Scope]:
         """Match a POST, unless another route does."""
-        match, child = super().matches({**scope, "path": escaped_path(scope)})
+        match, child = super().matches(escaped_scope(scope))
         return (Match.PARTIAL, child) if match is Match.FULL else (Match.NONE, {})
 
     async def handle(self, scope: Scope, receive: Receive, send: Send) -> None:
         """Answer with 404."""
         await problem(404, "No method or signal of this name is served.")(scope, receive, send)
+
+
+def _is_event_source(scope: Scope) -> bool:
+    """Whether a request is for the events of a run, and accepts nothing else."""
+    is_for_events = vars(scope["route"].endpoint)["kind"] == "events"
+    return is_for_events and Headers(scope=scope).get("accept") == EventStream.media_type
 
 
 def _check_encoding(scope: Scope) -> None:
@@ -123,7 +152,19 @@ def _check_encoding(scope: Scope) -> None:
         raise HTTPException(400, "The path must be encoded in UTF-8.") from None
 
 
-def _has_handler(request: Request, error: Exception) -> bool:
+@contextmanager
+def _without_handlers(scope: Scope) -> Iterator[None]:
+    """A context in which a route raises its exceptions. Otherwise Starlette would pass them to the
+    application's handlers. Its middleware still does so for those that leave the context."""
+    handlers = scope.get(_HANDLERS, ({}, {}))
+    scope[_HANDLERS] = {}, {}
+    try:
+        yield
+    finally:
+        scope[_HANDLERS] = handlers
+
+
+def _has_handler(scope: Scope, error: Exception) -> bool:
     """Whether the application answers this exception of a dependency by itself."""
-    handled = request.app.exception_handlers.keys() - {Exception}
+    handled = scope["app"].exception_handlers.keys() - {Exception}
     return not is_from_method(error) and not handled.isdisjoint(type(error).__mro__)

@@ -5,22 +5,29 @@ import re
 from collections.abc import Awaitable, Callable, Iterable, Mapping, Sequence
 from datetime import timedelta
 from functools import partial
-from typing import Annotated, Any, Final, Union
+from typing import Annotated, Any, Final, Union, cast
 from uuid import UUID
 
 from fastapi import APIRouter, Body, Depends, Header, Query, Request, Response, params
 from fastapi.exceptions import RequestValidationError
+from fastapi.routing import APIRoute
 from pydantic import Field, ValidationError, create_model
 
 from paxos_ray import Actors, Duration, InvalidArgument
 from paxos_ray.http.actions import Action, Kind
 from paxos_ray.http.bodies import JsonRequest
+from paxos_ray.http.dependencies import ENDS_WITH_ENDPOINT, Later, OpenDependencies, now_or_later
 from paxos_ray.http.endpoints import KEY_LIFETIME, MAX_WAIT_S, Cancellation, Exchange, Started
-from paxos_ray.http.problems import MEDIA_TYPE, Problem
-from paxos_ray.http.routes import Route, UnknownRoute, escaped
+from paxos_ray.http.finding import Finder
+from paxos_ray.http.operations import ERRORS, Names
+from paxos_ray.http.paths import escaped
+from paxos_ray.http.routes import Route, UnknownRoute
 from paxos_ray.http.runs import EVENT_ID, Event, Runs, Status
 from paxos_ray.http.signatures import Signature, adapter_of
 from paxos_ray.http.waiting import EventStream
+from paxos_ray.island.named_groups import NamedGroup, kinds_of_methods
+
+_FindGroup = Callable[[], Awaitable[Actors[Any]]]
 
 _RUN: Final = "/{key}/runs/{run_id}"
 _MAX_TENANT_LENGTH: Final = 200
@@ -39,9 +46,11 @@ _KEY_HEADER: Final = {
 
 
 def router(
-    group: Actors[Any],
+    group: Actors[Any] | str,
     cls: Any,
     *,
+    island: str | None = None,
+    secret: str | bytes | None = None,
     methods: Iterable[str],
     signals: Mapping[str, Any] | None = None,
     key_type: type[str | int | UUID] = str,
@@ -54,6 +63,11 @@ def router(
     """A FastAPI router for a `group` of durable actors. The annotations of their class `cls` give
     the types of the JSON. Add it with `app.include_router(…, prefix="/orders")`.
 
+    - `group`, `island`: the names of the group and of its island. The router finds them at the
+      first request, and again after the island was restarted or restored. Meanwhile it answers 503.
+      It takes a test island with that name, or else the one that `attach` returns. It never starts
+      Ray or an island, and deploys nothing.
+    - `secret`: that of the `island`, as for `attach`.
     - `methods`: the names of the methods, queries and workflows to serve. The runs of other
       workflows are hidden, too.
     - `signals`: the type of each signal to serve, by its name; None if it has no value. A name may
@@ -68,7 +82,14 @@ def router(
     - `timeout_s`: how long a request waits for an answer of the island or the actor.
     - `max_body_bytes`: the largest body.
 
-    It asks the island which methods are deployed. Raises `InvalidArgument`, `UnknownObject`."""
+    `group` can also be a handle. The router then asks at once which methods are deployed. Without
+    `island`, it stays with the island of that handle.
+
+    A dependency with `yield` sees the exception with which a request ends. One with
+    `scope="function"` ends before a stream or the wait of `wait_s` begins, and when any request has
+    waited for a second. It does not see an error that comes later.
+
+    Raises `InvalidArgument`, `InvalidClass`, `UnknownObject`."""
     errors = dict(errors or {})
     if isinstance(timeout_s, timedelta):
         timeout_s = timeout_s.total_seconds()
@@ -82,27 +103,33 @@ def router(
         raise InvalidArgument("each status in errors must be from 400 to 599")
     if not callable(tenant or str):
         raise InvalidArgument("tenant must be a function, without Depends around it")
-    kinds = {name: kind for name, kind in group.methods().items() if hasattr(cls, name)}
+    find_group = _finder_of(group, island, secret, timeout_s)
+    if isinstance(group, str):
+        group_name = group
+        kinds = kinds_of_methods(cls)
+        owners = f"{cls!r} has"
+    else:
+        group_name = group.name
+        kinds = {name: kind for name, kind in group.methods().items() if hasattr(cls, name)}
+        owners = f"both {cls!r} and the deployed code of {group_name!r} have"
     signatures = {}
     for name in methods:
         if name not in kinds:
             raise InvalidArgument(
-                f"{name!r} is not among the methods that both {cls!r} and the deployed code of "
-                f"{group.name!r} have: {', '.join(kinds)}"
+                f"{name!r} is not among the methods that {owners}: {', '.join(kinds)}"
             )
         signatures[name] = Signature(cls, name)
     workflows = {name: each for name, each in signatures.items() if kinds[name] == "workflow"}
     if signals and not workflows:
         raise InvalidArgument("signals need a workflow among the methods")
 
-    problem = {"content": {MEDIA_TYPE: {"schema": Problem.model_json_schema()}}}
     api = APIRouter(
-        tags=[group.name],
+        tags=[group_name],
         dependencies=dependencies,
-        responses={"4XX": problem, "5XX": problem},
+        responses=ERRORS,
         route_class=type("Route", (Route,), {"errors": errors, "max_body_bytes": max_body_bytes}),
     )
-    builder = _Builder(api, group, Runs(workflows, errors, timeout_s), key_type, tenant)
+    builder = _Builder(api, find_group, Runs(workflows, errors, timeout_s), key_type, tenant)
     for name, signature in signatures.items():
         builder.add_method(name, kinds[name], signature)
     if workflows:
@@ -121,19 +148,38 @@ def router(
     return api
 
 
+def _finder_of(
+    group: Actors[Any] | str, island: str | None, secret: str | bytes | None, timeout_s: float
+) -> _FindGroup:
+    if island is not None:
+        name = group if isinstance(group, str) else group.name
+        return Finder(NamedGroup(island, name, secret), timeout_s).group
+    if isinstance(group, str):
+        raise InvalidArgument(f"the group {group!r} needs the name of its island, as island=")
+    if secret is not None:
+        raise InvalidArgument("secret needs island: the handle of a group has its secret already")
+
+    async def given() -> Actors[Any]:
+        return group
+
+    return given
+
+
 class _Builder:
     """Adds the routes of a group to a router."""
 
     def __init__(
         self,
         api: APIRouter,
-        group: Actors[Any],
+        find_group: _FindGroup,
         runs: Runs,
         key_type: type,
         tenant: Callable[..., Any] | None,
     ) -> None:
         self._api = api
-        self._group = group
+        self._find_group = find_group
+        self._names = Names()
+        self._open_dependencies = OpenDependencies()
         self._runs = runs
         self._tenant = tenant
         self._path = create_model(
@@ -155,6 +201,7 @@ class _Builder:
             add("query", call, body, verbs=("POST", "GET"), response_model=signature.returns)
 
     def add_runs(self) -> None:
+        events = {"schema": {"type": "string"}, "itemSchema": Event.model_json_schema()}
         results: Any = Union[*(each.returns for each in self._runs.workflows.values())]
         self._add(
             _RUN,
@@ -175,10 +222,12 @@ class _Builder:
             description="The output of a run, and then its end.",
             response_class=Response,
             responses={
-                200: {"content": {EventStream.media_type: {"schema": Event.model_json_schema()}}},
+                200: {"content": {EventStream.media_type: events}},
                 204: {"description": "The client has had the event `end`."},
             },
         )
+        if not ENDS_WITH_ENDPOINT:
+            self._open_dependencies.warn_of(cast(APIRoute, self._api.routes[-1]).dependant)
         self._add(
             f"{_RUN}/cancel",
             "cancel",
@@ -226,20 +275,30 @@ class _Builder:
                 if self._tenant is not None:
                     _check_tenant(owner)
                 action = action_of(request.path_params)
-                exchange = Exchange(self._group, self._runs, request, action, owner, body)
-                answered = await answer(exchange, **others)
+
+                async def find_and_answer() -> Response:
+                    group = await self._find_group()
+                    exchange = Exchange(group, self._runs, request, action, owner, body)
+                    return await answer(exchange, **others)
+
+                warn = partial(self._open_dependencies.warn_in, request.scope)
+                answered = await now_or_later(find_and_answer(), warn)
+                if isinstance(answered, Later | EventStream) and not ENDS_WITH_ENDPOINT:
+                    warn()
                 answered.raw_headers += response.raw_headers  # which dependencies have set
                 return answered
 
             taken = [each for each in parameters if verb == "POST" or each.name != "body"]
             signature = inspect.Signature(taken)
-            vars(endpoint).update(__signature__=signature, action_of=action_of, verbs=verbs)
+            vars(endpoint).update(
+                __signature__=signature, action_of=action_of, kind=kind, verbs=verbs
+            )
             self._api.add_api_route(
                 path,
                 endpoint,
                 methods=[verb],
-                name=f"{kind} {name}" if name else kind,
                 openapi_extra={"parameters": self._described_parameters(path, kind)},
+                **self._names.options(kind, name, verb),
                 **options,
             )
 

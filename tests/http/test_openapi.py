@@ -42,3 +42,40 @@ def test_the_router_does_what_its_description_says(serve: Any, orders: Any, tmp_
     ran = subprocess.run(command, cwd=tmp_path, capture_output=True, text=True, timeout=280)
     assert ran.returncode == 0, ran.stdout + ran.stderr
     assert len(orders) > 5 and len(orders.runs()) > 5
+
+
+def operations_of(app: Any) -> list[dict[str, Any]]:
+    return [each for path in app.openapi()["paths"].values() for each in path.values()]
+
+
+def test_the_default_ids_and_summaries_stay(serve: Any) -> None:
+    web = serve(methods=["add", "count", "place"], signals={"line *": Line})
+    assert {each["operationId"]: each["summary"] for each in operations_of(web.app)} == {
+        "call_add_orders__key__add_post": "Call Add",
+        "query_count_orders__key__count_post": "Query Count",
+        "query_count_orders__key__count_get": "Query Count",
+        "start_place_orders__key__place_post": "Start Place",
+        "status_orders__key__runs__run_id__get": "Status",
+        "events_orders__key__runs__run_id__events_get": "Events",
+        "cancel_orders__key__runs__run_id__cancel_post": "Cancel",
+        "signal_line___orders__key__runs__run_id__signals_line__part__post": "Signal Line *",
+    }
+
+
+def test_operations_can_be_named_by_tag_and_route(serve: Any) -> None:
+    from fastapi import FastAPI
+
+    app = FastAPI(generate_unique_id_function=lambda route: f"{route.tags[0]}-{route.name}")
+    serve(app, methods=["count", "place"], signals=dict.fromkeys(["a b", "a-b", "a-*"]))
+    assert [each["operationId"].removeprefix("orders-") for each in operations_of(app)] == [
+        *("query_count", "get_count", "start_place", "status", "events", "cancel"),
+        *("signal_a_b", "signal_a_b_2", "signal_a_any"),
+    ]
+
+
+def test_all_errors_share_one_schema(serve: Any) -> None:
+    app = serve(methods=["add", "count"], signals=None).app
+    shared = {"application/problem+json": {"schema": {"$ref": "#/components/schemas/Problem"}}}
+    for operation in operations_of(app):
+        assert [operation["responses"][each]["content"] for each in ("4XX", "5XX")] == [shared] * 2
+    assert "code" in app.openapi()["components"]["schemas"]["Problem"]["properties"]

@@ -1,0 +1,61 @@
+"""Gives each request the handle of its group."""
+
+import asyncio
+import logging
+import threading
+from concurrent.futures import Future
+from typing import Any
+
+from paxos_ray import Actors, IslandError, PaxosError, UnknownObject
+from paxos_ray.http.waiting import within
+from paxos_ray.island.named_groups import NamedGroup
+
+log = logging.getLogger("paxos_ray")
+
+
+class Finder:
+    """Searches for a named group in a thread. Requests share a search, from any event loop."""
+
+    def __init__(self, named: NamedGroup, timeout_s: float) -> None:
+        self._named = named
+        self._timeout_s = timeout_s
+        self._subject = f"the actors {named.name!r} of island {named.island!r}"
+        self._lock = threading.Lock()
+        self._search: Future[Actors[Any]] | None = None
+        self._last_error: str | None = None
+
+    async def group(self) -> Actors[Any]:
+        """The group. Raises `UnknownObject` or a plain `IslandError`, whose status is 503."""
+        if (group := self._named.current()) is not None:
+            return group
+        try:
+            return await within(self._timeout_s, asyncio.wrap_future(self._running_search()))
+        except PaxosError as error:
+            kind = UnknownObject if isinstance(error, UnknownObject) else IslandError
+            raise kind(f"{self._subject} are not available") from error
+
+    def _running_search(self) -> Future[Actors[Any]]:
+        with self._lock:
+            if self._search is None or self._search.done():
+                search: Future[Actors[Any]] = Future()
+                search.set_running_or_notify_cancel()  # so that no request can cancel it
+                # Unlike a thread of an executor, it does not delay the end of the server.
+                threading.Thread(
+                    target=self._run, args=(search,), name="paxos-ray search", daemon=True
+                ).start()
+                self._search = search
+            return self._search
+
+    def _run(self, search: Future[Actors[Any]]) -> None:
+        try:
+            group = self._named.find()
+        except Exception as error:  # noqa: BLE001 - the requests raise it
+            if str(error) != self._last_error:
+                log.warning("requests get 503 until %s are found: %s", self._subject, error)
+            self._last_error = str(error)
+            search.set_exception(error)
+        else:
+            if self._last_error is not None:
+                log.warning("%s are served again", self._subject)
+            self._last_error = None
+            search.set_result(group)

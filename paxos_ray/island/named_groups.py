@@ -1,0 +1,69 @@
+"""What the router for HTTP needs to serve a group that it knows only by names and by its class."""
+
+from __future__ import annotations
+
+from typing import TYPE_CHECKING, Any, Literal, NamedTuple
+
+from paxos_ray.durable.code.code_reader import unwrap
+from paxos_ray.durable.code.deployment import functions_of
+from paxos_ray.durable.runtime.ray_parent import is_ray_connected
+from paxos_ray.island.island import attach, embedded_islands
+from paxos_ray.local.stand_ins import stand_in_for
+from paxos_ray.machines.classes.decorators import is_query, is_workflow
+from paxos_ray.machines.values.checks import text
+from paxos_ray.wire.errors import UnknownIsland
+from paxos_ray.wire.signing import credentials_of
+
+if TYPE_CHECKING:
+    from paxos_ray.durable.actors import Actors
+
+
+def kinds_of_methods(cls: Any) -> dict[str, Literal["method", "query", "workflow"]]:
+    """The result of `Actors.methods` for a group with this class. Raises `InvalidClass`."""
+    plain, _ = unwrap(cls)
+    return {
+        name: "query" if is_query(each) else "workflow" if is_workflow(each) else "method"
+        for name, each in functions_of(plain).items()
+        if not name.startswith("_")
+    }
+
+
+class _Found(NamedTuple):
+    group: Actors[Any]
+    own_island: object
+
+
+class NamedGroup:
+    """The group `name` of whichever island has the name `island`. Raises `InvalidArgument`."""
+
+    def __init__(self, island: str, name: str, secret: str | bytes | None) -> None:
+        self.island = text("the name of an island", island)
+        self.name = text("the name of actors", name)
+        credentials_of(self.island, secret)
+        self._secret = secret
+        self._found: _Found | None = None
+
+    def current(self) -> Actors[Any] | None:
+        """The last result of `find`, unless its island has ended. This never blocks."""
+        found = self._found
+        if found is None or found.own_island != self._own_island():
+            return None
+        return None if found.group._client.closed else found.group  # noqa: SLF001
+
+    def find(self) -> Actors[Any]:
+        """Ask a test island with the name, or else the one that `attach` returns. This neither
+        imports nor starts Ray. Raises the errors of `attach` and of `Island.actors`."""
+        own_island = self._own_island()
+        if own_island is None and not is_ray_connected():
+            raise UnknownIsland(
+                f"this process has no embedded island or test island named {self.island!r}, and "
+                "is not connected to a Ray cluster: call embed, testing.island or ray.init"
+            )
+        island = stand_in_for(self.island) or attach(self.island, secret=self._secret)
+        group = island.actors(self.name)
+        self._found = _Found(group, own_island)
+        return group
+
+    def _own_island(self) -> object:
+        """Identifies the island that has the name in this process; None if there is none."""
+        return stand_in_for(self.island) or embedded_islands.get(self.island)

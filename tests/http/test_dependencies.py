@@ -1,0 +1,227 @@
+"""Dependencies with `yield`: they see how a request ends, and need not stay open while it waits."""
+
+import inspect
+from collections.abc import Iterator
+from concurrent.futures import ThreadPoolExecutor
+from typing import Annotated, Any
+
+import pytest
+
+from tests.http.answers import ROPE, problem, start
+from tests.http.conftest import SERVED
+from tests.http.shop import Order, SoldOut
+from tests.support.soon import SOON_S, until
+
+PLACES = ["application", "include", "router"]
+SCOPES = ["request", "function"]
+HOLD_S = "paxos_ray.http.dependencies.HOLD_S"
+
+
+def depends(function: Any, scope: str) -> Any:
+    from fastapi import Depends
+
+    if scope == "request":
+        return Depends(function)
+    if "scope" not in inspect.signature(Depends).parameters:
+        pytest.skip("this FastAPI has no scopes")
+    return Depends(function, scope=scope)
+
+
+def outlasts_endpoint() -> bool:
+    """Whether the default scope of this FastAPI includes the response."""
+    import fastapi
+
+    return int(fastapi.__version__.split(".")[1]) >= 118
+
+
+@pytest.fixture
+def serve_with(orders: Any, listen: Any, monkeypatch: pytest.MonkeyPatch) -> Any:
+    """A function that serves `orders` with dependencies in one of the `PLACES`."""
+    from fastapi import FastAPI
+
+    from paxos_ray.http import router
+
+    def serve_with(place: str, *dependencies: Any, **options: Any) -> Any:
+        given = {each: list(dependencies) if each == place else [] for each in PLACES}
+        app = FastAPI(dependencies=given["application"])
+        routes = router(orders, Order, dependencies=given["router"], **SERVED | options)
+        app.include_router(routes, prefix="/orders", dependencies=given["include"])
+        return listen(app)
+
+    monkeypatch.setattr(HOLD_S, SOON_S)
+    return serve_with
+
+
+@pytest.mark.may_log("the request for .* has failed")
+@pytest.mark.parametrize("scope", SCOPES)
+@pytest.mark.parametrize("place", PLACES)
+def test_a_dependency_sees_each_error(
+    serve_with: Any, paxos_island: Any, place: str, scope: str
+) -> None:
+    from fastapi import Depends, HTTPException
+
+    def transaction() -> Iterator[None]:
+        try:
+            yield
+        except Exception as error:
+            ends.append(type(error).__name__)
+            raise
+        ends.append("commit")
+
+    def allow(refuse: bool = False) -> None:
+        if refuse:
+            raise HTTPException(403, "No.", {"X-Why": "no"})
+
+    def end_of(path: str, body: Any, status: int) -> str:
+        problem(web.post(path, json=body), status)
+        return ends.pop()
+
+    ends: list[str] = []
+    web = serve_with(place, depends(transaction, scope), Depends(allow))
+    assert web.post("/a/add?refuse=1", json=ROPE).headers["x-why"] == "no"
+    assert ends.pop() == end_of("/a/add?refuse=1", ROPE, 403) == "HTTPException"
+    assert end_of("/a/add", {}, 422) == "RequestValidationError"
+    assert end_of("/a/count", {}, 404) == "UnknownActor"
+    assert end_of("/a/runs/none/cancel", {}, 404) == "UnknownRun"
+    assert end_of("/a/fail", {"how": "sold"}, 409) == "SoldOut"
+    assert end_of("/a/fail", {"how": "bug"}, 500) == "KeyError"
+    assert end_of("/a/fail", {"how": "opaque"}, 500) == "NotJson"
+    assert web.post("/a/add", json=ROPE).is_success
+    assert until(lambda: ends and ends.pop()) == "commit"
+    paxos_island.shutdown()
+    assert end_of("/a/add", ROPE, 503) == "IslandShutDown"
+
+
+@pytest.mark.parametrize("scope", SCOPES)
+def test_what_a_dependency_raises_instead_counts(serve_with: Any, scope: str) -> None:
+    from fastapi import FastAPI, HTTPException
+
+    from paxos_ray import http
+
+    async def translate(to: str) -> Any:
+        try:
+            yield
+        except SoldOut as error:
+            if to != "nothing":
+                raise HTTPException(410) if to == "status" else PermissionError from error
+
+    web = serve_with("include", depends(translate, scope))
+    assert isinstance(web.app, FastAPI)
+    web.app.add_exception_handler(PermissionError, lambda *_: http.problem(402, "Pay."))
+    web.app.middleware_stack = web.app.build_middleware_stack()
+    problem(web.post("/a/fail?to=status", json={"how": "sold"}), 410)
+    problem(web.post("/a/fail?to=handled", json={"how": "sold"}), 402)
+    if outlasts_endpoint():  # such a dependency has worked with earlier releases
+        problem(web.post("/a/fail?to=nothing", json={"how": "sold"}), 409)
+
+
+def test_a_commit_that_fails_is_the_answer(serve_with: Any) -> None:
+    from fastapi import HTTPException
+
+    def transaction() -> Iterator[None]:
+        yield
+        raise HTTPException(409)
+
+    problem(serve_with("router", depends(transaction, "function")).post("/a/add", json=ROPE), 409)
+
+
+@pytest.fixture
+def database(tmp_path: Any) -> Iterator[Any]:
+    """An engine whose pool has one connection."""
+    from sqlalchemy import create_engine
+
+    url = f"sqlite:///{tmp_path / 'users'}"
+    engine = create_engine(url, pool_size=1, max_overflow=0, pool_timeout=SOON_S)
+    yield engine
+    engine.dispose()
+
+
+def login_of(database: Any, scope: str, logins: list[int]) -> Any:
+    from fastapi import Depends, Response
+    from sqlalchemy import text
+    from sqlalchemy.orm import Session
+
+    def open_session() -> Iterator[Session]:
+        with Session(database) as session:
+            yield session
+
+    def login(
+        session: Annotated[Session, depends(open_session, scope)], response: Response
+    ) -> None:
+        logins.append(session.scalar(text("select 1")))
+        response.headers["X-User"] = "ann"
+
+    return Depends(login)
+
+
+@pytest.mark.parametrize("place", PLACES)
+def test_requests_that_wait_hold_no_connection(
+    serve_with: Any, database: Any, place: str, monkeypatch: pytest.MonkeyPatch, caplog: Any
+) -> None:
+    def send_and_await_release(*request: Any, **options: Any) -> Any:
+        before = len(logins)
+        response = pool.submit(web.request, *request, **options)
+        until(lambda: len(logins) > before and database.pool.checkedout() == 0)
+        assert not response.done()
+        return response
+
+    logins: list[int] = []
+    monkeypatch.setattr("paxos_ray.http.routing.MAX_WAIT_S", 1_000)
+    web = serve_with(place, login_of(database, "function", logins), timeout_s=1_000)
+    run = start(web, "go")
+    with ThreadPoolExecutor(4) as pool:
+        try:
+            stream = send_and_await_release("GET", f"{run}/events")
+            wait = send_and_await_release("GET", f"{run}?wait_s=1000")
+            monkeypatch.setattr(HOLD_S, 0)
+            call = send_and_await_release("POST", "/a/add", json=ROPE)
+            failure = send_and_await_release("POST", "/a/fail", json={"how": "sold"})
+        finally:
+            web.post(f"{run}/signals/go")
+    assert "event: end" in stream.result().text
+    assert wait.result().json()["state"] == "completed"
+    assert call.result().json()["article"] == "rope"
+    assert [each.result().headers["x-user"] for each in (stream, wait, call)] == ["ann"] * 3
+    problem(failure.result(), 409)
+    assert "open_session" not in caplog.text
+
+
+@pytest.mark.parametrize("path", ["?wait_s=0.01", "/events"])
+@pytest.mark.parametrize("place", PLACES)
+def test_a_login_that_stays_open_gets_one_warning(
+    serve_with: Any, database: Any, place: str, path: str, caplog: Any
+) -> None:
+    if not outlasts_endpoint():
+        pytest.skip("this FastAPI ends all dependencies before the response")
+    web = serve_with(place, login_of(database, "request", []))
+    assert ("open_session" in caplog.text) == (place == "router")
+    run = start(web, "go")
+    for _ in range(2):
+        with web.stream("GET", run + path) as response:
+            assert response.is_success
+    assert caplog.text.count("open_session") == 1
+    assert 'scope="function"' in caplog.text
+
+
+def test_a_dependency_that_stays_open_sees_a_late_error(
+    serve_with: Any, monkeypatch: pytest.MonkeyPatch, caplog: Any
+) -> None:
+    def transaction() -> Iterator[None]:
+        try:
+            yield
+        except SoldOut as error:
+            seen.append(error)
+            raise
+
+    seen: list[Exception] = []
+    web = serve_with("application", depends(transaction, "request"), timeout_s=1_000)
+    run = start(web, "go")
+    monkeypatch.setattr(HOLD_S, 0)
+    with ThreadPoolExecutor(1) as pool:
+        failure = pool.submit(web.post, "/a/fail", json={"how": "sold"})
+        try:
+            until(lambda: "transaction" in caplog.text)
+        finally:
+            web.post(f"{run}/signals/go")
+    problem(failure.result(), 409)
+    assert len(seen) == 1
