@@ -16,9 +16,12 @@ from paxos_ray.client.client import Client
 from paxos_ray.client.event_loop import shared_loop
 from paxos_ray.client.live_iterator import limit_of
 from paxos_ray.client.progress import display
+from paxos_ray.client.steps import origin_of_task
 from paxos_ray.durable.activity import HostActivity, RunningTurn
+from paxos_ray.durable.calling.context_base import CallingContext
 from paxos_ray.durable.calling.descriptions import about
 from paxos_ray.durable.calling.lazy_hosts import note_use
+from paxos_ray.durable.calling.port import call_store
 from paxos_ray.durable.calling.waiters import Blocking, Waiter, awaiting, finish
 from paxos_ray.durable.collections.stored_items import read_items
 from paxos_ray.durable.data.deployment_fields import Layouts
@@ -28,6 +31,7 @@ from paxos_ray.durable.data.protocol import (
     DROP_MESSAGE,
     FORCE_DELETE,
     STOPPING,
+    ActorName,
 )
 from paxos_ray.durable.handles import ActorHandle, ActorMethod
 from paxos_ray.durable.inspection import ActorInspection, inspection_of
@@ -38,16 +42,19 @@ from paxos_ray.durable.workflows.moves import RunMove, move
 from paxos_ray.durable.workflows.reports import RunStatus
 from paxos_ray.durable.workflows.run import Run
 from paxos_ray.handles.messages import TIMEOUT_S, Messages
-from paxos_ray.machines.actors.calls import Store, query_of
+from paxos_ray.machines.actors.calls import Store, change_of, query_of
 from paxos_ray.machines.actors.schema.answers import Summary, hosts_in, start_error_in
+from paxos_ray.machines.actors.schema.erasure_rows import ErasureCursor, ErasureProgress
 from paxos_ray.machines.actors.schema.keys import SLOTS, ActorKey, bounds_of, decode_key, encode_key
 from paxos_ray.machines.actors.schema.limit_rows import MAX_RUNS
 from paxos_ray.machines.actors.schema.rows import DeadMail
 from paxos_ray.machines.actors.schema.run_rows import FINAL, STATES, RunState
 from paxos_ray.machines.actors.schema.search_rows import RunFilter
-from paxos_ray.machines.errors import InvalidClass, WrongRunState, island_held
+from paxos_ray.machines.context import current_context
+from paxos_ray.machines.errors import CircularCall, InvalidClass, WrongRunState, island_held
 from paxos_ray.machines.level import Feature
 from paxos_ray.machines.values.checks import Duration, flag, integer, native, seconds, text
+from paxos_ray.machines.values.paged_snapshot import Fields
 from paxos_ray.retry import Backoff, Deadline
 from paxos_ray.wire.errors import InvalidArgument, Superseded, TimedOut
 
@@ -172,8 +179,52 @@ class Actors(Messages, Generic[T]):
         runs. Another call or message creates a new one.
 
         With `force`, it does not wait: the running and waiting calls raise `TurnCancelled`, and the
-        messages are dropped, except for those whose delay has not passed."""
+        messages are dropped, except for those whose delay has not passed.
+
+        Its runs and its dead messages stay, and so do the results of its idempotency keys. To
+        remove those, too, use `erase`."""
         self._ask_host(key, FORCE_DELETE if flag("force", force) else DELETE, timeout_s)
+
+    def erase(self, key: ActorKey, *, timeout_s: Duration | None = None) -> bool:
+        """Remove an actor with all its data: its state, collections, timers, runs and messages,
+        and the results that its idempotency keys have stored. Returns whether there was any.
+
+        It stops the actor's work as `delete` does with `force`. A repetition of an earlier call,
+        message, start or signal has no effect, and raises `ActorErased`. Any new one creates a new
+        actor, so first stop whatever uses this one. Runs of other actors are left alone, even if
+        they are its children. The guide to erasing says where copies stay.
+
+        A large actor is erased over many entries of the log. If this is interrupted, or raises
+        `TimedOut`, call it again. It also works while the island is held or full. Raises
+        `UpgradeNeeded`, and `CircularCall` in the actor's own methods and steps."""
+        encoded = encode_key(key)
+        deadline = Deadline(limit_of(timeout_s))
+        self._refuse_own_erasure(ActorName(self.name, encoded))
+        feature_level.require(self._client, Feature.ERASURE, deadline.timeout_s())
+        found = self._read(query_of(self.name, Store.inspect, encoded), TIMEOUT_S)
+        has_work = bool(found["messages"] or found["run"])
+        has_existed = found["state"] is not None or has_work
+        if found["host"]:  # or the store would have to interrupt the other actors of the slot
+            self._ask_host(key, FORCE_DELETE, deadline.timeout_s())
+        cursor: Fields | None = tuple(ErasureCursor())
+        while cursor is not None:
+            change = change_of(self.name, Store.erase, encoded, cursor)
+            answer = call_store(self._client, change, deadline.timeout_s())
+            erased, cursor = ErasureProgress._make(answer)
+            has_existed |= erased > 0
+        return has_existed
+
+    def _refuse_own_erasure(self, actor: ActorName) -> None:
+        context = current_context.get()
+        if isinstance(context, CallingContext):
+            is_own = context._is_of(self._client.island, actor)
+        else:
+            is_own = (origin := origin_of_task()) is not None and origin.actor == actor
+        if is_own:
+            raise CircularCall(
+                "an actor cannot erase itself, since that would stop this very code. Send a "
+                "message to another actor, whose method calls erase"
+            )
 
     def cancel(self, key: ActorKey, *, timeout_s: Duration | None = None) -> bool:
         """Stop the method that an actor is running or about to run, and return whether there was

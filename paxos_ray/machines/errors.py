@@ -187,6 +187,11 @@ class UnknownActor(MachineError, LookupError):
     """A query with `options(create=False)` has found no actor with its key."""
 
 
+class ActorErased(MachineError):
+    """The call, message, start or signal repeats one from before `Actors.erase`, by its idempotency
+    key or its run's id. It has had no effect, and the first one's result is gone."""
+
+
 class UnknownRun(MachineError, LookupError):
     """The actor has no run with this id: it was not started yet, was deleted, or has expired."""
 
@@ -213,6 +218,14 @@ def island_held() -> IslandHeld:
         "the island is held since its restore, so durable actors have no hosts. Read their states "
         "with `inspect`, or start the hosts, timers and messages with island.release() or "
         "`paxos-ray release`"
+    )
+
+
+def actor_erased() -> ActorErased:
+    """The error for the repetition of a call whose actor has been erased since."""
+    return ActorErased(
+        "the call was not applied: its idempotency key or its run's id was used before its actor "
+        "was erased. New work needs another key or id"
     )
 
 

@@ -19,6 +19,7 @@ from paxos_ray.core.position import Position
 from paxos_ray.durable.source.pieces import SourceFiles
 from paxos_ray.machines import LEVEL, STANDARD, Replica, encode_pass, encode_raise, value_of
 from paxos_ray.machines.actors.runs.values import REFERENCES_MAP
+from paxos_ray.machines.actors.schema.erasure_rows import ErasureCursor, alias_of
 from paxos_ray.machines.actors.schema.holders import tag_of, with_holder
 from paxos_ray.machines.actors.schema.limit_rows import Bounds, PermitRow
 from paxos_ray.machines.actors.schema.rows import AFTER, AT, CRON, HANDLED
@@ -426,6 +427,16 @@ def inline_parts(shop: Shop) -> None:
     _end_run(store, 3, "failed", "failed")
 
 
+def erasure(shop: Shop) -> None:
+    """Erase an actor with a run and two keys, of which one has an alias."""
+    store = Store(shop).start()
+    hashed = "0" * 64
+    keys = f"4:{KEY}key", hashed, alias_of(KEY, hashed)
+    assert store.commit(1, results=[(key, 10_000, bytes(16), b"reply") for key in keys])
+    store.change("start_run", KEY, "id", "add", b"", bytes(16), True)
+    assert store.change("erase", KEY, tuple(ErasureCursor())) == (3, None)
+
+
 def _end_run(store: Store, commit: int, state: str, id: str) -> None:
     host, epoch = store.fetch("epoch", SLOT)
     run = RunRow(SLOT, KEY, id, "add", state, entries=(b"start",))
@@ -509,6 +520,7 @@ def main() -> None:
         lost_signals,
         sources,
         inline_parts,
+        erasure,
     ):
         shop = Shop(ScriptedLog())
         shop.log.append(encode_raise(LEVEL, ()))

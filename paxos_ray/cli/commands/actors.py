@@ -369,6 +369,26 @@ def delete(
     print_result(as_json, deleted, **actor_json(name, group, key), deleted=deleted)
 
 
+def erase(
+    name: IslandName,
+    group: Group,
+    actor: Key,
+    key_type: OfType = KeyType.TEXT,
+    address: Address = None,
+    timeout: Timeout = 300.0,
+    as_json: Json = False,
+) -> None:
+    """Remove an actor with its runs, messages and stored answers. Print 1 if it had any, else 0.
+
+    Its running work is cancelled. Its idempotency keys still prevent a repetition, but any new
+    call creates a new actor. If the command is interrupted, run it again.
+    """
+    key = parse_key(actor, key_type)
+    with cluster.running(address):
+        erased = int(find_actors(name, group, timeout, key).erase(key, timeout_s=timeout))
+    print_result(as_json, erased, **actor_json(name, group, key), erased=erased)
+
+
 def scale(
     name: IslandName,
     group: Group,
@@ -399,5 +419,5 @@ def scale(
 registration.add(app, ls)
 registration.add(app, keys)
 registration.add(app, activity)
-for _command in (inspect, items, call, send, cancel, drop, delete, scale, limit):
+for _command in (inspect, items, call, send, cancel, drop, delete, erase, scale, limit):
     registration.add(app, _command, cls=TakesNumbers)

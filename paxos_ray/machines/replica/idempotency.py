@@ -12,6 +12,8 @@
    `GUARD_MS`, but without its result if that is large.
 6. The key that a user gives to a signal is kept by its run instead: see `actors.runs.signal_keys`.
    If its time to live is above an hour, it is kept both there and here.
+7. The key of an erased actor keeps its time, but loses its digest and its result. A later call with
+   it gets `ActorErased`.
 
 The operation is `(object, KEYED, (key, ttl_ms, digest, method, *arguments))`.
 """
@@ -19,7 +21,7 @@ The operation is `(object, KEYED, (key, ttl_ms, digest, method, *arguments))`.
 from __future__ import annotations
 
 import pickle
-from collections.abc import Callable
+from collections.abc import Callable, Iterator
 from functools import partial
 from hashlib import blake2b
 from itertools import islice
@@ -27,6 +29,7 @@ from math import inf
 from typing import Any, Final, NamedTuple
 
 from paxos_ray.machines.actors.holdings import Holdings
+from paxos_ray.machines.actors.schema.erasure_rows import RESULT_ERASED
 from paxos_ray.machines.actors.schema.holders import RESULT_GONE, holder_in
 from paxos_ray.machines.actors.schema.signal_rows import signalled_run
 from paxos_ray.machines.actors.store import ActorStore
@@ -37,6 +40,7 @@ from paxos_ray.machines.errors import (
     IslandFull,
     TooManyKeys,
     TurnCancelled,
+    actor_erased,
     describe,
     island_full,
 )
@@ -72,6 +76,7 @@ _RETAINED: Final = 1 << 62  # in place of the last stamp
 
 _RECEIPT: Final = "\0 receipt"  # follows the key of a signal
 _MAX_RECEIPT_MS: Final = 3_600_000
+_NO_RESULT: Final = pickle.dumps(b"", protocol=5)
 
 
 class _Call(NamedTuple):
@@ -146,6 +151,8 @@ class IdempotencyKeys:
                 return Reply(RESULT, (stored.result_digest, packed, REPEATED))
             elif stored.digest == RESULT_GONE:
                 return _error(result_gone())
+            elif stored.digest == RESULT_ERASED:
+                return _error(actor_erased())
             else:
                 return _error(conflict(name, key))
         if store is not None and context.level >= Feature.SIGNAL_KEYS:
@@ -189,6 +196,8 @@ class IdempotencyKeys:
         if there is room, so that a repetition succeeds even if the run is gone by then."""
         name, _, (key, ttl_ms, digest, *_) = operation
         receipt = self._find(name, key + _RECEIPT)
+        if receipt and receipt.digest == RESULT_ERASED and store.record_of(run) is None:
+            return _error(actor_erased())
         if receipt and is_same_call(digest, receipt.digest) and store.record_of(run) is None:
             return Reply(OK, False)
         reply = store.signal_once(run, key, digest, context.stamp, send)
@@ -215,6 +224,29 @@ class IdempotencyKeys:
         result_digest = blake2b(result, digest_size=16).digest()
         packed = pickle.dumps(result, protocol=5)
         self._add(name, key, (until, digest, result_digest, len(result)), packed)
+
+    def listed(self, name: str, prefix: str, after: str) -> Iterator[str]:
+        """The keys of an object that begin with `prefix`, and follow the key `after`."""
+        for (owner, key), _ in self._calls.items((name, max(prefix, after + "\0"))):
+            if owner != name or not key.startswith(prefix):
+                return
+            yield key
+
+    def erase(self, name: str, key: str) -> bool:
+        """Remove the digest and the result of a key. Returns whether it has had any."""
+        call = self._find(name, key)
+        if call is None or call.digest == RESULT_ERASED:
+            return False
+        size = KEY_BYTES + len(name) + len(key)
+        self._calls.put((name, key), _Call(call.until, RESULT_ERASED, b"", size))
+        self._results.put((call.until, name, key), _Result(_NO_RESULT))
+        return True
+
+    def store_erased(self, name: str, key: str, until: int, holder: str) -> None:
+        """Store a key as `erase` leaves it. With a `holder`, it stays until that has let go."""
+        self.store(name, key, _RETAINED if holder else until, RESULT_ERASED, result=b"")
+        if holder:
+            self.holdings.add((holder, name, key))
 
     def _find(self, name: str, key: str) -> _Call | None:
         if name in self.retired.next_keys and not self.retired.is_of_successor(name, key):

@@ -11,15 +11,17 @@ from collections.abc import Callable, Iterator, Mapping, Sequence
 from typing import Any, Final
 
 from paxos_ray.machines.actors.runs.values import RunValues
+from paxos_ray.machines.actors.schema.erasure_rows import ErasureCursor, ErasureProgress
 from paxos_ray.machines.actors.schema.family_rows import ParentId
 from paxos_ray.machines.actors.schema.holders import TAG_LENGTH, holder_in
 from paxos_ray.machines.actors.store import ActorStore
 from paxos_ray.machines.actors.turns.uploads import Uploads
 from paxos_ray.machines.classes.results import failure_of
 from paxos_ray.machines.context import ClockSetting, Context
-from paxos_ray.machines.errors import IdempotencyConflict, UnknownRun, describe
+from paxos_ray.machines.errors import ActorErased, IdempotencyConflict, UnknownRun, describe
 from paxos_ray.machines.level import Feature
 from paxos_ray.machines.operations import Operation, runs_code, without_key
+from paxos_ray.machines.replica.erasure import erase_outside
 from paxos_ray.machines.replica.idempotency import IdempotencyKeys, result_gone
 from paxos_ray.machines.replica.quota import Quota
 from paxos_ray.machines.replica.scheduling import Alarms
@@ -111,6 +113,14 @@ class MessageRouter:
         """See `IdempotencyKeys.store`."""
         self._keys.store(name, key, until, digest, result)
 
+    def store_erased(self, name: str, key: str, until: int, holder: str) -> None:
+        """See `IdempotencyKeys.store_erased`."""
+        self._keys.store_erased(name, key, until, holder)
+
+    def erase_outside(self, name: str, actor: str, cursor: ErasureCursor) -> ErasureProgress:
+        """See `replica.erasure`."""
+        return erase_outside(self.waiting, self._keys, name, actor, cursor)
+
     def drop_result(self, name: str, key: str) -> bool:
         """See `IdempotencyKeys.drop`."""
         return self._keys.drop(name, key)
@@ -194,6 +204,8 @@ class MessageRouter:
             return None, False
         if reply.status is ERROR and reply.value == describe(result_gone()):
             return None, False  # it was delivered before
+        if reply.status is ERROR and reply.value[0] == ActorErased.__name__:
+            return None, False  # likewise, and a dead message would keep the erased data
         is_signal = without_key(operation)[1] == "actors.notify_run"
         if is_signal and reply.status is ERROR and reply.value[0] == UnknownRun.__name__:
             counts = self.waiting.backlog()

@@ -10,6 +10,7 @@ are the last field of each stored row, which digests leave out, and the sender s
 
 from __future__ import annotations
 
+from collections.abc import Callable
 from typing import Any, Final, NamedTuple, TypedDict
 
 from paxos_ray.machines.errors import TooManyMessages
@@ -152,6 +153,15 @@ class Backlog:
         for letter in letters:
             self.remove(letter.size)
         return len(letters)
+
+    def drop_dead_if(
+        self, predicate: Callable[[DeadLetter], bool], after: int, most: int
+    ) -> tuple[int, int | None]:
+        """Delete those that match among the `most` dead messages that follow the id `after`.
+        Returns their number, and the `after` for the rest; None if there is no rest."""
+        rows = list(first(self._dead.items(after + 1), most))
+        count = sum(self.drop_dead(id) for id, row in rows if predicate(row.letter))
+        return count, (max(id for id, _ in rows) if len(rows) == most else None)
 
     def snapshot(self) -> dict[str, Any]:
         """The backlog's part of the store's snapshot."""

@@ -5,6 +5,7 @@
 
 from __future__ import annotations
 
+from collections.abc import Callable
 from itertools import islice
 from typing import Any, Final, NamedTuple
 
@@ -233,6 +234,28 @@ class ObjectMessages(Standard):
             self._timers.set((name, _NEXT_ATTEMPT), due, None, 0, None)
         else:
             self._timers.pop((name, _NEXT_ATTEMPT))
+
+    def drop_dead_if(
+        self, predicate: Callable[[Operation], bool], after: int, most: int
+    ) -> tuple[int, int | None]:
+        """See `Backlog.drop_dead_if`."""
+        return self._backlog.drop_dead_if(lambda dead: predicate(dead.content), after, most)
+
+    def drop_waiting_if(
+        self, name: str, predicate: Callable[[Operation], bool], after: int, most: int
+    ) -> tuple[int, int | None]:
+        """Delete messages that wait for an object, as `drop_dead_if` does with dead ones."""
+        rows = list(islice(self._waiting.items((name, after + 1), (name + "\0", 0)), most))
+        count = 0
+        for key, fields in rows:
+            message = _Waiting._make(fields)
+            if predicate(message.operation):
+                del self._waiting[key]
+                self._backlog.remove(message.size)
+                count += 1
+        if count and not self.has_waiting(name):
+            self._timers.pop((name, _NEXT_ATTEMPT))
+        return count, (max(number for (_, number), _ in rows) if len(rows) == most else None)
 
     def targets(self) -> list[str]:
         """The objects for which a message waits, some perhaps repeatedly."""

@@ -13,6 +13,7 @@ from paxos_ray.machines.actors.schema.attribute_rows import (
     GivenAttributes,
     RunAttributes,
 )
+from paxos_ray.machines.actors.schema.erasure_rows import aliased_key, key_of_erased_run
 from paxos_ray.machines.actors.schema.family_rows import FOR_PARENT, IN_PARENTS_PLACE
 from paxos_ray.machines.actors.schema.holders import (
     RUN_HOLDER_LENGTH,
@@ -44,7 +45,7 @@ from paxos_ray.machines.actors.schema.run_rows import (
 )
 from paxos_ray.machines.actors.schema.search_rows import FILTER, Found, RunFilter
 from paxos_ray.machines.context import Context
-from paxos_ray.machines.errors import IdempotencyConflict, WrongRunState
+from paxos_ray.machines.errors import IdempotencyConflict, WrongRunState, actor_erased
 from paxos_ray.machines.level import Feature
 from paxos_ray.machines.operations import is_same_call
 from paxos_ray.machines.standard.base import first
@@ -105,6 +106,10 @@ class RunMethods(StoreBase):
                     f"the run {id!r} was started with another method or other arguments: choose "
                     "another id, or delete that run when it has ended"
                 )
+            return 0
+        if self._runs.has_erased and self._is_erased(key, id):
+            if not is_committed:
+                raise actor_erased()
             return 0
         if not is_committed:
             self._check_workflow(method)
@@ -273,7 +278,12 @@ class RunMethods(StoreBase):
         """The first idempotency keys that the steps of a run with these `tags` retain, each after
         its step's tag and its object."""
         holder = self._runs.holder(key, id)
-        found = ((tag, *each) for tag in tags for each in self.island.keys_of(holder + tag))
+        found = (
+            (tag, name, held)
+            for tag in tags
+            for name, held in self.island.keys_of(holder + tag)
+            if not aliased_key(held)
+        )
         return list(first(found, _MAX_LISTED_KEYS))
 
     @since(Feature.NEW_KEYS)
@@ -347,6 +357,9 @@ class RunMethods(StoreBase):
                 id = id_of_keyed_run(result.key, result.digest)
                 if id in keys:
                     self._retain_run(holder, keys[id], id)
+
+    def _is_erased(self, key: str, id: str) -> bool:
+        return isinstance(self.island.stored_result(self.name, key_of_erased_run(key, id)), tuple)
 
     def _retain_run(self, holder: str, key: str, id: str) -> None:
         if self.island.is_open(holder) and self._runs.get(key, id) is not None:

@@ -105,6 +105,9 @@ class StepMethods(StoreBase):
         self._count_as_begun(context, attempt)
         if self._runs.steps.report(attempt, claimant, number, bool(output), checkpoint, outcome):
             self._runs.add_output(context, attempt.key, attempt.id, tuple(output))
+        if outcome and context.level >= Feature.ERASURE:
+            if self._runs.get(attempt.key, attempt.id) is None:
+                self._runs.steps.drop_outcomes(attempt.key, attempt.id)
         view = AttemptView.parse(self.attempt(name))
         return view and view._replace(record=view.record._replace(outcome=b"")).plain()
 

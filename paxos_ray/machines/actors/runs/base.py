@@ -53,7 +53,7 @@ class RunsBase:
         *("_expiry", "_hosts", "_last", "_mail", "_of_timers", "_places", "_runs", "_tables"),
         *("families", "island", "journals", "requests", "retained", "steps", "versions"),
         *("_limit", "_permits", "admission", "attributes", "failures", "group", "search"),
-        "dependencies",
+        *("dependencies", "has_erased"),
     )
 
     island: IslandServices
@@ -75,6 +75,8 @@ class RunsBase:
         self._of_timers = TimerRuns(tables)
         self._places = SharedPlaces(tables)
         self._last = 0  # the number of the latest run
+        self.has_erased = False
+        """Whether the id of any run was kept after its erasure, so that starts must look."""
         self.attributes = Attributes(tables)
         self.families = Families(tables)
         self.journals = Journals(tables, items)
@@ -171,11 +173,14 @@ class RunsBase:
         """The part of the store's head that describes the runs."""
         head = {"last run": self._last, **self.families.snapshot(), **self._expiry.snapshot()}
         head |= self.versions.snapshot() | self.failures.snapshot()
+        if self.has_erased:  # snapshots of earlier feature levels must not have this key
+            head["erased runs"] = True
         return head
 
     def load(self, head: Any) -> None:
         """See `Standard.load`."""
         self._last = natural(head.get("last run", 0))
+        self.has_erased = "erased runs" in head
         self.admission.rebuild()
         self.families.load(head)
         self._expiry.load(head)

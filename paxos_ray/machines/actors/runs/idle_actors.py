@@ -116,7 +116,7 @@ class IdleActors:
             if row.state:
                 self._note_use(context, row.key, is_known=True)
             else:
-                self._forget(row.key)
+                self.forget(row.key)
         for order in commit.timers:
             if order.action == USED:
                 self._note_use(context, order.key, is_known=False)
@@ -125,8 +125,13 @@ class IdleActors:
                 del self._asked[order.key]
                 if not self._has_work(order.key):
                     self._states.store([StateRow(order.slot, order.key, b"", 0, b"")])
-                    self._forget(order.key)
+                    self.forget(order.key)
                     self._hosts.retention.count_deletion(context, KEEP_IDLE_ACTORS)
+
+    def forget(self, key: str) -> None:
+        """An actor is deleted."""
+        self._checks.pop(key)
+        self._asked.pop(key, None)
 
     def due(self) -> int | None:
         """The stamp at which there is work for `tick`."""
@@ -208,10 +213,6 @@ class IdleActors:
 
     def _set(self, key: str, due: int, next_run: str = "") -> None:
         self._checks.set(key, due, None, next_run)
-
-    def _forget(self, key: str) -> None:
-        self._checks.pop(key)
-        self._asked.pop(key, None)
 
     def _setting_ms(self) -> int:
         return keep_ms_of(self._hosts.retention.keep_s(KEEP_IDLE_ACTORS))

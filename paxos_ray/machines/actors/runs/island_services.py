@@ -6,6 +6,7 @@ from collections.abc import Iterator, Sequence
 from typing import Any, Protocol
 
 from paxos_ray.machines.actors.runs.values import RunValues
+from paxos_ray.machines.actors.schema.erasure_rows import ErasureCursor, ErasureProgress
 from paxos_ray.machines.actors.schema.family_rows import ParentId
 from paxos_ray.machines.actors.turns.uploads import Uploads
 from paxos_ray.machines.context import ClockSetting, Context
@@ -51,6 +52,12 @@ class IslandServices(Protocol):
 
     def store_result(self, name: str, key: str, until: int, digest: bytes, result: bytes) -> None:
         """See `IdempotencyKeys.store`."""
+
+    def store_erased(self, name: str, key: str, until: int, holder: str) -> None:
+        """See `IdempotencyKeys.store_erased`."""
+
+    def erase_outside(self, name: str, actor: str, cursor: ErasureCursor) -> ErasureProgress:
+        """See `replica.erasure`."""
 
     def drop_result(self, name: str, key: str) -> bool:
         """See `IdempotencyKeys.drop`."""

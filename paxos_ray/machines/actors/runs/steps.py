@@ -177,6 +177,13 @@ class ActorSteps:
             self._set_progress(step, kept if keeps_checkpoints else StepProgress())
         self._deaths.clear(*span(key, id))
 
+    def drop_outcomes(self, *prefix: str) -> None:
+        """Remove the finished attempts of an actor or a run that is gone. The others keep their
+        permits until their functions have ended."""
+        for name, record in list(self.attempts(*prefix)):
+            if record.state == FINISHED:
+                self._put(name, None)
+
     # -- for processes --------------------------------------------------------------------------
 
     def claim(self, name: AttemptName, claimant: str, node: str, pid: int, now_ms: int) -> None:

@@ -16,6 +16,7 @@ from paxos_ray.machines.actors.schema.rows import (
 )
 from paxos_ray.machines.actors.schema.run_rows import (
     BEGUN,
+    CANCELLED,
     COMPLETED,
     ENDED,
     FAILED,
@@ -65,6 +66,11 @@ class RunTransitions(RunsBase):
         """Have the children of a run cancelled, if an order waits for that: see `families`."""
         if (order := self.families.take_effect((run.key, run.id))) is not None:
             self.island.cancel_children(self.parent_id(run), order.force)
+
+    def end(self, context: Context, run: RunRecord, why: str) -> None:
+        """Cancel a run without its host, which must not have it any more."""
+        ended = run._replace(state=CANCELLED, note=why, changed_ms=wall_ms(context))
+        self._replace(context, run, ended)
 
     def delete(self, context: Context, run: RunRecord) -> None:
         """Remove a run that has ended."""

@@ -101,3 +101,8 @@ class FamilyPage(NamedTuple):
     children: list[tuple[str, Fields]]
     total: int
     cursor: tuple[str, int] | None
+
+
+def id_of_delayed(timer_id: int) -> str:
+    """Stands for the id of a delayed message, which it gets when it is due."""
+    return f"\0 delayed {timer_id}"

@@ -394,6 +394,13 @@ class ActorHosts:
                 slot.epoch += 1
         self._plan(context)
 
+    def fence(self, context: Context, index: int) -> None:
+        """Have the owner of a slot drop all that it has of it, and claim it again."""
+        slot = self.slots[index]
+        if slot.host:
+            slot.epoch += 1
+            context.publish(HOSTS_CHANGED)
+
     def accept(self, host: str, commit: SlotCommit) -> bool:
         """Count a commit if it is the next one of the slot's present owner and epoch."""
         slot = self.slots[commit.slot] if 0 <= commit.slot < SLOTS else None

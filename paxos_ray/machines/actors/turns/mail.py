@@ -114,6 +114,13 @@ class ActorMail:
         """A message that waits."""
         return self._mail.get((slot, number))
 
+    def remove(self, slot: int, number: int) -> Mail:
+        """Remove a message that waits, and return it. Its host must not have it any more."""
+        mail = self._mail.pop((slot, number))
+        assert mail is not None
+        self._backlog.remove(mail.size)
+        return mail
+
     def revive(self, context: Context, letter: DeadLetter) -> None:
         """Let a dead message wait again."""
         mail = DeadMail._make(letter.content)

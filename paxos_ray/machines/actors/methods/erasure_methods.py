@@ -1,0 +1,132 @@
+"""Erases an actor with all that the island has of it, from `Feature.ERASURE` on.
+
+The store keeps no record of an erasure in progress. Its caller repeats the operation until nothing
+is left, so it also works while the island is held, and an interrupted one is simply begun again.
+Each entry leaves the store consistent, and starts with whatever the actor has got since the last.
+
+A host may have the actor's state, its open run and its messages in memory. An entry that removes
+any of these raises the epoch of the slot: rule "fencing". That also interrupts the slot's other
+actors, so callers first have the host delete the actor by force, which leaves none of them.
+"""
+
+from __future__ import annotations
+
+from collections.abc import Iterable
+from typing import TypeVar
+
+from paxos_ray.machines.actors.methods.base import StoreBase
+from paxos_ray.machines.actors.schema.erasure_rows import (
+    CURSOR,
+    ERASED_PER_ENTRY,
+    SEARCHED_PER_ENTRY,
+    ErasureCursor,
+    ErasureProgress,
+    key_of_erased_run,
+)
+from paxos_ray.machines.actors.schema.family_rows import id_of_delayed
+from paxos_ray.machines.actors.schema.holders import RUN_HOLDER_LENGTH
+from paxos_ray.machines.actors.schema.keys import slot_of
+from paxos_ray.machines.actors.schema.retention_rows import KEEP_RUNS
+from paxos_ray.machines.actors.schema.rows import NO_CALLER, StateRow
+from paxos_ray.machines.actors.schema.run_rows import ENDED, RunRecord
+from paxos_ray.machines.context import Context
+from paxos_ray.machines.level import Feature
+from paxos_ray.machines.operations import MAX_TTL_MS
+from paxos_ray.machines.standard.base import first
+from paxos_ray.machines.standard.method_spec import change, since
+from paxos_ray.machines.standard.table import span
+from paxos_ray.machines.values.argument_kinds import TEXT
+from paxos_ray.machines.values.paged_snapshot import Fields
+
+K = TypeVar("K")
+
+
+class ErasureMethods(StoreBase):
+    """A base of `ActorStore`. Each `_erase_…` returns the number of rows that it has removed."""
+
+    __slots__ = ()
+
+    @since(Feature.ERASURE)
+    @change(key=TEXT, cursor=CURSOR)
+    def erase(self, context: Context, key: str, cursor: Fields) -> Fields:
+        """Go on with the erasure of an actor, from an `ErasureCursor`. Returns an
+        `ErasureProgress`."""
+        searched = ErasureCursor._make(cursor)
+        erased = self._erase_state(context, key)
+        for erase in (self._erase_timers, self._erase_mail, self._erase_runs):
+            count = erase(context, key)
+            erased += count
+            if count >= ERASED_PER_ENTRY:
+                return tuple(ErasureProgress(erased, cursor))
+        self._runs.steps.drop_outcomes(key)
+        if self._tables.dead_per_actor.get(key, 0):
+            count, last = self._backlog.drop_dead_if(
+                lambda dead: dead.target == key, searched.dead, SEARCHED_PER_ENTRY
+            )
+            erased += count
+            if last is not None:
+                return tuple(ErasureProgress(erased, tuple(searched._replace(dead=last))))
+        outside = self.island.erase_outside(self.name, key, searched)
+        return tuple(outside._replace(erased=erased + outside.erased))
+
+    def _erase_state(self, context: Context, key: str) -> int:
+        self._idle.forget(key)
+        active = self._runs.get(key, self._runs.active(key))
+        if active is None and self._states.get(key) is None and not self._items.sizes(key):
+            return 0
+        self._hosts.fence(context, slot_of(key))
+        self._states.store([StateRow(slot_of(key), key, state=b"", version=0, timers=b"")])
+        if active is not None:
+            self._erase_run(context, active)
+        return 1
+
+    def _erase_timers(self, _context: Context, key: str) -> int:
+        tables = self._tables
+        names = _next_keys(tables.timers.items(*span(key)))
+        names += _next_keys(tables.wall_timers.items(*span(key)))
+        for _, id in names:
+            if id < 0:
+                self._mail.withdraw(key, id)
+                self._forget_message((key, id_of_delayed(id)))
+            else:
+                self._mail.cancel_timer((key, id))
+        return len(names)
+
+    def _erase_mail(self, context: Context, key: str) -> int:
+        """Of the messages for runs, only signals have data. Hosts drop the others."""
+        tables = self._tables
+        slot = slot_of(key)
+        numbers = [number for _, number in _next_keys(tables.mail_by_actor.items(*span(key)))]
+        numbers += [number for *_, number in _next_keys(tables.signals_by_run.items(*span(key)))]
+        if numbers:
+            self._hosts.fence(context, slot)
+        for number in numbers:
+            mail = self._mail.remove(slot, number)
+            self._hosts.slots[slot].starts.pop((NO_CALLER, number), None)
+            if (run := self._runs.get(key, mail.id)) is not None:  # it would be queued for ever
+                self._erase_run(context, run)
+            self._forget_message((key, mail.id))
+        return len(numbers)
+
+    def _erase_runs(self, context: Context, key: str) -> int:
+        names = _next_keys(self._tables.runs.items(*span(key)))
+        for name in names:
+            self._erase_run(context, self._tables.runs[name])
+        return len(names)
+
+    def _erase_run(self, context: Context, run: RunRecord) -> None:
+        """An id that a program or a parent can use again stays taken, as an idempotency key."""
+        holders = self._runs.retained.present_holders(run.key, run.id)
+        holder = next((each for each in holders if len(each) == RUN_HOLDER_LENGTH), "")
+        if run.digest or holder:
+            keep_ms = int(min(1000 * self._hosts.retention.keep_s(KEEP_RUNS), MAX_TTL_MS))
+            key = key_of_erased_run(run.key, run.id)
+            self.island.store_erased(self.name, key, context.stamp + keep_ms, holder)
+            self._runs.has_erased = True
+        if run.state not in ENDED:
+            self._runs.end(context, run, "its actor was erased")
+        self._runs.delete(context, run)
+
+
+def _next_keys(rows: Iterable[tuple[K, object]]) -> list[K]:
+    return [key for key, _ in first(rows, ERASED_PER_ENTRY)]

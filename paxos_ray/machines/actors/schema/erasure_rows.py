@@ -1,0 +1,74 @@
+"""The arguments and answers of an erasure, and the idempotency keys that it finds and leaves.
+
+All of this is part of `Feature.ERASURE`.
+"""
+
+from __future__ import annotations
+
+import re
+from typing import Final, NamedTuple
+
+from paxos_ray.machines.actors.schema.holders import tag_of, tag_of_run
+from paxos_ray.machines.values.argument_kinds import ArgumentKind, rows_of
+from paxos_ray.machines.values.paged_snapshot import Fields
+
+ERASED_PER_ENTRY: Final = 100
+"""The most rows of each kind that one entry erases."""
+SEARCHED_PER_ENTRY: Final = 1_000
+"""The most rows that one entry reads of a table that has no index by actor."""
+
+RESULT_ERASED: Final = b"the actor of this call has been erased"
+"""In place of the digest of a call, which is shorter."""
+
+_ALIAS: Final = "\0 key of "
+_ERASED_RUN: Final = "\0 erased run "
+_HASHED: Final = re.compile(r"[0-9a-f]{64}(\0|\Z)")  # see `IdempotencyKey.within`
+
+
+class ErasureCursor(NamedTuple):
+    """How far an erasure has searched the tables in which rows stay: the id of the last `dead`
+    message of the group, that of the last one of the island, the number of the last message that
+    waits outside the group, and the last idempotency `key`."""
+
+    dead: int = 0
+    dead_outside: int = 0
+    waiting_outside: int = 0
+    key: str = ""
+
+
+_CURSORS = rows_of(ErasureCursor)
+CURSOR: Final = ArgumentKind("the cursor of an erasure", lambda value: _CURSORS.fits([value]))
+
+
+class ErasureProgress(NamedTuple):
+    """The number of rows that an entry has `erased`, and the plain `ErasureCursor` for the next
+    entry. That is None if nothing is left."""
+
+    erased: int
+    cursor: Fields | None
+
+
+def key_prefixes(actor: str) -> list[str]:
+    """The beginnings of an actor's idempotency keys: those of its aliases, of its calls,
+    messages and starts, and of its signals."""
+    return [alias_of(actor, ""), f"{len(actor)}:{actor}", f"{len(actor)}{actor}"]
+
+
+def is_hashed(key: str) -> bool:
+    """Whether an idempotency key was too long, so that it does not begin with its actor."""
+    return _HASHED.match(key) is not None
+
+
+def alias_of(actor: str, key: str) -> str:
+    """The *alias* that a host stores beside a key which `is_hashed`, for an erasure to find it."""
+    return _ALIAS + tag_of(actor) + key
+
+
+def aliased_key(key: str) -> str:
+    """The inverse of `alias_of`; empty if the key is no alias."""
+    return key[len(alias_of("", "")) :] if key.startswith(_ALIAS) else ""
+
+
+def key_of_erased_run(actor: str, id: str) -> str:
+    """The idempotency key that keeps an erased run from being started again."""
+    return _ERASED_RUN + tag_of_run(actor, id)
