@@ -57,6 +57,8 @@ class Job:
         self.taken = []
         self.payments = []
         self.migrations = []
+        self.results = []
+        self.items = paxos_ray.DurableList()
 
     def version(self): return VERSION
 
@@ -66,6 +68,14 @@ class Job:
 
     @paxos_ray.query
     def paid(self): return self.payments
+
+    @paxos_ray.query(live=True)
+    def progress(self): return self.results, list(self.items)
+
+    def note(self, label, result):
+        check(label, result)
+        self.results.append(result)
+        self.items.append(result)
 
     def take(self, *signals): ledger().take(self.taken, signals)
 
@@ -327,4 +337,4 @@ def _suite(header: str, body: str) -> str:
 
 
 def _checked(label: str, step: str) -> str:
-    return f"check({label!r}, await {step})\n"
+    return f"self.note({label!r}, await {step})\n"

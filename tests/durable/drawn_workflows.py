@@ -1,7 +1,9 @@
 """Draws workflows, and runs each on a test island under kills, cancellations, retries, outages,
 deployments and days of waiting. A ledger of the real effects must agree with `steps()`, each signal
 must be accounted for, and the run must end. Every third seed pins its runs. Its releases then
-migrate, go back, and do not fit each other's journals, and the runs are also moved.
+migrate, go back, and do not fit each other's journals, and the runs are also moved. Live queries
+race with all of that: see `drawn_progress`. In every fifth seed, hosts also die with commits that
+these queries could have seen.
 
 python -m tests.durable.drawn_workflows FIRST_SEED COUNT
 
@@ -26,6 +28,7 @@ from paxos_ray import testing
 from paxos_ray.durable.workflows.reports import RunHistory
 from paxos_ray.retry import Deadline
 from tests.durable.drawn_methods import DAY_S, SIGNALS, DrawnMethod
+from tests.durable.drawn_progress import Progress, lose_commits
 from tests.durable.effect_ledger import Ledger, ledgers
 
 ACTIONS = 16
@@ -55,11 +58,12 @@ class Trial:
         self._signals: list[int] = []  # those that were accepted
         self._is_forced = False
 
-    def perform(self) -> None:
+    def perform(self, loses_commits: bool) -> None:
         self._others = self._deploy("others")
         # The test needs the history of the parent, however many days have passed.
         self._jobs = self._deploy("jobs")
         self._run = self._jobs["job"].run.start(self.method.first)
+        self._progress = Progress(self._jobs, "job", self._run)
         actions = {
             self._release: 8,
             self._signal: 5,
@@ -74,7 +78,10 @@ class Trial:
         }
         if self._is_pinned:
             actions |= {self._redeploy: 4, self._roll_back: 1.5, self._move: 2}
+        if loses_commits:
+            actions[self._kill_before_commit] = 4
         for _ in range(ACTIONS):
+            self._progress.ask()
             if self._random.random() < 0.7:  # or the action races with the one before
                 self._settle()
             state = self._run.status().state
@@ -136,6 +143,19 @@ class Trial:
         self._island.kill_hosts()
         self.ledger.note_lost_hosts()
 
+    def _kill_before_commit(self) -> None:
+        self._settle()
+        self.log.append("lose the next commit")
+        unended = {effect.label for effect in self.ledger.unended()}
+        lose_commits(self._island._hosts, "jobs")
+        for label in [each for each in self.ledger.hanging() if each in unended][:1]:
+            self.log.append(f"release {label}")
+            self.ledger.release(label)
+            for _ in range(2):  # no outcome depends on these times
+                time.sleep(_OUTAGE_S)
+                self._progress.ask()
+        self._kill()
+
     def _kill_at_steps(self) -> None:
         self.log.append("kill at each step")
         with without_final_wait(self._island.kill_at()):
@@ -185,6 +205,7 @@ class Trial:
             self._run.cancel(force=force)
 
     def _retry(self) -> None:
+        self._progress.begin_attempt()
         steps = self._run.steps()
         from_step = new_keys = None
         if steps and self._random.random() < 0.3:
@@ -227,6 +248,7 @@ class Trial:
 
     def _settle(self) -> None:
         self._advance(0)
+        self._progress.check()
         self.ledger.check_effects()
         _eventually(lambda: self.ledger.compare(self._histories()))
 
@@ -278,7 +300,7 @@ def check(seed: int) -> None:
         trial = Trial(name, random, island, is_pinned=seed % 3 == 2)
         ledgers[name] = trial.ledger
         try:
-            trial.perform()
+            trial.perform(loses_commits=seed % 5 == 1)
         except Exception as error:
             error.add_note("\n".join((*trial.method.parts, *trial.log)))
             raise

@@ -208,6 +208,20 @@ class ItemTable:
                     growth -= _size(key, old)
         return ItemChanges(self.number, removed, keys, items, limit, growth)
 
+    def twin(self, source: ItemSource, number: int) -> ItemTable:
+        """A table with the same values and `changes`, which reads from another source."""
+        twin = ItemTable(source, number)
+        twin.is_stored = self.is_stored
+        twin.unused_from = self.unused_from
+        twin.touched = self.touched.copy()
+        for key in twin.touched:
+            twin._put(key, self._rows[key])
+        for start, end in self._removed:
+            twin._removed.add(start, end)
+        if not self.is_stored:
+            twin._known.add("", END)
+        return twin
+
     def settle(self, changes: ItemChanges | None, version: int) -> None:
         """The turn has succeeded with these changes."""
         if changes is not None:

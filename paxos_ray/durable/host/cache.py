@@ -85,6 +85,8 @@ class ActorCache:
                     continue
                 self.set_state(actor, None)  # its turns cannot begin now
                 self.set_instance(actor, None)
+                if actor.run is not None:
+                    actor.run.copy = None
             del self._actors[actor]
             busy.append(actor)
         for actor in busy:  # to the end, so that the next call looks at others

@@ -239,6 +239,8 @@ class Host:
         for slot, answers in self._confirming.items():
             self._store.load_owner(slot, partial(self._on_owner, slot, answers))
         self._confirming = {}
+        if self.turns.runs.live.arrived:
+            self.turns.runs.live.flush(self._need_mail)
         scheduler = self.turns.scheduler
         unsent_bytes = self._store.unsent_bytes
         self._store.flush(now, scheduler.waited_s(now), self._has_room(now))
@@ -512,6 +514,8 @@ class Host:
         # Their calls may have waited for these messages. A placeholder can add a stream meanwhile.
         for stream in list(slot.streams.values()):
             self._admit(stream)
+        if self.turns.runs.live.behind:
+            self.turns.runs.live.on_mail(slot)
 
     def _note_mail(self, slot: Slot, page: MailPage) -> None:
         messages = page.messages.values()

@@ -76,6 +76,12 @@ class Wait(Enum):
 
     `IdleWatch.answer` begins this wait, and `IdleWatch._on_decided` ends it after that commit."""
 
+    COPY = auto()
+    """The `self` of the actor's run is being copied for live queries, perhaps after a replay.
+
+    `LiveQueries.serve` begins this wait, and `LiveQueries._end_wait` ends it with the turn that
+    makes the copy, or with a page of the journal that shows that none is needed."""
+
     ISOLATION = auto()
     """The next turn was running when a host died, and so was another one, which is running again
     now. Such turns run one at a time, to find out which of them kills its host.

@@ -13,7 +13,7 @@ from collections.abc import Callable, Sequence
 from contextlib import suppress
 from functools import cache
 from queue import SimpleQueue
-from typing import Any, Final
+from typing import Any, Final, cast
 
 from paxos_ray.client.tracing import API, continue_trace
 from paxos_ray.durable.calling import large_values
@@ -38,7 +38,9 @@ from paxos_ray.durable.runtime.import_waits import ImportPending
 from paxos_ray.durable.runtime.interfaces import WorkflowRunner
 from paxos_ray.durable.runtime.loaded_run import LoadedRun, check_guard, moving_value
 from paxos_ray.durable.runtime.misuse import encode_raised, for_user
+from paxos_ray.durable.runtime.run_copies import RunCopies
 from paxos_ray.durable.runtime.run_traces import RunTrace
+from paxos_ray.durable.runtime.runner import Runner
 from paxos_ray.durable.runtime.storing import CACHE_SHARE
 from paxos_ray.durable.runtime.trials import after_migration, check_detached
 from paxos_ray.durable.workflows import journal
@@ -111,6 +113,11 @@ class Activations:
             outcome = self._start(turn)  # a migration can turn it into a plain message
             return self._started(turn, outcome) if turn.kind in STARTS else outcome
         if turn.kind is not TurnKind.ACTIVATION:
+            if turn.copy is not None:
+                return self._copies().answer(turn)
+            if turn.kind is TurnKind.COPY:
+                turn.thread = threading.get_ident()
+                return self._copies().make(turn)
             if PINNED_MARK in turn.message_id:
                 return self._handle_failure(turn)
             return self._runner.run(turn)
@@ -121,6 +128,12 @@ class Activations:
             return self._activate(turn, turn.instance.loaded.runner)
         except BaseException as error:  # noqa: BLE001 - the turn must end in any case
             return with_misfit(turn, _stopped(turn, _describe(error)))
+
+    def _copies(self) -> RunCopies:
+        """Only real hosts have live queries, and theirs are real runners."""
+        runner = cast(Runner, self._runner)
+        runner_of = cast(Callable[[int], Runner], self._runner_of)
+        return RunCopies(runner, runner_of, self.needs_import, self._most_bytes)
 
     def _new_seed(self) -> str:
         """The simulator replaces this and `_instance_of`, which are not deterministic."""

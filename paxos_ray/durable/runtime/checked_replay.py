@@ -42,8 +42,8 @@ class CheckedReplay:
         self._has_lost_code = history.entries[-1].kind == journal.RETRY and not known.is_pinned
         self._may_be_new = self._has_lost_code or known.version not in (0, loaded.runner.version)
 
-    def complete(self, now_ms: int) -> None:
-        """Bring the method to the end of its journal. Raises `Misfit`."""
+    def complete(self, now_ms: int | None) -> None:
+        """See `Replay.complete`."""
         loaded = self._loaded
         execution = loaded.execution
         has_begun = len(self._history.entries) > 1

@@ -7,7 +7,9 @@ from __future__ import annotations
 
 import logging
 import sys
-from collections.abc import Callable
+from collections.abc import Callable, Iterator
+from contextlib import contextmanager
+from contextvars import ContextVar
 from functools import cache, wraps
 from typing import Any, NamedTuple
 
@@ -20,6 +22,9 @@ from paxos_ray.machines.values.reprs import escaped, escaped_lines
 from paxos_ray.process_changes import replace
 
 # ruff: noqa: SLF001 - what it reads of contexts is not for users
+
+is_muted: ContextVar[bool] = ContextVar("paxos_ray muted", default=False)
+"""Whether the records and the output of the present code are dropped: see `muted`."""
 
 
 class _Attributes(NamedTuple):
@@ -89,6 +94,27 @@ def _adding_attributes(make_record: Callable[..., logging.LogRecord]) -> object:
         return record
 
     return with_attributes
+
+
+@contextmanager
+def muted() -> Iterator[None]:
+    """Within this `with` block, and in the tasks that it creates, `logging` handles no record. A
+    host that marks its output drops that, too."""
+    replace(logging.Logger, "handle", _unless_muted)
+    token = is_muted.set(True)
+    try:
+        yield
+    finally:
+        is_muted.reset(token)
+
+
+def _unless_muted(handle: Callable[[logging.Logger, logging.LogRecord], None]) -> object:
+    @wraps(handle)
+    def handle_unless_muted(logger: logging.Logger, record: logging.LogRecord) -> None:
+        if not is_muted.get():
+            handle(logger, record)
+
+    return handle_unless_muted
 
 
 class _Formatter(logging.Formatter):

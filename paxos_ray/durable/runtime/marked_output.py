@@ -16,7 +16,7 @@ from dataclasses import dataclass, field
 from functools import cache
 from typing import Any, Final, TextIO
 
-from paxos_ray.durable.runtime.log_records import current_mark
+from paxos_ray.durable.runtime.log_records import current_mark, is_muted
 from paxos_ray.durable.workflow_contexts import StepContext
 from paxos_ray.durable.workflows.marked_lines import MAX_LINE_BYTES, with_mark
 from paxos_ray.machines.context import current_context
@@ -76,6 +76,8 @@ class MarkingBuffer(io.BufferedIOBase):
     def write(self, data: Any) -> int:
         """See `io.BufferedIOBase`."""
         content = bytes(memoryview(data))
+        if is_muted.get():
+            return len(content)
         mark = current_mark()
         with self._lock:
             if mark:

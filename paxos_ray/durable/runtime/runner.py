@@ -336,6 +336,18 @@ class Runner:
         _, writers = Writers.split(actor.state or b".", actor.version)
         return bool(writers.due(self.deployment))
 
+    def migration_for(self, turn: Turn) -> Outcome:
+        """The outcome of migrating a copy of a turn's actor, which is not stored. Raises
+        `MigrationFailed`, `CannotSnapshot`, `TooLarge`."""
+        stored = turn.actor.state or b""
+        pending = self._pending.find(turn.actor, partial(self.read_items, turn))
+        try:
+            return (
+                pending or self._pending.add(turn.actor.key, self._try_migrations(turn, stored))
+            ).outcome
+        finally:
+            self.running.pop(turn, None)
+
     def read_checkpoint(self, turn: Turn, tag: str) -> tuple[bytes, int] | None:
         """The arguments of `load_value` for that of a step of a turn's run, if it has one. It
         blocks while the island is away."""

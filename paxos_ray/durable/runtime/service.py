@@ -53,7 +53,7 @@ from paxos_ray.machines.actors.schema.item_rows import ItemsPage, PageRequest
 from paxos_ray.machines.actors.schema.keys import slot_of
 from paxos_ray.machines.actors.schema.rows import named
 from paxos_ray.machines.actors.schema.step_rows import AttemptName
-from paxos_ray.machines.classes.decorators import is_concurrent, is_query
+from paxos_ray.machines.classes.decorators import is_concurrent, is_live, is_query
 from paxos_ray.machines.errors import NoContext, TurnCancelled
 from paxos_ray.machines.level import Feature
 from paxos_ray.machines.pickling.applications import turn_imports
@@ -282,6 +282,7 @@ class HostService:
         return HostedCode(
             methods=functions,
             queries={n: is_concurrent(each) for n, each in functions.items() if is_query(each)},
+            live_queries=frozenset(name for name, each in functions.items() if is_live(each)),
             workflows=self._runner.code.workflows,
             interrupt_turn=self._runner.interrupt,
             interrupt_step=self._steps.interrupt,
@@ -444,7 +445,9 @@ class HostService:
 
     async def _break_circle(self, actor: Actor, running: Turn | ActiveRun) -> None:
         with self._lock:
-            waiting = [(turn, turn.origin.unmarked()) for turn in actor.queue if turn.origin]
+            live = self.host.turns.runs.live  # its queries do not wait for the run's end
+            calls = (turn for turn in actor.queue if not live.must_wait(turn))
+            waiting = [(turn, turn.origin.unmarked()) for turn in calls if turn.origin]
         origins = [origin for _, origin in waiting]
         name = ActorName(self._name, actor.key)
         circle = await find_circle(self._client, name, origins) if origins else None

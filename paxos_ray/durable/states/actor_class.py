@@ -59,10 +59,12 @@ from paxos_ray.machines.errors import (
     InvalidClass,
     OperationFailed,
     RemoteTraceback,
+    TooLarge,
     format_error,
 )
 from paxos_ray.machines.pickling.by_value import (
     Key,
+    LimitedBuffer,
     Reduce,
     pack,
     unpack,
@@ -234,6 +236,45 @@ class ActorClass:
         finally:
             attributes.update(aside)
         return state
+
+    def pack_copy(self, instance: Any, reduce: Reduce, most_bytes: int) -> bytes:
+        """The state of an actor that is in use, with `reduce` in place of the `reducer`. Unlike
+        `pack`, it does not change the actor meanwhile. Raises `CannotSnapshot`, `TooLarge`."""
+
+        def stored(state: Any) -> Any:
+            if type(state) is tuple and state:  # the attributes, and the slots
+                return stored(state[0]), *state[1:]
+            if type(state) is not dict:
+                return state
+            return {n: each for n, each in state.copy().items() if n not in self.transients}
+
+        def reduce_part(value: Any) -> tuple[Any, ...] | None:
+            reduced = reduce(value)
+            if value is not instance or not self.transients:
+                return reduced
+            make, arguments, *rest = reduced or value.__reduce_ex__(5)
+            return make, arguments, *map(stored, rest[:1]), *rest[1:]
+
+        def pickle_into(buffer: LimitedBuffer, value: Any) -> bytes:
+            with AtHome(self._client):
+                packer = partial(pack, known=self.catalogue, reduce=reduce_part, buffer=buffer)
+                return _as_state(packer, value)
+
+        buffer = LimitedBuffer(most_bytes)
+        try:
+            return pickle_into(buffer, instance)
+        except BaseException as error:  # noqa: BLE001 - pickling can raise anything
+            why = "it is too large" if buffer.is_exceeded else format_error(error)
+        for name, attribute in stored(attributes_of(instance)).items():
+            try:
+                pickle_into(LimitedBuffer(most_bytes), attribute)
+            except BaseException:  # noqa: BLE001 - likewise
+                why += (
+                    f". The cause is `self.{name}`: keep that in a variable of the method, or "
+                    "declare it with @paxos_ray.transient"
+                )
+                break
+        raise TooLarge(why) if buffer.is_exceeded else CannotSnapshot(why)
 
     def load(
         self,

@@ -58,7 +58,8 @@ def workflow(
     ```
 
     The code between its steps runs again in each replay, so it must be deterministic. The actor's
-    attributes change once, when the method returns. Raises `InvalidClass`.
+    attributes change once, when the method returns; until then, only a `query` with `live=True`
+    sees its changes. Raises `InvalidClass`.
 
     `on_failure` names a method of the same class, its *handler*. For each failure of a run, the
     actor gets one message that calls the handler with the `Run` and the last 8,192 characters of
@@ -72,8 +73,8 @@ def workflow(
 
     With `pinned=True`, each run keeps the code with which it has begun: the method, its steps, and
     their classes and constants. Its actor is migrated after the run. `continue_as_new` takes the
-    current code, as do children and queued runs. Queries have the current code, too, and each
-    migrates a copy of the actor for itself.
+    current code, as do children and queued runs. Ordinary queries have the current code, too, and
+    each migrates a copy of the actor for itself. Live queries have the run's code.
 
     A pinned run has the current Python, packages, `runtime_env` and settings. It is paused if its
     code cannot be loaded with these, if a pickled function imports a module in its body whose file

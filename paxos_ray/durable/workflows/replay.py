@@ -46,9 +46,10 @@ class Replay:
             self._replay_entries()
         run._undos.restore(history.callees)
 
-    def complete(self, now_ms: int, content_misfit: Callable[[], str] | None = None) -> None:
+    def complete(self, now_ms: int | None, content_misfit: Callable[[], str] | None = None) -> None:
         """Bring the method to the end of its journal. If the content of an argument differs,
-        `content_misfit` has to return `ArgumentCheck.misfit`. Raises `Misfit`."""
+        `content_misfit` has to return `ArgumentCheck.misfit`. Without `now_ms`, the run cannot go
+        on afterwards, and gets nothing that would need a new entry. Raises `Misfit`."""
         run = self._run
         history = self._history
         self.rehearse()
@@ -58,6 +59,8 @@ class Replay:
             raise run._misfit(why)
         self._check_unfinished_steps()
         self._check_new_steps()
+        if now_ms is None:
+            return
         run._entries = ()
         run.arguments.end_replay()
         run.reads_contents = run.version >= Version.CONTENTS

@@ -40,6 +40,7 @@ HOOKS = GOVERNMENT_HOOKS | {"bootstrap", "snapshot", "join", "session_ended", "d
 
 _MARK = "__paxos_replicated__"
 _QUERY = "__paxos_query__"
+_LIVE = "__paxos_live__"
 _SHRINKS = "__paxos_shrinks__"
 WORKFLOW_MARK = "__paxos_workflow__"
 ON_FAILURE_MARK = "__paxos_on_failure__"
@@ -127,8 +128,10 @@ def replicated(
 @overload
 def query(method: F) -> F: ...
 @overload
-def query(*, waits: bool = ...) -> Callable[[F], F]: ...
-def query(method: F | None = None, *, waits: bool = True) -> F | Callable[[F], F]:
+def query(*, waits: bool = ..., live: bool = ...) -> Callable[[F], F]: ...
+def query(
+    method: F | None = None, *, waits: bool = True, live: bool = False
+) -> F | Callable[[F], F]:
     """Mark a method that only reads. It does not go through the log.
 
     ```python
@@ -150,14 +153,32 @@ def query(method: F | None = None, *, waits: bool = True) -> F | Callable[[F], F
     attributes, and runs the constructor or the migrations if their result is not stored yet. On
     other actors, the query can only call queries with `waits=False`. It sees collections as they
     were when it began: if a turn changes items that the query is about to load, the query runs
-    again, and the actor's next turn waits for it."""
+    again, and the actor's next turn waits for it.
+
+    While a workflow's run is open, a query sees the actor as it was before that run. With
+    `live=True`, it gets a copy of the run's own `self` instead, with its collections, as the method
+    has left them when it last waited. That includes the effects of earlier signals, and nothing
+    that a crash could take back. It is an ordinary query if no run has begun, if the run is paused,
+    or if the run is pinned to code that lacks the query. Otherwise a pinned run's code answers it.
+
+    A live query waits while the workflow's method computes or blocks, but never for a step. The
+    host pickles `self` once for all the queries until the method goes on. A run that is not in
+    memory is replayed for that, without steps, messages or log records. If `self` cannot be
+    pickled, or the replay fails, the query raises `CannotSnapshot`, and the run goes on. So keep
+    tasks, futures and asyncio's locks in variables, or in `transient` attributes, which the copy
+    builds anew. A copy of more than a quarter of `cache_bytes` raises `TooLarge`. A replicated
+    class has no runs, and refuses `live`."""
     if type(waits) is not bool:
         raise InvalidClass(f"waits must be True or False, not {waits!r}")
+    if type(live) is not bool:
+        raise InvalidClass(f"live must be True or False, not {live!r}")
 
     def mark(method: F) -> F:
         if not isinstance(method, FunctionType):
             raise InvalidClass(f"query can only mark a plain method, not {type(method).__name__}")
         setattr(method, _QUERY, True if waits else _CONCURRENT)
+        if live:  # a further mark on other queries would change the fingerprints of their classes
+            setattr(method, _LIVE, True)
         return method
 
     return mark if method is None else mark(method)
@@ -197,6 +218,11 @@ def failure_handler(method: object) -> str:
 def is_concurrent(method: object) -> bool:
     """Whether a method is marked with `query(waits=False)`."""
     return getattr(method, _QUERY, False) == _CONCURRENT
+
+
+def is_live(method: object) -> bool:
+    """Whether a method is marked with `query(live=True)`."""
+    return hasattr(method, _LIVE)
 
 
 def is_query(method: object) -> bool:
@@ -273,6 +299,11 @@ def check_class(cls: object) -> None:
             raise InvalidClass(
                 f"{name}.{method_name} is a workflow, which only durable actors can have: remove "
                 "@paxos_ray.replicated, and deploy the class with island.actors"
+            )
+        if is_live(method):
+            raise InvalidClass(
+                f"{name}.{method_name} has live=True, which shows the run of a workflow. A "
+                "replicated class has none, and its queries see all its changes: remove that option"
             )
         if inspect.iscoroutinefunction(method) or inspect.isasyncgenfunction(method):
             raise InvalidClass(f"{name}.{method_name} is async: a replicated method cannot wait")

@@ -26,6 +26,7 @@ class Plan:
     replay: bool = True
     kills: list[Kills] = field(default_factory=list)
     killed: set[str] = field(default_factory=set)  # the tag of each such step
+    stale_queries: set[tuple[str, str]] = field(default_factory=set)  # see `StaleQueries`
     patches: Patches = field(default_factory=Patches)
 
     def take_kill(self, attempt: Attempt) -> bool:

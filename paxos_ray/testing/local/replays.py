@@ -14,7 +14,7 @@ from typing import Any, Final
 from typing_extensions import override
 
 from paxos_ray.durable.data.effects import Outgoing
-from paxos_ray.durable.host.slots import Outcome, Turn
+from paxos_ray.durable.host.slots import Outcome, Turn, TurnKind
 from paxos_ray.durable.runtime.activations import Activations
 from paxos_ray.durable.runtime.loaded_run import LoadedRun
 from paxos_ray.durable.runtime.runner import Runner
@@ -29,11 +29,12 @@ from paxos_ray.durable.workflows.execution import Misfit
 from paxos_ray.durable.workflows.history import History
 from paxos_ray.durable.workflows.journal import Entry, ends_with_retry
 from paxos_ray.durable.workflows.replay import Replay
-from paxos_ray.machines.actors.schema.run_rows import WAITING
+from paxos_ray.machines.actors.schema.run_rows import RUNNING, WAITING
 from paxos_ray.machines.errors import InvalidArguments
 from paxos_ray.testing.determinism.diff import difference, digest, view
 from paxos_ray.testing.local.clock_watch import ClockWatch
 from paxos_ray.testing.local.plan import Plan
+from paxos_ray.testing.local.stale_queries import StaleQueries
 from paxos_ray.wire.errors import NotDeterministic
 
 _ADVICE: Final = (
@@ -100,12 +101,18 @@ class LocalActivations(WatchedActivations):
     ) -> None:
         super().__init__(runner, runner_of, cache_bytes)
         self._plan = plan
+        self._stale = StaleQueries(runner, plan.stale_queries)
 
     @override
     def run(self, turn: Turn) -> Outcome:
         self._plan.patches.apply()
         outcome = super().run(turn)
         update = outcome.run
+        if turn.kind is TurnKind.ACTIVATION and update is not None:
+            is_open = update.state in (RUNNING, WAITING) and turn.instance is not None
+            self._stale.note_activation(turn.actor.key, turn.instance.loaded if is_open else None)
+        elif turn.actor.is_copy:
+            self._stale.note_query(turn)
         is_at_rest = update is None or (update.state == WAITING and not update.effects.stop)
         if self._plan.reload and is_at_rest:
             turn.instance, turn.item_bytes = None, 0
@@ -116,7 +123,9 @@ class LocalActivations(WatchedActivations):
         if self._plan.killed:  # the steps are not to blame, so they neither wait nor are given up
             history.unfinished = {k: v._replace(deaths=1) for k, v in history.unfinished.items()}
         kind = _TracedRun if self._plan.replay else LoadedRun
-        return kind(runner, turn, history.entries[0])
+        loaded = kind(runner, turn, history.entries[0])
+        self._stale.note_loaded(loaded)
+        return loaded
 
     @override
     def _activate(self, turn: Turn, runner: Any) -> Outcome:

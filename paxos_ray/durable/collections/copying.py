@@ -1,0 +1,54 @@
+"""Describes the collections of a run as they are now, and leaves them untouched.
+
+Storing a state gives its new collections numbers, and ends the changes of its turn. A live query
+must do neither, so it works on a twin of each table.
+"""
+
+# ruff: noqa: SLF001 - collections hide these members from users
+
+from __future__ import annotations
+
+from collections.abc import Callable
+from functools import partial
+from typing import Any
+
+from paxos_ray.durable.collections.base import DurableCollection, Reference
+from paxos_ray.durable.collections.owner import ActorCollections, stored_collection
+from paxos_ray.durable.collections.table import ItemChanges, ItemTable
+from paxos_ray.machines.actors.schema.item_rows import EVERYTHING, ItemsPage, PageRequest
+from paxos_ray.machines.errors import NoContext
+
+
+class CollectionCopier:
+    """For the collections of an `owner`. `read` returns a page as it was before their changes."""
+
+    def __init__(self, owner: ActorCollections, read: Callable[[PageRequest], ItemsPage]) -> None:
+        self._owner = owner
+        self._source = ActorCollections(owner._codec, owner.cache_bytes)
+        self._source.reader = read
+        self._last_number = owner._last_number
+        self._found: dict[ItemTable, tuple[Reference, ItemTable]] = {}
+
+    def reduce(self, collection: DurableCollection) -> tuple[Any, ...]:
+        """The reduction of a collection in the copy of the state. Raises `NoContext`."""
+        with collection._lock:
+            table = collection._table
+            if table not in self._found:
+                reference = collection._reference
+                if table.source is None:
+                    self._last_number += 1
+                    reference = reference._replace(number=self._last_number)
+                elif table.source is not self._owner:
+                    raise NoContext("it has a collection of another actor")
+                self._found[table] = reference, table.twin(self._source, reference.number)
+        reference, _ = self._found[table]
+        return stored_collection, tuple(reference)
+
+    def changes(self) -> list[ItemChanges]:
+        """The changes of the collections that were reduced. Raises `CannotSnapshot`, `TooLarge`."""
+        pack = partial(self._owner._codec.pack_changed, is_query=True)
+        found = []
+        for _, twin in self._found.values():
+            changes = twin.changes(pack) or ItemChanges(twin.number, ())
+            found.append(changes if twin.is_stored else changes._replace(removed=(EVERYTHING,)))
+        return found
