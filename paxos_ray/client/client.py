@@ -13,7 +13,7 @@ import logging
 import time
 import weakref
 from collections import deque
-from collections.abc import Callable
+from collections.abc import Callable, Hashable
 from concurrent.futures import Future
 from contextlib import suppress
 from functools import partial
@@ -75,6 +75,10 @@ class Client:
 
     is_in_host = False
     """Whether hosts of durable actors use it. In a host's own process, this is set on the class."""
+
+    on_send: Callable[[Hashable], None] | None = None
+    """A test island sets this, to be called in the context of each sender. It gets the group, key,
+    method and payload of an actor's call; the group, key and id of a new run; or None."""
 
     def __init__(self, link: Link) -> None:
         self.island = link.island
@@ -169,6 +173,8 @@ class Client:
         response: Response[Any] = Response(weight)
         response.may_repeat = repeater_for(operation)
         trace(self.island, operation, response)
+        if self.on_send is not None:
+            self.on_send(None)
         if self._closed is not None:
             self._fail_closed(response)
         elif (current_step.get() or task_of_step.get()) and (writes := waiting_writes()):

@@ -1,0 +1,128 @@
+"""Carries a test's `agent.override` and `capture_run_messages` over to the hosts of its island.
+
+Pydantic AI keeps both in context variables. No other variable is carried: a real host has none of
+its caller's, and a test should show that."""
+
+from __future__ import annotations
+
+import sys
+from collections.abc import Callable, Hashable
+from contextvars import Context, ContextVar, copy_context
+from functools import cache
+from typing import Any, Final, NamedTuple
+
+from paxos_ray.durable.host.slots import CALLS, STARTS, Outcome, Turn, TurnKind
+from paxos_ray.machines.context import current_context
+
+_LIBRARY: Final = "pydantic_ai"
+_OVERRIDE: Final = "_override_"  # begins the name of each variable that an agent's `override` sets
+
+
+class _Settings(NamedTuple):
+    """The `overrides` of a caller, and the library's record of its `capture`, if it has one."""
+
+    overrides: tuple[tuple[ContextVar[Any], Any], ...] = ()
+    capture: Any = None
+
+
+_NONE: Final = _Settings()
+_carried: ContextVar[_Settings] = ContextVar("paxos_ray settings of a test", default=_NONE)
+
+
+class _Work:
+    """A run or a plain turn, with the `settings` of its caller.
+
+    A replay must not share a list of messages with the method that it replaces, so each gets a
+    capture of its own, which `publish` copies to that of the test."""
+
+    def __init__(self, settings: _Settings) -> None:
+        self._settings = settings
+        self._capture: Any = None
+        self._is_first = False  # to have run an agent within the test's capture
+
+    def enter(self, is_anew: bool = False) -> None:
+        """Set the variables in the present context. With `is_anew`, the method has yet to run."""
+        _carried.set(self._settings)
+        for variable, value in self._settings.overrides:
+            variable.set(value)
+        if (theirs := self._settings.capture) is not None:
+            if is_anew or self._capture is None:
+                self._capture = type(theirs)([])
+            _capture_variable().set(self._capture)
+
+    def publish(self) -> None:
+        """Show the test the messages so far, unless it has captured those of another agent."""
+        theirs = self._settings.capture
+        if self._capture is not None and self._capture.used and (self._is_first or not theirs.used):
+            self._is_first = theirs.used = True
+            theirs.messages[:] = self._capture.messages
+
+
+class AgentVariables:
+    """The variables for the hosts of one island. For any thread.
+
+    A call or a start takes those of its caller, and a run keeps them to its end. Messages, timers
+    and retries take those with which the test has last used the island."""
+
+    def __init__(self) -> None:
+        self._latest = _NONE
+        self._sent: dict[Hashable, _Settings] = {}
+        self._runs: dict[Hashable, _Work] = {}
+
+    def note(self, subject: Hashable = None) -> None:
+        """For `Client.on_send`."""
+        if _LIBRARY not in sys.modules:
+            return
+        if current_context.get() is None:
+            settings = self._latest = _present_settings()
+        else:  # a method's own overrides stay in its host
+            settings = _carried.get()
+        if subject is not None:
+            self._sent[subject] = settings
+
+    def run(self, group: str, turn: Turn, run: Callable[[Turn], Outcome]) -> Outcome:
+        """Run a turn with its variables, in the present context."""
+        if _LIBRARY not in sys.modules:
+            return run(turn)
+        work = self._work_of(group, turn)
+        work.enter(is_anew=turn.instance is None)
+        outcome = run(turn)
+        work.publish()
+        return outcome
+
+    def enter_step(self, group: str, key: str, run_id: str) -> None:
+        """Set the variables of a run in the present context, for one of its detached steps."""
+        if (work := self._runs.get((group, key, run_id))) is not None:
+            work.enter()
+
+    def _work_of(self, group: str, turn: Turn) -> _Work:
+        key = turn.actor.key
+        settings = self._latest
+        if turn.kind in CALLS:
+            settings = self._sent.get((group, key, turn.method, turn.payload), settings)
+        if turn.kind is TurnKind.ACTIVATION:
+            return self._runs.setdefault((group, key, turn.run_id), _Work(settings))
+        if turn.kind not in STARTS:
+            return _Work(settings)
+        name = group, key, turn.run_id
+        if not turn.is_retry:
+            settings = self._sent.get(name, settings)
+        work = self._runs[name] = _Work(settings)
+        return work
+
+
+def _present_settings() -> _Settings:
+    variables = copy_context()
+    overrides = tuple(each for each in variables.items() if each[0].name.startswith(_OVERRIDE))
+    if not hasattr(sys.modules[_LIBRARY], "capture_run_messages"):  # it is still being imported
+        return _NONE
+    return _Settings(overrides, variables.get(_capture_variable()))
+
+
+@cache
+def _capture_variable() -> ContextVar[Any]:
+    def find() -> ContextVar[Any]:
+        with sys.modules[_LIBRARY].capture_run_messages():
+            return next(iter(copy_context()))
+
+    return Context().run(find)
