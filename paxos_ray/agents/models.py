@@ -39,10 +39,10 @@ def _model_for(name: str, place: Hashable) -> Model:
 def _build(name: str, place: Hashable) -> Model:
     """A `place` is an event loop, since a connection works in only one, and a host, since the hosts
     of test islands can share their loop but have other variables."""
-    return _OpenModel(infer_model(name))
+    return OpenModel(infer_model(name))
 
 
-class _OpenModel(WrapperModel):
+class OpenModel(WrapperModel):
     """A model whose client stays open at the end of a request."""
 
     async def __aenter__(self) -> Self:

@@ -1,0 +1,159 @@
+"""Makes sure that the step of a streamed request records a whole answer. A gateway can close a
+stream in the middle of a sentence, which by default the library takes for the answer's end."""
+
+from __future__ import annotations
+
+import logging
+import re
+import sys
+from collections.abc import AsyncIterator, Iterator
+from contextlib import asynccontextmanager, contextmanager
+from contextvars import ContextVar
+from functools import lru_cache
+from types import new_class
+from typing import Any, Final
+from urllib.parse import urlsplit
+
+from pydantic_ai import ModelMessage, ModelSettings, RunContext
+from pydantic_ai.exceptions import ModelConnectionError
+from pydantic_ai.models import (
+    CompletedStreamedResponse,
+    Model,
+    ModelRequestParameters,
+    StreamedResponse,
+)
+from pydantic_ai.models.fallback import FallbackModel
+from pydantic_ai.models.function import FunctionModel
+from pydantic_ai.models.wrapper import WrapperModel
+
+import paxos_ray
+from paxos_ray.agents.models import OpenModel
+
+log = logging.getLogger("paxos_ray")
+
+FLAG: Final = "openai_chat_streaming_requires_finish_reason"
+
+_SENDING_REASONS: Final = frozenset(
+    (
+        "anthropic",
+        "azure",
+        "cerebras",
+        "deepseek",
+        "google",
+        "google-cloud",
+        "mistral",
+        "openrouter",
+    )
+)
+"""Besides OpenAI, the providers that end each complete stream with a finish reason."""
+
+_OF_OPENAI: Final = re.compile(r"(ft:|openai/)?(gpt-(?!oss)|chatgpt-|o\d)")
+"""Other servers use OpenAI's provider, too. Such a name shows that one is a gateway to OpenAI."""
+
+_is_streaming: ContextVar[bool] = ContextVar("paxos_ray agent streams", default=False)
+
+
+@contextmanager
+def streamed_request() -> Iterator[None]:
+    """Within this block, the step of a streamed request calls the library."""
+    token = _is_streaming.set(True)
+    try:
+        yield
+    finally:
+        _is_streaming.reset(token)
+
+
+def with_whole_answers(model: Model) -> Model | None:
+    """The model that serves a `streamed_request` in place of this one; None for other requests."""
+    return OpenModel(_checking(model)) if _is_streaming.get() else None
+
+
+def _checking(model: Model) -> Model:
+    if isinstance(model, FallbackModel):
+        return _view_of(model, "models", [_checking(each) for each in model.models])
+    if isinstance(model, WrapperModel):
+        return _view_of(model, "wrapped", _checking(model.wrapped))
+    if type(model).request_stream is Model.request_stream or (
+        isinstance(model, FunctionModel) and model.stream_function is None
+    ):
+        return _UnstreamedModel(model)
+    if model.provider is None:  # a model for tests, or the user's own
+        return model
+    if FLAG not in model.profile and _sends_reasons(model):
+        model = _view_of(model, "profile", {**model.profile, FLAG: True})
+    return _CheckedModel(model) if model.profile.get(FLAG, True) else model
+
+
+def _sends_reasons(model: Model) -> bool:
+    if model.system != "openai":
+        return model.system in _SENDING_REASONS
+    host = urlsplit(model.base_url or "").hostname or ""
+    return host.endswith("api.openai.com") or _OF_OPENAI.match(model.model_name) is not None
+
+
+def _view_of(model: Model, name: str, value: object) -> Model:
+    """The model, but with another value of one attribute. Unlike a copy, it shares all the others,
+    so a user's model that counts its requests, or renews a token, keeps that."""
+    view: Model = object.__new__(_view_class(type(model), name))
+    object.__setattr__(view, "__dict__", vars(model))
+    object.__setattr__(view, name, value)
+    return view
+
+
+@lru_cache(maxsize=64)
+def _view_class(cls: type, name: str) -> type:
+    """A slot takes precedence over the instance's `__dict__`."""
+    members = {"__slots__": (name,), "__module__": cls.__module__}
+    return new_class(cls.__name__, (cls,), exec_body=lambda body: body.update(members))
+
+
+class _UnstreamedModel(WrapperModel):
+    """Gives the answer of a model that cannot stream as one piece."""
+
+    @asynccontextmanager
+    async def request_stream(
+        self,
+        messages: list[ModelMessage],
+        model_settings: ModelSettings | None,
+        model_request_parameters: ModelRequestParameters,
+        run_context: RunContext[Any] | None = None,
+    ) -> AsyncIterator[StreamedResponse]:
+        response = await self.wrapped.request(messages, model_settings, model_request_parameters)
+        _, parameters = self.wrapped.prepare_request(model_settings, model_request_parameters)
+        yield CompletedStreamedResponse(
+            response, model_request_parameters=parameters, replay_events=True
+        )
+
+
+class _CheckedModel(WrapperModel):
+    """The library obeys the `FLAG` only for chat completions. This does so for the other APIs, and
+    warns if the model lacks the flag."""
+
+    @asynccontextmanager
+    async def request_stream(self, *args: Any, **kwargs: Any) -> AsyncIterator[StreamedResponse]:
+        async with self.wrapped.request_stream(*args, **kwargs) as stream:
+            yield stream
+        if not self.profile.get(FLAG):
+            if _lacks_reason(stream):
+                log.warning(
+                    "the answer of %s in the run %r has no finish reason, so it may have been cut "
+                    "off. Give the model profile={%r: True} to try such a request again, or False "
+                    "if its provider sends none",
+                    self.model_id,
+                    paxos_ray.context(paxos_ray.StepContext).run_id,
+                    FLAG,
+                )
+        elif stream.get().state == "incomplete":
+            message = "the stream has ended before the answer was complete"
+            raise ModelConnectionError(model_name=self.model_name, message=message, phase="read")
+
+
+def _lacks_reason(stream: StreamedResponse) -> bool:
+    response = stream.get()
+    if response.state != "complete":
+        return response.state == "incomplete"
+    if {"finish_reason", "refusal"} & (response.provider_details or {}).keys():
+        return False
+    # For chat completions, the library makes up a reason if it has got none.
+    chat = getattr(sys.modules.get("pydantic_ai.models.openai"), "OpenAIStreamedResponse", ())
+    return isinstance(stream, chat) or response.finish_reason is None
