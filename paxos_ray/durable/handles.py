@@ -7,6 +7,7 @@ import sys
 from collections.abc import Callable, Mapping
 from contextlib import suppress
 from copy import copy
+from functools import partial
 from typing import Any, Literal, Self, TypeVar
 
 from paxos_ray.client.client import Client
@@ -27,6 +28,7 @@ from paxos_ray.durable.calling.large_values import (
 from paxos_ray.durable.calling.lazy_hosts import lazy_hosts, note_use
 from paxos_ray.durable.calling.parked_calls import Gate
 from paxos_ray.durable.calling.pending_calls import Call
+from paxos_ray.durable.calling.shares import Owner
 from paxos_ray.durable.calling.waiters import Blocking, awaiting, finish
 from paxos_ray.durable.data.protocol import MUST_EXIST, STOPPING, ActorName, Keyed
 from paxos_ray.durable.data.trace_headers import with_current_header, with_header
@@ -116,7 +118,7 @@ class ActorMethod(ObjectMethod):
 
     __slots__ = (
         *("_actor", "_attributes", "_compare_by", "_create", "_in_parents_place", "_is_unordered"),
-        "_run_id",
+        *("_owner", "_run_id"),
     )
 
     # These are set only if they were given, since earlier releases cannot unpickle them.
@@ -125,6 +127,7 @@ class ActorMethod(ObjectMethod):
     _create: bool
     _in_parents_place: bool
     _is_unordered: bool
+    _owner: Owner
 
     def __init__(self, client: Client, name: str, actor: str, method: str) -> None:
         super().__init__(client, name, method, {})
@@ -226,10 +229,12 @@ class ActorMethod(ObjectMethod):
         """Async version of `start`. If it is cancelled, the run may still start."""
         return await self._starter().start(awaiting(self._client), args, kwargs)
 
-    def _unordered(self) -> Self:
+    def _unordered(self, tenant: str | None = None) -> Self:
         """A copy for the HTTP router, whose requests come from unrelated clients. Its calls and
-        starts keep no order with the unanswered ones of this process."""
+        starts keep no order with the unanswered ones of this process. What it submits counts
+        towards the share of this tenant, or else of its actor: see `Shares`."""
         changed = copy(self)
+        changed._owner = Owner(tenant, "" if tenant else self._actor)  # noqa: SLF001
         changed._is_unordered = True  # noqa: SLF001 - of the same class
         return changed
 
@@ -349,14 +354,21 @@ class ActorMethod(ObjectMethod):
         payload = _payload_of(operation)
         if len(payload) > MESSAGE_BYTES:
             return await asyncio.to_thread(self._send, operation, self.patience_s)
+        weight = CALL_BYTES + len(payload)
+        if hasattr(self, "_owner") and not self._is_query:
+            shares = ActorCaller.of(self._client, self._object).shares
+            send = partial(self._add_with_capacity, operation, weight)
+            return await shares.send(self._owner, self._actor, weight, self.patience_s, send)
         if (gate := self._gate()) is not None:
             await gate.wait_async(0, self.patience_s)
-        weight = CALL_BYTES + len(payload)
+        return await self._add_with_capacity(operation, weight)
+
+    async def _add_with_capacity(self, operation: Operation, weight: int) -> Response[Any]:
         flow_control = self._client.flow_control
         has_entered = flow_control.enter(weight)
         if not has_entered:
             await flow_control.wait_async(weight, self.patience_s)
-        return self._add(operation, payload, Response(weight))
+        return self._add(operation, _payload_of(operation), Response(weight))
 
     def _gate(self) -> Gate | None:
         """Where this call has to wait, if too many wait behind runs, and it would join them."""

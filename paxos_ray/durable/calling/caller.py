@@ -25,6 +25,7 @@ from paxos_ray.durable.calling.parked_calls import ParkedCalls
 from paxos_ray.durable.calling.pending_calls import Call, PendingCalls
 from paxos_ray.durable.calling.port import ClientPort
 from paxos_ray.durable.calling.run_waiting import ended_run, reply_in, taken_run
+from paxos_ray.durable.calling.shares import Shares
 from paxos_ray.durable.calling.waiters import Blocking, Waiter, finish
 from paxos_ray.durable.data.deployment_fields import About, source_of
 from paxos_ray.durable.data.protocol import (
@@ -65,6 +66,7 @@ class ActorCaller:
         self.workflows: frozenset[str] = frozenset()
         """The methods that are workflows, once they are known."""
         self.parked = ParkedCalls()
+        self.shares = Shares(client, name)
         self._source_fields: Mapping[str, Any] | None = None  # while `about` is unknown
         self._source_read: Response[Any] | None = None
         self._source_deadline = Deadline(0)

@@ -1,0 +1,123 @@
+"""Divides the room for parked calls among the unrelated clients of a server.
+
+A call that was sent cannot be taken back, so this decides before that. It counts each owner's
+unanswered changes. Within its share, a call is just sent. Beyond it, the store is asked whether the
+actor has an open run, and only a call that would wait behind one is refused.
+
+A share is half of the room that is still free. So one owner gets about the client's limit, each
+further one gets less, and small calls fit long after large ones have ceased to. All of them stay
+below `MAX_PARKED_LIMITS`, and so never take the capacity that signals and queries need.
+"""
+
+from __future__ import annotations
+
+import asyncio
+import threading
+from collections.abc import Awaitable, Callable
+from functools import partial
+from sys import maxsize
+from typing import Any, Final, NamedTuple
+
+from paxos_ray.client.client import Client
+from paxos_ray.client.response import Response
+from paxos_ray.durable.calling.parked_calls import MAX_PARKED_LIMITS
+from paxos_ray.durable.calling.waiters import Waiter
+from paxos_ray.machines.actors.calls import Store
+from paxos_ray.machines.actors.schema.run_rows import ENDED, STATES, RunsWithOutput
+from paxos_ray.machines.actors.schema.search_rows import Found, RunFilter
+from paxos_ray.machines.level import Feature
+from paxos_ray.retry import Backoff, Deadline
+from paxos_ray.wire.errors import Overloaded
+
+SHARED_LIMITS: Final = MAX_PARKED_LIMITS - 1
+"""The room for shares, in multiples of the client's limit. The rest is for calls beyond a share,
+whose actor may get a run just after it was found free."""
+
+_OPEN: Final = tuple(state for state in STATES if state not in ENDED)
+_RETRY_BACKOFF_S: Final = (0.05, 1.0)
+
+
+class Owner(NamedTuple):
+    """For whom a call counts: a `tenant`, or without one the actor with the encoded `key`."""
+
+    tenant: str | None
+    key: str
+
+
+class Shares:
+    """The unanswered changes that one client has sent to one group for others. For any thread."""
+
+    def __init__(self, client: Client, group: str) -> None:
+        self._client = client
+        self._group = group
+        # Reentrant: the garbage collector may close a waiting coroutine at any moment.
+        self._lock = threading.RLock()
+        self._weights: dict[object, tuple[Owner, int]] = {}  # by a token for each call
+        self._bytes_by_owner: dict[Owner, int] = {}
+        self.bytes = 0
+
+    async def send(
+        self,
+        owner: Owner,
+        key: str,
+        weight: int,
+        patience_s: float | None,
+        send: Callable[[], Awaitable[Response[Any]]],
+    ) -> Response[Any]:
+        """Call `send` as soon as there is room for its call of the actor with this encoded `key`.
+        Raises `Overloaded` after `patience_s` seconds."""
+        token = object()
+        take = partial(self._take, token, owner, weight)
+        deadline = Deadline(patience_s)
+        backoff = Backoff(*_RETRY_BACKOFF_S)
+        while not take(may_wait=True):
+            if not await self._has_open_run(key) and take(may_wait=False):
+                break
+            if deadline.expired:
+                whose = "actor" if owner.tenant is None else "tenant"
+                raise Overloaded(f"too many calls wait for runs, and this {whose} has its share")
+            await asyncio.sleep(deadline.left_s(at_most=backoff.next_s()))
+        try:
+            response = await send()
+        except BaseException:
+            self._give_back(token)
+            raise
+        response.when_done(partial(self._give_back, token))
+        return response
+
+    def _take(self, token: object, owner: Owner, weight: int, may_wait: bool) -> bool:
+        limit = self._client.flow_control.limit
+        with self._lock:
+            own = self._bytes_by_owner.get(owner, 0)
+            if may_wait:
+                fits = not self.bytes or 2 * (own + weight) <= SHARED_LIMITS * limit - self.bytes
+            else:
+                fits = own < MAX_PARKED_LIMITS * limit - self.bytes
+            if fits:
+                self._weights[token] = owner, weight
+                self._bytes_by_owner[owner] = own + weight
+                self.bytes += weight
+            return fits
+
+    def _give_back(self, token: object) -> None:
+        with self._lock:
+            if token in self._weights:  # a response may call back twice
+                owner, weight = self._weights.pop(token)
+                self.bytes -= weight
+                self._bytes_by_owner[owner] -= weight
+                if not self._bytes_by_owner[owner]:
+                    del self._bytes_by_owner[owner]
+
+    async def _has_open_run(self, key: str) -> bool:
+        waiter = Waiter(self._client)
+        if not await waiter.has_level(Feature.RUN_SEARCH):
+            return True
+        ask = waiter.reader(self._group)
+        wanted = RunFilter(states=_OPEN, key=key).plain()
+        before = maxsize
+        while before:
+            found = Found._make(await ask(Store.find_runs, wanted, before, 1, False))
+            if RunsWithOutput(*found.runs).records:
+                return True
+            before = found.before
+        return False
