@@ -72,6 +72,7 @@ if TYPE_CHECKING:  # the names that `_WHERE` lists, for type checkers
     from paxos_ray.durable.status import HostStatus as HostStatus
     from paxos_ray.durable.status import LimitStatus as LimitStatus
     from paxos_ray.durable.status import RetentionStatus as RetentionStatus
+    from paxos_ray.durable.tenant_key import TenantKey as TenantKey
     from paxos_ray.durable.transient import transient as transient
     from paxos_ray.durable.typed_methods import typed_method as typed_method
     from paxos_ray.durable.workflow_contexts import RunContext as RunContext
@@ -254,6 +255,7 @@ _WHERE = {
     "durable.limits": "Limit",
     "durable.source.options": "Source",
     "durable.status": "ActorsStatus HostStatus LimitStatus RetentionStatus",
+    "durable.tenant_key": "TenantKey",
     "durable.transient": "transient",
     "durable.typed_methods": "typed_method",
     "durable.workflows.api": "StepCaller step workflow",

@@ -64,6 +64,7 @@ SUBPACKAGES = {
 DURABLE = (
     # the data that callers, hosts and the store share, and what programs see of it
     *("data", "previews", "transient", "hosted", "limits", "activity", "status", "inspection"),
+    "tenant_key",
     # the two sides of the protocol
     *("calling", "collections", "code", "source", "states", "workflows", "host"),
     # what programs use

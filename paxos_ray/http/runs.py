@@ -4,14 +4,16 @@ import json
 from collections.abc import AsyncGenerator, Mapping
 from contextlib import suppress
 from datetime import datetime
-from typing import Any, Final, Generic, Literal, NamedTuple, TypeVar
+from typing import Any, Final, Generic, Literal, NamedTuple, TypeVar, Union
 
 from pydantic import BaseModel, Field
 
 import paxos_ray
 from paxos_ray import Run, RunFollower, RunStatus
 from paxos_ray.http.problems import Errors, NotJson, Problem, is_from_method, problem_of_run
+from paxos_ray.http.progress import Wait, latest_output, waits_of
 from paxos_ray.http.signatures import Signature, plain
+from paxos_ray.http.tenant_keys import TenantKeys
 from paxos_ray.http.waiting import within
 
 R = TypeVar("R")
@@ -38,6 +40,16 @@ class Status(BaseModel, Generic[R]):
     error: Problem | None = Field(description="Why it has failed, or its result cannot be shown.")
 
 
+class StatusWithProgress(Status[R], Generic[R]):
+    """The status of a run, and how far it has come."""
+
+    latest_output: Any = Field(
+        description="The last value that it has emitted, unless a reset has made that void. Null "
+        "if there is none, if it lies far back, or if it cannot be written as JSON."
+    )
+    waits_for: list[Wait] = Field(description="Empty if the run is paused or has ended.")
+
+
 class Event(BaseModel):
     """A server-sent event."""
 
@@ -49,11 +61,19 @@ class Event(BaseModel):
 
 
 class Runs(NamedTuple):
-    """Reads the runs of the `workflows` that are served."""
+    """Reads the runs of the `workflows` that are served, for the tenant with these `keys`."""
 
     workflows: Mapping[str, Signature]
     errors: Errors
     timeout_s: float
+    shows_progress: bool = False
+    keys: TenantKeys | None = None
+
+    @property
+    def status_model(self) -> Any:
+        """The type of a status, for OpenAPI."""
+        results: Any = Union[*(each.returns for each in self.workflows.values())]
+        return StatusWithProgress[results] if self.shows_progress else Status[results]
 
     def check(self, status: RunStatus) -> RunStatus:
         """Return the status. Raises `UnknownRun` unless its workflow is served."""
@@ -75,7 +95,7 @@ class Runs(NamedTuple):
                 value = await within(self.timeout_s, run.result_async(wait_s))
                 if status.state == "failed":  # it was retried meanwhile
                     status = await self.status(run)
-                result = plain(value, self.workflows[status.method].result)
+                result = json.loads(self.workflows[status.method].result_json(value, self.keys))
             except Exception as raised:
                 is_of_read = isinstance(raised, paxos_ray.IslandError | paxos_ray.UnknownRun)
                 if is_of_read and not is_from_method(raised):
@@ -86,7 +106,7 @@ class Runs(NamedTuple):
                         raise
                 else:
                     error = problem_of_run(raised, self.errors)
-        return Status(
+        described: Status[Any] = Status(
             id=status.id,
             method=status.method,
             state=status.state,
@@ -96,6 +116,15 @@ class Runs(NamedTuple):
             result=result,
             error=error,
         )
+        if not self.shows_progress:
+            return described
+        output = await within(self.timeout_s, latest_output(run, status))
+        try:
+            output = plain(output, self.keys)
+        except NotJson:
+            output = None
+        waits = waits_of(status)
+        return StatusWithProgress(**dict(described), latest_output=output, waits_for=waits)
 
     async def events(self, run: Run[Any], after: int) -> AsyncGenerator[bytes, None]:
         """The events after an offset, up to `end`. An error of the island breaks them off, and the
@@ -104,7 +133,7 @@ class Runs(NamedTuple):
         follower = run.follow(after, timeout_s=PING_INTERVAL_S)
         with suppress(paxos_ray.PaxosError):
             while True:
-                while event := await _next_event(follower):
+                while event := await _next_event(follower, self.keys):
                     yield event
                 status = await self.status(run)
                 if status.has_ended and status.outputs <= follower.offset:  # or it was retried
@@ -119,7 +148,7 @@ def end_id(status: RunStatus) -> str:
     return f"{status.outputs}-{status.state}"
 
 
-async def _next_event(follower: RunFollower) -> bytes | None:
+async def _next_event(follower: RunFollower, keys: TenantKeys | None) -> bytes | None:
     """The next output, or a comment if there is none for a while. None at the run's end."""
     offset = follower.offset
     try:
@@ -137,7 +166,7 @@ async def _next_event(follower: RunFollower) -> bytes | None:
     if output.is_reset:
         return _event("reset", output.offset, data)
     try:
-        return _event("output", output.offset, {"value": plain(output.value), **data})
+        return _event("output", output.offset, {"value": plain(output.value, keys), **data})
     except NotJson:
         return _event("unreadable", output.offset, data)
 

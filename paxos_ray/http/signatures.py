@@ -2,13 +2,20 @@
 
 import inspect
 import json
-from typing import Any, NotRequired, cast, get_type_hints
+from collections.abc import Callable, Iterable
+from functools import partial
+from typing import Annotated, Any, NotRequired, cast, get_type_hints
 
-from pydantic import ConfigDict, PydanticUserError, TypeAdapter
+from fastapi import params
+from fastapi.exceptions import RequestValidationError
+from pydantic import AliasChoices, ConfigDict, Field, PydanticUserError, TypeAdapter
+from pydantic.fields import FieldInfo
 from typing_extensions import TypedDict
 
 from paxos_ray import InvalidArgument
 from paxos_ray.http.problems import NotJson
+from paxos_ray.http.shapes import Shape
+from paxos_ray.http.tenant_keys import TenantKeys, is_blank
 
 
 class Signature:
@@ -23,23 +30,83 @@ class Signature:
         except NameError as error:
             raise InvalidArgument(f"the annotations of {name} cannot be read: {error}") from None
         fields: dict[str, Any] = {}
-        self.needs_body = False
+        self._defaults: dict[str, Any] = {}
         for parameter in list(inspect.signature(function).parameters.values())[1:]:
             if parameter.name == "_ray_trace_ctx":  # which `ray.remote` adds
                 continue
             if parameter.kind not in (parameter.POSITIONAL_OR_KEYWORD, parameter.KEYWORD_ONLY):
                 raise InvalidArgument(f"{name} cannot be served: {parameter} is not passed by name")
             hint = hints.get(parameter.name, Any)
-            is_required = parameter.default is parameter.empty
-            self.needs_body |= is_required
-            fields[parameter.name] = hint if is_required else NotRequired[hint]
+            _check_source(name, parameter, hint)
+            if isinstance(parameter.default, FieldInfo):
+                hint = _with_field(hint, parameter.name, parameter.default)
+            elif parameter.default is not parameter.empty:
+                self._defaults[parameter.name] = parameter.default
+                hint = NotRequired[hint]
+            fields[parameter.name] = hint
         self.parameters = tuple(fields)
         # Unlike a model, it takes any name for a field, and leaves defaults to the deployed code.
         self.arguments = cast(Any, TypedDict)(f"{title}Arguments", fields)
         self.arguments.__pydantic_config__ = ConfigDict(extra="forbid")
-        adapter_of(self.arguments, f"the arguments of {name}")
+        self._adapter = adapter_of(self.arguments, f"the arguments of {name}")
+        schema = self._adapter.json_schema()
+        self.needs_body = bool(schema.get("required"))
+        self._names = {*fields, *schema["properties"]}  # with their aliases
+        self._shape = Shape(self.arguments)
         self.returns: Any = hints.get("return", Any)
         self.result = adapter_of(self.returns, f"the result of {name}")
+        self._result_shape = Shape(self.returns)
+
+    def check_url(self, query: Iterable[str], sent: Any) -> None:
+        """Refuses an argument in the URL, in whose place the method would get its default. `sent`
+        is the body before its validation."""
+        for name in query:
+            if name in self._names and name not in (sent or ()):
+                mistake = {"loc": ("query", name), "msg": "An argument belongs in the body"}
+                raise RequestValidationError([mistake])
+
+    def arguments_in(self, body: Any, keys: TenantKeys | None) -> dict[str, Any]:
+        """The arguments for a validated body. FastAPI does not validate one that is missing."""
+        arguments: dict[str, Any] = body or self._adapter.validate_python({})
+        if keys is None:
+            return arguments
+        # The method must not fall back on a default with a key, which would lack the prefix.
+        left_out = {
+            name: default
+            for name, default in self._defaults.items()
+            if name not in arguments and not is_blank(default)
+        }
+        return {
+            name: value
+            for name, value in keys.added(arguments | left_out, self._shape).items()
+            if name not in left_out or value is not left_out[name]
+        }
+
+    def result_json(self, value: Any, keys: TenantKeys | None) -> bytes:
+        """A result as JSON, with the keys as their tenant knows them. Raises `NotJson`."""
+        if keys is None:
+            return encoded(value, self.result)
+        return encoded(value, self.result, partial(keys.removed, shape=self._result_shape))
+
+
+def _check_source(method: str, parameter: inspect.Parameter, hint: Any) -> None:
+    """A client could put any value into the body for what FastAPI would take from elsewhere."""
+    for marker in (parameter.default, *getattr(hint, "__metadata__", ())):
+        if isinstance(marker, params.Depends | params.Header | params.Cookie | params.Path):
+            raise InvalidArgument(
+                f"{method} cannot be served: {parameter.name} is marked with "
+                f"{type(marker).__name__}, but all arguments come from the body. Write a route of "
+                "your own that calls the method"
+            )
+
+
+def _with_field(hint: Any, name: str, field: FieldInfo) -> Any:
+    """The annotation of a parameter that has a `Field(…)` in place of its default."""
+    alias = field.validation_alias or field.alias
+    if not isinstance(alias, str):
+        return Annotated[hint, field]
+    # Clients that were written for release 0.14 send the parameter's own name.
+    return Annotated[hint, field, Field(validation_alias=AliasChoices(alias, name))]
 
 
 def adapter_of(annotation: Any, subject: str) -> TypeAdapter[Any]:
@@ -56,19 +123,21 @@ def adapter_of(annotation: Any, subject: str) -> TypeAdapter[Any]:
 ANY: TypeAdapter[Any] = TypeAdapter(Any)
 
 
-def encoded(value: Any, adapter: TypeAdapter[Any] = ANY) -> bytes:
-    """A value as JSON. Raises `NotJson`."""
+def encoded(
+    value: Any, adapter: TypeAdapter[Any] = ANY, shown: Callable[[Any], Any] = lambda value: value
+) -> bytes:
+    """A value as JSON, in the form in which it is `shown`. Raises `NotJson`."""
     try:
         try:
-            return adapter.dump_json(value, by_alias=True, warnings="error")
+            return adapter.dump_json(shown(value), by_alias=True, warnings="error")
         except ValueError:
             # Such as a dict in place of a model. Its further fields must not reach the client.
             fitting = adapter.validate_python(value, from_attributes=True)
-            return adapter.dump_json(fitting, by_alias=True, warnings=False)
-    except ValueError as error:
+            return adapter.dump_json(shown(fitting), by_alias=True, warnings=False)
+    except (ValueError, RecursionError) as error:
         raise NotJson from error
 
 
-def plain(value: Any, adapter: TypeAdapter[Any] = ANY) -> Any:
-    """A value in the types of JSON. Raises `NotJson`."""
-    return json.loads(encoded(value, adapter))
+def plain(value: Any, keys: TenantKeys | None = None) -> Any:
+    """A value without an annotation in the types of JSON. Raises `NotJson`."""
+    return json.loads(encoded(value) if keys is None else encoded(value, shown=keys.removed))

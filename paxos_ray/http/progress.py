@@ -1,0 +1,76 @@
+"""How far a run has come, in a form that its client may see."""
+
+import re
+from ast import literal_eval
+from typing import Any, Final, Literal
+
+from pydantic import BaseModel, Field
+
+from paxos_ray import Run, RunOutput, RunStatus
+
+# The island stores what a run waits for only as a text for operators. That can quote errors, labels
+# and the keys of other tenants, so nothing of it is passed on but the names that these match.
+_STRING: Final = r"""'(?:[^'\\]|\\.)*'|"(?:[^"\\]|\\.)*\""""
+_SIGNAL: Final = re.compile(rf"the signal ({_STRING})(?:, )?")
+_STEPS: Final = re.compile(r"(?:the step|the next attempt at) ([^ ,]+)|[0-9,]+ steps ")
+
+
+class Wait(BaseModel):
+    """Something that a run waits for."""
+
+    kind: Literal["signal", "step", "timer", "limit", "actor"] = Field(
+        description="With `actor`, earlier calls or runs of its actor go first."
+    )
+    name: str | None = Field(description="Of a signal, or of a step if there is only one.")
+
+
+def waits_of(status: RunStatus) -> list[Wait]:
+    """What a run waits for, with at most three of its signals."""
+    text = status.waits_for or ""
+    if status.state == "queued":
+        return [Wait(kind="limit" if text.startswith("the limit ") else "actor", name=None)]
+    waits = []
+    while signal := _SIGNAL.match(text):
+        waits.append(Wait(kind="signal", name=literal_eval(signal[1])))
+        text = text[signal.end() :]
+    text, _, _ = re.sub(_STRING, "''", text).partition("; ")
+    if steps := _STEPS.match(text):
+        waits.append(Wait(kind="step", name=steps[1]))
+        if " for the limit " in text:
+            waits.append(Wait(kind="limit", name=None))
+    if text.endswith("a timer"):
+        waits.append(Wait(kind="timer", name=None))
+    return waits
+
+
+async def latest_output(run: Run[Any], status: RunStatus) -> Any:
+    """The `latest_output` of a status as followers get it: the status itself has stand-ins for the
+    instances of classes. If that has found one, it lies near the end."""
+    end = 0 if status.latest_output is None else status.outputs
+    count = 1
+    reset_steps = set()
+    while end > 0:
+        start = max(end - count, 0)
+        for output in reversed(await _outputs_between(run, start, end)):
+            if output.is_reset:
+                reset_steps.add(output.step)
+            elif output.step not in reset_steps:
+                return output.value
+        end = start
+        count *= 4
+    return None
+
+
+async def _outputs_between(run: Run[Any], start: int, end: int) -> list[RunOutput]:
+    follower = run.follow(start)
+    outputs = []
+    while (offset := follower.offset) < end:
+        try:
+            outputs.append(await anext(follower))
+        except StopAsyncIteration:  # another run has taken its id meanwhile
+            break
+        except Exception:
+            if follower.offset == offset:
+                raise
+            outputs.append(RunOutput(follower.offset, None))  # this process cannot load it
+    return outputs

@@ -1,0 +1,235 @@
+"""Finds where annotations declare a `TenantKey`.
+
+A validated value does not show which member of a union it has come from. So a `Shape` has all the
+types that a place in a value may have, and the value there selects among them.
+"""
+
+import dataclasses
+import inspect
+import sys
+import typing
+from collections.abc import Iterable, Iterator, Mapping
+from enum import Enum
+from functools import cached_property, lru_cache
+from types import NoneType, UnionType
+from typing import Annotated, Any, Final, Literal, NamedTuple, TypeVar, get_args, get_origin
+
+import typing_extensions
+from pydantic import BaseModel
+from typing_extensions import get_type_hints, is_typeddict
+
+from paxos_ray import InvalidArgument, TenantKey
+
+MARK: Final[Any] = get_args(TenantKey)[1]
+
+_WRAPPERS: Final = tuple(
+    getattr(module, name)
+    for module in (typing, typing_extensions)
+    for name in ("Annotated", "Final", "NotRequired", "ReadOnly", "Required", "Union")
+    if hasattr(module, name)
+)
+
+
+class _Type(NamedTuple):
+    """A type that is no union or alias: its `origin`, such as `list`, and its `arguments`."""
+
+    origin: Any
+    arguments: tuple[Any, ...] = ()
+
+
+class Shape:
+    """The types that a value may have by any of these annotations. The shapes of its parts are
+    made on demand, since types can be recursive."""
+
+    def __init__(self, *annotations: Any) -> None:
+        self._types = [each for annotation in annotations for each in _types_in(annotation)]
+        self.may_be_key = any(each.origin is MARK for each in self._types)
+        self._items: dict[object, Shape] = {}
+        self._entries: dict[object, tuple[Mapping[str, Shape], Shape]] = {}
+        self._fields: dict[type, Mapping[str, Shape]] = {}
+
+    def is_key(self, value: object) -> bool:
+        """Whether this value counts as a key."""
+        if not self.may_be_key or value is None:
+            return False
+        if all(each.origin is MARK for each in self._types):
+            return True  # even if a validator or a default has another type
+        return isinstance(value, str) and not isinstance(value, Enum) and not self._names(value)
+
+    def hides_keys_in(self, value: object) -> bool:
+        """Whether keys are declared in the type of this value, which is no known container."""
+        return any(
+            _is_instance(value, each.origin) and any(map(mentions_key, each.arguments))
+            for each in self._types
+        )
+
+    def of_item(self, items: Iterable[Any], index: int) -> "Shape":
+        """The shape of an item of a list, a set or a tuple. All but a tuple's have the same."""
+        index = min(index, self._longest_tuple)
+        length = len(items) if isinstance(items, tuple) else -1
+        name = type(items), index, min(length, self._longest_tuple + 1)
+        if name not in self._items:
+            found: list[Any] = []
+            for origin, arguments in self._types:
+                if not _is_instance(items, origin):
+                    continue
+                if origin is not tuple or ... in arguments:
+                    found += arguments[:1]
+                elif len(arguments) == length:
+                    found.append(arguments[index])
+            self._items[name] = Shape(*found)
+        return self._items[name]
+
+    @cached_property
+    def of_names(self) -> "Shape":
+        """The shape of the keys of a dict."""
+        return Shape(*(name for each in self._mappings for name in each.arguments[:1]))
+
+    def of_entries(self, entries: Mapping[Any, Any]) -> tuple[Mapping[str, "Shape"], "Shape"]:
+        """The shapes of the values of a dict: those of named fields, and that of all others."""
+        records = self._typed_dicts
+        if len(records) > 1:
+            records = [each for each in records if _fits(entries, each)] or records
+        name = tuple(map(id, records))
+        if name not in self._entries:
+            others = [value for each in self._mappings for value in each.arguments[1:]]
+            fields = _merged([_hints_of(each) for each in records], others)
+            others += [getattr(each.origin, "__extra_items__", None) for each in records]
+            self._entries[name] = fields, Shape(*others)
+        return self._entries[name]
+
+    def of_fields(self, cls: type) -> Mapping[str, "Shape"]:
+        """The shapes of the attributes of a model, a dataclass or a named tuple of this class."""
+        if cls not in self._fields:
+            generic = [each for each in self._types if each.arguments and each.origin is cls]
+            self._fields[cls] = (
+                _merged(list(map(_hints_of, generic))) if generic else _own_fields(cls)
+            )
+        return self._fields[cls]
+
+    @cached_property
+    def _typed_dicts(self) -> list[_Type]:
+        return [each for each in self._types if is_typeddict(each.origin)]
+
+    @cached_property
+    def _mappings(self) -> list[_Type]:
+        classes = (each for each in self._types if isinstance(each.origin, type))
+        plain = (each for each in classes if not is_typeddict(each.origin))
+        return [each for each in plain if issubclass(each.origin, Mapping)]
+
+    @cached_property
+    def _longest_tuple(self) -> int:
+        return max((len(each.arguments) for each in self._types if each.origin is tuple), default=0)
+
+    def _names(self, value: object) -> bool:
+        """Whether a `Literal` has this value."""
+        return any(each.origin is Literal and value in each.arguments for each in self._types)
+
+    def rules_out(self, value: object) -> bool:
+        """Whether it has only `Literal`s, and none with this value."""
+        is_tag = bool(self._types) and all(each.origin is Literal for each in self._types)
+        return is_tag and value is not None and not self._names(value)
+
+
+def mentions_key(annotation: Any) -> bool:
+    """Whether an annotation or one of its arguments is a `TenantKey`."""
+    return annotation is MARK or any(map(mentions_key, get_args(annotation)))
+
+
+def _types_in(annotation: Any) -> Iterator[_Type]:
+    origin = get_origin(annotation) or annotation
+    arguments = get_args(annotation)
+    if origin is Annotated:
+        is_key = any(each is MARK for each in arguments)
+        yield from [_Type(MARK)] if is_key else _types_in(arguments[0])
+    elif origin is UnionType or any(origin is each for each in _WRAPPERS):
+        for member in arguments:
+            yield from _types_in(member)
+    elif type(origin).__name__ == "TypeAliasType":  # of `typing` or of `typing_extensions`
+        value = _resolved(origin.__value__, origin)
+        yield from _types_in(_filled(value, origin.__type_params__, arguments))
+    elif isinstance(origin, typing.NewType):
+        yield from _types_in(origin.__supertype__)
+    elif isinstance(origin, TypeVar):
+        default = getattr(origin, "__default__", None)
+        for each in (origin.__bound__, default, *origin.__constraints__):
+            yield from _types_in(each)
+    elif isinstance(origin, dataclasses.InitVar):
+        yield from _types_in(origin.type)
+    elif origin not in (None, NoneType):
+        yield _Type(origin, arguments)
+
+
+def _filled(annotation: Any, variables: Iterable[Any], arguments: Iterable[Any]) -> Any:
+    """An annotation with these arguments in place of its type variables."""
+    given = dict(zip(variables, arguments, strict=False))
+    if isinstance(annotation, TypeVar):
+        return given.get(annotation, annotation)
+    if given and get_origin(annotation) and (own := getattr(annotation, "__parameters__", ())):
+        return annotation[tuple(given.get(each, each) for each in own)]
+    return annotation
+
+
+def _resolved(annotation: Any, owner: Any) -> Any:
+    """An annotation of a class or an alias, without the strings in it."""
+    holder = type("Holder", (), {"__annotations__": {"it": annotation}})
+    module = getattr(sys.modules.get(owner.__module__), "__dict__", {})
+    own = {each.__name__: each for each in (owner, *getattr(owner, "__type_params__", ()))}
+    try:
+        return get_type_hints(holder, module, own, include_extras=True)["it"]
+    except NameError as error:
+        if "TenantKey" in repr(annotation):
+            raise InvalidArgument(f"the keys in {owner!r} cannot be found: {error}") from None
+        return Any  # such as a class in a function, whose instances still show their fields
+
+
+def _hints_of(generic: _Type) -> dict[str, Any]:
+    variables = getattr(generic.origin, "__parameters__", ())
+    hints = _own_hints(generic.origin)
+    return {name: _filled(hint, variables, generic.arguments) for name, hint in hints.items()}
+
+
+@lru_cache(maxsize=1_024)
+def _own_hints(cls: type) -> dict[str, Any]:
+    """The annotations of a class and its bases."""
+    is_model = issubclass(cls, BaseModel)
+    fields = getattr(cls, "model_fields" if is_model else "__pydantic_fields__", {})
+    hints = {}
+    for base in reversed(cls.__mro__):
+        if base is not BaseModel:
+            for name, hint in inspect.get_annotations(base).items():
+                if name not in fields:  # pydantic has resolved those, also in a function
+                    hints[name] = _resolved(hint, base)
+    for base in getattr(cls, "__orig_bases__", ()):
+        if isinstance(origin := get_origin(base), type):
+            inherited = _hints_of(_Type(origin, get_args(base)))
+            hints |= {
+                name: hint
+                for name, hint in inherited.items()
+                if hints.get(name) == _own_hints(origin)[name]
+            }
+    return hints | {name: field.rebuild_annotation() for name, field in fields.items()}
+
+
+@lru_cache(maxsize=1_024)
+def _own_fields(cls: type) -> Mapping[str, Shape]:
+    return _merged([_own_hints(cls)])
+
+
+def _merged(records: list[dict[str, Any]], others: Iterable[Any] = ()) -> dict[str, Shape]:
+    names = dict.fromkeys(name for hints in records for name in hints)
+    return {name: Shape(*others, *(hints.get(name) for hints in records)) for name in names}
+
+
+def _fits(entries: Mapping[Any, Any], record: _Type) -> bool:
+    """Whether a dict may be of this `TypedDict`, by its tags."""
+    fields = _own_fields(record.origin)
+    shared = fields.keys() & entries.keys()
+    return not any(fields[name].rules_out(entries[name]) for name in shared)
+
+
+def _is_instance(value: object, origin: Any) -> bool:
+    try:
+        return isinstance(value, origin)
+    except TypeError:  # such as `Any`, a `Literal` or a `TypedDict`
+        return False
