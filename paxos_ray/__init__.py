@@ -147,6 +147,7 @@ if TYPE_CHECKING:  # the names that `_WHERE` lists, for type checkers
     from paxos_ray.machines.classes.decorators import shrinks as shrinks
     from paxos_ray.machines.context import Context as Context
     from paxos_ray.machines.context import context as context
+    from paxos_ray.machines.errors import ActorErased as ActorErased
     from paxos_ray.machines.errors import AlreadyDeployed as AlreadyDeployed
     from paxos_ray.machines.errors import CannotSnapshot as CannotSnapshot
     from paxos_ray.machines.errors import CircularCall as CircularCall
@@ -302,7 +303,7 @@ _WHERE = {
         "TooManyKeys UnknownMethod UnknownObject WrongKind WrongValue "
         "DoNotRetry RunCancelled TurnCancelled UnknownActor UnknownRun WrongRunState "
         "CircularCall HandleLost HostCrashed IslandHeld MigrationChanged MigrationFailed "
-        "IslandFull TooManyMessages"
+        "ActorErased IslandFull TooManyMessages"
     ),
     "machines.replica.log_entries": "LogEntry LogOperation",
     "machines.classes.decorators": "query replicated shrinks",

@@ -6,8 +6,10 @@ from __future__ import annotations
 import asyncio
 import pickle
 import secrets
+import weakref
 from collections import deque
-from collections.abc import Iterator, Mapping
+from collections.abc import Callable, Iterator, Mapping
+from contextvars import Context
 from dataclasses import replace
 from functools import partial
 from typing import Any
@@ -48,6 +50,10 @@ from paxos_ray.wire.errors import PaxosError
 CHECK_INTERVAL_S = 0.05
 """How often unanswered calls are checked."""
 
+CONFIRM_ALL_DELAY_S = 60.0
+"""How long small replies wait for another call to confirm them. Until then the store keeps them,
+even if their actor was erased."""
+
 SUPERVISE_INTERVAL_S = 5.0
 """While calls have no host, the coordinator is reminded of the actors at this interval."""
 
@@ -77,6 +83,7 @@ class ActorCaller:
         self._wake = Waker(self._loop, self._flush)
         self._timer: asyncio.TimerHandle | None = None
         self._timer_due = 0.0
+        self._will_confirm = False
         self._session = client.session
         self._hosted_at = 0.0  # when no call lacked a host
         port = ClientPort(client, self._wake.from_loop)
@@ -181,6 +188,11 @@ class ActorCaller:
         queued = self._queued
         for _ in range(len(queued)):  # other threads may add calls meanwhile
             calls.add(queued.popleft())
+        if not self._will_confirm and (was_busy or calls.busy):
+            self._will_confirm = True
+            # For so long, a timer must keep neither the client nor the context of a step alive.
+            confirm = weakref.WeakMethod(self._confirm_all)
+            self._loop.call_later(CONFIRM_ALL_DELAY_S, _call_if_alive, confirm, context=Context())
         due = calls.flush(now) or now + CHECK_INTERVAL_S
         still_lacks_host = was_busy and calls.lacks_host
         if not still_lacks_host:
@@ -193,6 +205,11 @@ class ActorCaller:
                 self._timer.cancel()
             self._timer = self._loop.call_at(due, self._on_timer)
             self._timer_due = due
+
+    def _confirm_all(self) -> None:
+        self._will_confirm = False
+        self._calls.confirm_all()
+        self._flush()
 
     def _leave(self, weight: int, calls: int) -> None:
         self._client.flow_control.leave(weight, calls)  # a forked child has another
@@ -262,6 +279,11 @@ class ActorCaller:
     def _read_large(self, response: Response[Any], reply: bytes) -> Any:
         with AtHome(self._client):
             return value_for(response, decode_reply(expand(self._client, reply)))
+
+
+def _call_if_alive(reference: weakref.WeakMethod[Callable[[], None]]) -> None:
+    if (method := reference()) is not None:
+        method()
 
 
 def _writes_for(call: Call) -> Any:

@@ -287,6 +287,12 @@ class PendingCalls:
             return self._next_routes_at
         return None
 
+    def confirm_all(self) -> None:
+        """Have the small replies confirmed, too, so that the store drops them."""
+        for stream in self._streams.values():
+            if stream.unconfirmed_bytes:
+                self._to_confirm.setdefault(stream, float("-inf"))
+
     def session_ended(self) -> None:
         """The session has ended, and with it the replies. Later calls use a new caller id."""
         self._caller = None
