@@ -15,6 +15,7 @@ from paxos_ray import testing
 from paxos_ray.cli import cluster, main, secret
 from paxos_ray.cli.output.render import only_results
 from tests.cli.carts import Cart
+from tests.durable import outside
 
 
 class RunResult(NamedTuple):
@@ -63,3 +64,4 @@ def shop(monkeypatch: pytest.MonkeyPatch) -> Iterator[testing.LocalIsland]:
         monkeypatch.setattr(secret, "attach", lambda _: island)
         island.actors("carts", Cart, attempts=1)
         yield island
+    outside.end_test()

@@ -57,11 +57,18 @@ def reset() -> None:
         collection.clear()
 
 
+def _runs_users_code(thread: threading.Thread) -> bool:
+    """The thread of a detached step is named after that step, so only its target shows it."""
+    target = getattr(thread, "_target", None)
+    is_of_host = getattr(target, "__qualname__", "").startswith("outlasting_ray.")
+    return is_of_host or thread.name.startswith(("paxos_ray turn", "paxos_ray steps", "asyncio_"))
+
+
 def end_test() -> None:
     """Reset after a test's island has ended. Nothing can end the methods and steps that still run,
     so their notes and events are ignored from now on: the next test would take them for its own."""
     with _lock:
         for thread in threading.enumerate():
-            if thread.name.startswith(("paxos_ray turn", "paxos_ray steps", "asyncio_")):
+            if _runs_users_code(thread):
                 _ignored_threads.add(thread)
         reset()

@@ -14,6 +14,7 @@ from paxos_ray import testing
 from paxos_ray.cli.ui import monitor
 from tests.cli.ui import made_up
 from tests.cli.ui.browsing import set_screen
+from tests.durable import outside
 
 
 @pytest.fixture(scope="module")
@@ -74,3 +75,4 @@ def shop(monkeypatch: pytest.MonkeyPatch) -> Iterator[Any]:
         events = made_up.failover()
         vars(island).update(status=lambda **_: made_up.status(), events=lambda **_: events)
         yield island
+    outside.end_test()
