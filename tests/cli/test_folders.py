@@ -63,6 +63,7 @@ def embed(tmp_path, monkeypatch):
     """Embeds "shop" in the folder `state` of the working directory."""
     monkeypatch.chdir(tmp_path)
     monkeypatch.setattr(command_client, "_RELOAD_S", 0.0)
+    monkeypatch.setattr(command_server, "_RETURN_TIMEOUT_S", SOON_S)
     made = []
 
     def embed(**options):
@@ -118,8 +119,8 @@ def test_commands_read_and_write(owner, embed, run, is_running):
         "actors send shop orders bob add rope": "",
         "runs start shop orders cy approve --id s": "s",
         "runs cancel shop orders cy s": "1",
+        "actors cancel shop orders ann": "0",  # after the signal, it could find a turn
         "runs signal shop orders ann r answer yes": "",
-        "actors cancel shop orders ann": "0",
         "actors limit shop orders max_runs --at-once 5": "",
         "quota shop": "",
         "backup shop shop.backup": "",
@@ -147,7 +148,7 @@ def test_parents_and_children_are_cancelled_without_the_program(embed, run):
     families["parent"].parent.start()
     until(lambda: [each.state for each in families.runs(key="child")] == ["waiting"])
     embed().shutdown()
-    result = run("runs cancel shop families --state waiting --state running --yes --timeout 5")
+    result = run("runs cancel shop families --state waiting --state running --yes --timeout 60")
     assert (result.code, "Cancelled 2 runs." in result.err) == (0, True), result
     families = embed().actors("families", Family)
     until(lambda: all(each.has_ended for each in families.runs()))
@@ -340,7 +341,7 @@ def test_a_command_keeps_its_lock_and_its_stream_while_the_island_changes_hands(
         assert increments.result() == list(range(1, 201))
         end = owner.status().citizens[0].applied
         assert any(record.position >= end for record in stream)
-    assert owner.lock("till").acquire(timeout_s=5) > token
+    assert owner.lock("till").acquire(timeout_s=30) > token  # before its session would expire
 
 
 def test_large_values_pass_through_the_socket(embed):

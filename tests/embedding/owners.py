@@ -40,7 +40,9 @@ class Programs:
 
     def write(self, name: str, source: str) -> None:
         """Write a module that can use `note`."""
-        (self.folder / name).write_text(HEAD + textwrap.dedent(source))
+        draft = self.folder / f"{name}.new"  # a reloader must not see half of the file
+        draft.write_text(HEAD + textwrap.dedent(source))
+        draft.replace(self.folder / name)
 
     def start(self, *arguments: str, **options) -> subprocess.Popen:
         """Start Python with these arguments."""

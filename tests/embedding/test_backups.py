@@ -252,7 +252,7 @@ def test_the_island_goes_on_if_its_archive_fails_at_a_shutdown(embed, tmp_path, 
 WITHOUT_RAY = """
 import sys, paxos_ray
 from paxos_ray.embedding import program
-program._EXIT_TIMEOUT_S = 60
+program.EXIT_TIMEOUT_S = 60
 island = paxos_ray.embed("shop", storage="state", archive="archive")
 island.map("values").put("a", bytes(2_000_000))
 paxos_ray.embed("copy", storage="state", from_backup=island.backup("shop.backup").url)

@@ -7,6 +7,7 @@ import signal
 import threading
 import weakref
 from concurrent.futures import ThreadPoolExecutor
+from functools import partial
 
 import pytest
 
@@ -123,7 +124,8 @@ def test_a_failed_read_of_the_state_file_is_no_outcome(embed, monkeypatch):
 def test_an_island_stops_when_its_folder_is_deleted(embed, tmp_path, writes):
     island = embed()
     island.counter("sold").increment()
-    shutil.rmtree(tmp_path / "state")
+    # Under its own name, the island could add a file while the folder is being emptied.
+    shutil.rmtree((tmp_path / "state").rename(tmp_path / "deleted"))
     with pytest.raises(StorageError, match="No such file"):
         island.counter("sold").increment() if writes else island.serve_forever()
     assert embed().counter("sold").increment() == 1
@@ -151,13 +153,25 @@ def test_a_failed_start_closes_all_files(embed, monkeypatch, tmp_path, name):
     assert embed().counter("sold").value() == 1
 
 
-def test_ctrl_c_during_the_start_frees_the_folder(embed, monkeypatch):
+def test_ctrl_c_during_the_start_frees_the_folder(embed, monkeypatch, request):
     embed().counter("sold").increment()
     embed().shutdown()
     resume, may_go_on = Persistence.resume, threading.Event()
+    is_interrupted = threading.Event()
+
+    def interrupt_once(*_):
+        signal.signal(signal.SIGINT, lambda *_: None)
+        is_interrupted.set()
+        raise KeyboardInterrupt
+
+    request.addfinalizer(partial(signal.signal, signal.SIGINT, signal.getsignal(signal.SIGINT)))
+    signal.signal(signal.SIGINT, interrupt_once)
 
     def interrupted(persistence):
-        signal.pthread_kill(threading.main_thread().ident, signal.SIGINT)
+        # Python misses a signal that comes just before a thread blocks, until the next one.
+        while not is_interrupted.is_set():
+            signal.pthread_kill(threading.main_thread().ident, signal.SIGINT)
+            is_interrupted.wait(0.1)
         may_go_on.wait()
         resume(persistence)
 

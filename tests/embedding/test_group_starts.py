@@ -153,7 +153,8 @@ def test_a_host_that_fails_unexpectedly_is_replaced(island, monkeypatch):
     monkeypatch.setattr(EmbeddedHosts, "restart_delays_s", (0.01, 0.01))
     monkeypatch.setattr(HostService, "_look_for_awaited_runs", fail_twice)
     assert island.actors("ledgers")["l"].read() == []
-    assert not failures
+    until(lambda: not failures)
+    assert island.actors("ledgers")["l"].read() == []
 
 
 @pytest.mark.may_log("has failed, and is replaced")

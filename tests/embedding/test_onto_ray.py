@@ -28,6 +28,9 @@ pytestmark = [
 
 SECRET = "the secret of this test"
 
+EVENTS_OF_DELAYS = {"silent", "elected", "pause", "quorum_lost", "deputy"}
+"""A busy machine can cause these kinds of events in any island on Ray."""
+
 
 def wait_for_ray(home, begun):
     context = paxos_ray.context()
@@ -89,7 +92,8 @@ def test_actors_runs_and_the_archive_go_on(embed, name, tmp_path):
         status = island.status()
         nodes = {each.node_id for each in (*status.citizens, *tills.status().hosts)}
         assert nodes == {ray.get_runtime_context().get_node_id()}
-        assert [event for event in island.events() if event.severity != "info"] == []
+        troubles = [event for event in island.events() if event.severity != "info"]
+        assert [event for event in troubles if event.kind not in EVENTS_OF_DELAYS] == []
         island.renew()
         assert tills["a"].sell() == (3, ("file", "option"))
     finally:

@@ -62,6 +62,8 @@ BUSY = """
     while not os.path.exists("notes") or len(open("notes").readlines()) < 4:
         time.sleep(0.01)
     if sys.argv[1] == "return":
+        from paxos_ray.embedding import program, running
+        running.WRITES_TIMEOUT_S, program.EXIT_TIMEOUT_S = 60, 240  # for the last increment
         def late():
             threading.main_thread().join()
             note(work["c"].count())

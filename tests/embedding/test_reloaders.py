@@ -67,6 +67,9 @@ JOBS = """
         async def run(self):
             await paxos_ray.step(work)
 
+    from paxos_ray.embedding import group_starts
+    group_starts.QUIET_S = 3_600  # however long the parent takes to become a reloader
+
     jobs = paxos_ray.embed("shop", storage="state").actors("jobs", Job)
 """
 

@@ -47,6 +47,7 @@ class Order:
 @pytest.fixture(autouse=True)
 def hurried(monkeypatch):
     monkeypatch.setattr(reports, "TICK_S", 0.02)
+    monkeypatch.setattr(reports, "_STOP_TIMEOUT_S", SOON_S)  # or a stop may leave out its records
     monkeypatch.setattr(maintenance, "MAX_SWEEP_SHARE", 1.0)
     monkeypatch.setattr(health_events, "ALARM_AFTER_S", 0.0)
     yield

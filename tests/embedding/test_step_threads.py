@@ -75,16 +75,20 @@ def test_an_attempt_waits_for_the_thread_of_the_one_before(island, jobs, monkeyp
     monkeypatch.setattr(
         step_threads._StepThread, "_try_start", lambda self: (usual(self), tries.append(None))
     )
-    run = jobs["a"].run.start("hang_once", timeout_s=1, grace_s=0, attempts=100, pause_s=0)
+    run = jobs["a"].run.start("hang_once", grace_s=0)
+    outside.wait("first")
+    assert run.restart_step("hang_once")
     until(lambda: len(tries) >= 5 or len(outside.notes) > 1)
     outside.release("first")
     assert run.result(SOON_S) == "done"
-    assert outside.notes[:3] == ["begun", "returned", "begun"]
+    assert outside.notes == ["begun", "returned", "begun"]
 
 
 def test_an_attempt_fails_if_that_thread_never_returns(jobs, monkeypatch):
     monkeypatch.setattr(step_threads, "EARLIER_THREAD_TIMEOUT_S", 0.0)
-    run = jobs["a"].run.start("hang_once", timeout_s=1, grace_s=0, attempts=2, pause_s=0)
+    run = jobs["a"].run.start("hang_once", grace_s=0, attempts=1)
+    outside.wait("first")
+    assert run.restart_step("hang_once")
     with pytest.raises(paxos_ray.InvalidArgument, match="cannot kill its thread"):
         run.result(SOON_S)
     assert outside.notes == ["begun"]

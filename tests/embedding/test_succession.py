@@ -31,9 +31,9 @@ class Work:
 def hang(folder):
     import time
 
+    stops = (folder / "stops").read_text()  # first, since the test stops the island after the note
     with (folder / "begun").open("a") as begun:
         begun.write(".")
-    stops = (folder / "stops").read_text()
     while not (folder / "done").exists():
         if (folder / "stops").read_text() != stops:
             raise OSError("its island has gone")
@@ -93,7 +93,7 @@ def note_until_stop(folder, number):
 def test_a_stop_lets_a_running_step_finish_and_begins_no_other(embed, tmp_path, monkeypatch):
     monkeypatch.setattr(running, "STEPS_TIMEOUT_S", SOON_S)
     island = embed()
-    island.actors("steps", Steps)["a"].run.options(run_id="1").start(tmp_path)
+    island.actors("steps", Steps, hosts=1)["a"].run.options(run_id="1").start(tmp_path)
     until((tmp_path / "begun").exists)
     services = island._running.hosts._services.values()
 

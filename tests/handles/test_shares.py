@@ -55,10 +55,13 @@ def test_no_partition_is_ever_worked_on_twice(shop: testing.LocalIsland) -> None
     busy: dict[int, int] = {}
     highest: dict[int, int] = {}
     wrong: list[str] = []
-    ends = time.monotonic() + 3
+    began = time.monotonic()
+
+    def goes_on() -> bool:
+        return time.monotonic() - began < (3 if len(highest) == COUNT else SOON_S)
 
     def work(number: int) -> None:
-        while time.monotonic() < ends:
+        while goes_on():
             with shop.another_client().share("work", COUNT) as share:
                 for _ in range(5 + 5 * number):
                     mine = share.mine(0.01)

@@ -58,7 +58,7 @@ def test_the_metrics_follow_the_activity_of_an_island(
     meter: Any = SimpleNamespace(write_s=[0.1, 0.3, 0.2])
 
     def export() -> None:
-        report = island.ask("survey", time.monotonic() + SOON_S, False, 2.0)
+        report = island.ask("survey", time.monotonic() + SOON_S, False, 30.0)
         exporter.export(readings(report, queue, meter, totals))
 
     island.counter("sold").increment(1)

@@ -58,6 +58,7 @@ class Island:
         monkeypatch.setattr(run_waiting, "_RETRY_DELAY_S", 0)
 
     async def wait_for_end(self):
+        asyncio.get_running_loop().time = lambda: 100.0  # so that no poll or idle time is due
         task = asyncio.create_task(run_waiting.ended_run(self.client, *NAME))
         await settle()
         return task

@@ -6,6 +6,7 @@ import asyncio
 import logging
 import pickle
 import sys
+from concurrent.futures import wait
 from types import ModuleType
 from typing import Any
 
@@ -13,7 +14,7 @@ import pytest
 
 import paxos_ray
 from paxos_ray import check_runs, testing
-from paxos_ray.durable.checking import api
+from paxos_ray.durable.checking import api, dry_runs
 from paxos_ray.durable.checking.stored_runs import StoredRuns
 from paxos_ray.machines.classes.deployed_class import PYTHON
 from tests.durable import outside
@@ -487,7 +488,15 @@ def test_a_failed_read_is_raised_and_not_taken_for_a_misfit(
         check_runs(orders, program(SHOP).Order)
 
 
-def test_a_replay_that_hangs_stops_the_check(orders: Any, program: Program) -> None:
+def test_a_replay_that_hangs_stops_the_check(
+    orders: Any, program: Program, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    def expire_when_it_hangs(outcomes: Any, limit_s: float) -> Any:
+        assert limit_s == 0.5
+        until(lambda: outcomes[0].done() or outside.event("replay").is_set())
+        return wait(outcomes, 0)
+
+    monkeypatch.setattr(dry_runs, "wait", expire_when_it_hangs)
     new = program(SHOP.replace("await asyncio.sleep(60)", "hold('replay')")).Order
     with pytest.raises(paxos_ray.TimedOut, match=r"orders\['count'\].* at \w+\.py:\d+ in \w+\."):
         check_runs(orders, new, timeout_s=0.5)

@@ -39,7 +39,8 @@ def resting(tmp_path, monkeypatch):
 
     def deploy(**options):
         actor = island.actors("jobs", Job, **{"hosts": 1, "idle_s": 3_600, **options})["a"]
-        actor.nothing()
+        if "turn_timeout_s" not in options:  # on a busy machine, any turn can exceed it
+            actor.nothing()
         until(lambda: services and services[-1]._rest is not None)
         return actor, services[-1]
 

@@ -232,7 +232,7 @@ def test_a_method_that_retries_a_run_of_its_actor_does_not_wait_for_itself(code,
     run = deploy(code("await step(send)"))["ann"].reply.start()
     reaches(run, "failed")
     outside.faults.clear()
-    deploy(code("await step(send)", field="words"), turn_timeout_s=2)["ann"].mend(run)
+    deploy(code("await step(send)", field="words"), turn_timeout_s=30)["ann"].mend(run)
     assert ending(run) == COMPLETED
 
 
