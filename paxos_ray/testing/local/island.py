@@ -19,6 +19,7 @@ from paxos_ray.durable.island_actors import HostIsland, IslandActors
 from paxos_ray.durable.workflows.step_identity import target_of
 from paxos_ray.handles.island_objects import check_quota_bytes
 from paxos_ray.local.link import LocalLink
+from paxos_ray.local.stand_ins import standing_in
 from paxos_ray.machines.classes.results import unreported_errors
 from paxos_ray.machines.values.checks import Duration, flag, milliseconds, text
 from paxos_ray.retry import Deadline
@@ -245,4 +246,5 @@ def island(
     local = LocalIsland(text("name", name), LocalServer(session_ms, limits or Limits()), plan=plan)
     if quota_bytes is not None:
         local.set_quota(quota_bytes)
+    local._server.lifetime.enter_context(standing_in(local))  # noqa: SLF001
     return local
