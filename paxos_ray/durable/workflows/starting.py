@@ -141,6 +141,8 @@ class RunStarter(NamedTuple):
         id, holder = self._id_and_holder(args, kwargs)
         if self.run_id is not None:
             await self._warn_of_own_id(waiter, id)
+        if client.on_send is not None:
+            client.on_send((self.group, self.key, id))
         loan = sharing = None
         if len(payload) > MESSAGE_BYTES:
             sharing = RunName(self.group, self.key, id).sharing(client, payload)

@@ -49,7 +49,7 @@ class WatchedHosts(LocalHosts):
     unheard_errors: list[str]
 
     def __init__(self, server: LocalServer, new_client: Callable[[], Client], plan: Plan) -> None:
-        super().__init__(server, new_client, PatchedProcesses(new_client, plan.patches))
+        super().__init__(server, new_client, PatchedProcesses(new_client, plan))
         self.plan = plan
         self.unheard_errors = []
 

@@ -60,6 +60,7 @@ class LocalIsland(IslandActors):
         )
         self._client = Client(LocalLink(name, server, self._hosts))
         self._on_packed = self._hosts.plan.patches.note_packed
+        self._client.on_send = self._hosts.plan.agent_variables.note
         server.clients.append(self._client)
 
     def __repr__(self) -> str:
@@ -90,6 +91,7 @@ class LocalIsland(IslandActors):
         minute. Time does pass for steps that wait for other runs, and for those that `hanging`
         gives by name or function. It counts towards their `timeout_s`, and once they are cancelled,
         towards their `grace_s`."""
+        self._hosts.plan.agent_variables.note()
         settle = partial(self._hosts.settle, _step_names(hanging))
         _warn_of_errors(partial(self._server.advance, milliseconds("ms", ms), settle))
 

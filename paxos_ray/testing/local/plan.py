@@ -5,6 +5,7 @@ from __future__ import annotations
 from dataclasses import dataclass, field
 
 from paxos_ray.durable.workflows.steps import Attempt
+from paxos_ray.testing.local.agent_variables import AgentVariables
 from paxos_ray.testing.local.patches import Patches
 
 
@@ -28,6 +29,7 @@ class Plan:
     killed: set[str] = field(default_factory=set)  # the tag of each such step
     stale_queries: set[tuple[str, str]] = field(default_factory=set)  # see `StaleQueries`
     patches: Patches = field(default_factory=Patches)
+    agent_variables: AgentVariables = field(default_factory=AgentVariables)
 
     def take_kill(self, attempt: Attempt) -> bool:
         """Whether the host of this attempt is to die now, instead of recording its outcome."""

@@ -9,7 +9,7 @@ from typing_extensions import override
 
 from paxos_ray.client.client import Client
 from paxos_ray.local.processes import LocalProcesses
-from paxos_ray.testing.local.patches import Patches
+from paxos_ray.testing.local.plan import Plan
 from paxos_ray.testing.local.server import CITIZEN
 
 if TYPE_CHECKING:
@@ -22,18 +22,20 @@ _POLL_S = 0.005
 class PatchedProcesses(LocalProcesses):
     """The `StepProcesses` of a test island. `new_client` makes a client of it."""
 
-    def __init__(self, new_client: Callable[[], Client], patches: Patches) -> None:
+    def __init__(self, new_client: Callable[[], Client], plan: Plan) -> None:
         super().__init__(CITIZEN, new_client, _POLL_S)
-        self.patches = patches
+        self._plan = plan
 
     @override
     def _attempt_class(self) -> type[AttemptProcess]:
         from paxos_ray.durable.runtime.detached import AttemptProcess
 
-        patches = self.patches
+        plan = self._plan
 
         class PatchedProcess(AttemptProcess):
             def _load_code(self) -> Runner:
-                return patches.load(super()._load_code)
+                run = self._job.group, self._job.name.key, self._job.name.id
+                self._attempt.step.variables.run(plan.agent_variables.enter_step, *run)
+                return plan.patches.load(super()._load_code)
 
         return PatchedProcess

@@ -106,7 +106,7 @@ class LocalActivations(WatchedActivations):
     @override
     def run(self, turn: Turn) -> Outcome:
         self._plan.patches.apply()
-        outcome = super().run(turn)
+        outcome = self._plan.agent_variables.run(self._runner.name, turn, super().run)
         update = outcome.run
         if turn.kind is TurnKind.ACTIVATION and update is not None:
             is_open = update.state in (RUNNING, WAITING) and turn.instance is not None
