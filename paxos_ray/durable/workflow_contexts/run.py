@@ -3,7 +3,9 @@
 from __future__ import annotations
 
 import asyncio
+from collections.abc import Iterator
 from concurrent.futures import Executor
+from contextlib import contextmanager
 from datetime import datetime
 from hashlib import blake2b
 from random import Random
@@ -19,6 +21,7 @@ from paxos_ray.durable.data.protocol import ActorName
 from paxos_ray.durable.data.values import pack_arguments
 from paxos_ray.durable.inspection import time_of
 from paxos_ray.durable.workflow_contexts.base import ContextOfRun
+from paxos_ray.durable.workflow_contexts.draft import Draft
 from paxos_ray.durable.workflows.execution import ContinueAsNew, Execution
 from paxos_ray.durable.workflows.journal import (
     EMITTED,
@@ -153,6 +156,21 @@ class RunContext(ContextOfRun):
         """Add a copy of a value to the run's output, which `Run.follow` reads. Raises
         `InvalidArguments`, `TooLarge`."""
         self._execution.send(EMITTED, self._group.pack_arguments("emit", (value,)))
+
+    @contextmanager
+    def draft(self) -> Iterator[Draft]:
+        """Use it with `with`, to be able to take back the output of the steps in that block.
+
+        When they have ended, `draft.replace(*values)` resets their output, and emits the values as
+        output of the last one. Without a step in the block, they are the method's own output, which
+        is never reset. `draft.has_output` says whether followers have output of these steps that
+        was not replaced. A replay may see a later answer, so let it decide only about `replace`.
+
+        `replace` raises `InvalidArgument` if one of the steps is detached or has not ended;
+        `InvalidArguments`, `TooLarge`."""
+        self._execution.check_loop()
+        with self._execution.drafts.collecting() as steps:
+            yield Draft(self._group, self._execution, steps)
 
     def patched(self, name: str) -> bool:
         """False in a run that had passed this line before the line was added, and else True. The

@@ -15,6 +15,7 @@ from paxos_ray.durable.data.protocol import BATCH_BYTES
 from paxos_ray.durable.data.values import MESSAGE_BYTES
 from paxos_ray.durable.workflows import journal
 from paxos_ray.durable.workflows.argument_check import ArgumentCheck
+from paxos_ray.durable.workflows.drafts import REPLACED, Drafts, Replacement
 from paxos_ray.durable.workflows.effects import Effects, size_of
 from paxos_ray.durable.workflows.function_check import FunctionCheck
 from paxos_ray.durable.workflows.identity_hints import (
@@ -140,6 +141,7 @@ class Execution:
         self._queued = QueuedSteps()
         self._undos = UndoSteps(self._steps)
         self.attempts = StepAttempts(self._undos)
+        self._drafts: Drafts | None = None
         self._occurrences: dict[str, int] = {}  # how often each identity was asked for
         self._begun: dict[str, int] = {}  # these three are from `History`
         self._taken_back: Mapping[str, int] = {}
@@ -151,7 +153,7 @@ class Execution:
         self._kind = ""  # of the present entry
         # what the method has done in response to the present entry
         self._stopped: list[str] = []
-        self._sent: list[tuple[str, Outgoing | bytes]] = []
+        self._sent: list[tuple[str, Outgoing | Replacement | bytes]] = []
         self._sent_bytes = 0
         self._new_patches: list[str] = []
         self._started: list[str] = []
@@ -165,6 +167,13 @@ class Execution:
     def open_steps(self) -> Collection[Step]:
         """The steps that the method waits for."""
         return self._steps.values()
+
+    @property
+    def drafts(self) -> Drafts:
+        """The method's drafts. A run without any does not pay for them."""
+        if self._drafts is None:
+            self._drafts = Drafts(self._patches, self.attempts)
+        return self._drafts
 
     @property
     def wake_ms(self) -> int:
@@ -265,6 +274,8 @@ class Execution:
             step.begun = self._begun.pop(key, 0)
             step.redone = self._redone.get(key, 0)
             step.is_new = step.begun == self._taken_back.get(key, 0)
+        if self._drafts is not None:
+            self._drafts.add_step(step)
         step.task = asyncio.current_task(self.loop)
         if self.loop.orphans:
             self.loop.overtake_orphans(step.task, target.name)
@@ -315,8 +326,15 @@ class Execution:
 
     def send(self, recipient: str, content: Outgoing | bytes) -> None:
         """Send a message, or emit a pickled value. Raises `TooLarge`."""
+        self._add_sent(recipient, content, size_of(content))
+
+    def replace_output(self, replacement: Replacement) -> None:
+        """Replace the output of a step, after all that was sent so far. Raises `TooLarge`."""
+        self._add_sent(REPLACED, replacement, replacement.size)
+
+    def _add_sent(self, recipient: str, content: Outgoing | Replacement | bytes, size: int) -> None:
         self.check_loop()
-        size = self._sent_bytes + size_of(content)
+        size += self._sent_bytes
         if size > 2 * MESSAGE_BYTES:
             raise TooLarge(
                 "a workflow can send and emit 8 MiB before it waits for a step or a timer"
@@ -461,6 +479,8 @@ class Execution:
         for _, content in self._sent:
             if isinstance(content, bytes):
                 effects.add_output(OutputRow("", content))
+            elif isinstance(content, Replacement):
+                self._new_patches += self.drafts.apply(content, effects)
             else:
                 effects.messages.append(content)
                 effects.size += size_of(content)
@@ -482,7 +502,7 @@ class Execution:
         if self._stopped:
             fields["stopped"] = _take_all(self._stopped)
         if self._sent:
-            fields["sent"] = tuple([recipient for recipient, _ in _take_all(self._sent)])
+            fields["sent"] = tuple([to for to, _ in _take_all(self._sent) if to != REPLACED])
         if self._new_patches:
             fields["patches"] = _take_all(self._new_patches)
         if self.inbox.total:

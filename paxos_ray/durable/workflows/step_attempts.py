@@ -80,6 +80,17 @@ class StepAttempts:
         self._with_output.add(step.key)
         return is_first
 
+    def has_output(self, key: str) -> bool:
+        """Whether followers have output of a step, apart from that of detached attempts."""
+        return key in self._with_output
+
+    def note_output(self, key: str, has_any: bool) -> None:
+        """The method has replaced the output of a step."""
+        if has_any:
+            self._with_output.add(key)
+        else:
+            self._with_output.discard(key)
+
     def save(self, attempt: Attempt, payload: bytes, effects: Effects) -> bool:
         """Save a checkpoint. Returns whether this is the first of its step."""
         step = attempt.step
