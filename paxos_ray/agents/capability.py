@@ -29,7 +29,6 @@ from pydantic_ai.capabilities import (
 from pydantic_ai.messages import (
     AgentStreamEvent,
     FunctionToolResultEvent,
-    ModelResponse,
     ToolCallPart,
 )
 from pydantic_ai.models import Model, ModelResolutionContext
@@ -40,11 +39,12 @@ from paxos_ray.agents.backend import StepBackend, variables_for_steps
 from paxos_ray.agents.models import kept_model
 from paxos_ray.agents.options import METADATA_KEY, MODEL_DEFAULTS, TOOL_DEFAULTS, checked
 from paxos_ray.agents.output import emit_progress, emit_text
+from paxos_ray.agents.overrides import OverridableDurability
 from paxos_ray.agents.refusals import refuse_limiters, refuse_toolsets_without_steps
 from paxos_ray.agents.steps import current
 
 
-class PaxosDurability(engine.BaseDurabilityCapability[Any]):
+class PaxosDurability(OverridableDurability):
     """Makes an agent of Pydantic AI durable in a workflow: its model requests, tools and MCP calls
     are steps, its approvals are signals, and its text is output. Anywhere else, also within a step,
     the agent runs as before. Raises `InvalidArgument`.
@@ -67,12 +67,14 @@ class PaxosDurability(engine.BaseDurabilityCapability[Any]):
     A replay recognizes a step by the agent's name, the user's prompt, the kind of the
     request, and for a tool by its name, its toolset and the id of the call.
 
-    A tool's result reaches the model and the history in its JSON form. Events from its `ctx.emit`
-    arrive when the tool has ended. It has the context variables of the method and of hooks, but not
+    A tool's result is stored in its JSON form, and also as a pickle if that form would change it.
+    The messages have the JSON form if the value cannot be pickled, if its class is defined in a
+    function, and in a replay after its class has changed. Events from a tool's `ctx.emit` arrive
+    when the tool has ended. It has the context variables of the method and of hooks, but not
     those that a wrapper of its toolset sets. The `ctx` of a detached tool is the library's
     `DurableRunContext`: it has a copy of `deps`, but no messages, `emit` or `enqueue`.
 
-    Only function, MCP and dynamic toolsets of the agent's constructor get steps. A toolset of any
+    Only function, MCP and dynamic toolsets of the agent or its `override` get steps. One of any
     other class, or one that a capability adds in `get_wrapper_toolset`, is refused: return it from
     a `DynamicToolset`. The code of a `WrapperToolset` is part of the method, as a hook is. The
     agent's `max_concurrency` is refused, too.
@@ -116,14 +118,12 @@ class PaxosDurability(engine.BaseDurabilityCapability[Any]):
         super().__init__(models=models, event_stream_handler=handler, name=name)
         self._model_step = {**MODEL_DEFAULTS, **checked("model_step", model_step)}
         self._tool_step = {**TOOL_DEFAULTS, **checked("tool_step", tool_step)}
-        self._first_model: object = None
         self._streams = stream
         self._asks_for_approvals = approvals
         self._approval_timeout_s = _checked_timeout(approval_timeout_s)
 
     def for_agent(self, agent: AbstractAgent[Any, Any]) -> AbstractCapability[Any]:
         if self.name or agent.name:
-            self._first_model = agent.model  # for the copy that the library binds to the agent
             return super().for_agent(agent)
         named = copy(self)
         named.name = "agent"
@@ -135,12 +135,6 @@ class PaxosDurability(engine.BaseDurabilityCapability[Any]):
             refuse_limiters(self.agent)  # by `wrap_run`, the run would have waited for them
             refuse_toolsets_without_steps(self.agent, wrapped or toolset)
         return wrapped
-
-    async def wrap_model_request(self, ctx: RunContext[Any], **request: Any) -> ModelResponse:
-        model = self.agent and self.agent.model
-        if isinstance(model, Model) and model is not self._first_model:  # as a test sets it
-            self.register_model(f"{self.name} {model.model_id}", model)
-        return await super().wrap_model_request(ctx, **request)
 
     def get_ordering(self) -> CapabilityOrdering:
         ordering = super().get_ordering()
