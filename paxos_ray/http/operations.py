@@ -26,6 +26,12 @@ ERRORS: Final[dict[int | str, dict[str, Any]]] = {
 """The `responses` of all routes."""
 
 
+def remove_title(arguments: Any) -> None:
+    """Let generators name the type of a method's arguments as FastAPI does, which is unique. They
+    prefer its title, which a method of another group may have, too."""
+    arguments.__pydantic_config__["json_schema_extra"] = lambda schema: schema.pop("title", None)
+
+
 class Names:
     """Names the routes of one router, so that an application can make ids of these names."""
 

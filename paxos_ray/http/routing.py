@@ -19,7 +19,7 @@ from paxos_ray.http.bodies import JsonRequest
 from paxos_ray.http.dependencies import ENDS_WITH_ENDPOINT, Later, OpenDependencies, now_or_later
 from paxos_ray.http.endpoints import KEY_LIFETIME, MAX_WAIT_S, Cancellation, Exchange, Started
 from paxos_ray.http.finding import Finder
-from paxos_ray.http.operations import ERRORS, Names
+from paxos_ray.http.operations import ERRORS, Names, remove_title
 from paxos_ray.http.paths import escaped
 from paxos_ray.http.routes import Route, UnknownRoute
 from paxos_ray.http.runs import EVENT_ID, Event, Runs, Status
@@ -187,6 +187,7 @@ class _Builder:
         )
 
     def add_method(self, name: str, kind: str, signature: Signature) -> None:
+        remove_title(signature.arguments)
         body = _parameter("body", signature.arguments, Body(... if signature.needs_body else {}))
         add = partial(self._add, f"/{{key}}/{name}", name=name, description=signature.description)
         call = partial(Exchange.call, signature=signature)
@@ -201,7 +202,8 @@ class _Builder:
             add("query", call, body, verbs=("POST", "GET"), response_model=signature.returns)
 
     def add_runs(self) -> None:
-        events = {"schema": {"type": "string"}, "itemSchema": Event.model_json_schema()}
+        # Generated clients would parse the whole text by `schema`, and validators each event.
+        events = {"schema": {"description": "Events."}, "itemSchema": Event.model_json_schema()}
         results: Any = Union[*(each.returns for each in self._runs.workflows.values())]
         self._add(
             _RUN,

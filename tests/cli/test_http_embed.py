@@ -61,6 +61,10 @@ def serve(programs, *options):
     return server, lambda: httpx.post(f"{url}/ann/add", json={}, timeout=SOON_S, trust_env=False)
 
 
+def probe(url):
+    return httpx.get(url, timeout=SOON_S, trust_env=False).status_code
+
+
 def command(programs, line):
     arguments = *line.split(), "--address", "state"
     process = programs.start("-c", WITHOUT_RAY, *arguments, stdout=subprocess.PIPE, text=True)
@@ -73,7 +77,10 @@ def command(programs, line):
 def test_commands_reach_the_server_and_open_its_folder_after_a_kill(tmp_path):
     with Programs(tmp_path) as programs:
         server, add = serve(programs)
-        assert add().json() == "first 1"
+        added = add()
+        assert added.json() == "first 1"
+        for path in ("/livez", "/readyz"):
+            until(lambda path=path: probe(added.url.join(path)) == 200)
         assert command(programs, "actors call shop carts ann add") == "first 2\n"
         server.kill()
         assert "carts" in command(programs, "status shop")

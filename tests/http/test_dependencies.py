@@ -80,7 +80,9 @@ def test_a_dependency_sees_each_error(
     web = serve_with(place, depends(transaction, scope), Depends(allow))
     assert web.post("/a/add?refuse=1", json=ROPE).headers["x-why"] == "no"
     assert ends.pop() == end_of("/a/add?refuse=1", ROPE, 403) == "HTTPException"
-    assert end_of("/a/add", {}, 422) == "RequestValidationError"
+    # An old FastAPI raises this error too late, also on the application's own routes.
+    invalid = "RequestValidationError" if outlasts_endpoint() else "commit"
+    assert end_of("/a/add", {}, 422) == invalid
     assert end_of("/a/count", {}, 404) == "UnknownActor"
     assert end_of("/a/runs/none/cancel", {}, 404) == "UnknownRun"
     assert end_of("/a/fail", {"how": "sold"}, 409) == "SoldOut"

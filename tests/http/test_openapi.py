@@ -79,3 +79,17 @@ def test_all_errors_share_one_schema(serve: Any) -> None:
     for operation in operations_of(app):
         assert [operation["responses"][each]["content"] for each in ("4XX", "5XX")] == [shared] * 2
     assert "code" in app.openapi()["components"]["schemas"]["Problem"]["properties"]
+
+
+def test_methods_of_two_groups_can_have_one_name(serve: Any) -> None:
+    from paxos_ray.http import router
+
+    class Cart:
+        def add(self, article: str) -> None:
+            pass
+
+    app = serve(methods=["add"], signals=None).app
+    app.include_router(router("carts", Cart, island="shop", methods=["add"]), prefix="/carts")
+    schemas = app.openapi()["components"]["schemas"]
+    titles = [schema.get("title", name) for name, schema in schemas.items()]
+    assert len(set(titles)) == len(titles) == 4

@@ -27,6 +27,9 @@ if TYPE_CHECKING:
     from fastapi import APIRouter
     from starlette.types import ASGIApp
 
+    _MakeApp = Callable[[paxos_ray.Island, bytes | None], ASGIApp]
+    """Makes the application for an island with this secret."""
+
 TOKEN = "PAXOS_RAY_HTTP_TOKEN"
 """The environment variable with the bearer token. Other users could read a command line."""
 
@@ -104,6 +107,7 @@ def http(
 
     Any address but loopback needs a token of at least 16 bytes in the variable
     PAXOS_RAY_HTTP_TOKEN. If that is set, each request must have it as its bearer token.
+    Only the probes /livez and /readyz need none.
     """
     if not (find_spec("fastapi") and find_spec("uvicorn")):
         raise CommandError("this command needs: pip install 'paxos-ray[http]'", Exit.REFUSED)
@@ -139,8 +143,9 @@ class _Api(NamedTuple):
     key_type: KeyType
     token: bytes | None
 
-    def load(self) -> tuple[Any, Callable[[paxos_ray.Island], ASGIApp]]:
+    def load(self, is_embedded: bool) -> tuple[Any, _MakeApp]:
         """Import the class. Returns it, and a function that makes the application."""
+        from paxos_ray.cli.http_probes import Probes
         from paxos_ray.http import router
 
         served = imported(self.cls)
@@ -149,16 +154,19 @@ class _Api(NamedTuple):
         signals = dict(map(_parse_signal, self.signals))
         errors = dict(map(_parse_error, self.errors))
 
-        def make_app(island: paxos_ray.Island) -> ASGIApp:
+        def make_app(island: paxos_ray.Island, key: bytes | None) -> ASGIApp:
             routes = router(
                 island.actors(self.group),
                 served,
+                island=island.name,
+                secret=key,
                 methods=self.methods,
                 signals=signals,
                 errors=errors,
                 key_type=_KEY_TYPES[self.key_type],
             )
-            return _application(routes, self.group, self.token)
+            app = _application(routes, self.group, self.token)
+            return Probes(app, island.name, self.group, key, is_embedded)
 
         return served, make_app
 
@@ -170,24 +178,22 @@ def _serve_on_ray(
     if starts_ray and storage is None:
         storage = ".paxos-ray"
     with cluster.embedded() if starts_ray else cluster.running(address):
-        from paxos_ray.cli.http_reattach import reattaching
-
-        served, make_app = api.load()  # only now, since the module may import Ray
+        served, make_app = api.load(is_embedded=False)  # only now, since the module may import Ray
         island = _island(name, storage)
         _deploy_if_missing(island, api.group, served)
-        with reattaching(island, make_app) as app:
-            _announce(api.group, listener)
-            _serve(app, listener)
+        app = make_app(island, secret.current())
+        _announce(api.group, listener)
+        _serve(app, listener)
 
 
 def _serve_embedded(
     name: str, api: _Api, folder: Path, key: bytes | None, listener: socket.socket
 ) -> None:
-    served, make_app = api.load()
+    served, make_app = api.load(is_embedded=True)
     island = paxos_ray.embed(name, storage=folder, secret=key)
     try:
         island.actors(api.group, served)
-        app = make_app(island)
+        app = make_app(island, key)
         _announce(api.group, listener)
         _serve(app, listener, _EMBEDDED_SHUTDOWN_TIMEOUT_S)
     finally:

@@ -1,0 +1,84 @@
+"""The routes of `paxos-ray http` for an orchestrator. They need no token, and show no data."""
+
+from __future__ import annotations
+
+import asyncio
+import threading
+from collections.abc import Callable
+from concurrent.futures import Future
+from typing import Final
+
+from starlette.responses import Response
+from starlette.types import ASGIApp, Receive, Scope, Send
+
+import paxos_ray
+
+TIMEOUT_S = 3.0
+"""How long a probe waits for its check."""
+
+_HEADERS: Final = {"Cache-Control": "no-store"}
+
+
+class _Check:
+    """Calls a function in a thread. Probes share a call, since anybody may send many of them."""
+
+    def __init__(self, function: Callable[[], bool]) -> None:
+        self._function = function
+        self._call: Future[bool] | None = None
+
+    async def passes(self) -> bool:
+        if self._call is None or self._call.done():
+            self._call = Future()
+            self._call.set_running_or_notify_cancel()  # so that no probe can cancel it
+            threading.Thread(
+                target=self._run, args=(self._call,), name="paxos-ray probe", daemon=True
+            ).start()
+        try:
+            return await asyncio.wait_for(asyncio.wrap_future(self._call), TIMEOUT_S)
+        except TimeoutError:
+            return False
+
+    def _run(self, call: Future[bool]) -> None:
+        try:
+            call.set_result(self._function())
+        except paxos_ray.PaxosError:
+            call.set_result(False)
+        except Exception as error:  # noqa: BLE001 - the probes raise it
+            call.set_exception(error)
+
+
+class Probes:
+    """Middleware that answers `/livez` and `/readyz`. A group's paths have more segments."""
+
+    def __init__(
+        self, app: ASGIApp, island: str, group: str, secret: bytes | None, is_embedded: bool
+    ) -> None:
+        self._app = app
+        self._island = island
+        self._group = group
+        self._secret = secret
+        self._is_embedded = is_embedded
+        self._checks = {"/livez": _Check(self._is_alive), "/readyz": _Check(self._is_ready)}
+
+    async def __call__(self, scope: Scope, receive: Receive, send: Send) -> None:
+        """Answer a probe, or pass a request on."""
+        is_read = scope["type"] == "http" and scope["method"] in ("GET", "HEAD")
+        if is_read and scope["path"] in self._checks:
+            status = 200 if await self._checks[scope["path"]].passes() else 503
+            await Response(None, status, _HEADERS)(scope, receive, send)
+        else:
+            await self._app(scope, receive, send)
+
+    def _is_alive(self) -> bool:
+        """Only a restart brings back an embedded island that has failed. On Ray it would mend
+        nothing, and could launch an empty island under the name that is about to be restored."""
+        if self._is_embedded:
+            self._attach()
+        return True
+
+    def _is_ready(self) -> bool:
+        """Whether the island answers, and the group has a host. A held island has none."""
+        return any(host.slots for host in self._attach().actors(self._group).status().hosts)
+
+    def _attach(self) -> paxos_ray.Island:
+        return paxos_ray.attach(self._island, secret=self._secret)
