@@ -15,10 +15,12 @@ from paxos_ray.citizen import changed_rows, persistence, state_file
 from paxos_ray.citizen.endpoints import CitizenEndpoints
 from paxos_ray.citizen.persistence import Persistence
 from paxos_ray.citizen.snapshots.chunks import SnapshotWriter, in_store
+from paxos_ray.citizen.state_file import OwnStateFile
 from paxos_ray.island.restart import start_error
 from paxos_ray.machines import encode_batch, encode_open
 from paxos_ray.machines.operations import Operation, with_key
 from paxos_ray.machines.stored.tables import Checkpoint, StoredTables
+from paxos_ray.storage.disk import Outdated
 from paxos_ray.storage.file import size_on_disk
 from paxos_ray.storage.pairing import check_pair, note_damage
 from paxos_ray.storage.state_copy import END_OF_PARTS, CopyPosition, read_part
@@ -344,3 +346,17 @@ def test_a_restore_without_room_for_its_rows_fails_with_a_storage_error(
     last_line = traceback.format_exception_only(raised.value)[-1]
     assert isinstance(start_error("a citizen", last_line), StorageError)
     assert not list((tmp_path / "restored").glob("*.citizen*"))
+
+
+def test_a_checkpoint_that_is_outdated_halfway_does_not_end_the_citizen(tmp_path):
+    def stop():
+        raise Outdated
+
+    own = OwnStateFile(tmp_path / "own", sync=False, cache_bytes=0)
+    tables = own.new_tables()
+    table = tables.open("keys")
+    for key in range(2_000):
+        table.add(key, (bytes(100),))
+    with pytest.raises(Outdated):
+        own.write(tables, tables.freeze(), b"label", on_step=stop)
+    own.file.close()
