@@ -112,6 +112,11 @@ class ChangedRows:
         self._frozen_weight = None
         self.moving_bytes = 0
 
+    @property
+    def is_postponed(self) -> bool:
+        """Whether the pause after `postpone` still lasts."""
+        return time.monotonic() < self._paused_until
+
     def postpone(self) -> None:
         """The disk had no room for it."""
         self._paused_until = time.monotonic() + _NO_ROOM_PAUSE_S

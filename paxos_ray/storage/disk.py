@@ -303,6 +303,11 @@ class Disk:
         return self._log_weight > MAX_LOG_BYTES or time.monotonic() >= self._paused_until
 
     @property
+    def is_ready(self) -> bool:
+        """Whether there is room for a checkpoint, and the pause after the last one is over."""
+        return self._has_space and time.monotonic() >= self._paused_until
+
+    @property
     def log_weight(self) -> int:
         """The weight of the log since the last checkpoint."""
         return self._log_weight

@@ -126,6 +126,9 @@ class SnapshotTransfer:
             rows = copy_references(replica) if with_references else None
             return replica.snapshot(), replica.applied, rows
 
+        is_new_backup = with_references and not position.source
+        if is_new_backup and self._persistence is not None:
+            self._persistence.write_erasures()
         source = RowSource(state.lock, self._donor_replica, state.state_file, state.identity.id)
         if isinstance(found := source.next(position, freeze), CopyPart):
             return found.plain()

@@ -10,6 +10,7 @@ from collections import deque
 from collections.abc import Callable, Iterator, Mapping, Sequence
 from typing import Any, Final
 
+from paxos_ray.core.position import Position
 from paxos_ray.machines.actors.runs.values import RunValues
 from paxos_ray.machines.actors.schema.erasure_rows import ErasureCursor, ErasureProgress
 from paxos_ray.machines.actors.schema.family_rows import ParentId
@@ -49,7 +50,7 @@ class MessageRouter:
 
     __slots__ = (
         *("_alarms", "_keys", "clock", "extra_calls", "is_held", "quota", "sent", "stores"),
-        *("latest_key", "needs_audit", "uploads", "values", "waiting"),
+        *("erased_at", "latest_key", "needs_audit", "uploads", "values", "waiting"),
     )
 
     def __init__(
@@ -58,6 +59,7 @@ class MessageRouter:
         self._keys = keys
         self._alarms = alarms
         self.clock: ClockSetting | None = None
+        self.erased_at: Position | None = None
         self.extra_calls = 0
         self.is_held = False
         self.needs_audit = False

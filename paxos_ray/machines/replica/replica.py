@@ -320,6 +320,11 @@ class Replica:
         """Whether a commit since the last audit has shown that another replica differs."""
         return self._objects.messages.needs_audit
 
+    @property
+    def erased_at(self) -> Position | None:
+        """The last entry with an erasure that this replica has applied itself."""
+        return self._objects.messages.erased_at
+
     def due(self) -> int | None:
         """The least stamp (ms of log time) at which any entry would trigger something: an alarm, or
         the end of a session that an object listens to. None if there is none."""

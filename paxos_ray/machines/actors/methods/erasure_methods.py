@@ -51,6 +51,7 @@ class ErasureMethods(StoreBase):
     def erase(self, context: Context, key: str, cursor: Fields) -> Fields:
         """Go on with the erasure of an actor, from an `ErasureCursor`. Returns an
         `ErasureProgress`."""
+        self.island.erased_at = context.position
         searched = ErasureCursor._make(cursor)
         erased = self._erase_state(context, key)
         for erase in (self._erase_timers, self._erase_mail, self._erase_runs):

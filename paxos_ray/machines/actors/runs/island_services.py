@@ -5,6 +5,7 @@ from __future__ import annotations
 from collections.abc import Iterator, Sequence
 from typing import Any, Protocol
 
+from paxos_ray.core.position import Position
 from paxos_ray.machines.actors.runs.values import RunValues
 from paxos_ray.machines.actors.schema.erasure_rows import ErasureCursor, ErasureProgress
 from paxos_ray.machines.actors.schema.family_rows import ParentId
@@ -19,6 +20,8 @@ class IslandServices(Protocol):
     clock: ClockSetting | None
     """Relates log time to the wall clock."""
 
+    erased_at: Position | None
+    """See `Replica.erased_at`. It is no part of the state."""
     extra_calls: int
     """The turns that this process has applied, less the commits that had them. It is only for
     statistics, and no part of the state."""
