@@ -1,7 +1,8 @@
 """Draws families of workflows in two groups, with handlers, pinning and tenants. They run on a test
 island under releases, retention, limits and kills, while an operator retries, deletes and cancels
 them with the real commands. Their effects must obey the rules of `family_ledger`. In the end, bulk
-retries must complete each order that can complete, and bulk deletions must leave no run.
+retries must complete each order that can complete, and bulk deletions must leave no run. With a
+negative seed, all actors are instead erased in the middle of their work, which must leave no row.
 
 python -m tests.durable.drawn_families FIRST_SEED COUNT
 
@@ -33,6 +34,7 @@ from paxos_ray.cli.commands.run_filters import State
 from paxos_ray.durable.workflows.reports import RunStatus
 from paxos_ray.island import bulk
 from paxos_ray.machines.replica import replica
+from paxos_ray.machines.standard.table import Table
 from paxos_ray.testing.local import hosts
 from tests.durable.drawn_workflows import check_seeds, without_final_wait
 from tests.durable.family_jobs import DAY_S, GROUPS, HOUR_S, SIGNAL, Job, draw_job
@@ -44,6 +46,7 @@ _FINAL_ROUNDS = 30
 _PROGRAM_PATH = Path(__file__).with_name("family_program.py")
 _PROGRAM = compile(_PROGRAM_PATH.read_text(), _PROGRAM_PATH, "exec", dont_inherit=True)
 _EXPECTED_ERRORS = ("PermissionError", "ConnectionError", "RunCancelled")
+_NOT_OF_ACTORS = {"marks", "replies", "starts", "oldest starts", "kept deployments"}
 
 Runs = dict[Job, RunStatus]
 
@@ -83,7 +86,7 @@ class Trial:
         self._releases = dict.fromkeys(GROUPS, 0)
         self._groups: dict[str, paxos_ray.Actors[Any]] = {}
 
-    def perform(self) -> None:
+    def perform(self, erases: bool) -> None:
         self.log.append(f"options: {self._options}")
         for group in GROUPS:
             self._deploy(group)
@@ -108,8 +111,26 @@ class Trial:
             if self._random.random() < 0.7:  # or the action races with the one before
                 self._settle()
             action()
-        self._finish()
-        self._clear()
+        if erases:
+            self._erase_all()
+        else:
+            self._finish()
+            self._clear()
+
+    def _erase_all(self) -> None:
+        """The jobs that are left may start new children, so each round takes one generation."""
+        jobs = list(self.ledger.jobs.values())
+        for _ in range(3):
+            for job in self._random.sample(jobs, len(jobs)):
+                self._random.choice((self._kill, self._signal, self._wait, *[bool] * 5))()
+                self.log.append(f"erase {job.name}")
+                self._groups[job.group].erase(job.name)
+        self._advance(1)
+        for group, store in self._island._server._replica._objects.messages.stores.items():
+            tables = store._tables._by_name
+            filled = {name for name, each in tables.items() if isinstance(each, Table) and each}
+            assert filled <= _NOT_OF_ACTORS, f"{group} still have rows in {filled - _NOT_OF_ACTORS}"
+            assert not store._runs.versions.uses(), f"{group} still keep code for runs"
 
     def _finish(self) -> None:
         """Give the runs all that they wait for, and retry them as after an outage."""
@@ -404,7 +425,8 @@ def _failed(runs: Runs) -> Runs:
 
 
 def check(seed: int) -> None:
-    """Raises `AssertionError`, with a note that describes the trial."""
+    """Raises `AssertionError`, with a note that describes the trial. That of a negative seed ends
+    with erasures."""
     random = Random(seed)
     name = f"drawn_family_{seed}"
     island = testing.island(reload=random.random() < 0.1, replay=False)
@@ -416,7 +438,7 @@ def check(seed: int) -> None:
         trial = Trial(name, random, island)
         ledgers[name] = trial.ledger
         try:
-            trial.perform()
+            trial.perform(erases=seed < 0)
         except Exception as error:
             error.add_note("\n".join((*map(repr, trial.ledger.jobs.values()), *trial.log)))
             raise

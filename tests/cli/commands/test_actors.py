@@ -71,6 +71,14 @@ def test_an_actor_is_called_inspected_and_deleted(run: Any) -> None:
     assert json.loads(run("scale", 3, "--json").out)["wanted_hosts"] == 3
 
 
+def test_an_actor_is_erased_with_its_delayed_messages(run: Any) -> None:
+    run("send", "ann", "add", "sail", "--delay", "60")
+    assert [run("erase", "ann").out for _ in range(2)] == ["1\n", "0\n"]
+    assert run("inspect", "ann").code == 4
+    run("call", "ann", "add", "rope")
+    assert json.loads(run("erase", "ann", "--json").out)["erased"] == 1
+
+
 def test_errors_say_what_is_wrong(run: Any, program: Any) -> None:
     for ran, says in (
         (run("inspect", "bob"), "'carts' has no actor with the key 'bob'"),

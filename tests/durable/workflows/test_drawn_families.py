@@ -65,3 +65,8 @@ def test_a_planted_fault_is_found(monkeypatch, plant, finding, first_seed):
     """The first seed finds it, unless the threads take an unusual order."""
     plant(monkeypatch)
     assert any(finding in failure_of(seed) for seed in range(first_seed, first_seed + 200))
+
+
+@pytest.mark.parametrize("seed", [-1, -2, -3])
+def test_erasing_drawn_families_leaves_no_row(seed):
+    drawn_families.check(seed)
