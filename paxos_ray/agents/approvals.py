@@ -5,7 +5,7 @@ from __future__ import annotations
 import asyncio
 import logging
 from collections.abc import Awaitable, Callable, Iterator, Sequence
-from contextlib import contextmanager
+from contextlib import contextmanager, suppress
 from datetime import timedelta
 from typing import Final
 
@@ -24,8 +24,8 @@ SIGNAL: Final = "approval"
 class Approval(BaseModel):
     """The value of the signal `"approval"`. A dict with the same fields works, too.
 
-    The first answer to a request counts. The run ignores all other signals of this name while it
-    waits, and logs a warning for each."""
+    The first answer to a request counts. For each other signal of this name, the run emits an item
+    of the type `approval_ignored` and logs a warning, as soon as it waits for an approval."""
 
     model_config = ConfigDict(frozen=True, strict=True, extra="forbid")
 
@@ -74,7 +74,9 @@ def _decision(answer: asyncio.Future[Approval]) -> bool | ToolDenied:
 class _Inbox:
     """Receives the approvals of one run, in which several agents may be waiting at once."""
 
-    def __init__(self) -> None:
+    def __init__(self, first_id: str) -> None:
+        self._first_id = first_id
+        self._ignored = 0
         self.answers: dict[str, asyncio.Future[Approval]] = {}
         self.reader = asyncio.create_task(self._read())
 
@@ -82,19 +84,28 @@ class _Inbox:
         context = paxos_ray.context(paxos_ray.RunContext)
         while True:
             try:
-                fault = self._deliver(Approval.model_validate(await context.receive(SIGNAL)))
+                approval = Approval.model_validate(await context.receive(SIGNAL))
             except (ValidationError, paxos_ray.PaxosError) as error:
-                fault = str(error)
-            if fault and not context.is_replaying:
-                log.warning("the run %r ignores an approval: %s", context.run_id, fault)
+                self._ignore(None, "the signal's value is not a valid approval", f": {error}")
+                continue
+            answer = self.answers.get(approval.id)
+            if answer is None or answer.done():
+                id = approval.id[:100]
+                self._ignore(id, f"no open request has the id {id!r}")
+            else:
+                answer.set_result(approval)
 
-    def _deliver(self, approval: Approval) -> str:
-        """Returns why the approval does not count; empty if it does."""
-        answer = self.answers.get(approval.id)
-        if answer is None or answer.done():
-            return f"no open request has the id {approval.id[:100]!r}"
-        answer.set_result(approval)
-        return ""
+    def _ignore(self, id: str | None, reason: str, detail: str = "") -> None:
+        context = paxos_ray.context(paxos_ray.RunContext)
+        if not context.is_replaying:
+            log.warning("the run %r ignores an approval: %s%s", context.run_id, reason, detail)
+        self._ignored += 1
+        # Where release 0.14 has emitted nothing, one more item would repeat the item after it.
+        if context.patched(f"paxos_ray.approval_ignored {self._first_id} {self._ignored}"):
+            waits_for = [each for each, answer in self.answers.items() if not answer.done()]
+            notice = {"type": "approval_ignored", "id": id, "reason": reason}
+            with suppress(paxos_ray.TooLarge):  # a flood of signals must not end the wait
+                context.emit({**notice, "waits_for": waits_for})
 
 
 _inboxes: dict[asyncio.AbstractEventLoop, _Inbox] = {}
@@ -105,7 +116,7 @@ _inboxes: dict[asyncio.AbstractEventLoop, _Inbox] = {}
 def _expecting(ids: list[str]) -> Iterator[list[asyncio.Future[Approval]]]:
     loop = asyncio.get_running_loop()
     if loop not in _inboxes:
-        _inboxes[loop] = _Inbox()
+        _inboxes[loop] = _Inbox(ids[0])
     inbox = _inboxes[loop]
     inbox.answers.update({id: loop.create_future() for id in ids})
     try:

@@ -8,7 +8,8 @@ from collections.abc import AsyncGenerator, AsyncIterable, Callable, Mapping
 from copy import copy
 from dataclasses import replace
 from datetime import datetime, timedelta
-from typing import Any
+from functools import partial
+from typing import Any, Literal
 
 from pydantic_ai import (
     AbstractToolset,
@@ -23,22 +24,32 @@ from pydantic_ai.agent import AbstractAgent
 from pydantic_ai.capabilities import (
     AbstractCapability,
     CapabilityOrdering,
+    CombinedCapability,
     HandleDeferredToolCalls,
     WrapRunHandler,
 )
 from pydantic_ai.messages import (
     AgentStreamEvent,
+    FunctionToolCallEvent,
     FunctionToolResultEvent,
     ToolCallPart,
 )
 from pydantic_ai.models import Model, ModelResolutionContext
+from pydantic_ai.output import OutputContext
 
 import paxos_ray
+from paxos_ray.agents.answers import (
+    ShowAnswer,
+    Showing,
+    ShowingBackend,
+    current_answer,
+    run_and_show,
+)
 from paxos_ray.agents.approvals import SignalWaiter, ask_for_approvals
 from paxos_ray.agents.backend import StepBackend, variables_for_steps
 from paxos_ray.agents.models import kept_model
 from paxos_ray.agents.options import METADATA_KEY, MODEL_DEFAULTS, TOOL_DEFAULTS, checked
-from paxos_ray.agents.output import emit_progress, emit_text
+from paxos_ray.agents.output import emit_progress, emit_response
 from paxos_ray.agents.overrides import OverridableDurability
 from paxos_ray.agents.refusals import refuse_limiters, refuse_toolsets_without_steps
 from paxos_ray.agents.steps import current
@@ -57,12 +68,20 @@ class PaxosDurability(OverridableDurability):
       `key`, `name` or `by_reference`.
     - `stream`: whether the agent streams its requests, and emits its text and its tool calls. Turn
       it off for a model that cannot stream, or for an agent whose text followers should not see.
+      If a check can reject or change the answer, followers get only the accepted one, in one piece.
+      With `"early"` they get the text at once, and a reset if the check does not leave it as it is.
+    - `stream_json`: whether followers also get a structured output, in parts of its JSON.
     - `approvals`: whether to wait for an `Approval` of each call that needs one, unless a handler
       of the agent has decided it. Turn it off to get `DeferredToolRequests` as the result instead.
     - `approval_timeout_s`: calls are denied after this time without an answer. By default the run
       waits for ever.
     - `models`: further instances of models, by the names under which `run(model=…)` chooses them.
     - `name`: the start of its steps' names; by default the agent's name, or else `agent`.
+
+    A check is an output validator, an output function, a `ModelFallback`, a
+    `RaiseContentFilterError`, or a hook of yours that gets the answer: one after or around the run,
+    a node or a model request, or any hook before, after or around the output. The library hides an
+    output function that only `run(output_type=…)` names, so that counts from its first call on.
 
     A replay recognizes a step by the agent's name, the user's prompt, the kind of the
     request, and for a tool by its name, its toolset and the id of the call.
@@ -106,28 +125,47 @@ class PaxosDurability(OverridableDurability):
         *,
         model_step: Mapping[str, Any] | None = None,
         tool_step: Mapping[str, Any] | None = None,
-        stream: bool = True,
+        stream: bool | Literal["early"] = True,
+        stream_json: bool = False,
         approvals: bool = True,
         approval_timeout_s: paxos_ray.Duration | None = None,
         models: Mapping[str, Model] | None = None,
         name: str | None = None,
     ) -> None:
-        if not (type(stream) is type(approvals) is bool):
-            raise paxos_ray.InvalidArgument("stream and approvals must be True or False")
-        handler = emit_text if stream else None
+        if not (type(stream) is bool or stream == "early"):
+            raise paxos_ray.InvalidArgument(
+                f'stream must be True, False or "early", not {stream!r}'
+            )
+        if not (type(stream_json) is type(approvals) is bool):
+            raise paxos_ray.InvalidArgument("stream_json and approvals must be True or False")
+        if stream_json and not stream:
+            raise paxos_ray.InvalidArgument("stream_json has no effect with stream=False")
+        handler = emit_response if stream else None
         super().__init__(models=models, event_stream_handler=handler, name=name)
         self._model_step = {**MODEL_DEFAULTS, **checked("model_step", model_step)}
         self._tool_step = {**TOOL_DEFAULTS, **checked("tool_step", tool_step)}
-        self._streams = stream
+        self._streams = bool(stream)
+        self._showing = Showing(is_early=stream == "early", has_json=stream_json)
+        self._shows_answer_itself = False
         self._asks_for_approvals = approvals
         self._approval_timeout_s = _checked_timeout(approval_timeout_s)
 
     def for_agent(self, agent: AbstractAgent[Any, Any]) -> AbstractCapability[Any]:
         if self.name or agent.name:
-            return super().for_agent(agent)
+            return self._bound_to(agent)
         named = copy(self)
         named.name = "agent"
         return named.for_agent(agent)
+
+    def _bound_to(self, agent: AbstractAgent[Any, Any]) -> AbstractCapability[Any]:
+        root = agent.root_capability
+        # Within a wrapper, the library allows no second capability with another position.
+        is_listed = any(isinstance(each, PaxosDurability) for each in root.capabilities)
+        self._shows_answer_itself = self._streams and not is_listed
+        bound = super().for_agent(agent)
+        if not (self._streams and is_listed):
+            return bound
+        return CombinedCapability([ShowAnswer(self._showing, root), bound])
 
     def get_wrapper_toolset(self, toolset: AbstractToolset[Any]) -> AbstractToolset[Any] | None:
         wrapped = super().get_wrapper_toolset(toolset)
@@ -145,7 +183,8 @@ class PaxosDurability(OverridableDurability):
         return current(paxos_ray.RunContext) is not None
 
     def get_durable_operation_backend(self) -> StepBackend:
-        return StepBackend(self, self._model_step, self._tool_step)
+        backend = ShowingBackend if self._streams else StepBackend
+        return backend(self, self._model_step, self._tool_step)
 
     def external_event_waiter(self) -> SignalWaiter:
         return SignalWaiter(self.name)
@@ -173,12 +212,22 @@ class PaxosDurability(OverridableDurability):
         run = current(paxos_ray.RunContext)
         if run is None:
             return await handler()
+        if self._shows_answer_itself:
+            handler = partial(run_and_show, ctx, handler, self._showing)
         with (
             Agent.using_thread_executor(run.executor),
             engine.replay_scope(is_replaying=lambda: run.is_replaying),
             variables_for_steps(),
         ):
             return await super().wrap_run(ctx, handler=handler)
+
+    async def before_output_process(
+        self, ctx: RunContext[Any], *, output_context: OutputContext, output: Any
+    ) -> Any:
+        answer = current_answer.get() if self.has_wrap_run_event_stream else None
+        if answer is not None and output_context.has_function:
+            answer.is_checked = True
+        return output
 
     async def wrap_tool_execute(
         self, ctx: RunContext[Any], *, call: ToolCallPart, **others: Any
@@ -197,10 +246,13 @@ class PaxosDurability(OverridableDurability):
     ) -> AsyncIterable[AgentStreamEvent]:
         # The base class would take a step for each event.
         emits = self.has_wrap_run_event_stream
+        answer = current_answer.get()
         try:
             async for event in stream:
                 if emits and isinstance(event, FunctionToolResultEvent):
                     emit_progress("tool_end", event.part.tool_name, event.tool_call_id)
+                if emits and answer is not None and isinstance(event, FunctionToolCallEvent):
+                    answer.has_run_tools = True
                 yield event
         finally:
             if isinstance(stream, AsyncGenerator):

@@ -3,33 +3,54 @@
 from __future__ import annotations
 
 import asyncio
-from collections.abc import AsyncIterable
-from contextlib import suppress
-from typing import Final, Literal
+from collections.abc import AsyncIterable, Iterable, Iterator
+from contextlib import contextmanager, suppress
+from contextvars import ContextVar
+from typing import Final, Literal, NamedTuple
 
 from pydantic_ai import messages
+from pydantic_ai.models import ModelRequestParameters
 
 import paxos_ray
+from paxos_ray.agents.pieces import Piece, Splitter
 from paxos_ray.agents.steps import current
 
 JOIN_INTERVAL_S: Final = 0.1
 """The tokens of this time become one item of output, which is far larger than a token."""
 
 
-async def emit_text(_: object, events: AsyncIterable[messages.AgentStreamEvent]) -> None:
-    """Emit a model's text from the step of its request."""
+class _Emitted(NamedTuple):
+    """The `kinds` of pieces that followers get of the response to a request."""
+
+    parameters: ModelRequestParameters
+    kinds: tuple[str, ...]
+
+
+_emitted: ContextVar[_Emitted | None] = ContextVar("paxos_ray emitted pieces", default=None)
+
+
+@contextmanager
+def emitting(parameters: ModelRequestParameters, kinds: tuple[str, ...]) -> Iterator[None]:
+    """Let the step of the request within this block emit these kinds of pieces."""
+    token = _emitted.set(_Emitted(parameters, kinds))
+    try:
+        yield
+    finally:
+        _emitted.reset(token)
+
+
+async def emit_response(_: object, events: AsyncIterable[messages.AgentStreamEvent]) -> None:
+    """Emit a model's response from the step of its request."""
     context = current(paxos_ray.StepContext)
-    if context is None:
+    emitted = _emitted.get()
+    if context is None or emitted is None or not emitted.kinds:
         return
-    joiner = _Joiner(context)
+    splitter = Splitter(emitted.parameters)
+    joiner = _Joiner(context, emitted.kinds)
     try:
         async for event in events:
-            match event:
-                case (
-                    messages.PartStartEvent(part=messages.TextPart(content=token))
-                    | messages.PartDeltaEvent(delta=messages.TextPartDelta(content_delta=token))
-                ) if token:
-                    joiner.add(token)
+            joiner.add(splitter.add(event))
+        joiner.add(splitter.end())
         joiner.flush()
     finally:
         joiner.close()
@@ -43,21 +64,25 @@ def emit_progress(kind: Literal["tool_start", "tool_end"], tool: str | None, cal
 class _Joiner:
     """Emits a token at once if there was a pause before it, and otherwise with its neighbours."""
 
-    def __init__(self, context: paxos_ray.StepContext) -> None:
+    def __init__(self, context: paxos_ray.StepContext, kinds: tuple[str, ...]) -> None:
         self._context = context
-        self._tokens: list[str] = []
+        self._kinds = kinds
+        self._tokens: dict[Literal["text", "json"], list[str]] = {}
         self._timer: asyncio.TimerHandle | None = None
 
-    def add(self, token: str) -> None:
-        self._tokens.append(token)
+    def add(self, pieces: Iterable[Piece]) -> None:
+        for kind, token in pieces:
+            if token and kind in self._kinds:
+                self._tokens.setdefault(kind, []).append(token)
         if self._timer is None:
             self.flush()
 
     def flush(self) -> None:
         self.close()
         if self._tokens:
-            self._context.emit({"type": "text", "text": "".join(self._tokens)})
-            self._tokens.clear()
+            for kind, tokens in self._tokens.copy().items():
+                self._context.emit(Piece(kind, "".join(tokens)).item())
+                del self._tokens[kind]
             self._timer = asyncio.get_running_loop().call_later(JOIN_INTERVAL_S, self._on_timer)
 
     def close(self) -> None:

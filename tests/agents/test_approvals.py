@@ -42,6 +42,34 @@ def test_neither_a_second_click_nor_a_wrong_value_approves_the_next_call(island,
     approve(run, second, approved=False, reason="too much")
     assert run.result(SOON_S) == ["Done: paid", "Done: too much"]
     assert caplog.text.count("ignores an approval") == 3
+    assert [each["id"] for each in emitted(run, "approval_ignored")] == [first["id"], None, None]
+
+
+def test_the_output_names_a_wrong_id_once_and_the_open_ones(island, deploy):
+    chats = deploy("""
+        async def answer(prompt):
+            await context().receive("go")
+            return (await agent.run(prompt)).output
+    """)
+    run = chats["ann"].ask.start("refund refund")
+    approve(run, {"id": "early"})
+    run.signal("go")
+    first, second = islice(emitted(run, "approval"), 2)
+    for request in ({"id": "unknown"}, first, first, second):
+        approve(run, request)
+        island.advance(0)
+        island.kill_hosts()
+    assert run.result(SOON_S) == shown_text(run) == "Done: paid, paid"
+    both = [first["id"], second["id"]]
+    assert list(emitted(run, "approval_ignored")) == [
+        {
+            "type": "approval_ignored",
+            "id": id,
+            "reason": f"no open request has the id {id!r}",
+            "waits_for": waits_for,
+        }
+        for id, waits_for in (("early", both), ("unknown", both), (first["id"], both[1:]))
+    ]
 
 
 @ignores_unheard_errors

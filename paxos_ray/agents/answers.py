@@ -1,0 +1,258 @@
+"""Sees to it that followers end with the answer that an agent has accepted.
+
+The step of a request emits the response while it comes, unless a check has yet to accept it. The
+checks run in the method, which then replaces that step's output where it is wrong or missing."""
+
+from __future__ import annotations
+
+import json
+import logging
+from collections.abc import Iterator
+from contextlib import contextmanager
+from contextvars import ContextVar
+from dataclasses import dataclass
+from typing import Any, NamedTuple, Protocol
+
+from pydantic_ai import AgentRunResult, DeferredToolRequests, ModelResponse, RunContext
+from pydantic_ai import durable_exec as engine
+from pydantic_ai.capabilities import AbstractCapability, CapabilityOrdering, WrapRunHandler
+from pydantic_ai.models import ModelRequestParameters
+from pydantic_core import PydanticSerializationError, to_json
+
+import paxos_ray
+from paxos_ray.agents.backend import StepBackend
+from paxos_ray.agents.checks import has_checks, hooks_of, leaves_of
+from paxos_ray.agents.output import emitting
+from paxos_ray.agents.pieces import Piece, split
+from paxos_ray.agents.steps import current
+
+log = logging.getLogger("paxos_ray")
+
+current_answer: ContextVar[Answer | None] = ContextVar("paxos_ray answer", default=None)
+
+
+class Showing(NamedTuple):
+    """What a user wants followers to get."""
+
+    is_early: bool
+    has_json: bool
+
+
+class _Draft(Protocol):
+    """See `paxos_ray.RunContext.draft`."""
+
+    @property
+    def has_output(self) -> bool: ...
+
+    def replace(self, *values: Any) -> None: ...
+
+
+@dataclass
+class _Request:
+    """A streamed request. It has no `response` while it runs, or if it has failed."""
+
+    draft: _Draft
+    parameters: ModelRequestParameters
+    is_live: bool  # its step emits the response
+    response: ModelResponse | None = None
+
+    @property
+    def is_structured(self) -> bool:
+        """Whether the response can only be an answer by way of its JSON."""
+        tools = {tool.name for tool in self.parameters.output_tools}
+        calls = self.response.tool_calls if self.response else ()
+        if any(call.tool_name in tools for call in calls):
+            return True
+        return self.parameters.output_object is not None or not self.parameters.allow_text_output
+
+
+class Answer:
+    """The output of one run of an agent."""
+
+    def __init__(self, showing: Showing, is_checked: bool) -> None:
+        self._showing = showing
+        self.is_checked = is_checked
+        """Whether something other than its schema can reject or change the answer."""
+        self.has_run_tools = False
+        """Whether the last response has led to a call of a tool."""
+        self._requests: list[_Request] = []  # those of the last response: several if it has paused
+        self._discarded: list[_Draft] = []
+
+    @contextmanager
+    def request(self, parameters: ModelRequestParameters) -> Iterator[_Request]:
+        """The block has the step of the next request."""
+        last = self._requests[-1].response if self._requests else None
+        if last is None or last.state != "suspended":
+            self._pass_response()
+        is_live = self._showing.is_early or not self.is_checked
+        if self._requests and parameters.output_object is not None:
+            is_live = False  # it may go on in the middle of the JSON
+        kinds = ("text", "json") if self._showing.has_json else ("text",)
+        with _context().draft() as draft, emitting(parameters, kinds if is_live else ()):
+            self._requests.append(_Request(draft, parameters, is_live))
+            yield self._requests[-1]
+
+    def accept(self, output: object) -> None:
+        """The run has ended with this output."""
+        if isinstance(output, DeferredToolRequests):
+            self.has_run_tools = True
+            self._pass_response()
+        elif self._requests:
+            self._show(output)
+        elif self.is_checked:  # a hook has answered in place of the model
+            with _context().draft() as draft:
+                if isinstance(output, str):
+                    draft.replace(*_items(output, ""))
+                else:
+                    draft.replace(*_items("", self._json(output)))
+        for discarded in self._discarded:  # release 0.14 may have gone on without a reset
+            discarded.replace()
+
+    def fail(self) -> None:
+        """The run has raised an exception, so nothing has accepted the last response."""
+        if self._can_be_rejected:
+            self._pass_response()
+
+    @property
+    def _can_be_rejected(self) -> bool:
+        return self.is_checked or any(request.is_structured for request in self._requests)
+
+    def _pass_response(self) -> None:
+        """The last response is not the answer. Its text stays if it has announced a tool."""
+        has_failed = any(request.response is None for request in self._requests)
+        if has_failed or (self._can_be_rejected and not self.has_run_tools):
+            self._discard()
+        for request in self._requests:
+            text, drafted_json = self._split(request)
+            if drafted_json or not request.draft.has_output:
+                request.draft.replace(*_items(text if request.is_live else "", ""))
+        self._requests = []
+        self.has_run_tools = False
+
+    def _discard(self) -> None:
+        for request in self._requests:
+            request.draft.replace()
+            self._discarded.append(request.draft)
+        self._requests = []
+
+    def _show(self, output: object) -> None:
+        *earlier, last = self._requests
+        texts, jsons = zip(*map(self._split, self._requests), strict=True)
+        drafted_text = "".join(texts)
+        is_shown = last.draft.has_output
+        accepted_json = ""
+        if last.is_structured or not isinstance(output, str):
+            text = drafted_text if is_shown or last.is_live else ""
+            accepted_json = self._json(output)
+        else:
+            text = output if self.is_checked or last.response is None else drafted_text
+        if is_shown and last.response and text == drafted_text:
+            if _is_same_json("".join(jsons), accepted_json):
+                return
+        for request in earlier:
+            request.draft.replace()
+        last.draft.replace(*_items(text, accepted_json))
+
+    def _split(self, request: _Request) -> tuple[str, str]:
+        if request.response is None:
+            return "", ""
+        text, drafted_json = split(request.response, request.parameters)
+        return text, drafted_json if self._showing.has_json else ""
+
+    def _json(self, output: object) -> str:
+        if not self._showing.has_json:
+            return ""
+        try:
+            return to_json(output, bytes_mode="base64", inf_nan_mode="null").decode()
+        except PydanticSerializationError as error:
+            if not _context().is_replaying:
+                log.warning("followers do not get an agent's output as JSON: %s", error)
+            return ""
+
+
+def _context() -> paxos_ray.RunContext:
+    return paxos_ray.context(paxos_ray.RunContext)
+
+
+def _items(text: str, json_text: str) -> list[dict[str, str]]:
+    return [each.item() for each in (Piece("text", text), Piece("json", json_text)) if each.content]
+
+
+def _is_same_json(first: str, second: str) -> bool:
+    try:
+        return first == second or bool(json.loads(first) == json.loads(second))
+    except ValueError:
+        return False
+
+
+async def run_and_show(
+    ctx: RunContext[Any], handler: WrapRunHandler, showing: Showing
+) -> AgentRunResult[Any]:
+    """Run an agent in a workflow's method, and give followers its answer."""
+    answer = Answer(showing, await has_checks(ctx))
+    token = current_answer.set(answer)
+    try:
+        result = await handler()
+    except Exception:
+        answer.fail()
+        raise
+    finally:
+        current_answer.reset(token)
+    answer.accept(result.output)
+    return result
+
+
+class ShowAnswer(AbstractCapability[Any]):
+    """Gets the result of a run after all other capabilities in a `root`. The durable capability
+    cannot, since it has to be the innermost."""
+
+    def __init__(self, showing: Showing, root: AbstractCapability[Any]) -> None:
+        self._showing = showing
+        # One that wraps others itself could close a cycle.
+        self._wrapped_types = [
+            type(each)
+            for each in leaves_of(root)
+            if hooks_of(each) and not (each.get_ordering() or CapabilityOrdering()).wraps
+        ]
+
+    @classmethod
+    def get_serialization_name(cls) -> None:
+        """No spec can name this capability."""
+
+    def get_ordering(self) -> CapabilityOrdering:
+        """Outside of all that can change a result."""
+        return CapabilityOrdering(position="outermost", wraps=self._wrapped_types)
+
+    async def wrap_run(
+        self, ctx: RunContext[Any], *, handler: WrapRunHandler
+    ) -> AgentRunResult[Any]:
+        """Outside a workflow's method, it only calls the handler."""
+        if current(paxos_ray.RunContext) is None:
+            return await handler()
+        return await run_and_show(ctx, handler, self._showing)
+
+
+class ShowingBackend(StepBackend):
+    """Tells the `Answer` of the present run about each streamed request."""
+
+    def bind(self, operation: engine.DurableOperation[Any, Any, Any]) -> Any:
+        """See `StepBackend.bind`."""
+        bound = super().bind(operation)
+        id = operation.operation_id
+        is_stream = isinstance(id, engine.ModelRequestId) and id.streaming
+        return _ShownRequest(bound) if is_stream else bound
+
+
+class _ShownRequest:
+    def __init__(self, bound: Any) -> None:
+        self._bound = bound
+        self.operation = bound.operation
+
+    async def __call__(self, params: Any, *, config: Any = None) -> Any:
+        answer = current_answer.get()
+        if answer is None or current(paxos_ray.RunContext) is None:  # a tool uses its agent's model
+            return await self._bound(params, config=config)
+        with answer.request(params.model_request_parameters) as request:
+            result = await self._bound(params, config=config)
+        request.response = result if isinstance(result, ModelResponse) else result.response
+        return result
