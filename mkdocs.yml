@@ -78,6 +78,7 @@ nav:
       - failures.md
       - new-code.md
       - logs.md
+      - erasing.md
       - applications.md
       - http.md
       - ray-steps.md

@@ -1,0 +1,210 @@
+"""`Actors.erase` leaves nothing of an actor, and its keys still prevent a repetition."""
+
+from __future__ import annotations
+
+import pickle
+import sys
+import threading
+import warnings
+from itertools import count
+from typing import Any
+
+import pytest
+
+import paxos_ray
+from paxos_ray import ActorErased, Limit, context, step, workflow
+from paxos_ray.durable.calling import caller
+from paxos_ray.machines import LEVEL
+from paxos_ray.machines.actors.calls import Store
+from paxos_ray.machines.actors.schema.keys import encode_key, slot_of
+from paxos_ray.machines.level import Feature
+from paxos_ray.machines.values.paged_snapshot import snapshot_level
+from tests.durable.customers import DAY, LONG_KEY, PLACES, Customer, fill, marker, places_in
+from tests.support.soon import SOON_S, until
+
+NEIGHBOUR = next(f"n{n}" for n in count() if slot_of(f"sn{n}") == slot_of(encode_key("ann")))
+
+began: list[str] = []
+release = threading.Event()
+
+
+def block(name: str) -> str:
+    own = sys.modules[__name__]  # not the copy that has come with the deployment
+    own.began.append(name)
+    assert own.release.wait(SOON_S)
+    context().checkpoint(marker("checkpoint"))
+    return marker(name)
+
+
+def await_order(customer: Any) -> Any:
+    return customer.wait.start(marker("child")).result()
+
+
+class Worker:
+    @workflow
+    async def work(self, name: str, **options: Any) -> Any:
+        return await step.options(**options)(block, name)
+
+    @workflow
+    async def delegate(self, customer: Any) -> Any:
+        return await step.options(attempts=1)(await_order, customer)
+
+    @workflow
+    async def forget(self, customers: Any, key: str) -> Any:
+        return await step.options(attempts=1)(customers.erase, key)
+
+
+@pytest.fixture
+def customers(paxos_island: Any) -> Any:
+    return paxos_island.actors("customers", Customer, hosts=1)
+
+
+@pytest.fixture
+def workers(paxos_island: Any) -> Any:
+    began.clear()
+    release.clear()
+    yield paxos_island.actors("workers", Worker, hosts=1, limits={"one": Limit(at_once=1)})
+    release.set()
+
+
+def stored_places(island: Any) -> set[str]:
+    with island._server._lock, snapshot_level(LEVEL):
+        return places_in(pickle.dumps(island._server._replica.snapshot()))
+
+
+@pytest.mark.parametrize("is_killed", [False, True])
+def test_nothing_stays_in_the_state(paxos_island: Any, customers: Any, is_killed: bool) -> None:
+    customers[NEIGHBOUR].move("Oak Street 1")
+    fill(customers, "ann")
+    with warnings.catch_warnings(action="ignore"):  # of the dead message, on a test island
+        paxos_island.advance(0)
+    assert stored_places(paxos_island) == PLACES
+    if is_killed:
+        paxos_island.kill_hosts()
+    assert customers.erase("ann") is True
+    customers[NEIGHBOUR].repeat(0)  # it confirms the replies of the slot
+    assert stored_places(paxos_island) == set()
+    assert not customers.erase("ann")
+    paxos_island.advance(2 * DAY)
+    status = customers.status()
+    assert (status.waiting, status.dead, status.timers, customers.runs()) == (0, 0, 0, [])
+    assert "ann" not in customers and customers[NEIGHBOUR].where() == "Oak Street 1"
+
+
+def test_a_repetition_has_no_effect_and_shows_nothing(paxos_island: Any, customers: Any) -> None:
+    ann = customers["ann"]
+    run = customers.run("ann", "open")
+    calls = [
+        lambda: ann.move.options(idempotency_key="call")("Elm Street 7"),
+        lambda: ann.move.options(idempotency_key=LONG_KEY)("Elm Street 7"),
+        lambda: ann.move.options(idempotency_key="message").send("Elm Street 7"),
+        lambda: ann.order.options(idempotency_key="workflow")("rope"),
+        lambda: ann.order.options(run_id="order", idempotency_key="start").start("rope"),
+        lambda: ann.wait.options(run_id="open").start(),
+        lambda: run.signal("note", 1, idempotency_key="short"),
+        lambda: run.signal("note", 2, idempotency_key="long", idempotency_ttl_ms=DAY),
+    ]
+    for call in calls:
+        call()
+    for key in ("an", "anna"):
+        customers[key].repeat.options(idempotency_key="call")(key)
+    customers.erase("ann")
+    for call in calls:
+        with pytest.raises(ActorErased, match="before its actor was erased"):
+            call()
+    assert "ann" not in customers and customers.runs() == []
+    for key in ("an", "anna"):
+        assert customers[key].repeat.options(idempotency_key="call")(key) == key
+    assert ann.where() == "", "a new call finds a new actor"
+    paxos_island.advance(2 * DAY)
+    assert calls[0]() == "Elm Street 7" and calls[5]() == run, "the keys keep their times"
+
+
+def test_the_replies_of_an_idle_process_go_soon(paxos_island: Any, monkeypatch: Any) -> None:
+    monkeypatch.setattr(caller, "CONFIRM_ALL_DELAY_S", 0.01)
+    customers = paxos_island.actors("customers", Customer, hosts=1)
+    server = paxos_island.another_client()
+    server.actors("customers")["ann"].move(marker("reply"))
+    customers.erase("ann")
+    until(lambda: not stored_places(paxos_island))
+
+
+@pytest.mark.parametrize("detached", [False, True])
+def test_a_running_step_keeps_its_permit_and_leaves_nothing(
+    paxos_island: Any, workers: Any, detached: bool
+) -> None:
+    erased = workers["ann"].work.start("ann", limit="one", detached=detached)
+    until(lambda: began)
+    waiting = workers["bob"].work.start("bob", limit="one")
+    until(lambda: workers.status().limits["one"].waiting)
+    workers.erase("ann")
+    with pytest.raises(paxos_ray.UnknownRun):
+        erased.result()
+    assert began == ["ann"]
+    release.set()
+    assert waiting.result() == marker("bob")
+    assert stored_places(paxos_island) == {"bob"}
+
+
+def test_the_other_actors_of_the_slot_are_not_interrupted(workers: Any) -> None:
+    other = workers[NEIGHBOUR].work.start("other")
+    workers["ann"].work.start("ann")
+    until(lambda: len(began) == 2)
+    queued = workers["ann"].work.start("queued")
+    assert workers.erase("ann")
+    release.set()
+    assert other.result() == marker("other")
+    assert sorted(began) == ["ann", "other"]
+    with pytest.raises(paxos_ray.UnknownRun):
+        queued.status()
+
+
+def test_a_parent_fails_and_cannot_bring_its_child_back(
+    paxos_island: Any, customers: Any, workers: Any
+) -> None:
+    parent = workers["w"].delegate.start(customers["ann"])
+    until(lambda: customers.runs("waiting"))
+    customers.erase("ann")
+    assert parent.wait().state == "failed"
+    paxos_island.advance(30 * DAY)
+    parent.retry()
+    with pytest.raises(ActorErased):
+        parent.result()
+    assert "ann" not in customers
+
+
+def test_a_child_goes_on_without_its_erased_parent(customers: Any, workers: Any) -> None:
+    workers["ann"].delegate.start(customers["bob"])
+    (child,) = until(lambda: customers.runs("waiting"))
+    workers.erase("ann")
+    run = customers.run("bob", child.id)
+    run.signal("note")
+    run.signal("go", 7)
+    assert (run.result(), run.parent()) == (7, None)
+
+
+def test_only_another_actor_can_erase(customers: Any, workers: Any) -> None:
+    customers["ann"].move("Elm Street 7")
+    with pytest.raises(paxos_ray.CircularCall, match="cannot erase itself"):
+        customers["ann"].erase(customers, "ann")
+    with pytest.raises(paxos_ray.CircularCall, match="cannot erase itself"):
+        workers["w"].forget(workers, "w")
+    assert workers["w"].forget(customers, "ann") is True
+    customers["ann"].move("Elm Street 7")
+    assert customers["clerk"].erase(customers, "ann") is True
+    assert list(customers) == ["clerk"]
+
+
+def test_a_full_island_erases(paxos_island: Any, customers: Any) -> None:
+    customers["ann"].order.options(run_id="order").start("x" * 10_000).result()
+    paxos_island.set_quota(1_000)
+    assert customers.erase("ann") and "ann" not in customers
+
+
+def test_an_earlier_level_refuses_before_it_deletes(customers: Any, monkeypatch: Any) -> None:
+    customers["ann"].move("Elm Street 7")
+    monkeypatch.setattr(Feature, "ERASURE", LEVEL + 1)
+    monkeypatch.setattr(Store.changes["erase"], "since", LEVEL + 1)
+    with pytest.raises(paxos_ray.UpgradeNeeded):
+        customers.erase("ann")
+    assert customers["ann"].where() == "Elm Street 7"
