@@ -9,7 +9,6 @@ from typing import Any, Final, NamedTuple
 from uuid import UUID
 
 from fastapi import HTTPException, Response
-from fastapi.exceptions import RequestValidationError
 from pydantic import BaseModel, Field
 
 import paxos_ray
@@ -17,9 +16,10 @@ from paxos_ray import Actors, Run, RunStatus
 from paxos_ray.http.actions import Action
 from paxos_ray.http.bodies import JsonRequest
 from paxos_ray.http.dependencies import Later
-from paxos_ray.http.paths import escaped, url_of_run
+from paxos_ray.http.paths import url_of_run
 from paxos_ray.http.runs import Runs, end_id
-from paxos_ray.http.signatures import Signature, encoded
+from paxos_ray.http.shapes import Shape
+from paxos_ray.http.signatures import Signature
 from paxos_ray.http.waiting import EventStream, while_connected, within
 
 KEY_LIFETIME: Final = timedelta(days=4)
@@ -59,18 +59,20 @@ class Exchange(NamedTuple):
 
     async def call(self, signature: Signature) -> Response:
         """Call a method or a query."""
-        arguments = self._arguments(signature)
+        arguments = await self._arguments(signature)
         options = {"create": False} if self.action.kind == "query" else self._key_options()
         method = await self._method(**options)
 
         async def call() -> Any:
             return await (await method.submit(**arguments))
 
-        return _json(encoded(await within(self.runs.timeout_s, call()), signature.result))
+        return _json(
+            signature.result_json(await within(self.runs.timeout_s, call()), self.runs.keys)
+        )
 
     async def start(self, signature: Signature) -> Response:
         """Start a run."""
-        arguments = self._arguments(signature)
+        arguments = await self._arguments(signature)
         options = self._key_options()
         method = await self._method(run_id=self._key(), tenant=self.tenant, **options)
         run = await within(self.runs.timeout_s, method.start_async(**arguments))
@@ -99,8 +101,9 @@ class Exchange(NamedTuple):
             raise HTTPException(409, "The run has no event with this id.")
         return EventStream(self.runs.events(run, offset))
 
-    async def signal(self) -> Response:
+    async def signal(self, shape: Shape) -> Response:
         """Send a signal to a run."""
+        value = self.body if self.runs.keys is None else self.runs.keys.added(self.body, shape)
         run = self._run()
         options = self._key_options()
         try:
@@ -111,7 +114,7 @@ class Exchange(NamedTuple):
         else:
             self.runs.check(status)
         assert self.action.name is not None
-        await within(self.runs.timeout_s, run.signal_async(self.action.name, self.body, **options))
+        await within(self.runs.timeout_s, run.signal_async(self.action.name, value, **options))
         return Response(status_code=204)
 
     async def cancel(self) -> Response:
@@ -130,18 +133,13 @@ class Exchange(NamedTuple):
         described = await self.runs.describe(run, status)
         return _json(described.model_dump_json(exclude_defaults=True))
 
-    def _arguments(self, signature: Signature) -> dict[str, Any]:
-        """Refuses an argument in the URL, in whose place the method would get its default."""
-        arguments: dict[str, Any] = self.body or {}
-        for name in self.request.query_params:
-            if name in signature.parameters and name not in arguments:
-                mistake = {"loc": ("query", name), "msg": "An argument belongs in the body"}
-                raise RequestValidationError([mistake])
-        return arguments
+    async def _arguments(self, signature: Signature) -> dict[str, Any]:
+        signature.check_url(self.request.query_params, await self.request.json())
+        return signature.arguments_in(self.body, self.runs.keys)
 
     def _actor_key(self) -> str | int | UUID:
         key = self.action.key
-        return key if self.tenant is None else f"{escaped(self.tenant)}/{key}"
+        return key if self.runs.keys is None else f"{self.runs.keys.prefix}{key}"
 
     async def _method(self, **options: Any) -> Any:
         name = self.action.name
@@ -152,7 +150,7 @@ class Exchange(NamedTuple):
             method = actor.__getattr__(name)
         else:  # new code lacks it, so the handle asks the island again
             method = await within(self.runs.timeout_s, asyncio.to_thread(actor.__getattr__, name))
-        method = method._unordered()  # noqa: SLF001 - requests come from unrelated clients
+        method = method._unordered(self.tenant)  # noqa: SLF001 - its clients are unrelated
         return method.options(timeout_s=min(CAPACITY_WAIT_S, self.runs.timeout_s / 2), **options)
 
     def _run(self) -> Run[Any]:

@@ -5,13 +5,13 @@ import re
 from collections.abc import Awaitable, Callable, Iterable, Mapping, Sequence
 from datetime import timedelta
 from functools import partial
-from typing import Annotated, Any, Final, Union, cast
+from typing import Annotated, Any, Final, cast
 from uuid import UUID
 
 from fastapi import APIRouter, Body, Depends, Header, Query, Request, Response, params
 from fastapi.exceptions import RequestValidationError
 from fastapi.routing import APIRoute
-from pydantic import Field, ValidationError, create_model
+from pydantic import Field, TypeAdapter, ValidationError, create_model
 
 from paxos_ray import Actors, Duration, InvalidArgument
 from paxos_ray.http.actions import Action, Kind
@@ -22,8 +22,10 @@ from paxos_ray.http.finding import Finder
 from paxos_ray.http.operations import ERRORS, Names, remove_title
 from paxos_ray.http.paths import escaped
 from paxos_ray.http.routes import Route, UnknownRoute
-from paxos_ray.http.runs import EVENT_ID, Event, Runs, Status
+from paxos_ray.http.runs import EVENT_ID, Event, Runs
+from paxos_ray.http.shapes import Shape
 from paxos_ray.http.signatures import Signature, adapter_of
+from paxos_ray.http.tenant_keys import TenantKeys, with_integer_keys
 from paxos_ray.http.waiting import EventStream
 from paxos_ray.island.named_groups import NamedGroup, kinds_of_methods
 
@@ -31,6 +33,7 @@ _FindGroup = Callable[[], Awaitable[Actors[Any]]]
 
 _RUN: Final = "/{key}/runs/{run_id}"
 _MAX_TENANT_LENGTH: Final = 200
+_REQUIRED: Final = inspect.Parameter.empty
 _NAME: Final[Any] = Annotated[str, Field(min_length=1, max_length=256)]
 _KEY_TYPES: Final[dict[type, Any]] = {
     str: _NAME,
@@ -59,6 +62,7 @@ def router(
     errors: Mapping[type[Exception], int] | None = None,
     timeout_s: Duration = 30.0,
     max_body_bytes: int = 1 << 20,
+    show_progress: bool = False,
 ) -> APIRouter:
     """A FastAPI router for a `group` of durable actors. The annotations of their class `cls` give
     the types of the JSON. Add it with `app.include_router(…, prefix="/orders")`.
@@ -77,10 +81,13 @@ def router(
       server may do everything. They can depend on `action`.
     - `tenant`: a dependency that returns the client's tenant, a string of 1 to 200 characters. Each
       tenant has its own actors, whose keys are strings such as `"acme/17"`. A `%`, a `/` or a line
-      break in the tenant is percent-encoded there. Runs get the tenant, too.
+      break in the tenant is percent-encoded there. Runs get the tenant, too. A key in a body gets
+      this prefix only if it is declared as a `TenantKey`.
     - `errors`: a status for each class of exceptions whose name and text clients may see.
     - `timeout_s`: how long a request waits for an answer of the island or the actor.
     - `max_body_bytes`: the largest body.
+    - `show_progress`: whether the status of a run has its `latest_output`, and what it `waits_for`.
+      Whoever may see a status then sees those, even if a dependency refuses them the events.
 
     `group` can also be a handle. The router then asks at once which methods are deployed. Without
     `island`, it stays with the island of that handle.
@@ -129,7 +136,8 @@ def router(
         responses=ERRORS,
         route_class=type("Route", (Route,), {"errors": errors, "max_body_bytes": max_body_bytes}),
     )
-    builder = _Builder(api, find_group, Runs(workflows, errors, timeout_s), key_type, tenant)
+    runs = Runs(workflows, errors, timeout_s, show_progress)
+    builder = _Builder(api, find_group, runs, key_type, tenant)
     for name, signature in signatures.items():
         builder.add_method(name, kinds[name], signature)
     if workflows:
@@ -182,13 +190,15 @@ class _Builder:
         self._open_dependencies = OpenDependencies()
         self._runs = runs
         self._tenant = tenant
+        self._key_type: TypeAdapter[Any] = TypeAdapter(_KEY_TYPES[key_type])
+        self._has_integer_keys = key_type is int and tenant is not None
         self._path = create_model(
             "Path", key=(_KEY_TYPES[key_type], ...), run_id=(_NAME, None), part=(_NAME, None)
         )
 
     def add_method(self, name: str, kind: str, signature: Signature) -> None:
         remove_title(signature.arguments)
-        body = _parameter("body", signature.arguments, Body(... if signature.needs_body else {}))
+        body = self._body(signature.arguments, _REQUIRED if signature.needs_body else {})
         add = partial(self._add, f"/{{key}}/{name}", name=name, description=signature.description)
         call = partial(Exchange.call, signature=signature)
         if kind == "workflow":
@@ -204,7 +214,6 @@ class _Builder:
     def add_runs(self) -> None:
         # Generated clients would parse the whole text by `schema`, and validators each event.
         events = {"schema": {"description": "Events."}, "itemSchema": Event.model_json_schema()}
-        results: Any = Union[*(each.returns for each in self._runs.workflows.values())]
         self._add(
             _RUN,
             "status",
@@ -212,7 +221,7 @@ class _Builder:
             _parameter("wait_s", float, Query(0, ge=0, le=MAX_WAIT_S)),
             verbs=["GET"],
             description="The status of a run, after waiting up to `wait_s` seconds for its end.",
-            response_model=Status[results],
+            response_model=self._runs.status_model,
         )
         self._add(
             f"{_RUN}/events",
@@ -246,9 +255,16 @@ class _Builder:
         schema = adapter_of(annotation, f"the signal {name!r}").json_schema()
         null = {"type": "null"}
         is_optional = schema in ({}, null) or null in schema.get("anyOf", ())
-        body = _parameter("body", annotation or type(None), Body(None if is_optional else ...))
+        body = self._body(annotation or type(None), None if is_optional else _REQUIRED)
         path = f"{_RUN}/signals/{escaped(name).replace('*', '{part}')}"
-        self._add(path, "signal", Exchange.signal, body, name=name, status_code=204)
+        signal = partial(Exchange.signal, shape=Shape(annotation))
+        self._add(path, "signal", signal, body, name=name, status_code=204)
+
+    def _body(self, annotation: Any, default: Any) -> inspect.Parameter:
+        if self._has_integer_keys:
+            annotation = with_integer_keys(annotation)
+        # With `Body()` as the default, FastAPI would drop the constraints in an `Annotated`.
+        return _parameter("body", Annotated[annotation, Body()], default)
 
     def _add(
         self,
@@ -274,13 +290,15 @@ class _Builder:
                 body: Any = None,
                 **others: Any,
             ) -> Response:
+                runs = self._runs
                 if self._tenant is not None:
                     _check_tenant(owner)
+                    runs = runs._replace(keys=TenantKeys(f"{escaped(owner)}/", self._key_type))
                 action = action_of(request.path_params)
 
                 async def find_and_answer() -> Response:
                     group = await self._find_group()
-                    exchange = Exchange(group, self._runs, request, action, owner, body)
+                    exchange = Exchange(group, runs, request, action, owner, body)
                     return await answer(exchange, **others)
 
                 warn = partial(self._open_dependencies.warn_in, request.scope)

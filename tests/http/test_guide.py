@@ -13,7 +13,7 @@ from collections.abc import Iterator
 from contextlib import contextmanager
 from datetime import timedelta
 from pathlib import Path
-from typing import Any
+from typing import Any, get_args
 from urllib.parse import urlsplit
 
 import httpx
@@ -21,13 +21,14 @@ import pytest
 import ray
 
 import paxos_ray
+from paxos_ray import testing
 from paxos_ray.cli import main
 from paxos_ray.cli.exit_codes import Exit
 from tests.cli.ui.conftest import chromium as chromium
 from tests.shown import ROOT, programs
 from tests.support.soon import SOON_S, until
 
-MODULE, APPLICATION, _, WEBHOOK = programs("docs/http.md")
+MODULE, APPLICATION, _, DATABASE, _, TEST, WEBHOOK = programs("docs/http.md")
 
 # Each word waits for the test, which can so kill in the middle of the answer.
 ANSWER = """
@@ -126,6 +127,9 @@ def test_the_command_goes_on_after_a_restore(name: str, tmp_path: Path) -> None:
             url, json={"article": "oar"}, headers=headers, timeout=90, trust_env=False
         )
 
+    def probe(path: str) -> int:
+        return httpx.get(f"http://127.0.0.1:{port}{path}", timeout=90, trust_env=False).status_code
+
     (tmp_path / "orders.py").write_text(MODULE + ANSWER)
     island = paxos_ray.launch(name, citizens=1)
     with command(name, tmp_path, 0) as port:
@@ -133,7 +137,10 @@ def test_the_command_goes_on_after_a_restore(name: str, tmp_path: Path) -> None:
         backup = island.backup(tmp_path / "backup")
         island.shutdown()
         assert add("second").status_code == 503
+        assert probe("/readyz") == 503
+        until(lambda: probe("/livez") == 200)
         paxos_ray.restore(name, backup.url, citizens=1, hold=False)
+        until(lambda: probe("/readyz") == 200)
         until(lambda: add("second").is_success)
         assert [add(key).json() for key in ("first", "second")] == [1, 2]
 
@@ -151,35 +158,56 @@ def test_the_command_serves_no_empty_island_in_place_of_one_that_is_down(
     assert name not in paxos_ray.islands()
 
 
-@pytest.mark.slow
-def test_the_application(paxos_island: Any, listen: Any, monkeypatch: pytest.MonkeyPatch) -> None:
+def page(*examples: str) -> dict[str, Any]:
     names = {"__name__": "page"}
-    exec(compile(MODULE + APPLICATION, "page", "exec", dont_inherit=True), names)
-    orders = paxos_island.actors("orders", names["Order"])
-    monkeypatch.setattr(paxos_ray, "attach", lambda _: paxos_island)
-    web = listen(names["make_app"]())
-    assert web.get("/17/contents", headers={"X-Key": "wrong"}).status_code == 401
-    web.headers["X-Key"] = "key-of-ann"
-    assert web.post("/17/add", json={"article": "rope"}).json() == 1
-    assert orders["acme/17"].contents() == ["rope"]
-    assert web.post("/17/runs/first/signals/approval", json=True).status_code == 403
+    exec(
+        compile(MODULE + APPLICATION + "".join(examples), "page", "exec", dont_inherit=True), names
+    )
+    return names
 
 
 @pytest.mark.slow
-def test_a_webhook_that_is_resent_behind_an_approval(paxos_island: Any, listen: Any) -> None:
-    names = {"__name__": "page"}
-    exec(compile(MODULE + APPLICATION + WEBHOOK, "page", "exec", dont_inherit=True), names)
+def test_the_application(listen: Any) -> None:
+    names = page()
+    web = listen(names["app"])
+    with testing.island("shop") as island:
+        orders = island.actors("orders", names["Order"])
+        assert web.get("/17/contents", headers={"X-Key": "wrong"}).status_code == 401
+        web.headers["X-Key"] = "key-of-ann"
+        assert web.post("/17/add", json={"article": "rope"}).json() == 1
+        assert orders["acme/17"].contents() == ["rope"]
+        assert web.post("/17/runs/first/signals/approval", json=True).status_code == 403
+
+
+@pytest.mark.slow
+def test_the_test_of_the_application() -> None:
+    names = page(TEST)
+    for _ in range(2):
+        names["test_add"]()
+
+
+@pytest.mark.slow
+def test_the_session_of_a_login_ends_with_the_endpoint() -> None:
+    _, declared = get_args(page(DATABASE)["Database"])
+    assert declared.scope == "function"
+
+
+@pytest.mark.slow
+@pytest.mark.parametrize("id", ["1", 1])
+def test_a_webhook_that_is_resent_behind_an_approval(
+    id: str | int, paxos_island: Any, listen: Any
+) -> None:
+    names = page(WEBHOOK)
     orders = paxos_island.actors("orders", names["Order"])
-    app = names["FastAPI"]()
-    names["add_webhook"](app, orders, lambda: None)
-    web = listen(app, prefix="")
-    run = orders["ann"].place.start("Oslo")
+    names["app"].dependency_overrides[names["find_orders"]] = lambda: orders
+    web = listen(names["app"], prefix="")
+    run = orders["1"].place.start("Oslo")
     for _ in range(2):
         paxos_island.advance(timedelta(days=3))
-        assert web.post("/webhook", json={"id": "1", "order": "ann", "article": "rope"}).is_success
+        assert web.post("/webhook", json={"id": id, "order": id, "article": "rope"}).is_success
     run.signal("approval", True)
     paxos_island.advance(0)
-    assert orders["ann"].contents() == ["rope"]
+    assert orders["1"].contents() == ["rope"]
 
 
 @pytest.mark.parametrize(("listen", "token"), [("0.0.0.0", None), ("", None), ("127.0.0.1", "")])

@@ -24,7 +24,7 @@ def test_probes_need_no_token_and_follow_the_island(
         return [each.status_code for each in answers]
 
     monkeypatch.setattr("paxos_ray.cli.http_probes.TIMEOUT_S", SOON_S)
-    api = _Api("readyz", "tests.http.shop:Order", ["add"], [], [], KeyType.TEXT, b"token")
+    api = _Api("readyz", "tests.http.shop:Order", ["add"], [], [], KeyType.TEXT, b"token", False)
     served, make_app = api.load(is_embedded=True)
     island = paxos_ray.embed("probed", storage=tmp_path / "first", secret=SECRET)
     try:

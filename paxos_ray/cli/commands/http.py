@@ -65,6 +65,12 @@ def http(
             "--error", metavar="CLASS=STATUS", help="An exception to show, such as shop:Gone=409."
         ),
     ] = None,
+    show_progress: Annotated[
+        bool,
+        typer.Option(
+            "--show-progress", help="Add a run's latest output and its waits to its status."
+        ),
+    ] = False,
     key_type: OfType = KeyType.TEXT,
     listen: Annotated[
         str, typer.Option("--listen", metavar="IP", help="The address to listen on.")
@@ -118,7 +124,8 @@ def http(
     if embed is not None and (storage is not None or address is not None):
         raise CommandError("--embed uses no cluster: leave out --storage and --address", Exit.USAGE)
     folders.refuse(address, "to serve the island in a folder, pass --embed", code=Exit.USAGE)
-    api = _Api(group, cls, method, signal or [], error or [], key_type, _take_token(listen))
+    token = _take_token(listen)
+    api = _Api(group, cls, method, signal or [], error or [], key_type, token, show_progress)
     with _bind(listen, port) as listener:
         if embed is None:
             _serve_on_ray(name, api, storage, address, listener)
@@ -142,6 +149,7 @@ class _Api(NamedTuple):
     errors: list[str]
     key_type: KeyType
     token: bytes | None
+    show_progress: bool
 
     def load(self, is_embedded: bool) -> tuple[Any, _MakeApp]:
         """Import the class. Returns it, and a function that makes the application."""
@@ -164,6 +172,7 @@ class _Api(NamedTuple):
                 signals=signals,
                 errors=errors,
                 key_type=_KEY_TYPES[self.key_type],
+                show_progress=self.show_progress,
             )
             app = _application(routes, self.group, self.token)
             return Probes(app, island.name, self.group, key, is_embedded)
