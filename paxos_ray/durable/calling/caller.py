@@ -138,6 +138,8 @@ class ActorCaller:
         """Make a call that flow control has admitted. For any thread."""
         if lazy_hosts:
             note_use(self._client, self._name)
+        if self._client.on_send is not None:
+            self._client.on_send((self._name, call.key, call.method, call.payload))
         error = self._client.closed_by
         if error is not None:
             call.response.set_error(error)
