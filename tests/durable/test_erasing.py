@@ -120,6 +120,19 @@ def test_a_repetition_has_no_effect_and_shows_nothing(paxos_island: Any, custome
     assert calls[0]() == "Elm Street 7" and calls[5]() == run, "the keys keep their times"
 
 
+def test_a_call_that_waits_is_cancelled_and_not_kept(paxos_island: Any, customers: Any) -> None:
+    customers["ann"].wait.start()
+    until(lambda: customers.runs("waiting"))
+    ann = paxos_island.another_client().actors("customers")["ann"]
+    call = ann.move.remote(marker("kept"))
+    ann.repeat.send(0)  # it passes the call, which the store then keeps
+    assert stored_places(paxos_island) == {"kept"}
+    customers.erase("ann")
+    with pytest.raises(paxos_ray.TurnCancelled):
+        call.result()
+    assert stored_places(paxos_island) == set() and "ann" not in customers
+
+
 def test_the_replies_of_an_idle_process_go_soon(paxos_island: Any, monkeypatch: Any) -> None:
     monkeypatch.setattr(caller, "CONFIRM_ALL_DELAY_S", 0.01)
     customers = paxos_island.actors("customers", Customer, hosts=1)

@@ -11,7 +11,7 @@ import pytest
 
 import paxos_ray
 from paxos_ray.machines.classes.deployed_class import PYTHON
-from tests.released.installed import NEWEST, Packages, old_and_new
+from tests.released.installed import NEWEST, Failed, Packages, old_and_new
 from tests.released.shop import HERE, shop_module
 from tests.support.soon import until
 
@@ -69,6 +69,8 @@ def test_runs_go_on_through_a_live_upgrade(tmp_path: Path) -> None:
         for client in (old, new):
             client.ask(f"globals().update(runpy.run_path({str(program)!r}))")
         old.ask("begin(paxos_ray.launch('shop', 3, progress=False))")
+        # Otherwise the rate would let a run end if the upgrade took a minute.
+        old.ask("paxos_ray.attach('shop').actors('pipelines').stop_admission('model')")
         new.ask("str(group := (island := paxos_ray.attach('shop')).actors('pipelines'))")
         hosts = "[host.pid for host in group.status().hosts]"
         process = "group.run('detached', RUN_ID).steps()[-1].attempts[-1].pid"
@@ -84,6 +86,7 @@ def test_runs_go_on_through_a_live_upgrade(tmp_path: Path) -> None:
         assert new.ask("group.run('queued', RUN_ID).status().state") == "queued"
         assert new.ask("[timer.cron for timer in group.inspect('clock').timers]") == ["* * * * *"]
 
+        new.ask("group.resume_admission('model')")
         results, attempts = new.ask("finish(island)")
         assert results == {**RESULTS, "detached": None}, "its first attempt has gone on"
         assert attempts["detached"] == [ONCE, ONCE]
@@ -94,3 +97,10 @@ def test_runs_go_on_through_a_live_upgrade(tmp_path: Path) -> None:
         assert old.ask(f"len({in_host}.attempts)") == 2
         assert new.ask("island.counter('payments').value()") == PAYMENTS
         assert old.ask("paxos_ray.attach('shop').counter('checkpoints').value()") == 4
+
+        keyed = "paxos_ray.attach('shop').actors('pipelines')['ann'].schedule"
+        keyed += ".options(idempotency_key='once')()"
+        old.ask(keyed)
+        assert new.ask("group.erase('ann')")
+        with pytest.raises(Failed, match="ActorErased"):
+            old.ask(keyed)
