@@ -100,7 +100,7 @@ class AgentVariables:
         settings = self._latest
         if turn.kind in CALLS:
             settings = self._sent.get((group, key, turn.method, turn.payload), settings)
-        if turn.kind is TurnKind.ACTIVATION:
+        if turn.kind in (TurnKind.ACTIVATION, TurnKind.COPY):
             return self._runs.setdefault((group, key, turn.run_id), _Work(settings))
         if turn.kind not in STARTS:
             return _Work(settings)
