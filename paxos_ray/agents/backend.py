@@ -4,11 +4,11 @@ from __future__ import annotations
 
 import asyncio
 from collections.abc import Callable, Iterator, Sequence
-from contextlib import contextmanager
+from contextlib import contextmanager, nullcontext
 from contextvars import Context, ContextVar, copy_context
 from copy import copy
 from dataclasses import replace
-from typing import Any, Literal, NotRequired, TypedDict
+from typing import Any, Final, Literal
 
 from pydantic_ai import RunUsage, TextContent, UserContent
 from pydantic_ai import durable_exec as engine
@@ -16,7 +16,13 @@ from pydantic_ai import durable_exec as engine
 import paxos_ray
 from paxos_ray.agents.detached import with_detached_function
 from paxos_ray.agents.options import LISTING_DEFAULTS, METADATA_KEY, Options, checked
+from paxos_ray.agents.overrides import OVERRIDE
+from paxos_ray.agents.records import Record, record_of, result_of
 from paxos_ray.agents.steps import current, in_step, key_of
+from paxos_ray.agents.streams import streamed_request
+
+_DETACHED_VALUES: Final = "paxos_ray: detached tools keep their values"
+"""A detached tool's step has no record of its own, so this patch tells the run's format."""
 
 _variables: ContextVar[Context | None] = ContextVar("paxos_ray agent variables", default=None)
 
@@ -96,13 +102,6 @@ class StepBackend(engine.DurableOperationBackend[Options]):
         return 1 if context is None else context.attempt
 
 
-class _Record(TypedDict):
-    """The result of a step in the library's JSON form, and the `usage` that a tool has added."""
-
-    result: object
-    usage: NotRequired[object]
-
-
 class _BoundOperation:
     def __init__(
         self,
@@ -116,18 +115,20 @@ class _BoundOperation:
 
     async def __call__(self, params: Any, *, config: Any = None) -> Any:
         operation = self.operation
-        if current(paxos_ray.RunContext) is None:  # a tool uses its agent's model
+        if (run := current(paxos_ray.RunContext)) is None:  # a tool uses its agent's model
             return await operation.handler(params)
 
         is_tool = isinstance(operation.operation_id, engine.ToolsetCallToolId)
         usage = copy(params.ctx.usage) if is_tool else None
 
-        async def body() -> _Record:
-            if usage is None:
-                return {"result": operation.result_codec.dump(await operation.handler(params))}
-            return await self._call_tool(params, usage)
-
         options = self._options if config is None else config
+        has_originals = not options.get("detached") or run.patched(_DETACHED_VALUES)
+
+        async def body() -> Record:
+            if usage is None:
+                return await self._call(params)
+            return await self._call_tool(params, usage, has_originals)
+
         step = self._step_for(params).options(**options)
         if options.get("detached"):
             assert isinstance(operation.operation_id, engine.ToolsetCallToolId)
@@ -143,13 +144,25 @@ class _BoundOperation:
             )
         if "usage" in record:
             params.ctx.usage.incr(engine.JSON_CODEC.load(RunUsage, record["usage"]))
-        return operation.result_codec.load(record["result"])
+        return result_of(record, operation.result_codec, self._name_for(params))
 
-    async def _call_tool(self, params: Any, before: RunUsage) -> _Record:
+    async def _call(self, params: Any) -> Record:
+        operation = self.operation
+        if not isinstance(operation.operation_id, engine.ModelRequestId):
+            return {"result": operation.result_codec.dump(await operation.handler(params))}
+        with streamed_request() if operation.operation_id.streaming else nullcontext():
+            response = await operation.handler(params)
+        return record_of(response, operation.result_codec, is_of_tool=False)
+
+    async def _call_tool(self, params: Any, before: RunUsage, has_originals: bool) -> Record:
         """A tool may pass its `usage` to another agent. It gets a copy, as a replay skips it."""
         usage = copy(before)
         result = await self.operation.handler(replace(params, ctx=replace(params.ctx, usage=usage)))
-        record: _Record = {"result": self.operation.result_codec.dump(result)}
+        codec = self.operation.result_codec
+        if has_originals:
+            record = record_of(result, codec, is_of_tool=True)
+        else:
+            record = {"result": codec.dump(result)}
         if usage != before:
             record["usage"] = engine.JSON_CODEC.dump(RunUsage, usage - before)
         return record
@@ -157,24 +170,32 @@ class _BoundOperation:
     def _step_for(self, params: Any) -> paxos_ray.StepCaller:
         """Messages have times and ids that differ in a replay, so the step gets a key. That has the
         prompt and the tool call, so that new code cannot get the answer to another question."""
-        agent = self._capability.name
-        id = self.operation.operation_id
-        default_model = self._capability.default_model_id or "default"
-        namer = engine.JournalOperationNamer(agent, default_model_id=default_model)
-        full_name = namer.operation_name(id)
-        if isinstance(id, engine.ToolsetCallToolId):
-            name = f"{agent}.{params.name}"
-        elif isinstance(id, engine.ModelRequestId):
-            name = f"{agent}.model"
-        else:
-            name = full_name.replace("__", ".")
         ctx = getattr(params, "ctx", None) or getattr(params, "run_context", None)
         prompt = getattr(ctx, "prompt", None) or ""
         parts = [prompt] if isinstance(prompt, str) else prompt
         texts = filter(None, map(_identity_of, parts))
         call_id = getattr(ctx, "tool_call_id", None)
-        key = key_of(full_name, call_id, *texts)
-        return paxos_ray.step.options(name=name, key=key, label=call_id)
+        key = key_of(self._full_name(), call_id, *texts)
+        return paxos_ray.step.options(name=self._name_for(params), key=key, label=call_id)
+
+    def _name_for(self, params: Any) -> str:
+        id = self.operation.operation_id
+        if isinstance(id, engine.ToolsetCallToolId):
+            return f"{self._capability.name}.{params.name}"
+        if isinstance(id, engine.ModelRequestId):
+            return f"{self._capability.name}.model"
+        return self._full_name().replace("__", ".")
+
+    def _full_name(self) -> str:
+        """The library's name for the operation. The model of an override counts as the agent's own,
+        so a retry can have another one."""
+        id = self.operation.operation_id
+        model = getattr(id, "model_id", None) or ""
+        default = model if model.startswith(OVERRIDE) else self._capability.default_model_id
+        agent = self._capability.name
+        namer = engine.JournalOperationNamer(agent, default_model_id=default or "default")
+        name: str = namer.operation_name(id)
+        return name
 
 
 def _identity_of(part: UserContent) -> str | None:

@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+from dataclasses import fields, is_dataclass
 from textwrap import dedent
 
 from tests.support.soon import SOON_S
@@ -69,10 +70,31 @@ def shown_text(run):
     return "".join(texts.values())
 
 
-def approve(run, request=None, **fields):
+def approve(run, request=None, **others):
     request = request or next(emitted(run, "approval"))
-    run.signal("approval", {"id": request["id"], "approved": True, **fields})
+    run.signal("approval", {"id": request["id"], "approved": True, **others})
 
 
 def attempts(run):
     return [(step.name, len(step.attempts)) for step in run.steps()]
+
+
+def comparable(value):
+    """Messages as plain data with the names of their types, and without their times and ids,
+    or the notes that the library keeps for itself."""
+    kind = type(value)
+    if kind.__name__ == "RequestUsage":
+        return value
+    if kind is dict and value.keys() == {"__pydantic_ai__"}:
+        return comparable(None)
+    if is_dataclass(kind) and kind.__module__.startswith("pydantic_ai"):
+        names = {field.name for field in fields(kind)} - _VARYING
+        return kind.__name__, {name: comparable(getattr(value, name)) for name in sorted(names)}
+    if kind in (list, tuple):
+        return kind(map(comparable, value))
+    if kind is dict:
+        return [(key, comparable(each)) for key, each in value.items()]
+    return kind.__name__, value
+
+
+_VARYING = {"timestamp", "request_timestamp", "duration", "run_id", "conversation_id"}

@@ -2,18 +2,21 @@
 
 from __future__ import annotations
 
+import asyncio
 import socket
 import threading
 from contextlib import nullcontext
 from dataclasses import dataclass
+from datetime import date
 
 import pytest
 import uvicorn
 from fastmcp import FastMCP
+from fastmcp.utilities.types import Image
 from pydantic_ai import CustomEvent, UserError
 
 import paxos_ray
-from tests.agents.application import approve, attempts, emitted, shown_text
+from tests.agents.application import approve, attempts, comparable, emitted, release, shown_text
 from tests.durable import outside
 from tests.durable.runs import ignores_unheard_errors
 from tests.support.soon import SOON_S, until
@@ -30,10 +33,19 @@ def mcp_url():
         outside.notes.append(article)
         return "reserved"
 
+    @mcp.tool
+    def describe() -> dict[str, object]:
+        return {"dueOn": date(2027, 3, 1), "sizes": (1, 2.0)}
+
+    @mcp.tool
+    def show():
+        return ["the rope", Image(data=b"\xff\x00", format="png")]
+
     server = uvicorn.Server(uvicorn.Config(mcp.http_app(), log_config=None, ws="none"))
     with socket.create_server(("127.0.0.1", 0)) as listener:
         thread = threading.Thread(target=server.run, args=[[listener]], daemon=True)
         thread.start()
+        until(lambda: server.started)  # two threads that import its modules at once can deadlock
         yield f"http://127.0.0.1:{listener.getsockname()[1]}/mcp"
         server.should_exit = True
         thread.join(SOON_S)
@@ -54,6 +66,25 @@ def test_calls_of_an_mcp_server_are_steps(mcp_url, island, deploy):
     assert outside.notes == ["rope", "rope"]
     assert attempts(run)[0] == ("agent.mcp_server.stock.get_tools", 1)
     assert attempts(run).count(("agent.reserve", 1)) == 2
+
+
+def test_the_results_of_an_mcp_server_are_those_of_a_plain_agent(mcp_url, island, project):
+    code = f"""
+        from pydantic_ai.mcp import MCPToolset
+        from pydantic_ai.models.test import TestModel
+
+        model = TestModel(call_tools=["describe", "show"], custom_output_text="seen")
+        stock = MCPToolset({mcp_url!r}, init_timeout=90, id="stock")
+        agent = Agent(model, toolsets=[stock], capabilities=[PaxosDurability()])
+
+        async def answer(prompt):
+            outside.notes.append((await agent.run(prompt)).all_messages())
+    """
+    module = release(project, code)
+    asyncio.run(module.answer("hello"))
+    island.actors("chats", module.Chat, source=True, hosts=1)["ann"].ask("hello")
+    plain, first, replayed = map(comparable, outside.notes)
+    assert first == replayed == plain
 
 
 def test_a_dynamic_toolset_can_connect_to_an_mcp_server(mcp_url, deploy):

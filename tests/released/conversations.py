@@ -1,4 +1,4 @@
-"""Writes a group whose agent has answered to `tests/released/agent-steps-1`. It needs Pydantic AI.
+"""Writes a group whose agent has answered to `tests/released/agent-values-N`. It needs Pydantic AI.
 See README.md.
 
 python -m tests.released.conversations
@@ -13,26 +13,30 @@ from pathlib import Path
 from tempfile import mkdtemp
 
 from paxos_ray import testing
-from tests.agents.application import approve
 from tests.released.groups import save
 from tests.released.paths import run_neutrally
 from tests.released.shop import HERE
 
 FILE = HERE / "agent-steps-1" / "helpdesk.pickle"
+BILLING = HERE / "agent-values-1" / "billing.py.txt"
 
 
 def main() -> None:
-    """Write the file, unless it exists."""
-    if FILE.exists():
-        sys.exit(f"{FILE} exists: what was released stays as it is")
+    """Write the file of the present format, unless it exists."""
+    from paxos_ray.agents.records import FORMAT
+
+    file = HERE / f"agent-values-{FORMAT}" / "billing.pickle"
+    if file.exists():
+        sys.exit(f"{file} exists: what was released stays as it is")
     os.environ["PYDANTIC_AI_NO_VERSION_CHECK"] = "1"
     sys.path.append(mkdtemp())
-    Path(sys.path[-1], "helpdesk.py").write_text(FILE.with_suffix(".py.txt").read_text())
+    Path(sys.path[-1], "billing.py").write_text(BILLING.read_text())
     with testing.island() as island:
-        chats = island.actors("chats", import_module("helpdesk").Chat, source=True, hosts=1)
-        approve(chats["a"].ask.options(run_id="first").start())
+        chats = island.actors("chats", import_module("billing").Chat, source=True, hosts=1)
+        chats["a"].ask.options(run_id="first").start()
         island.advance(0)
-        FILE.write_bytes(save(island, "chats"))
+        file.parent.mkdir(exist_ok=True)
+        file.write_bytes(save(island, "chats"))
 
 
 if __name__ == "__main__":

@@ -1,0 +1,278 @@
+"""The form in which a step records the result of a tool or of a model.
+
+The library's JSON form outlasts its releases and the user's classes, but a date comes back from it
+as a string, and a model as a dict. So such values are also pickled, beside it. A replay uses a
+pickle only if its value still has the recorded JSON form. Thus a model always reads the same."""
+
+from __future__ import annotations
+
+import json
+import logging
+import pickle
+import re
+import sys
+from collections.abc import Callable, Iterator
+from contextlib import suppress
+from copy import copy
+from dataclasses import fields, is_dataclass
+from functools import reduce
+from importlib import import_module
+from io import BytesIO
+from typing import Any, Final, NotRequired, TypeAlias, TypedDict
+
+from pydantic import BaseModel, ConfigDict, TypeAdapter
+from pydantic_ai import BinaryContent
+from pydantic_ai import durable_exec as engine
+from pydantic_ai.messages import is_multi_modal_content
+
+import paxos_ray
+
+log = logging.getLogger("paxos_ray")
+
+FORMAT: Final = 2
+
+_FOR_MODELS: Final = TypeAdapter[Any](Any, config=ConfigDict(ser_json_bytes="base64"))
+_ATOMS: Final = frozenset((str, int, bool, type(None)))
+_VERSION_PACKAGE: Final = re.compile(r"^_paxos_ray_\w+\.")
+"""The modules of an earlier version have this prefix. An import finds them without it."""
+
+Path: TypeAlias = tuple[str | int, ...]
+"""The fields, keys and indexes that lead from a result to one of its parts."""
+
+ClassRow: TypeAlias = tuple[type | tuple[str, str], list[str]]
+"""A class, or its module and name if these find it; and the names of its fields."""
+
+
+class Original(TypedDict):
+    """The part of a result at this `path`. In place of its `classes`, its `pickle` has their
+    numbers, from 0 up. In place of the data of the files in its JSON form, it has -1, -2 and so on.
+    """
+
+    path: Path
+    pickle: bytes
+    classes: list[ClassRow]
+
+
+class Record(TypedDict):
+    """The `result` of a step in the library's JSON form, the `originals` of the parts that this
+    form changes, and the `usage` that a tool has added. Without originals, the `format` is 1."""
+
+    result: object
+    usage: NotRequired[object]
+    format: NotRequired[int]
+    originals: NotRequired[list[Original]]
+
+
+def record_of(result: Any, codec: engine.ResultCodec[Any], is_of_tool: bool) -> Record:
+    """The record of a result. Raises `DoNotRetry` if a model could not read it."""
+    record: Record = {"result": codec.dump(_as_read(result) if is_of_tool else result)}
+    originals = []
+    loaded = codec.load(record["result"])
+    for path, value in _differences(result, loaded, ()):
+        try:
+            originals.append(_pickled(path, value, reduce(_part, path, loaded)))
+        except Exception:  # noqa: BLE001 - pickling can raise anything
+            _json_form(value)  # only this form is left of it
+    if originals:
+        record["format"] = FORMAT
+        record["originals"] = originals
+    return record
+
+
+def result_of(record: Record, codec: engine.ResultCodec[Any], label: str) -> Any:
+    """The inverse of `record_of`, for the step that warnings call `label`."""
+    result = codec.load(record["result"])
+    for original in record.get("originals", ()) if record.get("format") == FORMAT else ():
+        try:
+            _restore(result, original)
+        except Exception as error:  # noqa: BLE001 - unpickling can raise anything
+            run = paxos_ray.context(paxos_ray.RunContext).run_id
+            log.warning("the run %r gets the result of %s in its JSON form: %s", run, label, error)
+    return result
+
+
+# -- the JSON form ----------------------------------------------------------------------------
+
+
+def _json_form(value: Any, fallback: Callable[[Any], Any] | None = None) -> Any:
+    """A value as the library gives it to a model. Raises `DoNotRetry`."""
+    try:
+        return _FOR_MODELS.dump_python(value, mode="json", by_alias=True, fallback=fallback)
+    except (TypeError, ValueError) as error:
+        raise paxos_ray.DoNotRetry(f"the result has no JSON form: {error}") from error
+
+
+def _left_out(_: object) -> None:
+    """No model reads metadata, so its parts need no JSON form."""
+
+
+def _as_read(result: Any) -> Any:
+    """A copy of a tool's result, or of a `ToolReturn` in it, with the user's values as a model
+    reads them. The library's codec would ignore aliases, and refuse binary data."""
+    result = copy(result)
+    for name, fallback in (("result", None), ("return_value", None), ("metadata", _left_out)):
+        if (value := getattr(result, name, None)) is not None:
+            is_wrapper = name == "result" and hasattr(value, "return_value") and _is_own(value)
+            setattr(result, name, _as_read(value) if is_wrapper else _with_files(value, fallback))
+    return result
+
+
+def _with_files(value: Any, fallback: Callable[[Any], Any] | None) -> Any:
+    """The JSON form of a value, but for the files in it, which the library records itself."""
+    if not _has(value, is_multi_modal_content):
+        return _json_form(value, fallback)
+    if isinstance(value, dict):
+        return {key: _with_files(each, fallback) for key, each in value.items()}
+    if isinstance(value, list | tuple):
+        return [_with_files(each, fallback) for each in value]
+    return value
+
+
+def _outline(value: Any) -> str:
+    """The JSON form of a value in an order of its own, since that of a set differs by process."""
+
+    def text(form: Any) -> str:
+        if isinstance(form, dict):
+            form = [f"{json.dumps(key)}:{text(each)}" for key, each in form.items()]
+            return f"{{{','.join(sorted(form))}}}"
+        if isinstance(form, list):
+            return f"[{','.join(sorted(map(text, form)))}]"
+        return json.dumps(form)
+
+    return text(_json_form(value, _left_out))
+
+
+# -- what that form changes -------------------------------------------------------------------
+
+
+def _is_own(value: object) -> bool:
+    """Whether a value is one of the library's dataclasses, such as a message or a file."""
+    return is_dataclass(type(value)) and type(value).__module__.startswith("pydantic_ai.")
+
+
+def _has(value: Any, is_wanted: Callable[[Any], bool]) -> bool:
+    if type(value) in _ATOMS:
+        return False
+    if isinstance(value, dict | list | tuple):
+        parts = value.values() if isinstance(value, dict) else value
+        return any(_has(each, is_wanted) for each in parts)
+    return is_wanted(value)
+
+
+def _differences(value: Any, loaded: Any, path: Path) -> Iterator[tuple[Path, Any]]:
+    """The parts of a value that are not the same in its `loaded` JSON form. As far as possible,
+    these have none of the library's objects, whose pickles may not outlast its next release."""
+    keys: list[Any]
+    if _is_own(value) and type(loaded) is type(value):
+        # The library's bookkeeping, which comparisons ignore, is left to its codec.
+        keys = [each.name for each in fields(value) if each.compare and each.name[0].isalpha()]
+    elif _has(value, _is_own) and _has_same_keys(value, loaded):
+        keys = list(value if type(value) is dict else range(len(value)))
+    else:
+        if not _is_same(value, loaded):
+            yield path, value
+        return
+    for key in keys:
+        yield from _differences(_part(value, key), _part(loaded, key), (*path, key))
+
+
+def _has_same_keys(value: Any, loaded: Any) -> bool:
+    if type(value) is type(loaded) is dict:
+        return list(value) == list(loaded)
+    return type(value) is type(loaded) is list and len(value) == len(loaded)
+
+
+def _is_same(value: Any, loaded: Any) -> bool:
+    if type(value) is not type(loaded):
+        return type(value) is int and type(loaded) is float and value == loaded
+    if type(value) is dict:
+        return _is_same(list(value), list(loaded)) and all(
+            map(_is_same, value.values(), loaded.values())
+        )
+    if type(value) is list:
+        return len(value) == len(loaded) and all(map(_is_same, value, loaded))
+    return bool(value == loaded)
+
+
+def _part(value: Any, key: Any) -> Any:
+    return value[key] if isinstance(value, dict | list) else getattr(value, key)
+
+
+# -- pickles ----------------------------------------------------------------------------------
+
+
+def _pickled(path: Path, value: Any, loaded: Any) -> Original:
+    """A host's own pickle of the value would pause the run if a class were gone."""
+    numbers: dict[type, int] = {}
+    files = {data: -number for number, data in enumerate(_data_of_files(loaded), start=1)}
+
+    class Pickler(pickle.Pickler):
+        def persistent_id(self, part: Any) -> int | None:
+            if isinstance(part, type):
+                return numbers.setdefault(part, len(numbers))
+            return files.get(part) if type(part) is bytes else None
+
+    file = BytesIO()
+    Pickler(file, protocol=5).dump(value)
+    classes = [(_reference_to(cls), _fields_of(cls)) for cls in numbers]
+    return {"path": path, "pickle": file.getvalue(), "classes": classes}
+
+
+def _data_of_files(value: Any) -> Iterator[bytes]:
+    if isinstance(value, BinaryContent):
+        yield value.data
+    elif isinstance(value, dict | list):
+        for each in value.values() if isinstance(value, dict) else value:
+            yield from _data_of_files(each)
+
+
+def _member(module: object, name: str) -> Any:
+    return reduce(getattr, name.split("."), module)
+
+
+def _reference_to(cls: type) -> type | tuple[str, str]:
+    """Raises `PicklingError` for a class that a replay would make anew."""
+    if "<locals>" in cls.__qualname__:
+        raise pickle.PicklingError(f"{cls.__qualname__} is defined in a function")
+    with suppress(KeyError, AttributeError):
+        found = _member(sys.modules[cls.__module__], cls.__qualname__)
+        if found is cls and "[" not in cls.__qualname__:
+            return _VERSION_PACKAGE.sub("", cls.__module__), cls.__qualname__
+    return cls  # a generic model, or a class of a pickled deployment: only the host can find these
+
+
+def _fields_of(cls: type) -> list[str]:
+    if issubclass(cls, BaseModel):
+        return sorted(cls.model_fields)
+    return sorted(getattr(cls, "__dataclass_fields__", ()))
+
+
+def _class_of(row: ClassRow) -> type:
+    reference, names = row
+    if isinstance(reference, type):
+        cls = reference
+    else:
+        module, name = reference
+        cls = _member(import_module(module), name)
+    if _fields_of(cls) != names:
+        raise pickle.UnpicklingError(f"the fields of {cls.__qualname__} have changed")
+    return cls
+
+
+def _restore(result: Any, original: Original) -> None:
+    *path, last = original["path"]
+    owner = reduce(_part, path, result)
+    loaded = _part(owner, last)
+    numbered = [*map(_class_of, original["classes"]), *reversed([*_data_of_files(loaded)])]
+
+    class Unpickler(pickle.Unpickler):
+        def persistent_load(self, number: Any) -> Any:
+            return numbered[number]
+
+    value = Unpickler(BytesIO(original["pickle"])).load()
+    if _outline(value) != _outline(loaded):
+        raise pickle.UnpicklingError("the present classes would give the model another value")
+    if isinstance(owner, dict | list):
+        owner[last] = value  # type: ignore[index]
+    else:
+        setattr(owner, str(last), value)
