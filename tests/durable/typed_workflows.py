@@ -6,7 +6,7 @@ from typing import Any, assert_type
 
 import ray
 
-from paxos_ray import Actors, Island, Response, Run, step, typed, typed_method, workflow
+from paxos_ray import Actors, Island, Response, Run, query, step, typed, typed_method, workflow
 from paxos_ray.durable.typed_methods import TypedMethod
 
 
@@ -28,6 +28,10 @@ class Order:
     async def place(self, article: str) -> int:
         return assert_type(await step(price, article), int)
 
+    @query(live=True)
+    def stage(self) -> str:
+        return "new"
+
 
 async def results(island: Island, orders: Actors[Order]) -> None:
     assert_type(await step(ask, prompt="why"), str)
@@ -36,6 +40,8 @@ async def results(island: Island, orders: Actors[Order]) -> None:
     assert_type(await step(train.remote, 3), float)
     assert_type(await step(island.counter("sold").increment, 2), int)
     assert_type(await step(typed(orders["ann"]).place, "rope"), int)
+    assert_type(typed(orders["ann"]).stage(), str)
+    query(live="yes")  # type: ignore[call-overload]
 
 
 async def runs(orders: Actors[Order]) -> None:

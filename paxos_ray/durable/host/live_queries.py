@@ -70,7 +70,7 @@ class LiveQueries:
         """The queries that wait for `on_mail`, with the number of the message that they need."""
 
     def add(self, query: Turn) -> None:
-        """A query has come for an actor that may have a run."""
+        """A query has come for an actor that may have a run when it is answered."""
         query.last_message = _UNKNOWN
         self.arrived.setdefault(query.actor.slot, []).append(query)
 
@@ -121,13 +121,13 @@ class LiveQueries:
     def serve(self, actor: Actor, run: ActiveRun, has_mail: bool) -> bool:
         """Begin the queries of a run that is between two activations. Unless it `has_mail`, it will
         not take its messages now. Returns whether the run has to wait for a copy."""
+        if actor.slot.draining:  # it takes no signals, so its next owner gets the queries
+            return False
         due = self._due(actor, run, has_mail)
         if not due:
             return False
         if run.copy is not None:
             self._begin(actor, due, run.copy)
-            return False
-        if actor.slot.draining:  # the slot's next owner gets them
             return False
         actor.begin_wait(Wait.COPY)
         if actor.instance is None:

@@ -62,7 +62,7 @@ class ImportWaits:
             is_paused = outcome.run is not None and outcome.run.state == PAUSED
             # Its method may have got the error in place of a value, so nothing is recorded.
             return outcome if is_paused else with_misfit(turn, paused(why))
-        if outcome.error is None or turn.kind in CALLS:
+        if outcome.error is None or turn.kind in (*CALLS, TurnKind.COPY):
             return outcome
         self._alarm(f"a message has had to wait: {why}")
         return outcome._replace(retry=True)

@@ -16,6 +16,7 @@ from typing import Any, Final
 from paxos_ray.durable.code.import_guard import import_guard
 from paxos_ray.durable.collections.base import DurableCollection
 from paxos_ray.durable.collections.copying import CollectionCopier
+from paxos_ray.durable.collections.owner import current_collections
 from paxos_ray.durable.data.protocol import NO_RESULT
 from paxos_ray.durable.host.slots import NOT_BEGUN, ActiveRun, Actor, Outcome, RunCopy, Turn
 from paxos_ray.durable.host.turns import failure
@@ -63,6 +64,8 @@ class RunCopies:
             else:
                 loaded = turn.instance.loaded
                 made = self._copy(turn, loaded, loaded.runner, ())
+            if turn_imports.failure:  # the method may have got its error in place of a value
+                raise ImportPending(turn_imports.failure)
         except BaseException as error:  # noqa: BLE001 - a replay can raise anything
             why = str(error) if isinstance(error, Misfit) else format_error(error)
             why = f"the run {turn.run_id!r} cannot be replayed for a live query: {why}"
@@ -153,6 +156,7 @@ class RunCopies:
         token = current_context.set(loaded.context)  # it says which version is pickled
         try:
             state = runner.code.pack_copy(loaded.instance.object, reduce, self._most_bytes)
+            _try_loading(runner, state)
             items = copier.changes()
             size = len(state) + sum(size_of(each.keys, each.items) for each in items)
             if size > self._most_bytes:
@@ -167,6 +171,17 @@ class RunCopies:
         changes = Outcome(NO_RESULT, version=runner.code.generation, items=items)
         size += sum(size_of(part.keys, part.items) for each in below for part in each.items)
         return RunCopy(runner, state, (*below, changes), size)
+
+
+def _try_loading(runner: Runner, state: bytes) -> None:
+    """Raises `CannotSnapshot`. A query would blame the stored state."""
+    token = current_collections.set(runner.states.new_collections())
+    try:
+        runner.code.load(state, runner.code.generation, is_copy=True)
+    except BaseException as error:  # noqa: BLE001 - unpickling can raise anything
+        raise CannotSnapshot(f"its pickle cannot be loaded: {format_error(error)}") from None
+    finally:
+        current_collections.reset(token)
 
 
 def _activation_for(turn: Turn) -> Turn:

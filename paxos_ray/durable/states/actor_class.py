@@ -262,7 +262,9 @@ class ActorClass:
 
         buffer = LimitedBuffer(most_bytes)
         try:
-            return pickle_into(buffer, instance)
+            packed = pickle_into(buffer, instance)
+            # With the form that `pack` gives it, a query sees at once that it has changed nothing.
+            return (self._is_simple and plain_pickle(stored(attributes_of(instance)))) or packed
         except BaseException as error:  # noqa: BLE001 - pickling can raise anything
             why = "it is too large" if buffer.is_exceeded else format_error(error)
         for name, attribute in stored(attributes_of(instance)).items():

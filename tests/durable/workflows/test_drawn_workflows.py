@@ -5,7 +5,7 @@ from __future__ import annotations
 import pytest
 
 from paxos_ray.durable.host import stopped_attempts
-from paxos_ray.durable.host.slots import NOT_BEGUN, Actor
+from paxos_ray.durable.host.slots import NOT_BEGUN
 from paxos_ray.durable.runtime.run_copies import RunCopies
 from paxos_ray.durable.workflows.inbox import Inbox
 from paxos_ray.durable.workflows.journal import LEFT, Entry
@@ -20,10 +20,6 @@ def test_the_effects_of_a_drawn_workflow_agree_with_its_steps(seed):
 
 def take_all(undos):
     return [undos.waiting.pop(key) for key in list(undos.waiting)]
-
-
-def answer_at_once(actor, then, after_commits=Actor.after_commits):
-    return then() if actor.is_copy else after_commits(actor, then)
 
 
 def failure_of(seed):
@@ -41,7 +37,6 @@ def failure_of(seed):
         (stopped_attempts, "late_entry", lambda _: Entry(LEFT), "a result is missing", 27),
         (stopped_attempts.StoppedAttempts, "hold", lambda *_: False, "has overtaken", 4032),
         (UndoSteps, "take_ready", take_all, "has overtaken", 190),
-        (Actor, "after_commits", answer_at_once, "never committed", 1),
         (RunCopies, "_replayed", lambda *_: NOT_BEGUN, "has gone back", 1),
     ],
     ids=[
@@ -49,7 +44,6 @@ def failure_of(seed):
         "a late outcome is lost",
         "a cleanup does not wait",
         "an undo does not wait",
-        "a live query does not wait for the commit",
         "a live query misses a sleeping run",
     ],
 )

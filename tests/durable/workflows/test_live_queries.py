@@ -26,6 +26,10 @@ import logging, threading
 class Stage:
     {field}: str
 
+class Unloadable:
+    def __reduce__(self):
+        return int, ("no number",)
+
 def count():
     from tests.durable import outside
     note("count")
@@ -66,12 +70,19 @@ class Order:
         return note("asked", self.stage)[1]
 
     @paxos_ray.query(live=True)
+    def family(self):
+        return self.child.status().key, self.sold.value(), self.ask("child")
+
+    @paxos_ray.query(live=True)
     def meddle(self):
         self.log.append("meddled")
 
     @paxos_ray.transient
     def lock(self):
         return threading.Lock()
+
+    def wait(self):
+        hold("turn")
 
     def ask(self, key):
         return context().actors[key].now()
@@ -87,6 +98,11 @@ class Order:
             self.log.append(order)
             await self.obey(order)
         return self.stage
+
+    @workflow
+    async def listen(self):
+        while True:
+            self.stage = await go()
 
     async def obey(self, order):
         if order == "fail":
@@ -112,6 +128,12 @@ class Order:
         elif order == "ask":
             own, key = context().actors[context().key], context().key
             note(await step(own.now), await step(context().actors["desk"].ask, key))
+        elif order == "unloadable":
+            self.value = Unloadable()
+        elif order == "family":
+            self.child = context().actors["child"].place.start("born")
+            self.sold = context().island.counter("sold")
+            await step.options(detached=True)(hold, "detached")
         elif order == "again":
             context().continue_as_new("continued")
         elif order == "rewrite":
@@ -181,6 +203,18 @@ def test_it_sees_the_first_lines_of_a_run_that_was_just_started(release):
     order = release()["ann"]
     order.place.start()
     assert order.now() == "placed"
+
+
+def test_it_sees_a_signal_for_a_run_that_is_still_queued(release, monkeypatch):
+    orders = release()
+    orders["ann"].wait.send()
+    outside.wait("turn")
+    run = orders["ann"].listen.start()
+    monkeypatch.setattr("paxos_ray.durable.host.host.Host.on_event", lambda *_: None)
+    run.signal("go", "paid")
+    answer = orders["ann"].now.remote()
+    outside.release("turn")
+    assert answer.result(SOON_S) == "paid"
 
 
 @ignores_unheard_errors
@@ -257,6 +291,7 @@ def test_a_sleeping_run_is_replayed_once_and_without_effects(
 
 def test_no_answer_shows_an_activation_whose_commit_is_lost(island, release):
     orders = release()
+    orders["bob"].now()  # from now on, this needs no commit
     order, _ = begin(orders, "count")
     outside.wait("step")
     lose_commits(island._hosts, "orders", after=lambda: ("count",) in outside.notes)
@@ -264,8 +299,7 @@ def test_no_answer_shows_an_activation_whose_commit_is_lost(island, release):
     answers = []
     until(lambda: answers.append(order.noted.remote()) or ("asked", 1) in outside.notes)
     for _ in range(3):  # the host confirms later queries
-        with pytest.raises(paxos_ray.UnknownActor):
-            orders["bob"].now.options(create=False)()
+        orders["bob"].now()
     island.kill_hosts()
     assert {each.result(SOON_S) for each in answers} <= {"count", 2}
 
@@ -313,6 +347,22 @@ def test_only_the_query_fails_if_self_cannot_be_copied(release, copies):
     assert order.now() == "task"
     run.signal("go", "end")
     assert run.result(SOON_S) == "task"
+
+
+def test_a_pickle_that_cannot_be_loaded_is_not_blamed_on_the_stored_state(release):
+    order, _ = begin(release(), "unloadable")
+    with pytest.raises(paxos_ray.CannotSnapshot, match="its pickle cannot be loaded: ValueError"):
+        order.now()
+
+
+def test_handles_work_in_a_copy_beside_a_child_and_a_detached_step(island, release):
+    orders = release()
+    order, _ = begin(orders, "family")
+    outside.wait("detached")
+    until(lambda: orders["child"].now() == "born")
+    assert order.family() == ("child", 0, "born")
+    island.kill_hosts()
+    assert order.family() == ("child", 0, "born")
 
 
 def test_a_copy_has_a_limit(release):
@@ -520,6 +570,15 @@ def test_wrong_uses_are_refused():
             @paxos_ray.query(live=True)
             def total(self):
                 return 0
+
+
+def test_adding_the_option_is_new_code(island, program):
+    source = SOURCE.format(**DEFAULTS)
+    first = program(source.replace("(live=True)", ""))
+    order, _ = begin(island.actors("orders", first.Order, hosts=1))
+    assert order.now() == "new"
+    island.actors("orders", program(source).Order, hosts=1)
+    assert order.now() == "placed"
 
 
 def test_only_a_live_query_has_a_further_mark():
