@@ -167,6 +167,11 @@ def test_a_call_reaches_the_hosts_of_the_program(owner, run):
     assert owner.actors("orders")["bob"].add("tea") == 2
 
 
+def test_an_actor_is_erased_without_the_program(owner, run):
+    owner.shutdown()
+    assert [run("actors erase shop orders ann").out for _ in range(2)] == ["1\n", "0\n"]
+
+
 @pytest.mark.parametrize(
     "line",
     [

@@ -12,6 +12,7 @@ from paxos_ray.machines.actors.methods import erasure_methods
 from paxos_ray.machines.actors.schema.erasure_rows import ErasureCursor, ErasureProgress
 from paxos_ray.machines.actors.schema.rows import AFTER, DEAD
 from paxos_ray.machines.actors.schema.run_rows import COMPLETED, RUNNING, SIGNAL_RUN, RunRow
+from paxos_ray.machines.actors.schema.step_rows import ASK, StepOrder
 from paxos_ray.machines.errors import UnknownMethod
 from paxos_ray.machines.level import Feature
 from paxos_ray.machines.operations import REGISTRY, with_key
@@ -139,6 +140,22 @@ def test_what_the_actor_gets_during_its_erasure_goes_too(store: Store) -> None:
     while cursor is not None:
         _, cursor = erase(store, cursor)
     assert SECRET not in state_of(store)
+
+
+@pytest.mark.parametrize("has_finished", [False, True])
+def test_the_outcome_of_a_detached_step_is_not_kept(store: Store, has_finished: bool) -> None:
+    order = StepOrder(ASK, "tag", 1, b"", "train:0:1", "1 GPU", 30_000)
+    assert commit_runs(store, 1, RunRow(SLOT, KEY, "id", "add", RUNNING, orders=(tuple(order),)))
+    attempt = KEY, "id", "tag", 1
+    report = "report_attempt", attempt, "process", 1, [SECRET], SECRET, SECRET
+    store.change("claim_attempt", attempt, "process", "node", 7)
+    if has_finished:
+        store.change(*report)
+    erase_all(store)
+    if not has_finished:
+        assert store.ask("attempt", attempt) is not None, "its process may still run"
+        store.change(*report)
+    assert store.ask("attempt", attempt) is None and SECRET not in state_of(store)
 
 
 def test_a_repeated_message_of_a_method_is_dropped_instead_of_dying(store: Store) -> None:
