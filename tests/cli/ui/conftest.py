@@ -15,6 +15,7 @@ from paxos_ray.cli.ui import monitor
 from tests.cli.ui import made_up
 from tests.cli.ui.browsing import set_screen
 from tests.durable import outside
+from tests.support.soon import SOON_S
 
 
 @pytest.fixture(scope="module")
@@ -70,6 +71,8 @@ def shop(monkeypatch: pytest.MonkeyPatch) -> Iterator[Any]:
         for second in range(60)
     ]
     monkeypatch.setattr(monitor, "POLL_INTERVAL_S", 0.0)
+    for limit in ("PATIENCE_S", "LATE_S"):  # or a page may show what was known before
+        monkeypatch.setattr(monitor, limit, SOON_S)
     monkeypatch.setattr(monitor, "recent_samples", lambda _, since, **__: (*samples,) * (not since))
     with testing.island("shop") as island:
         events = made_up.failover()

@@ -60,7 +60,10 @@ def test_the_last_state_stays_when_the_island_no_longer_answers(
     assert overview(server, "healthy")["is_current"]
 
 
-def test_an_island_that_hangs_does_not_hold_up_the_page(shop: Any, server: PageServer) -> None:
+def test_an_island_that_hangs_does_not_hold_up_the_page(
+    shop: Any, server: PageServer, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    monkeypatch.setattr(monitor, "PATIENCE_S", 0.05)
     released = Event()
     shop.status = lambda **_: released.wait()
     assert ask(server, "islands")[0]["health"] == "waiting"
@@ -71,11 +74,11 @@ def test_an_island_that_has_stopped_answering_is_no_longer_called_healthy(
     shop: Any, server: PageServer, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     overview(server, "healthy")
+    monkeypatch.setattr(monitor, "PATIENCE_S", 0.05)
     monkeypatch.setattr(monitor, "LATE_S", 0.0)
     released = Event()
     shop.status = lambda **_: released.wait()
     try:
-        ask(server, "island", island="shop")  # an earlier poll may still have been under way
         reply = ask(server, "island", island="shop")
     finally:
         released.set()
