@@ -125,6 +125,7 @@ def test_a_call_that_waits_is_cancelled_and_not_kept(paxos_island: Any, customer
     until(lambda: customers.runs("waiting"))
     ann = paxos_island.another_client().actors("customers")["ann"]
     call = ann.move.remote(marker("kept"))
+    ann.where()  # so the call has reached the host
     ann.repeat.send(0)  # it passes the call, which the store then keeps
     assert stored_places(paxos_island) == {"kept"}
     customers.erase("ann")
