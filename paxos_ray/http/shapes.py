@@ -77,13 +77,13 @@ class Shape:
                     found += arguments[:1]
                 elif len(arguments) == length:
                     found.append(arguments[index])
-            self._items[name] = Shape(*found)
+            self._items[name] = _shape_of(*found)
         return self._items[name]
 
     @cached_property
     def of_names(self) -> "Shape":
         """The shape of the keys of a dict."""
-        return Shape(*(name for each in self._mappings for name in each.arguments[:1]))
+        return _shape_of(*(name for each in self._mappings for name in each.arguments[:1]))
 
     def of_entries(self, entries: Mapping[Any, Any]) -> tuple[Mapping[str, "Shape"], "Shape"]:
         """The shapes of the values of a dict: those of named fields, and that of all others."""
@@ -95,7 +95,7 @@ class Shape:
             others = [value for each in self._mappings for value in each.arguments[1:]]
             fields = _merged([_hints_of(each) for each in records], others)
             others += [getattr(each.origin, "__extra_items__", None) for each in records]
-            self._entries[name] = fields, Shape(*others)
+            self._entries[name] = fields, _shape_of(*others)
         return self._entries[name]
 
     def of_fields(self, cls: type) -> Mapping[str, "Shape"]:
@@ -129,6 +129,20 @@ class Shape:
         """Whether it has only `Literal`s, and none with this value."""
         is_tag = bool(self._types) and all(each.origin is Literal for each in self._types)
         return is_tag and value is not None and not self._names(value)
+
+
+def _shape_of(*annotations: Any) -> Shape:
+    """Equal shapes are shared. Otherwise each new way of nesting JSON would add some for good."""
+    try:
+        hash(annotations)
+    except TypeError:
+        return Shape(*annotations)
+    return _shared_shape(annotations)
+
+
+@lru_cache(maxsize=4_096)
+def _shared_shape(annotations: tuple[Any, ...]) -> Shape:
+    return Shape(*annotations)
 
 
 def mentions_key(annotation: Any) -> bool:
@@ -177,10 +191,18 @@ def _resolved(annotation: Any, owner: Any) -> Any:
     own = {each.__name__: each for each in (owner, *getattr(owner, "__type_params__", ()))}
     try:
         return get_type_hints(holder, module, own, include_extras=True)["it"]
-    except NameError as error:
+    except Exception as error:  # noqa: BLE001 - the string can be any text
         if "TenantKey" in repr(annotation):
             raise InvalidArgument(f"the keys in {owner!r} cannot be found: {error}") from None
         return Any  # such as a class in a function, whose instances still show their fields
+
+
+def _annotations_of(cls: type) -> dict[str, Any]:
+    if sys.version_info >= (3, 14):  # they are evaluated now, and a name may be missing
+        from annotationlib import Format
+
+        return inspect.get_annotations(cls, format=Format.FORWARDREF)
+    return inspect.get_annotations(cls)
 
 
 def _hints_of(generic: _Type) -> dict[str, Any]:
@@ -197,7 +219,7 @@ def _own_hints(cls: type) -> dict[str, Any]:
     hints = {}
     for base in reversed(cls.__mro__):
         if base is not BaseModel:
-            for name, hint in inspect.get_annotations(base).items():
+            for name, hint in _annotations_of(base).items():
                 if name not in fields:  # pydantic has resolved those, also in a function
                     hints[name] = _resolved(hint, base)
     for base in getattr(cls, "__orig_bases__", ()):
@@ -218,7 +240,7 @@ def _own_fields(cls: type) -> Mapping[str, Shape]:
 
 def _merged(records: list[dict[str, Any]], others: Iterable[Any] = ()) -> dict[str, Shape]:
     names = dict.fromkeys(name for hints in records for name in hints)
-    return {name: Shape(*others, *(hints.get(name) for hints in records)) for name in names}
+    return {name: _shape_of(*others, *(hints.get(name) for hints in records)) for name in names}
 
 
 def _fits(entries: Mapping[Any, Any], record: _Type) -> bool:

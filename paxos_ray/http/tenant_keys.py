@@ -165,13 +165,19 @@ class _Rewriter:
         return changed
 
     def _dataclass(self, instance: Any, shape: Shape, place: _Place) -> Any:
+        shapes = shape.of_fields(type(instance))
+        fields = dataclasses.fields(instance)
+        if self._is_strict:
+            for name in instance.__dataclass_fields__.keys() - {field.name for field in fields}:
+                if shapes[name].may_be_key:
+                    raise InvalidArgument(f"a TenantKey cannot be an InitVar, as {name} is")
         values = {}
-        for field in dataclasses.fields(instance):
+        for field in fields:
             value = getattr(instance, field.name, None)
             default = getattr(field.default, "default", field.default)  # in pydantic's `Field`
             if not (is_blank(value) and is_blank(default)):
                 values[field.name] = value
-        changes = self._changes(values, shape.of_fields(type(instance)), place)
+        changes = self._changes(values, shapes, place)
         if not changes:
             return instance
         changed = _copy_without_caches(instance)

@@ -118,3 +118,22 @@ def test_it_is_off_by_default_and_described_if_on(site: Any, jobs: Any) -> None:
         schemas = web.app.openapi()["components"]["schemas"]
         (described,) = (each for name, each in schemas.items() if name.startswith("Status"))
         assert set(described["required"]) == shown
+
+
+def test_the_option_of_the_command(
+    jobs: Any, paxos_island: Any, listen: Any, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    from paxos_ray.cli.app import app
+
+    def serve(name: str, api: Any, *_: Any) -> None:
+        _, make_app = api.load(is_embedded=True)
+        web = listen(make_app(paxos_island, None), "")
+        is_described.append("latest_output" in web.get("/openapi.json").text)
+
+    is_described = []
+    monkeypatch.setattr("paxos_ray.cli.commands.http._serve_embedded", serve)
+    words = ["http", "shop", "jobs", f"{__name__}:Job", "--method=write", "--port=0", "--embed=x"]
+    for option in ([], ["--show-progress"]):
+        with pytest.raises(SystemExit, match="0"):
+            app(args=[*words, *option])
+    assert is_described == [False, True]

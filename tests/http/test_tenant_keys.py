@@ -4,6 +4,7 @@ import pickle
 import subprocess
 import sys
 from collections.abc import Iterable
+from dataclasses import InitVar, dataclass, make_dataclass
 from typing import Any
 from uuid import UUID
 
@@ -12,7 +13,7 @@ from pydantic import BaseModel, Field, TypeAdapter
 
 import paxos_ray
 from paxos_ray import TenantKey
-from tests.http.bank import CASES, SHARED, Account, Payee
+from tests.http.bank import CASES, SHARED, Account, Payee, Tree
 from tests.shown import programs
 from tests.support.soon import until
 
@@ -165,3 +166,23 @@ def test_the_transfer_of_the_guide(paxos_island: Any, listen: Any) -> None:
     assert listen(app, "").post("/ann/transfer", json={"to": "bob", "amount": 5}).json() == "bob"
     until(lambda: not accounts.waiting())
     assert accounts.inspect("acme/bob").attributes == {"balance": 105}
+
+
+def test_a_key_that_is_only_passed_to_post_init_is_refused(keys: Any) -> None:
+    @dataclass
+    class Draft:
+        to: InitVar[TenantKey]
+
+    with pytest.raises(paxos_ray.InvalidArgument, match="InitVar"):
+        keys.added(Draft("a"), shape_of(Draft))
+
+
+def test_an_annotation_that_cannot_be_read_hides_no_other(keys: Any) -> None:
+    odd = make_dataclass("Odd", [("to", TenantKey), ("a", "int.nothing"), ("b", "no type")])
+    assert keys.removed(odd("t/a", 1, 2)) == odd("a", 1, 2)
+
+
+def test_clients_cannot_make_the_server_remember_ever_more_shapes() -> None:
+    for annotation in (Any, Tree):
+        inner = shape_of(annotation).of_item([], 0)
+        assert inner.of_item([], 0) is inner
