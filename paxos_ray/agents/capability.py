@@ -67,7 +67,7 @@ class PaxosDurability(OverridableDurability):
       them with `metadata={"paxos_ray": {…}}`. Only there can it be `detached`. No step can have
       `key`, `name` or `by_reference`.
     - `stream`: whether the agent streams its requests, and emits its text and its tool calls. Turn
-      it off for a model that cannot stream, or for an agent whose text followers should not see.
+      it off for a provider that cannot stream, or for an agent whose text followers should not see.
       If a check can reject or change the answer, followers get only the accepted one, in one piece.
       With `"early"` they get the text at once, and a reset if the check does not leave it as it is.
     - `stream_json`: whether followers also get a structured output, in parts of its JSON.

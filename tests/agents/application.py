@@ -64,7 +64,7 @@ def shown_text(run):
     texts = {}
     for item in run.follow(timeout_s=SOON_S):
         if item.is_reset:
-            del texts[item.step]
+            texts.pop(item.step, None)
         elif item.value["type"] == "text":
             texts[item.step] = texts.get(item.step, "") + item.value["text"]
     return "".join(texts.values())

@@ -30,7 +30,7 @@ from paxos_ray.http import router
 from tests.agents.application import approve, attempts, comparable, release, shown_text
 from tests.durable import outside
 from tests.durable.runs import ignores_unheard_errors, reaches
-from tests.support.soon import SOON_S
+from tests.support.soon import SOON_S, until
 
 pytestmark = ignores_unheard_errors
 
@@ -74,6 +74,11 @@ class Chat:
 
     async def note(self, prompt):
         outside.notes.append(await answer(prompt))
+
+    @paxos_ray.workflow
+    async def tell(self):
+        await step(abs, 1)
+        context().actors["other"].note.send("hello")
 
     def remind(self):
         context().after(60_000, "note", "hello")
@@ -155,6 +160,13 @@ def test_a_timer_has_the_override_of_the_test_that_lets_it_fire(island, agent, c
     with agent.override(model=saying("late")):
         island.advance(60_000)
     assert outside.notes == ["late"]
+
+
+def test_a_message_has_the_override_after_hosts_were_replaced(island, agent, chats):
+    with agent.override(model=saying("faked")), island.kill_at():
+        chats["ann"].tell.start()
+        until(lambda: outside.notes)
+    assert outside.notes == ["faked"]
 
 
 @pytest.fixture

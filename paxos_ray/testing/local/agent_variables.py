@@ -5,12 +5,14 @@ its caller's, and a test should show that."""
 
 from __future__ import annotations
 
+import asyncio
 import sys
 from collections.abc import Callable, Hashable
 from contextvars import Context, ContextVar, copy_context
 from functools import cache
 from typing import Any, Final, NamedTuple
 
+from paxos_ray.client.event_loop import shared_loop
 from paxos_ray.durable.host.slots import CALLS, STARTS, Outcome, Turn, TurnKind
 from paxos_ray.machines.context import current_context
 
@@ -26,7 +28,7 @@ class _Settings(NamedTuple):
 
 
 _NONE: Final = _Settings()
-_carried: ContextVar[_Settings] = ContextVar("paxos_ray settings of a test", default=_NONE)
+_carried: ContextVar[_Settings | None] = ContextVar("paxos_ray settings of a test", default=None)
 
 
 class _Work:
@@ -73,10 +75,11 @@ class AgentVariables:
         """For `Client.on_send`."""
         if _LIBRARY not in sys.modules:
             return
-        if current_context.get() is None:
+        settings = _carried.get()  # a method's own overrides stay in its host
+        if settings is None:
+            if current_context.get() is not None or _in_loop_of_hosts():
+                return
             settings = self._latest = _present_settings()
-        else:  # a method's own overrides stay in its host
-            settings = _carried.get()
         if subject is not None:
             self._sent[subject] = settings
 
@@ -109,6 +112,13 @@ class AgentVariables:
             settings = self._sent.get(name, settings)
         work = self._runs[name] = _Work(settings)
         return work
+
+
+def _in_loop_of_hosts() -> bool:
+    try:
+        return asyncio.get_running_loop() is shared_loop()
+    except RuntimeError:
+        return False
 
 
 def _present_settings() -> _Settings:
