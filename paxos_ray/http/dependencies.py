@@ -7,6 +7,7 @@ response has been sent. So a request waits in its response.
 import asyncio
 import inspect
 import logging
+import re
 from collections.abc import Awaitable, Callable, Coroutine, Iterator
 from functools import partial
 from typing import Any, Final
@@ -21,7 +22,7 @@ log = logging.getLogger("paxos_ray")
 HOLD_S = 1.0
 """How long an endpoint waits for an answer, so that all dependencies can see its error."""
 
-_VERSION: Final = tuple(map(int, fastapi.__version__.split(".")[:2]))
+_VERSION: Final = tuple(map(int, re.findall(r"\d+", fastapi.__version__)))
 
 ENDS_WITH_ENDPOINT: Final = _VERSION < (0, 118)
 """Whether FastAPI ends every dependency when the endpoint returns."""
@@ -88,7 +89,7 @@ class OpenDependencies:
                     "clients can use up a pool of database connections. Declare it with "
                     'Depends(..., scope="function")%s',
                     name,
-                    "" if _VERSION >= (0, 121) else ", which needs FastAPI 0.121",
+                    "" if _VERSION >= (0, 121, 1) else ", which needs FastAPI 0.121.1",
                 )
 
 
