@@ -2,6 +2,7 @@
 
 import inspect
 import json
+import logging
 from collections.abc import Callable, Iterable
 from functools import partial
 from typing import Annotated, Any, NotRequired, cast, get_type_hints
@@ -16,6 +17,8 @@ from paxos_ray import InvalidArgument
 from paxos_ray.http.problems import NotJson
 from paxos_ray.http.shapes import Shape
 from paxos_ray.http.tenant_keys import TenantKeys, is_blank
+
+log = logging.getLogger("paxos_ray")
 
 
 class Signature:
@@ -37,7 +40,7 @@ class Signature:
             if parameter.kind not in (parameter.POSITIONAL_OR_KEYWORD, parameter.KEYWORD_ONLY):
                 raise InvalidArgument(f"{name} cannot be served: {parameter} is not passed by name")
             hint = hints.get(parameter.name, Any)
-            _check_source(name, parameter, hint)
+            _warn_of_source(name, parameter, hint)
             if isinstance(parameter.default, FieldInfo):
                 hint = _with_field(hint, parameter.name, parameter.default)
             elif parameter.default is not parameter.empty:
@@ -89,14 +92,16 @@ class Signature:
         return encoded(value, self.result, partial(keys.removed, shape=self._result_shape))
 
 
-def _check_source(method: str, parameter: inspect.Parameter, hint: Any) -> None:
+def _warn_of_source(method: str, parameter: inspect.Parameter, hint: Any) -> None:
     """A client could put any value into the body for what FastAPI would take from elsewhere."""
     for marker in (parameter.default, *getattr(hint, "__metadata__", ())):
         if isinstance(marker, params.Depends | params.Header | params.Cookie | params.Path):
-            raise InvalidArgument(
-                f"{method} cannot be served: {parameter.name} is marked with "
-                f"{type(marker).__name__}, but all arguments come from the body. Write a route of "
-                "your own that calls the method"
+            log.warning(
+                "the parameter %s of %s is marked with %s, but all arguments come from the body, "
+                "so a client can set it. Write a route of your own that calls the method",
+                parameter.name,
+                method,
+                type(marker).__name__,
             )
 
 

@@ -71,7 +71,7 @@ def test_a_field_may_be_required_or_have_a_factory(dial: Any) -> None:
     UUID(first.removeprefix("ab "))
 
 
-def test_the_markers_of_fastapi() -> None:
+def test_the_markers_of_fastapi(caplog: Any) -> None:
     from fastapi import Body, Cookie, Depends, Header, Path, Query
 
     from paxos_ray.http.signatures import Signature, adapter_of
@@ -91,8 +91,10 @@ def test_the_markers_of_fastapi() -> None:
                 adapter_of(signature_of(*given).arguments, "").validate_python({"value": 11})
     for marker in (Depends(str), Header(), Cookie(), Path()):
         for given in ((str, marker), (Annotated[str, marker],)):
-            with pytest.raises(paxos_ray.InvalidArgument, match="all arguments come from the body"):
-                signature_of(*given)
+            caplog.clear()
+            adapter = adapter_of(signature_of(*given).arguments, "")
+            assert adapter.validate_python({"value": "a"}) == {"value": "a"}  # as in release 0.14
+            assert "all arguments come from the body" in caplog.text
 
 
 def test_the_field_of_a_signal_is_enforced(serve: Any) -> None:
