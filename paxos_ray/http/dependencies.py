@@ -1,14 +1,14 @@
 """Lets the application's dependencies with `yield` end before a request waits.
 
 FastAPI ends those with `scope="function"` when the endpoint returns, and the others when the
-response has been sent. So a request waits in its response.
+response has been sent. So a request that follows or awaits a run does that in its response. Any
+other request waits in its endpoint, since a transaction must see the error of a slow call, too.
 """
 
-import asyncio
 import inspect
 import logging
 import re
-from collections.abc import Awaitable, Callable, Coroutine, Iterator
+from collections.abc import Awaitable, Callable, Iterator
 from functools import partial
 from typing import Any, Final
 
@@ -18,9 +18,6 @@ from fastapi.dependencies.models import Dependant
 from starlette.types import Receive, Scope, Send
 
 log = logging.getLogger("paxos_ray")
-
-HOLD_S = 1.0
-"""How long an endpoint waits for an answer, so that all dependencies can see its error."""
 
 _VERSION: Final = tuple(map(int, re.findall(r"\d+", fastapi.__version__)))
 
@@ -44,29 +41,6 @@ class Later(Response):
         await response(scope, receive, send)
 
 
-async def now_or_later(answer: Coroutine[Any, Any, Response], warn: Callable[[], None]) -> Response:
-    """The result of `answer`, or a `Later` if that is slow. Then it also calls `warn`."""
-    task = asyncio.create_task(answer)
-    task.add_done_callback(_retrieve_error)
-    try:
-        await asyncio.wait([task], timeout=HOLD_S)
-    except BaseException:
-        task.cancel()
-        raise
-    if task.done():
-        return task.result()
-    warn()
-    if ENDS_WITH_ENDPOINT:  # no dependency has asked to end early, and each must see an error
-        return await task
-    return Later(lambda: task)
-
-
-def _retrieve_error(task: asyncio.Task[Response]) -> None:
-    """Nobody awaits the task if a dependency fails at its end. The task has a time limit."""
-    if not task.cancelled():
-        task.exception()
-
-
 class OpenDependencies:
     """Warns once of each dependency that stays open while a request of one router waits."""
 
@@ -74,34 +48,54 @@ class OpenDependencies:
         self._warned: set[str] = set()
 
     def warn_in(self, scope: Scope) -> None:
-        """Check a request, which also has the dependencies of the application."""
-        # Newer versions of FastAPI do not copy an included route, but keep its additions apart.
-        included = scope.get("fastapi", {}).get("effective_route_context")
-        self.warn_of(getattr(included, "dependant", None) or scope["route"].dependant)
+        """Check a request that waits in its response."""
+        self.warn_of(_endpoint_of(scope))
 
     def warn_of(self, endpoint: Dependant) -> None:
-        """Check the dependencies of an endpoint."""
-        for name in _lasting(endpoint):
+        """Check the dependencies of an endpoint whose requests wait in their responses."""
+        for name in self._new(_yielding(endpoint, (None, "request"))):
+            log.warning(
+                "the dependency %s stays open while a request follows a run or waits, so a few "
+                "clients can use up a pool of database connections. Declare it with "
+                'Depends(..., scope="function")%s',
+                name,
+                "" if _VERSION >= (0, 121, 1) else ", which needs FastAPI 0.121.1",
+            )
+
+    def warn_after_timeout(self, scope: Scope) -> None:
+        """Check a request that has waited in its endpoint until its time was up."""
+        for name in self._new(_yielding(_endpoint_of(scope), (None, "request", "function"))):
+            log.warning(
+                "the dependency %s has stayed open until a request timed out, so a few such "
+                "requests can use up a pool of database connections. Make a method a workflow if "
+                "it can wait behind a run, or let the login close its session before it returns",
+                name,
+            )
+
+    def _new(self, names: Iterator[str]) -> Iterator[str]:
+        for name in names:
             if name not in self._warned:
                 self._warned.add(name)
-                log.warning(
-                    "the dependency %s stays open while a request follows a run or waits, so a few "
-                    "clients can use up a pool of database connections. Declare it with "
-                    'Depends(..., scope="function")%s',
-                    name,
-                    "" if _VERSION >= (0, 121, 1) else ", which needs FastAPI 0.121.1",
-                )
+                yield name
 
 
-def _lasting(dependant: Dependant) -> Iterator[str]:
-    """The names of the dependencies with `yield` that last as long as their request."""
+def _endpoint_of(scope: Scope) -> Dependant:
+    """The endpoint of a request, which also has the dependencies of the application."""
+    # Newer versions of FastAPI do not copy an included route, but keep its additions apart.
+    included = scope.get("fastapi", {}).get("effective_route_context")
+    endpoint: Dependant = getattr(included, "dependant", None) or scope["route"].dependant
+    return endpoint
+
+
+def _yielding(dependant: Dependant, scopes: tuple[str | None, ...]) -> Iterator[str]:
+    """The names of the dependencies with `yield` that have one of these scopes."""
     for each in dependant.dependencies:
         function: Any = each.call
         while isinstance(function, partial):
             function = function.func
-        if getattr(each, "scope", None) in (None, "request") and _yields(function):
+        if getattr(each, "scope", None) in scopes and _yields(function):
             yield getattr(function, "__qualname__", type(function).__qualname__)
-        yield from _lasting(each)
+        yield from _yielding(each, scopes)
 
 
 def _yields(function: Any) -> bool:

@@ -137,6 +137,14 @@ class UnknownRoute(APIRoute):
         await problem(404, "No method or signal of this name is served.")(scope, receive, send)
 
 
+class EarlierName(APIRoute):
+    """Lets `url_for` find a route by the name that release 0.14 gave it. It serves no request."""
+
+    def matches(self, scope: Scope) -> tuple[Match, Scope]:
+        """Match nothing."""
+        return Match.NONE, {}
+
+
 def _is_event_source(scope: Scope) -> bool:
     """Whether a request is for the events of a run, and accepts nothing else."""
     is_for_events = vars(scope["route"].endpoint)["kind"] == "events"

@@ -13,15 +13,15 @@ from fastapi.exceptions import RequestValidationError
 from fastapi.routing import APIRoute
 from pydantic import Field, TypeAdapter, ValidationError, create_model
 
-from paxos_ray import Actors, Duration, InvalidArgument
+from paxos_ray import Actors, Duration, InvalidArgument, TimedOut
 from paxos_ray.http.actions import Action, Kind
 from paxos_ray.http.bodies import JsonRequest
-from paxos_ray.http.dependencies import ENDS_WITH_ENDPOINT, Later, OpenDependencies, now_or_later
+from paxos_ray.http.dependencies import ENDS_WITH_ENDPOINT, Later, OpenDependencies
 from paxos_ray.http.endpoints import KEY_LIFETIME, MAX_WAIT_S, Cancellation, Exchange, Started
 from paxos_ray.http.finding import Finder
 from paxos_ray.http.operations import ERRORS, Names, remove_title
 from paxos_ray.http.paths import escaped
-from paxos_ray.http.routes import Route, UnknownRoute
+from paxos_ray.http.routes import EarlierName, Route, UnknownRoute
 from paxos_ray.http.runs import EVENT_ID, Event, Runs
 from paxos_ray.http.shapes import Shape
 from paxos_ray.http.signatures import Signature, adapter_of
@@ -93,8 +93,8 @@ def router(
     `island`, it stays with the island of that handle.
 
     A dependency with `yield` sees the exception with which a request ends. One with
-    `scope="function"` ends before a stream or the wait of `wait_s` begins, and when any request has
-    waited for a second. It does not see an error that comes later.
+    `scope="function"` ends before a stream or the wait of `wait_s` begins. It stays open while a
+    call waits for its result, so that it sees the error of a slow method, too.
 
     Raises `InvalidArgument`, `InvalidClass`, `UnknownObject`."""
     errors = dict(errors or {})
@@ -295,16 +295,14 @@ class _Builder:
                     _check_tenant(owner)
                     runs = runs._replace(keys=TenantKeys(f"{escaped(owner)}/", self._key_type))
                 action = action_of(request.path_params)
-
-                async def find_and_answer() -> Response:
-                    group = await self._find_group()
-                    exchange = Exchange(group, runs, request, action, owner, body)
-                    return await answer(exchange, **others)
-
-                warn = partial(self._open_dependencies.warn_in, request.scope)
-                answered = await now_or_later(find_and_answer(), warn)
+                exchange = Exchange(await self._find_group(), runs, request, action, owner, body)
+                try:
+                    answered = await answer(exchange, **others)
+                except TimedOut:
+                    self._open_dependencies.warn_after_timeout(request.scope)
+                    raise
                 if isinstance(answered, Later | EventStream) and not ENDS_WITH_ENDPOINT:
-                    warn()
+                    self._open_dependencies.warn_in(request.scope)
                 answered.raw_headers += response.raw_headers  # which dependencies have set
                 return answered
 
@@ -320,6 +318,14 @@ class _Builder:
                 openapi_extra={"parameters": self._described_parameters(path, kind)},
                 **self._names.options(kind, name, verb),
                 **options,
+            )
+        if name:
+            self._api.add_api_route(
+                path,
+                lambda: None,
+                name=f"{kind} {name}",
+                include_in_schema=False,
+                route_class_override=EarlierName,
             )
 
     def _described_parameters(self, path: str, kind: Kind) -> list[Mapping[str, Any]]:

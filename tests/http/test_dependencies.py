@@ -1,6 +1,7 @@
 """Dependencies with `yield`: they see how a request ends, and need not stay open while it waits."""
 
 import inspect
+import time
 from collections.abc import Iterator
 from concurrent.futures import ThreadPoolExecutor
 from typing import Annotated, Any
@@ -14,7 +15,6 @@ from tests.support.soon import SOON_S, until
 
 PLACES = ["application", "include", "router"]
 SCOPES = ["request", "function"]
-HOLD_S = "paxos_ray.http.dependencies.HOLD_S"
 
 
 def depends(function: Any, scope: str) -> Any:
@@ -35,7 +35,7 @@ def outlasts_endpoint() -> bool:
 
 
 @pytest.fixture
-def serve_with(orders: Any, listen: Any, monkeypatch: pytest.MonkeyPatch) -> Any:
+def serve_with(orders: Any, listen: Any) -> Any:
     """A function that serves `orders` with dependencies in one of the `PLACES`."""
     from fastapi import FastAPI
 
@@ -48,7 +48,6 @@ def serve_with(orders: Any, listen: Any, monkeypatch: pytest.MonkeyPatch) -> Any
         app.include_router(routes, prefix="/orders", dependencies=given["include"])
         return listen(app)
 
-    monkeypatch.setattr(HOLD_S, SOON_S)
     return serve_with
 
 
@@ -175,16 +174,11 @@ def test_requests_that_wait_hold_no_connection(
         try:
             stream = send_and_await_release("GET", f"{run}/events")
             wait = send_and_await_release("GET", f"{run}?wait_s=1000")
-            monkeypatch.setattr(HOLD_S, 0)
-            call = send_and_await_release("POST", "/a/add", json=ROPE)
-            failure = send_and_await_release("POST", "/a/fail", json={"how": "sold"})
         finally:
             web.post(f"{run}/signals/go")
     assert "event: end" in stream.result().text
     assert wait.result().json()["state"] == "completed"
-    assert call.result().json()["article"] == "rope"
-    assert [each.result().headers["x-user"] for each in (stream, wait, call)] == ["ann"] * 3
-    problem(failure.result(), 409)
+    assert [each.result().headers["x-user"] for each in (stream, wait)] == ["ann"] * 2
     assert "open_session" not in caplog.text
 
 
@@ -205,25 +199,36 @@ def test_a_login_that_stays_open_gets_one_warning(
     assert 'scope="function"' in caplog.text
 
 
-def test_a_dependency_that_stays_open_sees_a_late_error(
-    serve_with: Any, monkeypatch: pytest.MonkeyPatch, caplog: Any
-) -> None:
-    def transaction() -> Iterator[None]:
+@pytest.mark.parametrize("scope", SCOPES)
+def test_a_dependency_sees_the_error_of_a_call_that_has_waited(serve_with: Any, scope: str) -> None:
+    def transaction(watched: bool = False) -> Iterator[None]:
+        if watched:
+            seen.append("begun")
         try:
             yield
-        except SoldOut as error:
-            seen.append(error)
+        except SoldOut:
+            seen.append("rolled back")
             raise
 
-    seen: list[Exception] = []
-    web = serve_with("application", depends(transaction, "request"), timeout_s=1_000)
+    seen: list[str] = []
+    web = serve_with("application", depends(transaction, scope), timeout_s=1_000)
     run = start(web, "go")
-    monkeypatch.setattr(HOLD_S, 0)
     with ThreadPoolExecutor(1) as pool:
-        failure = pool.submit(web.post, "/a/fail", json={"how": "sold"})
+        failure = pool.submit(web.post, "/a/fail?watched=1", json={"how": "sold"})
         try:
-            until(lambda: "transaction" in caplog.text)
+            until(lambda: seen)
+            time.sleep(1.2)
         finally:
             web.post(f"{run}/signals/go")
     problem(failure.result(), 409)
-    assert len(seen) == 1
+    assert seen == ["begun", "rolled back"]
+
+
+def test_a_login_that_stays_open_until_a_timeout_gets_a_warning(
+    serve_with: Any, database: Any, caplog: Any
+) -> None:
+    start(serve_with("router"), "go")
+    web = serve_with("router", login_of(database, "function", []), timeout_s=0.05)
+    for _ in range(2):
+        problem(web.post("/a/add", json=ROPE), 504)
+    assert caplog.text.count("open_session has stayed open until a request timed out") == 1
