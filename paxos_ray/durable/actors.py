@@ -29,6 +29,7 @@ from paxos_ray.durable.data.protocol import (
     CANCEL_TURN,
     DELETE,
     DROP_MESSAGE,
+    FOR_ERASURE,
     FORCE_DELETE,
     STOPPING,
     ActorName,
@@ -190,9 +191,10 @@ class Actors(Messages, Generic[T]):
         and the results that its idempotency keys have stored. Returns whether there was any.
 
         It stops the actor's work as `delete` does with `force`. A repetition of an earlier call,
-        message, start or signal has no effect, and raises `ActorErased`. Any new one creates a new
-        actor, so first stop whatever uses this one. Runs of other actors are left alone, even if
-        they are its children. The guide to erasing says where copies stay.
+        message, start or signal has no effect, and raises `ActorErased`, even if the erasure has
+        cancelled that call. Any new one creates a new actor, so first stop whatever uses this one.
+        Runs of other actors are left alone, even if they are its children. The guide to erasing
+        says where copies stay.
 
         A large actor is erased over many entries of the log. If this is interrupted, or raises
         `TimedOut`, call it again. It also works while the island is held or full. Raises
@@ -204,9 +206,10 @@ class Actors(Messages, Generic[T]):
         found = self._read(query_of(self.name, Store.inspect, encoded), TIMEOUT_S)
         has_work = bool(found["messages"] or found["run"])
         has_existed = found["state"] is not None or has_work
-        if found["host"]:  # or the store would have to interrupt the other actors of the slot
-            self._ask_host(key, FORCE_DELETE, deadline.timeout_s())
-        cursor: Fields | None = tuple(ErasureCursor())
+        has_host = bool(found["host"])
+        if has_host:  # or the store would have to interrupt the other actors of the slot
+            self._ask_host(key, FORCE_DELETE, deadline.timeout_s(), FOR_ERASURE)
+        cursor: Fields | None = tuple(ErasureCursor(was_deleted=has_host))
         while cursor is not None:
             change = change_of(self.name, Store.erase, encoded, cursor)
             answer = call_store(self._client, change, deadline.timeout_s())

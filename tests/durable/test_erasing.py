@@ -13,6 +13,7 @@ import pytest
 
 import paxos_ray
 from paxos_ray import ActorErased, Limit, context, step, workflow
+from paxos_ray.durable import actors
 from paxos_ray.durable.calling import caller
 from paxos_ray.machines import LEVEL
 from paxos_ray.machines.actors.calls import Store
@@ -41,6 +42,11 @@ def await_order(customer: Any) -> Any:
 
 
 class Worker:
+    def linger(self) -> None:
+        own = sys.modules[__name__]
+        own.began.append("call")
+        assert own.release.wait(SOON_S)
+
     @workflow
     async def work(self, name: str, **options: Any) -> Any:
         return await step.options(**options)(block, name)
@@ -134,6 +140,41 @@ def test_a_call_that_waits_is_cancelled_and_not_kept(paxos_island: Any, customer
     assert stored_places(paxos_island) == set() and "ann" not in customers
 
 
+@pytest.mark.parametrize("key", ["key", LONG_KEY], ids=["short", "hashed"])
+def test_a_call_that_the_erasure_has_cancelled_cannot_be_repeated(customers: Any, key: str) -> None:
+    ann = customers["ann"]
+    move = ann.move.options(idempotency_key=key)
+    order = ann.order.options(idempotency_key="order")
+
+    def cancel_calls(remove: Any) -> None:
+        ann.wait.start()
+        until(lambda: customers.runs("waiting"))
+        calls = [move.remote("Elm Street 7"), order.remote("rope")]
+        remove("ann")
+        for call in calls:
+            with pytest.raises(paxos_ray.TurnCancelled):
+                call.result()
+
+    cancel_calls(lambda key: customers.delete(key, force=True))  # which leaves the keys unused
+    cancel_calls(customers.erase)
+    for call in (lambda: move("Elm Street 7"), lambda: order("rope")):
+        with pytest.raises(ActorErased):
+            call()
+    assert "ann" not in customers
+
+
+def test_a_running_call_cannot_be_repeated(workers: Any) -> None:
+    linger = workers["ann"].linger.options(idempotency_key="key")
+    call = linger.remote()
+    until(lambda: began)
+    workers.erase("ann")
+    release.set()
+    with pytest.raises(paxos_ray.TurnCancelled):
+        call.result()
+    with pytest.raises(ActorErased):
+        linger()
+
+
 def test_the_replies_of_an_idle_process_go_soon(paxos_island: Any, monkeypatch: Any) -> None:
     monkeypatch.setattr(caller, "CONFIRM_ALL_DELAY_S", 0.01)
     customers = paxos_island.actors("customers", Customer, hosts=1)
@@ -171,6 +212,50 @@ def test_the_other_actors_of_the_slot_are_not_interrupted(workers: Any) -> None:
     assert sorted(began) == ["ann", "other"]
     with pytest.raises(paxos_ray.UnknownRun):
         queued.status()
+
+
+class Polled(Worker):
+    stage = "new"
+
+    def __init__(self) -> None:
+        context().every(DAY, "refuse", "")
+
+    def refuse(self, why: str) -> None:
+        if why:
+            raise ConnectionError(why)
+
+    @paxos_ray.query(live=True)
+    def now(self) -> str:
+        return self.stage
+
+    @workflow
+    async def wait(self, stage: str) -> None:
+        self.stage = stage
+        await context().receive("go")
+
+
+@pytest.mark.usefixtures("workers")
+def test_polling_does_not_make_an_erasure_interrupt_the_slot(
+    paxos_island: Any, monkeypatch: Any
+) -> None:
+    group = paxos_island.actors("polled", Polled, hosts=1)
+    other = group[NEIGHBOUR].work.start("other")
+    ann = group["ann"]
+    ann.wait.start(marker("open"))
+    ann.refuse.options(delay_ms=DAY).send(marker("delayed"))
+    until(lambda: began and ann.now() != "new")
+    call_store = actors.call_store
+
+    def after_a_poll(*arguments: Any) -> Any:
+        assert ann.now() == "new"  # this creates a new actor
+        return call_store(*arguments)
+
+    monkeypatch.setattr(actors, "call_store", after_a_poll)
+    assert group.erase("ann")
+    assert [timer.method for timer in group.inspect("ann").timers] == ["refuse"]
+    release.set()
+    assert other.result() == marker("other")
+    assert (began, stored_places(paxos_island)) == (["other"], {"other"})
 
 
 def test_a_parent_fails_and_cannot_bring_its_child_back(

@@ -227,6 +227,10 @@ RESTART_STEP: Final = "<restart step>"
 STOPPING: Final = frozenset((CANCEL_TURN, DROP_MESSAGE, FORCE_DELETE, RESTART_STEP))
 """In place of a method, for the calls that stop other turns or steps: see `host.stopping`."""
 
+FOR_ERASURE: Final = "erasure"
+"""The argument of a `FORCE_DELETE` that also uses up the keys of the calls that it cancels. Hosts
+of 0.14 ignore it."""
+
 CONFIRM_BYTES: Final = 4_096
 """Replies of this size in one slot are confirmed soon. Smaller ones are by the next call."""
 

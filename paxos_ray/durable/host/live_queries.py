@@ -17,6 +17,7 @@ from functools import partial
 from sys import maxsize
 from typing import Final, Protocol
 
+from paxos_ray.durable.data.protocol import NO_RESULT
 from paxos_ray.durable.host.cache import ActorCache
 from paxos_ray.durable.host.slots import (
     CALLS,
@@ -48,6 +49,7 @@ class _Turns(Protocol):
     cache: ActorCache
 
     def advance(self, actor: Actor) -> None: ...
+    def abort(self, turn: Turn, outcome: Outcome) -> None: ...
     def begin_copying(self, turn: Turn) -> None: ...
     def begin_live(self, query: Turn, copy: RunCopy) -> None: ...
     def is_given_up(self, query: Turn) -> bool: ...
@@ -151,6 +153,14 @@ class LiveQueries:
             else:
                 self._keep(actor, run, outcome.copy)
         self._end_wait(actor)
+
+    def give_up_copy(self, actor: Actor) -> None:
+        """An actor's run was ended by force, so nothing may wait for its copy any more."""
+        if actor.waits_for is Wait.COPY:
+            for turn in list(actor.slot.running):
+                if turn.kind is TurnKind.COPY and turn.actor.key == actor.key:
+                    self._turns.abort(turn, Outcome(NO_RESULT))
+                    return
 
     def _due(self, actor: Actor, run: ActiveRun, has_mail: bool) -> list[Turn]:
         """The queries that no message precedes."""

@@ -153,6 +153,11 @@ class Placeholders:
             if first := next((each for each in behind if each.actor is call.actor), None):
                 self._fail_messages(first, slot.cursor)
 
+    def kept(self, actor: Actor) -> list[WireCall]:
+        """The kept calls of an actor. Their callers may not have sent them to this host yet."""
+        kept = (each for passed in self.passed.values() for each in passed.kept.values())
+        return [each.call for each in kept if each.call.key == actor.key]
+
     def on_deleted(self, actor: Actor) -> None:
         """An actor is deleted by force, so nothing depends on its earlier calls any more."""
         for stream in [each for each in self.passed if each.slot is actor.slot]:

@@ -12,9 +12,11 @@ from paxos_ray.durable.data.protocol import (
     CANCEL_TURN,
     DELETE,
     DROP_MESSAGE,
+    FOR_ERASURE,
     FORCE_DELETE,
     NO_RESULT,
     RESTART_STEP,
+    Keyed,
 )
 from paxos_ray.durable.host.placeholders import is_placeholder
 from paxos_ray.durable.host.slots import CALLS, Actor, Outcome, Turn
@@ -36,6 +38,8 @@ def stop(turns: Turns, call: Turn) -> None:
         id, name = pickle.loads(call.payload)
         found = _restart_step(turns, actor, id, name)
     else:
+        if FOR_ERASURE.encode() in call.payload:
+            turns.recorder.record_erased(actor, _unanswered_keys(turns, actor))
         placeholders = _take_placeholders(actor)  # their calls may arrive after the deletion
         _clear(turns, actor)
         turns.placeholders.on_deleted(actor)
@@ -77,6 +81,13 @@ def _restart_step(turns: Turns, actor: Actor, run_id: str, name: str) -> int:
     if actor.run is None or actor.run.id != run_id:
         return 0
     return turns.runs.steps.restart(actor.run, name)
+
+
+def _unanswered_keys(turns: Turns, actor: Actor) -> list[Keyed]:
+    """The idempotency keys of the calls that an actor has yet to answer."""
+    calls = filter(None, (actor.turn, *actor.queue))
+    keys = [each.keyed for each in calls] + [each.keyed for each in turns.placeholders.kept(actor)]
+    return list(dict.fromkeys(filter(None, keys)))
 
 
 def _take_placeholders(actor: Actor) -> list[Turn]:

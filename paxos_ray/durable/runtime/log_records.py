@@ -9,8 +9,8 @@ import logging
 import sys
 from collections.abc import Callable, Iterator
 from contextlib import contextmanager
-from contextvars import ContextVar
 from functools import cache, wraps
+from threading import get_ident
 from typing import Any, NamedTuple
 
 from paxos_ray.durable.context import ActorContext
@@ -23,8 +23,8 @@ from paxos_ray.process_changes import replace
 
 # ruff: noqa: SLF001 - what it reads of contexts is not for users
 
-is_muted: ContextVar[bool] = ContextVar("paxos_ray muted", default=False)
-"""Whether the records and the output of the present code are dropped: see `muted`."""
+# No context variable: callbacks that a replay schedules in other threads would inherit that.
+_muted_threads: set[int] = set()
 
 
 class _Attributes(NamedTuple):
@@ -98,20 +98,25 @@ def _adding_attributes(make_record: Callable[..., logging.LogRecord]) -> object:
 
 @contextmanager
 def muted() -> Iterator[None]:
-    """Within this `with` block, and in the tasks that it creates, `logging` handles no record. A
-    host that marks its output drops that, too."""
+    """Within this `with` block, `logging` handles no record of the present thread. A host that
+    marks its output drops that, too."""
     replace(logging.Logger, "handle", _unless_muted)
-    token = is_muted.set(True)
+    _muted_threads.add(get_ident())
     try:
         yield
     finally:
-        is_muted.reset(token)
+        _muted_threads.discard(get_ident())
+
+
+def is_muted() -> bool:
+    """Whether the records and the output of the present thread are dropped: see `muted`."""
+    return get_ident() in _muted_threads
 
 
 def _unless_muted(handle: Callable[[logging.Logger, logging.LogRecord], None]) -> object:
     @wraps(handle)
     def handle_unless_muted(logger: logging.Logger, record: logging.LogRecord) -> None:
-        if not is_muted.get():
+        if not is_muted():
             handle(logger, record)
 
     return handle_unless_muted

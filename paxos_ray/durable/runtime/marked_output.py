@@ -76,7 +76,7 @@ class MarkingBuffer(io.BufferedIOBase):
     def write(self, data: Any) -> int:
         """See `io.BufferedIOBase`."""
         content = bytes(memoryview(data))
-        if is_muted.get():
+        if is_muted():
             return len(content)
         mark = current_mark()
         with self._lock:

@@ -115,7 +115,7 @@ class RunCopies:
         replay = _activation_for(turn)
         with muted():
             loaded = LoadedRun(silent, replay, history.entries[0])
-            with loaded.active(replay):
+            with loaded.active(turn):  # whose time limit leaves out the reads of large values
                 try:
                     self._check(replay, history, loaded, read)
                     return self._copy(turn, loaded, runner, below)

@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import logging
+import math
 import sys
 from random import Random
 
@@ -10,9 +11,12 @@ import pytest
 
 import paxos_ray
 from paxos_ray import Source, testing
+from paxos_ray.durable.host.host import Host
 from paxos_ray.durable.runtime import run_copies
 from paxos_ray.durable.runtime.marked_output import MarkingBuffer
 from paxos_ray.durable.runtime.run_copies import RunCopies
+from paxos_ray.durable.states.actor_class import ActorClass
+from paxos_ray.machines.actors.runs.values import PLACEHOLDER
 from tests.durable import outside
 from tests.durable.checking.programs import no_effects
 from tests.durable.drawn_progress import lose_commits
@@ -47,6 +51,10 @@ class Order:
     @paxos_ray.query(live=True)
     def record(self):
         return Stage(self.stage), list(self.log)
+
+    @paxos_ray.query(live=True)
+    def size(self):
+        return len(self.stage)
 
     @paxos_ray.query
     def before(self):
@@ -289,6 +297,43 @@ def test_a_sleeping_run_is_replayed_once_and_without_effects(
     assert "got paid" in caplog.messages  # the real replay logs as before
 
 
+def test_only_the_replay_is_muted(island, release, caplog, monkeypatch):
+    order, _ = begin(release(), "rewrite")  # its replay reads an item, which wakes the host
+    assert order.now() == "rewrite"
+    island.kill_hosts()
+    flush = Host.flush
+    flushes = []
+
+    def logged(host, now):
+        flushes.append(now)
+        logging.getLogger("host").warning("flush %s", now)
+        flush(host, now)
+
+    monkeypatch.setattr(Host, "flush", logged)
+    assert order.now() == "rewrite"
+    *finished, _ = flushes
+    assert {f"flush {now}" for now in finished} <= set(caplog.messages)
+
+
+def test_a_large_value_does_not_count_towards_the_time_of_a_replay(island, release, monkeypatch):
+    order = release()["ann"]
+    order.listen.start().signal("go", bytes(5 << 20))
+    assert order.size() == 5 << 20
+    island.kill_hosts()
+    turns, times = [], []
+    make, arguments = RunCopies.make, ActorClass.arguments
+
+    def loading(code, payload):
+        if payload.startswith(PLACEHOLDER):
+            times.extend(turn.timed_from for turn in turns)
+        return arguments(code, payload)
+
+    monkeypatch.setattr(RunCopies, "make", lambda own, turn: turns.append(turn) or make(own, turn))
+    monkeypatch.setattr(ActorClass, "arguments", loading)
+    assert order.size() == 5 << 20
+    assert set(times) == {math.inf}
+
+
 def test_no_answer_shows_an_activation_whose_commit_is_lost(island, release):
     orders = release()
     orders["bob"].now()  # from now on, this needs no commit
@@ -385,7 +430,6 @@ def test_a_copy_that_hangs_can_be_stopped(release, monkeypatch, how):
     if how == "force":
         run.cancel(force=True)
         reaches(run, "cancelled")
-        outside.release("copy")
         assert answer.result(SOON_S) == "new"
         return
     if how == "cancel":

@@ -7,6 +7,7 @@ Each entry leaves the store consistent, and starts with whatever the actor has g
 A host may have the actor's state, its open run and its messages in memory. An entry that removes
 any of these raises the epoch of the slot: rule "fencing". That also interrupts the slot's other
 actors, so callers first have the host delete the actor by force, which leaves none of them.
+Even a query creates a new actor after that. Such an actor stays, unless it has a run or messages.
 """
 
 from __future__ import annotations
@@ -15,6 +16,7 @@ from collections.abc import Iterable
 from typing import TypeVar
 
 from paxos_ray.machines.actors.methods.base import StoreBase
+from paxos_ray.machines.actors.schema.cron_rows import TimerName
 from paxos_ray.machines.actors.schema.erasure_rows import (
     CURSOR,
     ERASED_PER_ENTRY,
@@ -53,8 +55,10 @@ class ErasureMethods(StoreBase):
         `ErasureProgress`."""
         self.island.erased_at = context.position
         searched = ErasureCursor._make(cursor)
-        erased = self._erase_state(context, key)
-        for erase in (self._erase_timers, self._erase_mail, self._erase_runs):
+        is_spared = searched.was_deleted and self._is_at_rest(key)
+        erased = 0 if is_spared else self._erase_state(context, key)
+        erase_timers = self._erase_leftover_timers if is_spared else self._erase_timers
+        for erase in (erase_timers, self._erase_mail, self._erase_runs):
             count = erase(context, key)
             erased += count
             if count >= ERASED_PER_ENTRY:
@@ -69,6 +73,12 @@ class ErasureMethods(StoreBase):
                 return tuple(ErasureProgress(erased, tuple(searched._replace(dead=last))))
         outside = self.island.erase_outside(self.name, key, searched)
         return tuple(outside._replace(erased=erased + outside.erased))
+
+    def _is_at_rest(self, key: str) -> bool:
+        """Whether an actor exists, and has neither an open run nor messages that are due."""
+        indexes = self._tables.mail_by_actor, self._tables.signals_by_run
+        has_mail = any(any(index.items(*span(key))) for index in indexes)
+        return self._states.get(key) is not None and not (has_mail or self._runs.active(key))
 
     def _erase_state(self, context: Context, key: str) -> int:
         self._idle.forget(key)
@@ -85,7 +95,18 @@ class ErasureMethods(StoreBase):
         tables = self._tables
         names = _next_keys(tables.timers.items(*span(key)))
         names += _next_keys(tables.wall_timers.items(*span(key)))
-        for _, id in names:
+        return self._remove_timers(names)
+
+    def _erase_leftover_timers(self, _context: Context, key: str) -> int:
+        """A deletion leaves delayed messages, and the pause after a failed message, which has its
+        error. Their ids are below those of a new actor's timers."""
+        rows = first(self._tables.timers.items(*span(key)), ERASED_PER_ENTRY)
+        return self._remove_timers(
+            [(key, id) for (_, id), timer in rows if id < 0 or not (timer.method or timer.payload)]
+        )
+
+    def _remove_timers(self, names: list[TimerName]) -> int:
+        for key, id in names:
             if id < 0:
                 self._mail.withdraw(key, id)
                 self._forget_message((key, id_of_delayed(id)))

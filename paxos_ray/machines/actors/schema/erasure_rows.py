@@ -28,12 +28,14 @@ _HASHED: Final = re.compile(r"[0-9a-f]{64}(\0|\Z)")  # see `IdempotencyKey.withi
 class ErasureCursor(NamedTuple):
     """How far an erasure has searched the tables in which rows stay: the id of the last `dead`
     message of the group, that of the last one of the island, the number of the last message that
-    waits outside the group, and the last idempotency `key`."""
+    waits outside the group, and the last idempotency `key`. If the actor `was_deleted` by its host
+    for this erasure, any state that it has is that of a new actor."""
 
     dead: int = 0
     dead_outside: int = 0
     waiting_outside: int = 0
     key: str = ""
+    was_deleted: bool = False
 
 
 _CURSORS = rows_of(ErasureCursor)

@@ -130,6 +130,27 @@ def test_the_slot_keeps_its_epoch_if_its_host_has_nothing_of_the_actor(store: St
     assert store.fetch("epoch", SLOT) == owner
 
 
+@pytest.mark.parametrize("has_work", [False, True])
+def test_an_actor_that_is_new_since_its_deletion_stays_unless_it_has_work(
+    store: Store, has_work: bool
+) -> None:
+    pause = KEY, 1, AFTER, 10_000, 0, SECRET.decode(), "", b""  # after a message has failed
+    own = [(KEY, id, AFTER, 10_000, 0, "timer", "add", b"new") for id in range(2, MANY)]
+    assert store.commit(1, states=[(KEY, b"new", 1, b"")], timers=[pause, *own])
+    for _ in range(MANY):
+        store.post(SECRET, delay_ms=10_000)
+    if has_work:
+        store.post(SECRET)
+    owner = store.fetch("epoch", SLOT)
+    cursor: Any = tuple(ErasureCursor(was_deleted=True))
+    while cursor is not None:
+        _, cursor = erase(store, cursor)
+    assert SECRET not in state_of(store)
+    found = store.ask("inspect", KEY)
+    left = found["state"], len(found["timers"]), store.fetch("epoch", SLOT) == owner
+    assert left == ((None, 0, False) if has_work else (b"new", len(own), True))
+
+
 def test_what_the_actor_gets_during_its_erasure_goes_too(store: Store) -> None:
     fill(store)
     cursor: Any = BEGINNING
