@@ -355,10 +355,11 @@ class ActorMethod(ObjectMethod):
         if len(payload) > MESSAGE_BYTES:
             return await asyncio.to_thread(self._send, operation, self.patience_s)
         weight = CALL_BYTES + len(payload)
-        if hasattr(self, "_owner") and not self._is_query:
+        if hasattr(self, "_owner"):
             shares = ActorCaller.of(self._client, self._object).shares
-            send = partial(self._add_with_capacity, operation, weight)
-            return await shares.send(self._owner, self._actor, weight, self.patience_s, send)
+            send = partial(self._add_with_capacity, operation, 0)  # its share has its weight
+            key = None if self._is_query else self._actor
+            return await shares.send(self._owner, key, weight, self.patience_s, send)
         if (gate := self._gate()) is not None:
             await gate.wait_async(0, self.patience_s)
         return await self._add_with_capacity(operation, weight)
