@@ -37,6 +37,7 @@ It works in the types of parameters, results and signals: inside of models, data
 either a key or another `str` counts as a key. A member of a `Literal` or an enum does not.
 
 The prefix is added after all validation, also to defaults. So validators see the key as the client
-has sent it, and a copy that they put into a field of another type has no prefix. The key must fit
-the router's `key_type`, and gets the same spelling as in a path. An integer may be sent as a
-number, but always comes back as a string."""
+has sent it, and a copy that they put into a field of another type has no prefix. If they or a
+default put a dict in place of a list or a model, the request fails. The key must fit the router's
+`key_type`, and gets the same spelling as in a path. An integer may be sent as a number, but always
+comes back as a string."""

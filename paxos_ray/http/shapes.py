@@ -8,7 +8,8 @@ import dataclasses
 import inspect
 import sys
 import typing
-from collections.abc import Iterable, Iterator, Mapping
+from collections import deque
+from collections.abc import Collection, Iterable, Iterator, Mapping
 from enum import Enum
 from functools import cached_property, lru_cache
 from types import NoneType, UnionType
@@ -16,11 +17,15 @@ from typing import Annotated, Any, Final, Literal, NamedTuple, TypeVar, get_args
 
 import typing_extensions
 from pydantic import BaseModel
+from pydantic.dataclasses import is_pydantic_dataclass, rebuild_dataclass
 from typing_extensions import get_type_hints, is_typeddict
 
 from paxos_ray import InvalidArgument, TenantKey
 
 MARK: Final[Any] = get_args(TenantKey)[1]
+
+COLLECTIONS: Final = (list, tuple, set, frozenset, deque)
+"""A validator or a default often has one of these in place of another."""
 
 _WRAPPERS: Final = tuple(
     getattr(module, name)
@@ -56,29 +61,48 @@ class Shape:
             return True  # even if a validator or a default has another type
         return isinstance(value, str) and not isinstance(value, Enum) and not self._names(value)
 
+    @cached_property
+    def has_keys(self) -> bool:
+        """Whether a key is declared here, or at any depth below."""
+        return _declares_key(self._types)
+
     def hides_keys_in(self, value: object) -> bool:
         """Whether keys are declared in the type of this value, which is no known container."""
-        return any(
-            _is_instance(value, each.origin) and any(map(mentions_key, each.arguments))
-            for each in self._types
-        )
+        if isinstance(value, Mapping):
+            return self.has_keys
+        return _declares_key(each for each in self._types if _is_instance(value, each.origin))
 
-    def of_item(self, items: Iterable[Any], index: int) -> "Shape":
-        """The shape of an item of a list, a set or a tuple. All but a tuple's have the same."""
+    def loses_keys_in(self, container: Collection[Any]) -> bool:
+        """Whether a dict or one of the `COLLECTIONS` stands in place of a type with keys."""
+        if not container or not self.has_keys:
+            return False
+        if isinstance(container, dict):
+            fits = self._mappings or self._typed_dicts
+        else:
+            fits = self._collections
+        return not fits and not any(each.origin in (Any, object) for each in self._types)
+
+    def of_item(self, items: Collection[Any], index: int) -> "Shape":
+        """The shape of an item of a list, a set or a tuple. All have the same, unless the shape
+        `has_tuples`."""
         index = min(index, self._longest_tuple)
-        length = len(items) if isinstance(items, tuple) else -1
+        length = len(items)
         name = type(items), index, min(length, self._longest_tuple + 1)
         if name not in self._items:
             found: list[Any] = []
-            for origin, arguments in self._types:
-                if not _is_instance(items, origin):
-                    continue
+            fitting = [each for each in self._collections if isinstance(items, each.origin)]
+            for origin, arguments in fitting or self._collections:
                 if origin is not tuple or ... in arguments:
                     found += arguments[:1]
                 elif len(arguments) == length:
                     found.append(arguments[index])
             self._items[name] = _shape_of(*found)
         return self._items[name]
+
+    @property
+    def has_tuples(self) -> bool:
+        """Whether the shape of an item can depend on its index."""
+        return self._longest_tuple > 0
 
     @cached_property
     def of_names(self) -> "Shape":
@@ -118,6 +142,12 @@ class Shape:
         return [each for each in plain if issubclass(each.origin, Mapping)]
 
     @cached_property
+    def _collections(self) -> list[_Type]:
+        empty: list[object] = [kind() for kind in COLLECTIONS]
+        types = (each for each in self._types if each.origin is not object)
+        return [each for each in types if any(_is_instance(one, each.origin) for one in empty)]
+
+    @cached_property
     def _longest_tuple(self) -> int:
         return max((len(each.arguments) for each in self._types if each.origin is tuple), default=0)
 
@@ -145,16 +175,35 @@ def _shared_shape(annotations: tuple[Any, ...]) -> Shape:
     return Shape(*annotations)
 
 
-def mentions_key(annotation: Any) -> bool:
-    """Whether an annotation or one of its arguments is a `TenantKey`."""
-    return annotation is MARK or any(map(mentions_key, get_args(annotation)))
+def _declares_key(types: Iterable[_Type]) -> bool:
+    """Whether one of these types is a key, or has one among its arguments or fields."""
+    pending = list(types)
+    seen: list[_Type] = []  # they may be recursive, and need not be hashable
+    while pending:
+        if (found := pending.pop()) in seen:
+            continue
+        seen.append(found)
+        origin, inner = found
+        if origin is MARK:
+            return True
+        if origin is not Literal:
+            hints = _own_hints(origin).values() if _has_fields(origin) else ()
+            pending += [each for annotation in (*inner, *hints) for each in _types_in(annotation)]
+    return False
+
+
+def _has_fields(origin: Any) -> bool:
+    if not isinstance(origin, type):
+        return False
+    is_record = is_typeddict(origin) or dataclasses.is_dataclass(origin)
+    return is_record or issubclass(origin, BaseModel) or hasattr(origin, "_fields")
 
 
 def _types_in(annotation: Any) -> Iterator[_Type]:
     origin = get_origin(annotation) or annotation
     arguments = get_args(annotation)
     if origin is Annotated:
-        is_key = any(each is MARK for each in arguments)
+        is_key = any(each is MARK or each is TenantKey for each in arguments)
         yield from [_Type(MARK)] if is_key else _types_in(arguments[0])
     elif origin is UnionType or any(origin is each for each in _WRAPPERS):
         for member in arguments:
@@ -170,6 +219,8 @@ def _types_in(annotation: Any) -> Iterator[_Type]:
             yield from _types_in(each)
     elif isinstance(origin, dataclasses.InitVar):
         yield from _types_in(origin.type)
+    elif isinstance(origin, typing.ForwardRef) and "TenantKey" in origin.__forward_arg__:
+        raise InvalidArgument(f"the keys in {origin.__forward_arg__} cannot be found")
     elif origin not in (None, NoneType):
         yield _Type(origin, arguments)
 
@@ -214,8 +265,7 @@ def _hints_of(generic: _Type) -> dict[str, Any]:
 @lru_cache(maxsize=1_024)
 def _own_hints(cls: type) -> dict[str, Any]:
     """The annotations of a class and its bases."""
-    is_model = issubclass(cls, BaseModel)
-    fields = getattr(cls, "model_fields" if is_model else "__pydantic_fields__", {})
+    fields = _pydantic_fields(cls)
     hints = {}
     for base in reversed(cls.__mro__):
         if base is not BaseModel:
@@ -231,6 +281,18 @@ def _own_hints(cls: type) -> dict[str, Any]:
                 if hints.get(name) == _own_hints(origin)[name]
             }
     return hints | {name: field.rebuild_annotation() for name, field in fields.items()}
+
+
+def _pydantic_fields(cls: type) -> dict[str, Any]:
+    """A field that names a later class has only a string as its type, until its own class is
+    rebuilt. The validation of another type that contains it does not do that."""
+    if issubclass(cls, BaseModel):
+        if cls is not BaseModel:
+            cls.model_rebuild(raise_errors=False, _types_namespace={})
+        return cls.model_fields
+    if is_pydantic_dataclass(cls):
+        rebuild_dataclass(cls, raise_errors=False, _types_namespace={})
+    return getattr(cls, "__pydantic_fields__", {})
 
 
 @lru_cache(maxsize=1_024)

@@ -16,7 +16,8 @@ from fastapi.exceptions import RequestValidationError
 from pydantic import BaseModel, TypeAdapter, ValidationError, WrapValidator
 
 from paxos_ray import InvalidArgument
-from paxos_ray.http.shapes import MARK, Shape
+from paxos_ray.http.bodies import MAX_DEPTH
+from paxos_ray.http.shapes import COLLECTIONS, MARK, Shape
 
 T = TypeVar("T")
 
@@ -91,6 +92,8 @@ class _Rewriter:
             return self._change(value, place)
         if type(value) in _SCALARS or id(value) in self._open:
             return value
+        if not shape.has_keys and _is_plain(value):
+            return value
         self._open.add(id(value))
         try:
             if isinstance(value, BaseModel):
@@ -99,18 +102,20 @@ class _Rewriter:
                 return self._dataclass(value, shape, place)
             if isinstance(value, tuple) and hasattr(value, "_fields"):
                 return self._named_tuple(value, shape, place)
-            if isinstance(value, dict):
-                return self._dict(value, shape, place)
-            if isinstance(value, list | tuple | set | frozenset | deque):
+            if isinstance(value, (dict, *COLLECTIONS)):
+                if self._is_strict and shape.loses_keys_in(value):
+                    raise _unreachable(value, place)
+                if isinstance(value, dict):
+                    return self._dict(value, shape, place)
                 return self._items(value, shape, place)
         finally:
             self._open.remove(id(value))
         if self._is_strict and shape.hides_keys_in(value):
-            raise InvalidArgument(f"a TenantKey cannot be inside of a {type(value).__name__}")
+            raise _unreachable(value, place)
         return value
 
     def _items(self, items: Any, shape: Shape, place: _Place) -> Any:
-        if isinstance(items, tuple):
+        if shape.has_tuples:
             shapes = [shape.of_item(items, index) for index in range(len(items))]
         else:
             common = shape.of_item(items, 0)
@@ -198,6 +203,30 @@ class _Rewriter:
             if new is not value:
                 changes[name] = new
         return changes
+
+
+def _is_plain(value: Any) -> bool:
+    """Whether a value has only the types of JSON. That is much quicker to see than its shapes."""
+    level = [value]
+    for _ in range(MAX_DEPTH + 1):
+        below: list[Any] = []
+        for each in level:
+            if type(each) is dict:
+                below += each.values()
+            elif type(each) is not list:
+                return False
+            below += each
+        level = list({id(each): each for each in below if type(each) not in _SCALARS}.values())
+        if not level:
+            return True
+    return False
+
+
+def _unreachable(value: object, place: _Place) -> InvalidArgument:
+    return InvalidArgument(
+        f"a TenantKey cannot be inside of a {type(value).__name__} at {'.'.join(map(str, place))}: "
+        "declare a model, a list or a dict, and let validators and defaults keep that type"
+    )
 
 
 def _copy_without_caches(instance: T) -> T:

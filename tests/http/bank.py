@@ -93,6 +93,28 @@ class Slot(TypedDict, Generic[T]):
     content: T
 
 
+class Early(BaseModel):
+    """Pydantic cannot resolve its fields, nor those of the next two, until they are first used."""
+
+    to: Customer
+
+
+class EarlyPage(BaseModel, Generic[T]):
+    items: dict[T, Late]
+
+
+@pydantic.dataclasses.dataclass
+class EarlyRecord:
+    to: dict[TenantKey, Late]
+
+
+KeyPage = EarlyPage[TenantKey]
+
+
+class Late(BaseModel):
+    pass
+
+
 Tree = TypeAliasType("Tree", "TenantKey | list[Tree]")
 Several = TypeAliasType("Several", list[T], type_params=(T,))
 Customer = NewType("Customer", TenantKey)

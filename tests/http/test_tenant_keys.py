@@ -5,15 +5,17 @@ import subprocess
 import sys
 from collections.abc import Iterable
 from dataclasses import InitVar, dataclass, make_dataclass
-from typing import Any
+from types import MappingProxyType
+from typing import Annotated, Any
 from uuid import UUID
 
 import pytest
-from pydantic import BaseModel, Field, TypeAdapter
+from pydantic import AfterValidator, BaseModel, Field, SkipValidation, TypeAdapter
+from typing_extensions import TypedDict
 
 import paxos_ray
 from paxos_ray import TenantKey
-from tests.http.bank import CASES, SHARED, Account, Payee, Tree
+from tests.http.bank import CASES, SHARED, Account, Early, EarlyRecord, KeyPage, Leg, Payee, Tree
 from tests.shown import programs
 from tests.support.soon import until
 
@@ -133,6 +135,52 @@ def test_a_key_that_cannot_be_reached_is_refused(keys: Any) -> None:
     lazy = TypeAdapter(Iterable[TenantKey]).validate_python(["a"])
     with pytest.raises(paxos_ray.InvalidArgument, match="cannot be inside"):
         keys.added(lazy, shape_of(Iterable[TenantKey]))
+
+
+@pytest.mark.parametrize(
+    ("annotation", "sent"),
+    [
+        (Early, {"to": "a"}),
+        (KeyPage, {"items": {"a": {}}}),
+        (EarlyRecord, {"to": {"a": {}}}),
+        (Annotated[str, TenantKey], "a"),
+        (Annotated[set[TenantKey], AfterValidator(sorted)], ["a"]),
+        (Annotated[list[TenantKey], AfterValidator(tuple)], ["a"]),
+        (Annotated[tuple[int, TenantKey] | None, AfterValidator(list)], [1, "a"]),
+    ],
+)
+def test_keys_that_are_easily_missed(keys: Any, annotation: Any, sent: Any) -> None:
+    validated = TypeAdapter(list[annotation]).validate_python([sent])
+    assert "'t/a'" in repr(keys.added(validated, shape_of(list[annotation])))
+
+
+@pytest.mark.parametrize(
+    ("annotation", "sent"),
+    [
+        (SkipValidation[Leg], {"to": "a"}),
+        (SkipValidation[list[Payee]], {"a": {"toAccount": "a"}}),
+        (Annotated[list[TenantKey], AfterValidator(dict.fromkeys)], ["a"]),
+        (Annotated[dict[TenantKey, int], AfterValidator(list)], {"a": 1}),
+        (Annotated[dict[TenantKey, int], AfterValidator(MappingProxyType)], {"a": 1}),
+    ],
+)
+def test_keys_in_a_container_of_another_kind_are_refused(
+    keys: Any, annotation: Any, sent: Any
+) -> None:
+    with pytest.raises(paxos_ray.InvalidArgument, match="cannot be inside"):
+        keys.added(TypeAdapter(annotation).validate_python(sent), shape_of(annotation))
+
+
+def test_plain_json_is_not_searched_for_keys(keys: Any, monkeypatch: pytest.MonkeyPatch) -> None:
+    from paxos_ray.http.shapes import Shape
+
+    class Body(TypedDict):
+        to: TenantKey
+        note: Any
+
+    monkeypatch.setattr(Shape, "of_item", None)
+    body = {"to": "a", "note": [[{}], [1]]}
+    assert keys.added(body, shape_of(Body)) == {**body, "to": "t/a"}
 
 
 def test_a_result_may_refer_to_itself_outside_of_its_json(keys: Any) -> None:
