@@ -1,7 +1,7 @@
 """What each route of the router asks of the island."""
 
 import asyncio
-from contextlib import suppress
+from contextlib import AbstractAsyncContextManager, nullcontext, suppress
 from datetime import timedelta
 from functools import partial
 from hashlib import sha256
@@ -21,6 +21,7 @@ from paxos_ray.http.runs import Runs, end_id
 from paxos_ray.http.shapes import Shape
 from paxos_ray.http.signatures import Signature
 from paxos_ray.http.waiting import EventStream, while_connected, within
+from paxos_ray.island.group_room import GroupRoom
 
 KEY_LIFETIME: Final = timedelta(days=4)
 """How long an Idempotency-Key holds. Payment providers resend a request for three days."""
@@ -51,6 +52,7 @@ class Exchange(NamedTuple):
     """A `request` that the application has allowed, with its validated `body`."""
 
     group: Actors[Any]
+    room: GroupRoom
     runs: Runs
     request: JsonRequest
     action: Action
@@ -75,7 +77,12 @@ class Exchange(NamedTuple):
         arguments = await self._arguments(signature)
         options = self._key_options()
         method = await self._method(run_id=self._key(), tenant=self.tenant, **options)
-        run = await within(self.runs.timeout_s, method.start_async(**arguments))
+
+        async def start() -> Any:
+            async with self._starting():
+                return await method.start_async(**arguments)
+
+        run = await within(self.runs.timeout_s, start())
         url = url_of_run(self.request.scope, run.id)
         response = _json(Started(id=run.id, url=url).model_dump_json(), 202)
         response.headers["Location"] = url
@@ -113,6 +120,9 @@ class Exchange(NamedTuple):
                 raise
         else:
             self.runs.check(status)
+            if self.tenant is not None and status.state in ("queued", "paused"):
+                check = self.room.check_early_signal(self.group, len(self.request.canonical))
+                await within(self.runs.timeout_s, check)
         assert self.action.name is not None
         await within(self.runs.timeout_s, run.signal_async(self.action.name, value, **options))
         return Response(status_code=204)
@@ -136,6 +146,12 @@ class Exchange(NamedTuple):
     async def _arguments(self, signature: Signature) -> dict[str, Any]:
         signature.check_url(self.request.query_params, await self.request.json())
         return signature.arguments_in(self.body, self.runs.keys)
+
+    def _starting(self) -> AbstractAsyncContextManager[None]:
+        if self.tenant is None:
+            return nullcontext()
+        size = len(self.request.canonical)
+        return self.room.starting(self.group, self.tenant, size, self._actor_key(), self._key())
 
     def _actor_key(self) -> str | int | UUID:
         key = self.action.key

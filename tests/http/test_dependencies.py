@@ -167,7 +167,7 @@ def test_requests_that_wait_hold_no_connection(
         return response
 
     logins: list[int] = []
-    monkeypatch.setattr("paxos_ray.http.routing.MAX_WAIT_S", 1_000)
+    monkeypatch.setattr("paxos_ray.http.builder.MAX_WAIT_S", 1_000)
     web = serve_with(place, login_of(database, "function", logins), timeout_s=1_000)
     run = start(web, "go")
     with ThreadPoolExecutor(4) as pool:

@@ -229,7 +229,7 @@ def test_clients_that_leave_end_their_requests(serve: Any, monkeypatch: pytest.M
     import httpx
 
     monkeypatch.setattr("paxos_ray.http.runs.PING_INTERVAL_S", 1_000)
-    monkeypatch.setattr("paxos_ray.http.routing.MAX_WAIT_S", 1_000)
+    monkeypatch.setattr("paxos_ray.http.builder.MAX_WAIT_S", 1_000)
     web = serve()
     run = start(web, "go")
     with pytest.raises(httpx.TimeoutException):

@@ -1,0 +1,250 @@
+"""Declares the routes of a group to FastAPI, and so to OpenAPI."""
+
+import inspect
+import re
+from collections.abc import Awaitable, Callable, Mapping, Sequence
+from functools import partial
+from typing import Annotated, Any, Final, cast
+from uuid import UUID
+
+from fastapi import APIRouter, Body, Depends, Header, Query, Request, Response
+from fastapi.exceptions import RequestValidationError
+from fastapi.routing import APIRoute
+from pydantic import Field, TypeAdapter, ValidationError, create_model
+
+from paxos_ray import Actors, InvalidArgument, TimedOut
+from paxos_ray.http.actions import Action, Kind
+from paxos_ray.http.bodies import JsonRequest
+from paxos_ray.http.dependencies import ENDS_WITH_ENDPOINT, Later, OpenDependencies
+from paxos_ray.http.endpoints import KEY_LIFETIME, MAX_WAIT_S, Cancellation, Exchange, Started
+from paxos_ray.http.operations import Names, remove_title
+from paxos_ray.http.paths import escaped
+from paxos_ray.http.routes import EarlierName, UnknownRoute
+from paxos_ray.http.runs import EVENT_ID, Event, Runs
+from paxos_ray.http.shapes import Shape
+from paxos_ray.http.signatures import Signature, adapter_of
+from paxos_ray.http.tenant_keys import TenantKeys, with_integer_keys
+from paxos_ray.http.waiting import EventStream
+from paxos_ray.island.group_room import GroupRoom
+
+FindGroup = Callable[[], Awaitable[Actors[Any]]]
+
+_RUN: Final = "/{key}/runs/{run_id}"
+_MAX_TENANT_LENGTH: Final = 200
+_REQUIRED: Final = inspect.Parameter.empty
+_NAME: Final[Any] = Annotated[str, Field(min_length=1, max_length=256)]
+KEY_TYPES: Final[dict[type, Any]] = {
+    str: _NAME,
+    int: Annotated[int, Field(ge=-(2**64), lt=2**64)],
+    UUID: UUID,
+}
+_KEY_HEADER: Final = {
+    "name": "Idempotency-Key",
+    "in": "header",
+    "description": f"For {KEY_LIFETIME.days} days, a repetition with this key has no effect.",
+    "schema": {"type": "string", "minLength": 1, "maxLength": 255},
+}
+
+
+class Builder:
+    """Adds the routes of a group to a router."""
+
+    def __init__(
+        self,
+        api: APIRouter,
+        find_group: FindGroup,
+        runs: Runs,
+        key_type: type,
+        tenant: Callable[..., Any] | None,
+    ) -> None:
+        self._api = api
+        self._find_group = find_group
+        self._names = Names()
+        self._open_dependencies = OpenDependencies()
+        self._room = GroupRoom()
+        self._runs = runs
+        self._tenant = tenant
+        self._key_type: TypeAdapter[Any] = TypeAdapter(KEY_TYPES[key_type])
+        self._has_integer_keys = key_type is int and tenant is not None
+        self._path = create_model(
+            "Path", key=(KEY_TYPES[key_type], ...), run_id=(_NAME, None), part=(_NAME, None)
+        )
+
+    def add_method(self, name: str, kind: str, signature: Signature) -> None:
+        """Add the routes of a method, a query or a workflow."""
+        remove_title(signature.arguments)
+        body = self._body(signature.arguments, _REQUIRED if signature.needs_body else {})
+        add = partial(self._add, f"/{{key}}/{name}", name=name, description=signature.description)
+        call = partial(Exchange.call, signature=signature)
+        if kind == "workflow":
+            start = partial(Exchange.start, signature=signature)
+            add("start", start, body, status_code=202, response_model=Started)
+        elif kind == "method":
+            add("call", call, body, response_model=signature.returns)
+        elif signature.parameters:
+            add("query", call, body, response_model=signature.returns)
+        else:
+            add("query", call, body, verbs=("POST", "GET"), response_model=signature.returns)
+
+    def add_runs(self) -> None:
+        """Add the routes that show, follow and cancel a run."""
+        # Generated clients would parse the whole text by `schema`, and validators each event.
+        events = {"schema": {"description": "Events."}, "itemSchema": Event.model_json_schema()}
+        self._add(
+            _RUN,
+            "status",
+            Exchange.status,
+            _parameter("wait_s", float, Query(0, ge=0, le=MAX_WAIT_S)),
+            verbs=["GET"],
+            description="The status of a run, after waiting up to `wait_s` seconds for its end.",
+            response_model=self._runs.status_model,
+        )
+        self._add(
+            f"{_RUN}/events",
+            "events",
+            Exchange.events,
+            _parameter("after", str, Query("0", pattern=EVENT_ID)),
+            _parameter("last_event_id", str, Header(None, pattern=EVENT_ID)),
+            verbs=["GET"],
+            description="The output of a run, and then its end.",
+            response_class=Response,
+            responses={
+                200: {"content": {EventStream.media_type: events}},
+                204: {"description": "The client has had the event `end`."},
+            },
+        )
+        if not ENDS_WITH_ENDPOINT:
+            self._open_dependencies.warn_of(cast(APIRoute, self._api.routes[-1]).dependant)
+        self._add(
+            f"{_RUN}/cancel",
+            "cancel",
+            Exchange.cancel,
+            status_code=202,
+            response_model=Cancellation,
+        )
+
+    def add_signal(self, name: str, annotation: Any) -> None:
+        """Add the route of a signal. Raises `InvalidArgument`."""
+        if not name or name.count("*") > 1 or re.search("[{}]", name):
+            raise InvalidArgument(
+                f"{name!r} is no name of a signal: it may have one *, and no {{}}"
+            )
+        schema = adapter_of(annotation, f"the signal {name!r}").json_schema()
+        null = {"type": "null"}
+        is_optional = schema in ({}, null) or null in schema.get("anyOf", ())
+        body = self._body(annotation or type(None), None if is_optional else _REQUIRED)
+        path = f"{_RUN}/signals/{escaped(name).replace('*', '{part}')}"
+        signal = partial(Exchange.signal, shape=Shape(annotation))
+        self._add(path, "signal", signal, body, name=name, status_code=204)
+
+    def add_unknown_names(self) -> None:
+        """Add the answer for methods and signals that are not served."""
+        for path in ("/{key}/{name}", _RUN + "/signals/{name}"):
+            self._api.add_api_route(
+                path,
+                lambda: None,
+                methods=["POST"],
+                include_in_schema=False,
+                route_class_override=UnknownRoute,
+            )
+
+    def _body(self, annotation: Any, default: Any) -> inspect.Parameter:
+        if self._has_integer_keys:
+            annotation = with_integer_keys(annotation)
+        # With `Body()` as the default, FastAPI would drop the constraints in an `Annotated`.
+        return _parameter("body", Annotated[annotation, Body()], default)
+
+    def _add(
+        self,
+        path: str,
+        kind: Kind,
+        answer: Callable[..., Awaitable[Response]],
+        *parameters: inspect.Parameter,
+        name: str | None = None,
+        verbs: Sequence[str] = ("POST",),
+        **options: Any,
+    ) -> None:
+        """Add a route. FastAPI supplies the `parameters`, and `answer` gets all but the body."""
+        action_of = partial(self._action, kind, name)
+        parameters += _parameter("request", Request), _parameter("response", Response)
+        if self._tenant is not None:
+            parameters += (_parameter("owner", Any, Depends(self._tenant)),)
+        for verb in verbs:
+
+            async def endpoint(
+                request: JsonRequest,
+                response: Response,
+                owner: Any = None,
+                body: Any = None,
+                **others: Any,
+            ) -> Response:
+                runs = self._runs
+                if self._tenant is not None:
+                    _check_tenant(owner)
+                    runs = runs._replace(keys=TenantKeys(f"{escaped(owner)}/", self._key_type))
+                action = action_of(request.path_params)
+                group = await self._find_group()
+                exchange = Exchange(group, self._room, runs, request, action, owner, body)
+                try:
+                    answered = await answer(exchange, **others)
+                except TimedOut:
+                    self._open_dependencies.warn_after_timeout(request.scope)
+                    raise
+                if isinstance(answered, Later | EventStream) and not ENDS_WITH_ENDPOINT:
+                    self._open_dependencies.warn_in(request.scope)
+                answered.raw_headers += response.raw_headers  # which dependencies have set
+                return answered
+
+            taken = [each for each in parameters if verb == "POST" or each.name != "body"]
+            signature = inspect.Signature(taken)
+            vars(endpoint).update(
+                __signature__=signature, action_of=action_of, kind=kind, verbs=verbs
+            )
+            self._api.add_api_route(
+                path,
+                endpoint,
+                methods=[verb],
+                openapi_extra={"parameters": self._described_parameters(path, kind)},
+                **self._names.options(kind, name, verb),
+                **options,
+            )
+        if name:
+            self._api.add_api_route(
+                path,
+                lambda: None,
+                name=f"{kind} {name}",
+                include_in_schema=False,
+                route_class_override=EarlierName,
+            )
+
+    def _described_parameters(self, path: str, kind: Kind) -> list[Mapping[str, Any]]:
+        """OpenAPI's description of the parameters that FastAPI does not read."""
+        schemas = self._path.model_json_schema()["properties"]
+        described: list[Mapping[str, Any]] = []
+        for name in re.findall(r"{(\w+)}", path):
+            schemas[name].pop("default", None)
+            described += [{"name": name, "in": "path", "required": True, "schema": schemas[name]}]
+        return [*described, _KEY_HEADER] if kind in ("call", "start", "signal") else described
+
+    def _action(self, kind: Kind, name: str | None, segments: Mapping[str, Any]) -> Action:
+        try:
+            path: Any = self._path.model_validate(segments)
+        except ValidationError as error:
+            mistakes = [{**each, "loc": ("path", *each["loc"])} for each in error.errors()]
+            raise RequestValidationError(mistakes) from None
+        if name and path.part:
+            name = name.replace("*", path.part)
+        return Action(kind, path.key, name, path.run_id)
+
+
+def _check_tenant(tenant: object) -> None:
+    if not (isinstance(tenant, str) and 0 < len(tenant) <= _MAX_TENANT_LENGTH):
+        raise InvalidArgument(
+            f"the dependency for the tenant must return 1 to {_MAX_TENANT_LENGTH} characters"
+        )
+
+
+def _parameter(name: str, annotation: Any, source: Any = None) -> inspect.Parameter:
+    """A parameter of an endpoint, with FastAPI's marker for its `source`."""
+    kind = inspect.Parameter.KEYWORD_ONLY
+    return inspect.Parameter(name, kind, annotation=annotation, default=source)
