@@ -20,8 +20,10 @@ def pytest_load_initial_conftests() -> None:
 
 @pytest.fixture
 def paxos_island() -> Iterator[LocalIsland]:
-    """A new, empty island in this process, without Ray: see `paxos_ray.testing.island`."""
+    """A new, empty island in this process, without Ray: see `paxos_ray.testing.island`. An HTTP
+    router takes it unless this process has an island with the name that it was given."""
+    from paxos_ray.local.stand_ins import standing_in
     from paxos_ray.testing.local.island import island  # only for tests that use it
 
-    with island() as made:
+    with island() as made, standing_in(made, for_any_name=True):
         yield made

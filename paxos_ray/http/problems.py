@@ -36,7 +36,7 @@ _KNOWN: Final[dict[type[Exception], tuple[int, str]]] = {
     paxos_ray.UnknownActor: (404, "There is no actor with this key."),
     paxos_ray.UnknownRun: (404, "There is no such run, or it has expired."),
     paxos_ray.UnknownMethod: (404, "The deployed class has no such method."),
-    paxos_ray.WrongRunState: (409, "The state of the run does not allow this."),
+    paxos_ray.WrongRunState: (409, "The run has ended, or is paused."),
     paxos_ray.TurnCancelled: (409, "The call was cancelled, and has changed nothing."),
     paxos_ray.ActorErased: (410, "This Idempotency-Key was used before the actor was erased."),
     paxos_ray.TooLarge: (413, "The arguments, the result or the actor would be too large."),
@@ -86,6 +86,11 @@ INTERNAL: Final = _problem(500, "An error has occurred, which operators can look
 def problem(status: int, detail: str, headers: Mapping[str, str] | None = None) -> Response:
     """An error response in the router's form, for your own routes and middleware."""
     return _problem(status, detail).response(headers)
+
+
+def for_read(found: Problem) -> Problem:
+    """The same problem for a request that changes nothing."""
+    return found.model_copy(update={"detail": found.detail.removesuffix(f" {_MAY_APPLY}")})
 
 
 def is_from_method(error: Exception) -> bool:

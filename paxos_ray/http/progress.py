@@ -12,7 +12,8 @@ from paxos_ray import Run, RunOutput, RunStatus
 # and the keys of other tenants, so nothing of it is passed on but the names that these match.
 _STRING: Final = r"""'(?:[^'\\]|\\.)*'|"(?:[^"\\]|\\.)*\""""
 _SIGNAL: Final = re.compile(rf"the signal ({_STRING})(?:, )?")
-_STEPS: Final = re.compile(r"(?:the step|the next attempt at) ([^ ,]+)|[0-9,]+ steps ")
+_NAME: Final = r"([\w.:/<>-]+)(?=$|,| ''| at the actor )"  # after strings were emptied
+_STEPS: Final = re.compile(rf"(?:the step|the next attempt at) (?:{_NAME})?|[0-9,]+ steps ")
 
 
 class Wait(BaseModel):
@@ -21,7 +22,7 @@ class Wait(BaseModel):
     kind: Literal["signal", "step", "timer", "limit", "actor"] = Field(
         description="With `actor`, earlier calls or runs of its actor go first."
     )
-    name: str | None = Field(description="Of a signal, or of a step if there is only one.")
+    name: str | None = Field(description="Of a signal, the only step, or the next to be retried.")
 
 
 def waits_of(status: RunStatus) -> list[Wait]:

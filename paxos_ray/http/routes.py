@@ -19,7 +19,15 @@ from starlette.types import Message, Receive, Scope, Send
 from paxos_ray import IslandError
 from paxos_ray.http.bodies import JsonRequest
 from paxos_ray.http.paths import escaped_scope
-from paxos_ray.http.problems import INTERNAL, Errors, NotJson, is_from_method, problem, problem_of
+from paxos_ray.http.problems import (
+    INTERNAL,
+    Errors,
+    NotJson,
+    for_read,
+    is_from_method,
+    problem,
+    problem_of,
+)
 from paxos_ray.http.runs import RECONNECT
 from paxos_ray.http.waiting import EventStream
 
@@ -112,6 +120,8 @@ class Route(APIRoute):
         if isinstance(error, IslandError) and _is_event_source(scope):
             # It gives up for good after any status but 200.
             return Response(RECONNECT, 200, {"Cache-Control": "no-store"}, EventStream.media_type)
+        if vars(self.endpoint)["kind"] in ("query", "status", "events"):
+            found = for_read(found)
         return found.response(error.headers if isinstance(error, HTTPException) else None)
 
     @classmethod

@@ -47,7 +47,9 @@ class StatusWithProgress(Status[R], Generic[R]):
         description="The last value that it has emitted, unless a reset has made that void. Null "
         "if there is none, if it lies far back, or if it cannot be written as JSON."
     )
-    waits_for: list[Wait] = Field(description="Empty if the run is paused or has ended.")
+    waits_for: list[Wait] = Field(
+        description="It has at most three signals, and is empty if the run is paused or has ended."
+    )
 
 
 class Event(BaseModel):

@@ -6,6 +6,7 @@ from typing import TYPE_CHECKING, Any, Literal, NamedTuple
 
 from paxos_ray.durable.code.code_reader import unwrap
 from paxos_ray.durable.code.deployment import functions_of
+from paxos_ray.durable.island_actors import IslandActors
 from paxos_ray.durable.runtime.ray_parent import is_ray_connected
 from paxos_ray.island.island import attach, embedded_islands
 from paxos_ray.local.stand_ins import stand_in_for
@@ -51,7 +52,7 @@ class NamedGroup:
         return None if found.group._client.closed else found.group  # noqa: SLF001
 
     def find(self) -> Actors[Any]:
-        """Ask a test island with the name, or else the one that `attach` returns. This neither
+        """Ask the test island that stands in, or else the one that `attach` returns. This neither
         imports nor starts Ray. Raises the errors of `attach` and of `Island.actors`."""
         own_island = self._own_island()
         if own_island is None and not is_ray_connected():
@@ -59,11 +60,12 @@ class NamedGroup:
                 f"this process has no embedded island or test island named {self.island!r}, and "
                 "is not connected to a Ray cluster: call embed, testing.island or ray.init"
             )
-        island = stand_in_for(self.island) or attach(self.island, secret=self._secret)
-        group = island.actors(self.name)
+        is_for_tests = isinstance(own_island, IslandActors)
+        island: Any = own_island if is_for_tests else attach(self.island, secret=self._secret)
+        group: Actors[Any] = island.actors(self.name)
         self._found = _Found(group, own_island)
         return group
 
     def _own_island(self) -> object:
         """Identifies the island that has the name in this process; None if there is none."""
-        return stand_in_for(self.island) or embedded_islands.get(self.island)
+        return stand_in_for(self.island) or embedded_islands.get(self.island) or stand_in_for(None)

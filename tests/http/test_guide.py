@@ -208,6 +208,9 @@ def test_a_webhook_that_is_resent_behind_an_approval(
     run.signal("approval", True)
     paxos_island.advance(0)
     assert orders["1"].contents() == ["rope"]
+    orders.erase("1")
+    assert web.post("/webhook", json={"id": id, "order": id, "article": "rope"}).is_success
+    assert not list(orders)
 
 
 @pytest.mark.parametrize(("listen", "token"), [("0.0.0.0", None), ("", None), ("127.0.0.1", "")])

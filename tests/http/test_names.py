@@ -34,11 +34,20 @@ def test_the_class_gives_the_same_routes_as_the_island(web: Any) -> None:
     assert application().openapi() == web.app.openapi()
 
 
+def test_the_fixture_stands_in_for_any_name(orders: Any, listen: Any) -> None:
+    web = listen(application())
+    assert web.post("/a/add", json=ROPE).is_success
+    assert orders["a"].count() == 1
+    with testing.island("named"):
+        assert problem(web.get("/a/count"), 503)["code"] == "UnknownObject"
+    assert web.get("/a/count").json() == 1
+
+
 def test_one_application_serves_each_new_island(listen: Any, caplog: Any) -> None:
     web = listen(application())
     for _ in range(2):
-        problem(web.post("/a/add", json=ROPE), 503)
-        problem(web.get("/a/runs/k/events"), 503)
+        assert "take effect" in problem(web.post("/a/add", json=ROPE), 503)["detail"]
+        assert "take effect" not in problem(web.get("/a/runs/k/events"), 503)["detail"]
         stream = web.get("/a/runs/k/events", headers={"Accept": "text/event-stream"})
         assert stream.text.startswith("retry:")
         with testing.island("named") as island:

@@ -108,6 +108,18 @@ def test_a_run_behind_paused_ones_shows_neither_their_errors_nor_their_keys(jobs
         ]
 
 
+@pytest.mark.parametrize("group", ["my orders", "ann's"])
+def test_an_odd_name_of_a_step_shows_no_part_of_the_text(jobs: Any, group: str) -> None:
+    from paxos_ray.http.progress import waits_of
+
+    text = f"the step {group}.add at the actor 'acme/ann', a timer"
+    status = replace(jobs["a"].write.start().status(), state="running", waits_for=text)
+    assert [(each.kind, each.name) for each in waits_of(status)] == [
+        ("step", None),
+        ("timer", None),
+    ]
+
+
 def test_it_is_off_by_default_and_described_if_on(site: Any, jobs: Any) -> None:
     added = {"latest_output", "waits_for"}
     run = jobs["a"].write.start()
